@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     body::{self, Body, BoxError},
+    early::HeardOut,
     forward, grpc,
     shared::{self, Place, Shared},
     upstream::{Failure, Upstream, Way},
@@ -263,7 +264,7 @@ impl fmt::Debug for Server {
 }
 
 async fn over_http_1(stream: Stream) -> hyper::Result<http1::SendRequest<Body>> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let (sender, connection) = http1::handshake(TokioIo::new(HeardOut::new(stream))).await?;
     // Ends with its connection, which ends with its sender.
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {

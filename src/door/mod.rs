@@ -37,6 +37,8 @@ pub mod config;
 #[cfg(feature = "server")]
 pub mod connect;
 #[cfg(feature = "server")]
+mod early;
+#[cfg(feature = "server")]
 mod forward;
 #[cfg(feature = "server")]
 pub mod inside;

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use semel::proto::v1::{self, State};
-use tokio::sync::Notify;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::Notify,
+};
 
 use super::{Answer, Asked, Setting, Upstream};
 
@@ -52,6 +55,27 @@ async fn whatever_ends_without_a_whole_answer_is_indeterminate() {
         assert_eq!(reply.refusal(), (502, "outcome_indeterminate".to_owned()), "{what}");
         assert_eq!(reply.problem("effect"), "unknown");
         stays_open(&setting, what).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_answer_before_the_end_of_a_large_request_is_recorded_although_the_connection_is_reset() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.read_exact(&mut [0; 1024]).await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\nConnection: close\r\n\r\nno")
+                .await
+                .unwrap();
+        }
+    });
+    let setting = Setting::at("", Upstream::counting().await, &url).await;
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        let reply = setting.ask(Asked::post("/orders").key(key).body(vec![b'x'; 8 << 20])).await;
+        assert_eq!((reply.status, &reply.body[..]), (413, &b"no"[..]));
+        assert_eq!(setting.state(key).await, Some(State::Completed));
     }
 }
 
