@@ -71,7 +71,7 @@ groups:
       - alert: SemelInternalError
         expr: >
           sum by (job, instance) (increase(semel_requests_total{answer="internal"}[15m]) > 0
-          or (semel_requests_total{answer="internal"} unless semel_requests_total{answer="internal"} offset 15m)) > 0
+          or (last_over_time(semel_requests_total{answer="internal"}[15m]) unless semel_requests_total{answer="internal"} offset 15m)) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} failed to answer: a defect, or damage"
@@ -95,7 +95,7 @@ groups:
       - alert: SemelSecondEffect
         expr: >
           sum by (job, answer) (increase(semel_requests_total{answer=~"stale_fence|outcome_immutable"}[15m]) > 0
-          or (semel_requests_total{answer=~"stale_fence|outcome_immutable"}
+          or (last_over_time(semel_requests_total{answer=~"stale_fence|outcome_immutable"}[15m])
           unless semel_requests_total{answer=~"stale_fence|outcome_immutable"} offset 15m)) > 0
         labels: { severity: warning }
         annotations:

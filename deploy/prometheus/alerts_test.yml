@@ -165,3 +165,12 @@ tests:
           - { labels: '{alertname="SemelDiskFull"}', value: 1 }
           - { labels: '{alertname="SemelSnapshotFails"}', value: 1 }
           - { labels: '{alertname="SemelSlowLog"}', value: 1 }
+
+  - name: what a node counted once is not forgotten when it dies
+    interval: 1m
+    input_series:
+      - { series: 'semel_requests_total{job="semel", instance="a", answer="internal"}', values: "_x20 1 1 stale" }
+      - { series: 'semel_requests_total{job="semel", instance="a", answer="stale_fence"}', values: "_x20 1 1 stale" }
+    promql_expr_test:
+      - { expr: "count(ALERTS)", eval_time: 25m, exp_samples: [{ labels: "{}", value: 2 }] }
+      - { expr: "count(ALERTS)", eval_time: 40m, exp_samples: [] }

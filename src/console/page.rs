@@ -132,7 +132,7 @@ fn who(caller: &Caller) -> impl Display {
 pub(super) fn moment(html: &mut Html, at: Time) {
     let text = crate::http::moment_text(at);
     let short = text.get(..19).unwrap_or(&text).replace('T', " ");
-    html.raw("<time datetime=\"").text(&text).raw("\">").text(short).raw("</time>");
+    html.raw("<time datetime=\"").text(&text).raw("\">").text(short).raw(" UTC</time>");
 }
 
 /// A span of time in its largest two units.

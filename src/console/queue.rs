@@ -39,7 +39,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             page.html().raw("<p class=empty>Nothing is indeterminate here.</p>");
         } else {
             let html = page.html();
-            html.raw("<table class=rows><thead><tr><th>For<th>Operation<th>Key<th>Why<th>Labels<th>Last checkpoint")
+            html.raw("<table class=rows><thead><tr><th>For<th>Tenant<th>Operation<th>Key<th>Why<th>Labels<th>Last checkpoint")
                 .raw("<th>Blocked<th>Looked into by</thead><tbody>");
             for record in &answer.records {
                 self.row(html, record);
@@ -60,6 +60,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     fn row(&self, html: &mut Html, record: &Record) {
         let now = self.node.time();
         html.raw("<tr><td data-name=For>").text(age(record.since, now));
+        html.element("<td data-name=Tenant>", &record.id.tenant, "");
         html.element("<td data-name=Operation>", &record.id.operation, "");
         html.raw("<td data-name=Key><a href=\"").text(address("/console/record", &record.id)).raw("\">");
         html.text(&record.id.key).raw("</a>");
@@ -90,7 +91,7 @@ pub(super) fn labels(html: &mut Html, record: &Record) {
 fn filter(html: &mut Html, session: &Session, tenant: Option<&Tenant>, operation: &str) {
     html.raw("<form class=filter role=search>");
     if *session.caller.scope() == Scope::Open {
-        html.raw("<label>Tenant <input name=tenant value=\"")
+        html.raw("<label>Tenant <input name=tenant placeholder=default value=\"")
             .text(tenant.map_or("", Tenant::as_str))
             .raw("\"></label> ");
     }

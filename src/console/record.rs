@@ -108,7 +108,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         html.raw("<fieldset><legend>What did the provider say?</legend>")
             .raw("<label><input type=radio name=verdict value=completed required> It happened</label>")
             .raw("<div class=of><label>Status <input name=status inputmode=numeric value=200 size=6></label> ")
-            .raw("<label>Content type <input name=content_type placeholder=application/json></label>")
+            .raw("<label>Content type <input name=content_type value=application/json></label>")
             .raw("<label>Outcome <textarea name=body rows=4></textarea></label>")
             .raw("<label><input type=checkbox name=body_is_base64 value=1> the outcome is written in base64</label></div>")
             .raw("<label><input type=radio name=verdict value=no_effect> It did not happen, and will not: the key may be claimed again</label>")
@@ -179,7 +179,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
                         let text: String = body.split_whitespace().collect();
                         STANDARD.decode(text).map_err(|_| Refusal::invalid("the outcome is not base64"))?
                     }
-                    None => body.as_bytes().to_vec(),
+                    // A browser sends every line break as CR LF.
+                    None => body.replace("\r\n", "\n").into_bytes(),
                 };
                 if body.len() > limits::OUTCOME_BYTES_MAX as usize {
                     return Err(Refusal::invalid("the outcome is larger than an outcome may be"));
