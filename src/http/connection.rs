@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// What a connection of HTTP/2 begins with.
-const HTTP2_BEGINS: &[u8] = b"PRI";
+const HTTP2_BEGINS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Shared by a connection's socket, its requests and whoever watches it.
 pub(super) struct Doing {
@@ -90,7 +90,7 @@ impl Doing {
             state.beginning.extend_from_slice(&bytes[..bytes.len().min(missing)]);
             if state.beginning == HTTP2_BEGINS {
                 (state.is_http2, state.head_since) = (true, None);
-            } else if state.beginning.len() == HTTP2_BEGINS.len() {
+            } else if !HTTP2_BEGINS.starts_with(&state.beginning) {
                 state.counted = None;
             }
         }

@@ -239,6 +239,10 @@ impl Fields {
     /// The fields of each object of an array.
     pub fn opt_objects(&mut self, name: &'static str) -> Result<Option<Vec<Fields>>, FieldError> {
         let Some(items) = self.opt_array(name)? else { return Ok(None) };
+        // Three bytes of text would take hundreds.
+        if items.len() > limits::MESSAGE_ALL_FIELDS_MAX {
+            return Err(self.unfit(name, "a shorter array", "so many items"));
+        }
         let path = self.path_of(name);
         let objects = items.into_iter().enumerate().map(|(index, item)| Fields::at(format!("{path}[{index}]"), item));
         objects.collect::<Result<_, _>>().map(Some)

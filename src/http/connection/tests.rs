@@ -69,6 +69,13 @@ async fn a_connection_is_idle_from_its_last_answer_on() {
 }
 
 #[tokio::test]
+async fn half_the_preface_of_http_2_is_a_slow_head() {
+    let (mut client, mut server, doing) = pair();
+    pass(&mut client, &mut server, b"PRI * HT").await;
+    assert_eq!(overstays(&doing).await.0, "head_timeout");
+}
+
+#[tokio::test]
 async fn frames_of_http_2_are_no_slow_head() {
     let (mut client, mut server, doing) = pair();
     pass(&mut client, &mut server, b"PR").await;

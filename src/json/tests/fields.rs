@@ -166,3 +166,9 @@ fn more_members_than_fields_are_refused() {
     assert_eq!(rest, (0..63).map(|i| format!("n{i}")).collect::<Vec<_>>());
     assert_eq!(message(Fields::new(object(65))), "the body: more than 64 members; send only the documented fields");
 }
+
+#[test]
+fn very_many_objects_are_refused_before_they_are_read() {
+    let items = Json::Array(vec![Json::Object(Vec::new()); crate::limits::MESSAGE_ALL_FIELDS_MAX + 1]);
+    assert!(Fields::new(Json::object([("items", items)])).unwrap().opt_objects("items").is_err());
+}
