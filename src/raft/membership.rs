@@ -164,6 +164,12 @@ impl Shared {
         let until = Instant::now() + at_most;
         let (deed, detail) = noted(&change);
         let is_changed = if let Change::Transfer { node_id } = change {
+            // A leader that hands over takes nothing until somebody is elected: not for one that can't take over.
+            let (to, asked) = (BTreeSet::from([node_id]), Instant::now());
+            self.peers.roster.wanted.notify_one();
+            if running.voters().contains(&node_id) && !running.hears_majority_of(&to, asked).await {
+                return Err(wrong_state("the member does not answer, so it can't lead"));
+            }
             running.transfer(node_id, at_most).await?
         } else {
             // One change at a time: each looks at the membership that the one before has left.

@@ -163,7 +163,10 @@ impl Status {
 impl super::Shared {
     /// How a node stands that waits to be vouched for.
     pub(super) fn unvouched_status(&self) -> Status {
-        let outside = Status::outside(self.options.node_id, RoleWord::Follower);
+        // Its own cluster is silent, and another has it as a member.
+        let is_claimed = self.standing.lock().claimed_by.is_some();
+        let role = if is_claimed { RoleWord::WaitingForReplace } else { RoleWord::Follower };
+        let outside = Status::outside(self.options.node_id, role);
         let Some(unvouched) = self.standing.lock().unvouched.clone() else { return outside };
         let formed = self.records.read().globals().formed.clone();
         let membership = unvouched.membership.membership();

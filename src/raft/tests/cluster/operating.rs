@@ -172,3 +172,12 @@ async fn a_removed_node_learns_that_it_was() {
         assert!(!*removed.borrow_and_update(), "node {id} stays");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_is_not_handed_to_a_member_that_is_down() {
+    let mut cluster = Cluster::new(3).await;
+    let dead = cluster.follower().await.status().node_id;
+    cluster.member(dead).kill(true).await;
+    let refused = cluster.leader().await.transfer(dead, BY, AT_MOST).await.unwrap_err();
+    assert_eq!(refused.code, Code::WrongState, "{refused:?}");
+}
