@@ -1,6 +1,7 @@
 //! Names of records and nodes, parsed once at the edge: what holds a value of these types is well formed.
 
 use std::{
+    cell::RefCell,
     cmp::Ordering,
     fmt,
     hash::{Hash, Hasher},
@@ -168,6 +169,20 @@ text_id!(
     "printable ASCII (0x20 to 0x7E)",
     printable
 );
+
+impl Tenant {
+    /// The tenant that stands in a log or a store, if these bytes are one. It is most often the one before again: then both are
+    /// one copy, which takes no allocation and is compared by its address.
+    pub fn from_stored(bytes: &[u8]) -> Option<Self> {
+        thread_local!(static LAST: RefCell<Option<Tenant>> = const { RefCell::new(None) });
+        LAST.with_borrow_mut(|last| {
+            if last.as_ref().is_none_or(|last| last.0.as_bytes() != bytes) {
+                *last = Self::parse(std::str::from_utf8(bytes).ok()?).ok();
+            }
+            last.clone()
+        })
+    }
+}
 
 impl fmt::Debug for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -8,7 +8,6 @@ use std::{
 use bytes::Bytes;
 use semel::{
     id::{Fence, KeyedHash, Position, Tenant, Time, Uuid},
-    limits,
     records::{
         answer::Applied,
         apply,
@@ -84,7 +83,8 @@ impl Target for Node {
     }
 
     fn rest(&mut self) -> Option<Duration> {
-        (self.records.figures().bytes >= limits::OVERLAY_FLUSH_BYTES).then(|| {
+        let is_due = self.records.read().is_flush_due();
+        is_due.then(|| {
             let began = Instant::now();
             self.records.flush().expect("the engine works");
             began.elapsed()

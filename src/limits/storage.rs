@@ -12,7 +12,7 @@ pub const FREED_KEPT_MS: std::ffi::c_long = 50;
 /// Zeros written at a time when a file is filled ahead of use, bytes.
 pub const DISK_ZERO_CHUNK_BYTES: usize = 1 << 20;
 /// Bytes of a large file that are written before it is synced: the log's syncs wait behind them.
-pub const DISK_UNSYNCED_BYTES_MAX: u64 = 2 << 20;
+pub const DISK_UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 
 // The log.
 
@@ -63,24 +63,26 @@ pub const STORE_SCAN_PAGE_ROWS: usize = 256;
 
 /// Bytes after which such a page ends, however few its rows.
 pub const STORE_SCAN_PAGE_BYTES: usize = 1 << 20;
-/// fjall: blocks kept in memory. With the memtables, this is what the engine takes.
-pub const FJALL_CACHE_BYTES: u64 = 16 << 20;
-/// fjall: bytes at which a memtable is written out. Its one worker begins the next one, and may be merging tables for seconds
-/// before it comes to that: until then the memtable grows.
-pub const FJALL_MEMTABLE_BYTES: u64 = 8 << 20;
-/// fjall: bytes of all memtables, beyond which a batch waits for the worker.
-pub const FJALL_MEMTABLES_BYTES_MAX: u64 = 64 << 20;
-/// fjall: size of a table that others were merged into. It is synced at its end, and the log's syncs wait behind that: behind
-/// tables of 64 MiB, the default, for 200 ms.
-pub const FJALL_TABLE_BYTES: u64 = 8 << 20;
-/// fjall: how often is looked whether there is room for the batch that waits.
-pub const FJALL_LOOK: std::time::Duration = std::time::Duration::from_millis(5);
-/// fjall: bytes of journals, beyond which it writes memtables out early.
-pub const FJALL_JOURNAL_BYTES: u64 = 128 << 20;
+/// fjall: blocks kept in memory, filters among them: those of ten million records take 15 MiB.
+pub const FJALL_CACHE_BYTES: u64 = 32 << 20;
+/// fjall: size of the overlay's active layer at which it becomes a table, bytes.
+pub const FJALL_FLUSH_BYTES: usize = 16 << 20;
+/// fjall: for so many bytes of tables, changes may wait another millisecond to be flushed.
+pub const FJALL_BYTES_PER_FLUSH_MS: u64 = 4 << 10;
+/// fjall: how long at most, ms.
+pub const FJALL_FLUSH_MS_MAX: u64 = 15_000;
+/// fjall: batches that are merged into the first level together.
+pub const FJALL_RUNS_MERGED: u8 = 8;
+/// fjall: batches that are not merged yet, at which the next one waits: a read looks into the filter of each.
+pub const FJALL_RUNS_MAX: usize = 24;
+/// fjall: size of a table that others were merged into.
+pub const FJALL_TABLE_BYTES: u64 = 16 << 20;
+/// fjall: bits of filter for a key. One absent key in 300 passes.
+pub const FJALL_FILTER_BITS: f32 = 12.0;
+/// fjall: the same in batches and in the first level, which are many and small: one in 2,000.
+pub const FJALL_FILTER_BITS_YOUNG: f32 = 16.0;
 /// fjall: files held open.
 pub const FJALL_OPEN_FILES: usize = 256;
-/// fjall: threads that write memtables out and merge tables. A second one spins while the other merges.
-pub const FJALL_WORKER_THREADS: usize = 1;
 /// sled: pages kept in memory.
 pub const SLED_CACHE_BYTES: u64 = 32 << 20;
 /// sled: overwritten values remembered for one read view; beyond it, writers wait for the reader.
@@ -100,18 +102,19 @@ pub const SLED_ROOM_BYTES: u64 = 4 << 20;
 /// sled: the pause between two such tries.
 pub const SLED_LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
 
-const _: () = assert!(FJALL_CACHE_BYTES + FJALL_MEMTABLES_BYTES_MAX <= 80 << 20);
-const _: () = assert!(4 * FJALL_MEMTABLE_BYTES < FJALL_MEMTABLES_BYTES_MAX);
+const _: () = assert!(2 * FJALL_FLUSH_BYTES < OVERLAY_BYTES_MAX && 2 * (FJALL_RUNS_MERGED as usize) < FJALL_RUNS_MAX);
 const _: () = assert!(SLED_CACHE_BYTES + SLED_VIEW_BYTES as u64 <= 64 << 20);
 
 // ---- The overlay over the engine ----
 
-/// Size of the overlay's active layer at which it is flushed, bytes.
-pub const OVERLAY_FLUSH_BYTES: usize = 4 << 20;
-/// Age of changes at which they are flushed, ms.
+/// Size of the overlay's active layer at which it is flushed, bytes, unless the engine wants another.
+pub const OVERLAY_FLUSH_BYTES: usize = 2 << 20;
+/// Age of changes at which they are flushed, ms, likewise.
 pub const OVERLAY_FLUSH_MS: u64 = 1000;
 /// Size of what is not flushed yet at which proposals wait, bytes.
 pub const OVERLAY_BYTES_MAX: usize = 48 << 20;
+/// Heads that the overlay holds encoded lie in chunks of so many bytes.
+pub const OVERLAY_CHUNK_BYTES: usize = 64 << 10;
 /// Records that are remembered to stand nowhere, so that a claim is looked for once.
 pub const OVERLAY_ABSENT_MAX: usize = 16_384;
 

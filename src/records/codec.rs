@@ -15,7 +15,7 @@ use crate::id::{ClusterId, DiskId, Fence, KeyedHash, LineageId, Operation, Posit
 pub const FORMAT_VERSION: u8 = 1;
 
 /// Room that is made for an encoding whose length nobody guesses, bytes.
-const ENCODED_BYTES_USUAL: usize = 256;
+const ENCODED_BYTES_USUAL: usize = 64;
 /// Largest value that is decoded, bytes: above the largest proposal.
 const DECODED_BYTES_MAX: usize = 64 << 20;
 /// Encoded values up to this length are small, bytes.
@@ -67,21 +67,22 @@ impl CodecError {
 
 /// A version byte and the value.
 pub fn encode<T: Encode>(value: &T) -> Bytes {
-    encode_in(value, ENCODED_BYTES_USUAL)
+    let mut bytes = Vec::with_capacity(ENCODED_BYTES_USUAL);
+    encode_onto(value, &mut bytes);
+    bytes.into()
 }
 
-/// The same, in room for so many bytes to begin with.
-pub fn encode_in<T: Encode>(value: &T, room: usize) -> Bytes {
-    let mut bytes = Growing(Vec::with_capacity(room));
-    bytes.0.push(FORMAT_VERSION);
-    bincode::encode_into_writer(value, &mut bytes, CONFIG).expect("replicated values encode into memory");
-    bytes.0.into()
+/// The same, behind what `bytes` holds.
+pub fn encode_onto<T: Encode>(value: &T, bytes: &mut Vec<u8>) {
+    bytes.push(FORMAT_VERSION);
+    bincode::encode_into_writer(value, Growing(bytes), CONFIG).expect("replicated values encode into memory");
 }
 
 /// Bytes that an encoding is written to.
-struct Growing(Vec<u8>);
+struct Growing<'a>(&'a mut Vec<u8>);
 
-impl Writer for Growing {
+impl Writer for Growing<'_> {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.extend_from_slice(bytes);
         Ok(())
@@ -141,12 +142,32 @@ encoded_as!(ClusterId, [u8; 16], |i| i.0, |v| Ok(ClusterId(v)));
 encoded_as!(DiskId, [u8; 16], |i| i.0, |v| Ok(DiskId(v)));
 encoded_as!(KeyedHash, [u8; 16], |i| i.0, |v| Ok(KeyedHash(v)));
 encoded_as!(Uuid, [u8; 16], |i| i.0, |v| Ok(Uuid(v)));
-encoded_as!(Tenant, String, |t| t.as_str().to_owned(), |v| {
-    Tenant::parse(&v).map_err(|_| DecodeError::Other("not a tenant"))
-});
 encoded_as!(Operation, String, |o| o.as_str().to_owned(), |v| {
     Operation::parse(&v).map_err(|_| DecodeError::Other("not an operation"))
 });
+
+/// Reads a length and so many bytes, and makes something of them where they lie: a lying length allocates nothing.
+fn in_place<D: Decoder, T>(decoder: &mut D, make: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
+    let length = usize::try_from(u64::decode(decoder)?).map_err(|_| DecodeError::LimitExceeded)?;
+    decoder.claim_bytes_read(length)?;
+    let made = decoder.reader().peek_read(length).map(make).ok_or(DecodeError::UnexpectedEnd { additional: length })?;
+    decoder.reader().consume(length);
+    Ok(made)
+}
+
+impl Encode for Tenant {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        self.as_str().encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for Tenant {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        in_place(decoder, Tenant::from_stored)?.ok_or(DecodeError::Other("not a tenant"))
+    }
+}
+
+bincode::impl_borrow_decode!(Tenant);
 
 /// Bytes that are shared, not copied, between states: length and content.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -167,25 +188,11 @@ impl Encode for Blob {
 
 impl<C> Decode<C> for Blob {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let length = usize::try_from(u64::decode(decoder)?).map_err(|_| DecodeError::LimitExceeded)?;
-        decoder.claim_bytes_read(length)?;
-        let mut bytes = Vec::new();
-        // Grown as bytes arrive: a lying length allocates nothing.
-        while bytes.len() < length {
-            let step = (length - bytes.len()).min(64 << 10);
-            let start = bytes.len();
-            bytes.resize(start + step, 0);
-            decoder.reader().read(&mut bytes[start..])?;
-        }
-        Ok(Self(bytes.into()))
+        in_place(decoder, Bytes::copy_from_slice).map(Self)
     }
 }
 
-impl<'de, C> BorrowDecode<'de, C> for Blob {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        Self::decode(decoder)
-    }
-}
+bincode::impl_borrow_decode!(Blob);
 
 /// A closed enum with explicit one-byte tags and a wire word per variant.
 macro_rules! tagged_words {

@@ -117,23 +117,29 @@ impl StoreKey {
     /// The bytes of the key; keys of one prefix order as the bytes do.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(64);
+        self.encode_onto(&mut bytes);
+        bytes
+    }
+
+    /// The same, behind what `bytes` holds.
+    pub fn encode_onto(&self, bytes: &mut Vec<u8>) {
         match self {
             StoreKey::Head(of) => {
                 bytes.push(HEADS);
-                record(&mut bytes, of);
+                record(bytes, of);
             }
             StoreKey::Body(of) => {
                 bytes.push(BODIES);
-                record(&mut bytes, of);
+                record(bytes, of);
             }
             StoreKey::Deadline(at, of) => {
                 bytes.push(DEADLINES);
                 bytes.extend_from_slice(&at.0.to_be_bytes());
-                record(&mut bytes, of);
+                record(bytes, of);
             }
             StoreKey::Since(list, at, of) => {
                 bytes.push(SINCE);
-                tenant(&mut bytes, &of.tenant);
+                tenant(bytes, &of.tenant);
                 bytes.push(list.tag());
                 bytes.extend_from_slice(&at.0.to_be_bytes());
                 bytes.extend_from_slice(&of.operation.0);
@@ -141,22 +147,22 @@ impl StoreKey {
             }
             StoreKey::Counters(of, operation) | StoreKey::Policy(of, operation) => {
                 bytes.push(if matches!(self, StoreKey::Counters(..)) { COUNTERS } else { POLICIES });
-                tenant(&mut bytes, of);
+                tenant(bytes, of);
                 bytes.extend_from_slice(operation.as_ref().map_or(&[][..], |operation| &operation.0));
             }
             StoreKey::Row(of, slot) => {
                 bytes.push(ROWS);
-                record(&mut bytes, of);
+                record(bytes, of);
                 bytes.push(*slot);
             }
             StoreKey::Audit(of, sequence) => {
                 bytes.push(AUDIT);
-                optional_tenant(&mut bytes, of.as_ref());
+                optional_tenant(bytes, of.as_ref());
                 bytes.extend_from_slice(&sequence.to_be_bytes());
             }
             StoreKey::Tenant(of) | StoreKey::Closing(of) => {
                 bytes.push(if matches!(self, StoreKey::Tenant(_)) { TENANTS } else { CLOSINGS });
-                tenant(&mut bytes, of);
+                tenant(bytes, of);
             }
             StoreKey::Meta(name) => {
                 bytes.push(META);
@@ -168,10 +174,9 @@ impl StoreKey {
             }
             StoreKey::Ring(of) | StoreKey::DataKeys(of) => {
                 bytes.push(if matches!(self, StoreKey::Ring(_)) { KEY_RING } else { DATA_KEYS });
-                optional_tenant(&mut bytes, of.as_ref());
+                optional_tenant(bytes, of.as_ref());
             }
         }
-        bytes
     }
 
     /// The key of these bytes.
@@ -246,8 +251,7 @@ impl Left<'_> {
         let length = usize::from(self.byte()?);
         let (text, rest) = self.0.split_at_checked(length).ok_or(CodecError::Key)?;
         self.0 = rest;
-        let text = std::str::from_utf8(text).map_err(|_| CodecError::Key)?;
-        Tenant::parse(text).map_err(|_| CodecError::Key)
+        Tenant::from_stored(text).ok_or(CodecError::Key)
     }
 
     fn optional_tenant(&mut self) -> Result<Option<Tenant>, CodecError> {

@@ -13,9 +13,11 @@
 //! - E3. A read view holds the state between two batches, whatever is written while it is read.
 //! - E4. After an error nothing more is written: the error is final and the node stops.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+
+use crate::limits;
 
 /// One row: a key and its value.
 pub type Row = (Bytes, Bytes);
@@ -74,6 +76,11 @@ pub trait Engine: Send + Sync + 'static {
         bytes
     }
 
+    /// What batches suit this engine.
+    fn flush_at(&self) -> FlushAt {
+        FlushAt { bytes: limits::OVERLAY_FLUSH_BYTES, age: Duration::from_millis(limits::OVERLAY_FLUSH_MS) }
+    }
+
     /// The node ends in order: what was written is handed to the system now, where an engine would keep it until its last user
     /// lets go. Nothing hangs on it but how much of the log the next start reads.
     fn settle(&self) {}
@@ -84,6 +91,15 @@ pub trait Engine: Send + Sync + 'static {
     /// As [`Engine::retire`], but its files are moved into the directory `to` instead of deleted. Where there are no files,
     /// nothing is to be done.
     fn put_aside(&self, to: &Path);
+}
+
+/// When changes in memory become a batch: by whichever comes first.
+#[derive(Clone, Copy, Debug)]
+pub struct FlushAt {
+    /// The memory that they take, bytes.
+    pub bytes: usize,
+    /// How long ago the last batch was.
+    pub age: Duration,
 }
 
 /// What [`Engine::load_sorted`] reads: rows, or the reason why there are no more, usually a damaged source.
@@ -238,6 +254,19 @@ impl Batch {
     /// The changes in key order: `Some` value for a put, `None` for a delete.
     pub fn changes(&self) -> impl ExactSizeIterator<Item = (&Bytes, Option<&Bytes>)> {
         self.changes.iter().map(|(key, value)| (key, value.as_ref()))
+    }
+}
+
+impl From<Vec<(Bytes, Option<Bytes>)>> for Batch {
+    /// Of changes in any order; the more of them are in order already, the faster.
+    ///
+    /// # Panics
+    /// When a key comes twice.
+    fn from(mut changes: Vec<(Bytes, Option<Bytes>)>) -> Self {
+        changes.sort_by(|(one, _), (other, _)| one.cmp(other));
+        assert!(changes.is_sorted_by(|(one, _), (next, _)| one < next), "the keys of a batch ascend strictly");
+        let bytes = changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum();
+        Self { changes, bytes }
     }
 }
 

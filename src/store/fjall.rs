@@ -1,37 +1,57 @@
-//! The default engine: fjall, a log-structured merge tree. Batches are atomic through its journal, views are sequence
-//! numbers, and a bulk load writes sorted tables that appear all at once.
-//!
-//! Its journal is handed to the operating system after each batch and synced only when fjall itself rotates a memtable: a
-//! power cut costs the last batches, which the log still has. Nothing here waits for a disk.
+//! The default engine: fjall's log-structured merge tree (the crate `lsm-tree`), without its journal and its memtables. The
+//! log is the one and the overlay the other already, so that a batch becomes a sorted table at once: atomic because the tree's
+//! list of tables is replaced as a whole.
 
-use std::{path::Path, sync::Arc};
+mod merging;
+mod pacing;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+use std::{fs, io, path::Path, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
-use fjall::{Database, Guard, Keyspace, KeyspaceCreateOptions, Readable, compaction::Leveled};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, SequenceNumberCounter,
+    checksum::ChecksummedWriter,
+    config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
+};
+use parking_lot::{Mutex, RwLock};
 
 use super::{
     directory::Place,
-    engine::{Ascending, Batch, Engine, EngineCause, EngineError, EngineSnapshot, KeyRange, LoadRows, Row, Scan},
+    engine::{Ascending, Batch, Engine, EngineCause, EngineError, EngineSnapshot, FlushAt, KeyRange, LoadRows, Scan},
 };
-use crate::limits::{
-    FJALL_CACHE_BYTES, FJALL_JOURNAL_BYTES, FJALL_LOOK, FJALL_MEMTABLE_BYTES, FJALL_MEMTABLES_BYTES_MAX,
-    FJALL_OPEN_FILES, FJALL_TABLE_BYTES, FJALL_WORKER_THREADS,
+use crate::{
+    disk::{Disk, Lock, OsDisk},
+    limits,
 };
+use merging::Merging;
+use pacing::Pacing;
+use tables::Tables;
 
 /// The engine's name in errors, options and directory names.
 pub(super) const NAME: &str = "fjall";
-/// The one key space. Its name is on the disk.
-const KEYSPACE: &str = "semel";
+/// The file that is locked while the engine is in use.
+const LOCK: &str = "lock";
 
-/// The engine on fjall.
+/// The engine on fjall's tree.
 pub struct FjallEngine {
     files: Arc<Files>,
+    merger: Option<thread::JoinHandle<()>>,
 }
 
-/// What the engine and its views share. The fields are dropped in this order: the directory goes when nothing uses it.
+/// What the engine, its merger and its views share. The fields are dropped in this order: the directory goes when nothing
+/// uses it.
 struct Files {
-    keyspace: Keyspace,
-    database: Database,
+    /// What readers see.
+    tables: RwLock<Arc<Tables>>,
+    /// Held while they are replaced, so that older ones never follow newer ones.
+    publishing: Mutex<()>,
+    tree: AnyTree,
+    merging: Merging,
+    pacing: Pacing,
+    _lock: Box<dyn Lock>,
     place: Place,
 }
 
@@ -44,100 +64,135 @@ impl FjallEngine {
     /// # Panics
     /// On some damage: callers go through [`super::directory::open`], which reports that as damage too.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
-        let database = Database::builder(path)
-            .cache_size(FJALL_CACHE_BYTES)
-            .max_cached_files(Some(FJALL_OPEN_FILES))
-            .max_journaling_size(FJALL_JOURNAL_BYTES)
-            .worker_threads(FJALL_WORKER_THREADS)
+        fs::create_dir_all(path).map_err(not_opened)?;
+        let lock = OsDisk.try_lock(&path.join(LOCK)).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => EngineError::Locked { engine: NAME },
+            _ => not_opened(error),
+        })?;
+        check_list(path).map_err(not_opened)?;
+        let (batches, pacing) = (SequenceNumberCounter::default(), Pacing::new(path));
+        let filter = |bits| FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(bits));
+        let (young, old) = (filter(limits::FJALL_FILTER_BITS_YOUNG), filter(limits::FJALL_FILTER_BITS));
+        let (plain, packed) = (CompressionType::None, CompressionType::Lz4);
+        let tree = Config::new(path, batches.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::new(Cache::with_capacity_bytes(limits::FJALL_CACHE_BYTES)))
+            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(limits::FJALL_OPEN_FILES))))
+            // Filters stay on at every level, the last one too: most look-ups of a new claim are for a key that is absent.
+            .filter_policy(FilterPolicy::new([young, young, old]))
+            .filter_block_pinning_policy(PinningPolicy::new([true, true, false]))
+            // Tables are small: a filter in parts would cost a search and save nothing.
+            .filter_block_partitioning_policy(PinningPolicy::all(false))
+            .data_block_compression_policy(CompressionPolicy::new([plain, plain, plain, packed]))
+            .with_compaction_filter_factory(Some(Arc::new(pacing.clone())))
             .open()
             .map_err(not_opened)?;
-        // Filters stay on at every level, the last one too: most look-ups of a new claim are for a key that is absent.
-        let options = || {
-            let tables = Leveled::default().with_table_target_size(FJALL_TABLE_BYTES);
-            KeyspaceCreateOptions::default()
-                .max_memtable_size(FJALL_MEMTABLE_BYTES)
-                .compaction_strategy(Arc::new(tables))
-        };
-        let keyspace = database.keyspace(KEYSPACE, options).map_err(not_opened)?;
-        Ok(Self { files: Arc::new(Files { keyspace, database, place: Place::new(path) }) })
+        // Of two values of a key, merging keeps the one with the higher number.
+        batches.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
+        pacing.follow(&tree);
+        let files = Arc::new(Files {
+            tables: RwLock::new(Arc::new(Tables::of(&tree))),
+            publishing: Mutex::new(()),
+            tree,
+            merging: Merging::default(),
+            pacing,
+            _lock: lock,
+            place: Place::new(path),
+        });
+        let merged = Arc::clone(&files);
+        let merger = thread::Builder::new().name("store-merge".to_owned()).spawn(move || merged.merge_until_ended());
+        Ok(Self { files, merger: Some(merger.map_err(not_opened)?) })
+    }
+}
+
+impl Drop for FjallEngine {
+    fn drop(&mut self) {
+        self.files.merging.end();
+        self.files.pacing.break_off();
+        // It catches its own panics.
+        let _ = self.merger.take().map(thread::JoinHandle::join);
     }
 }
 
 impl Files {
-    /// Waits until the memtables have room again. fjall itself waits only for those that its worker has come to.
-    fn room(&self) -> Result<(), fjall::Error> {
-        while self.database.write_buffer_size() > FJALL_MEMTABLES_BYTES_MAX {
-            // Where the worker has failed this says so: it will never make room.
-            self.database.persist(fjall::PersistMode::Buffer)?;
-            std::thread::sleep(FJALL_LOOK);
-        }
-        Ok(())
+    /// Shows readers the tables that the tree has now.
+    fn publish(&self) {
+        let alone = self.publishing.lock();
+        let tables = Arc::new(Tables::of(&self.tree));
+        let before = std::mem::replace(&mut *self.tables.write(), tables);
+        drop(alone);
+        // Files that were merged go with it: here, where nobody waits for that.
+        drop(before);
     }
 
-    /// Every read goes through a view: the key space's own reads see the keys of a batch as they arrive one by one (E1).
-    fn read_at(&self, view: &fjall::Snapshot, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let value = view.get(&self.keyspace, key).map_err(not_read)?;
-        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    /// Writes these changes, which ascend, as tables that appear all at once.
+    fn ingest(
+        &self,
+        changes: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EngineError>>,
+    ) -> Result<(), EngineError> {
+        self.merging.room(|| self.tree.l0_run_count() < limits::FJALL_RUNS_MAX)?;
+        let failed = |error| self.merging.fail(not_written(error));
+        let mut tables = self.tree.ingestion().map_err(failed)?;
+        let mut pace = self.pacing.pace();
+        for change in changes {
+            let (key, value) = change?;
+            let written = match &value {
+                Some(value) => tables.write(key.as_ref(), value.as_ref()),
+                None => tables.write_tombstone(key.as_ref()),
+            };
+            written.and_then(|()| pace.written(key.len() + value.map_or(0, |value| value.len()))).map_err(failed)?;
+        }
+        tables.finish().map_err(failed)?;
+        self.publish();
+        self.merging.want();
+        Ok(())
     }
 }
 
 impl Engine for FjallEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.files.read_at(&self.files.database.snapshot(), key)
+        self.files.tables.read().get(key)
     }
 
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError> {
-        if range.is_empty() {
-            return Ok(Box::new(std::iter::empty()));
-        }
-        let (view, start) = (self.files.database.snapshot(), range.start().clone());
-        let rows = match range.end() {
-            Some(end) => view.range(&self.files.keyspace, start..end.clone()),
-            None => view.range(&self.files.keyspace, start..),
-        };
-        Ok(Box::new(rows.map(row)))
+        Ok(self.files.tables.read().scan(range))
     }
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
-        let mut writes = fjall::OwnedWriteBatch::with_capacity(self.files.database.clone(), batch.len())
-            .durability(Some(fjall::PersistMode::Buffer));
-        for (key, value) in batch.changes() {
-            match value {
-                Some(value) => writes.insert(&self.files.keyspace, key.as_ref(), value.as_ref()),
-                None => writes.remove(&self.files.keyspace, key.as_ref()),
-            }
-        }
-        // fjall poisons itself when this fails, and refuses every later write (E4).
-        writes.commit().map_err(not_written)?;
-        // Behind the batch, which has asked the worker to write out what is too large by now.
-        self.files.room().map_err(not_written)
+        if batch.is_empty() { Ok(()) } else { self.files.ingest(batch.into_iter().map(Ok)) }
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
-        let view = self.files.database.snapshot();
-        Ok(Box::new(FjallSnapshot { view, files: Arc::clone(&self.files) }))
+        let tables = Arc::clone(&self.files.tables.read());
+        Ok(Box::new(FjallSnapshot { tables, files: Arc::clone(&self.files) }))
     }
 
     fn load_sorted(&self, rows: LoadRows<'_>, finish: Batch) -> Result<u64, EngineError> {
-        if !self.files.keyspace.is_empty().map_err(not_read)? {
+        if self.scan(&KeyRange::all())?.next().transpose()?.is_some() {
             return Err(EngineError::NotEmpty);
         }
-        let mut tables = self.files.keyspace.start_ingestion().map_err(not_written)?;
         let mut order = Ascending::new();
         let mut loaded = 0;
-        for row in rows {
+        self.files.ingest(rows.map(|row| {
             let (key, value) = row?;
             order.admit(&key)?;
-            tables.write(key.as_ref(), value.as_ref()).map_err(not_written)?;
             loaded += 1;
-        }
-        tables.finish().map_err(not_written)?;
+            Ok((key, Some(value)))
+        }))?;
+        // While they are alone, the tables are moved to the last level as they are; else all of them would be written again.
+        self.files.merging.room(|| false)?;
         self.write(finish)?;
         Ok(loaded)
     }
 
     fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.files.database.disk_space().map_err(not_read)
+        Ok(self.files.tables.read().bytes)
+    }
+
+    /// Every few tables, however small, have the first level written again: the larger that is, the fewer there should be.
+    fn flush_at(&self) -> FlushAt {
+        let age_ms = self.files.tables.read().bytes / limits::FJALL_BYTES_PER_FLUSH_MS;
+        let age = Duration::from_millis(age_ms.clamp(limits::OVERLAY_FLUSH_MS, limits::FJALL_FLUSH_MS_MAX));
+        FlushAt { bytes: limits::FJALL_FLUSH_BYTES, age }
     }
 
     fn retire(&self) {
@@ -150,103 +205,50 @@ impl Engine for FjallEngine {
 }
 
 struct FjallSnapshot {
-    view: fjall::Snapshot,
+    tables: Arc<Tables>,
     files: Arc<Files>,
 }
 
 impl EngineSnapshot for FjallSnapshot {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.files.read_at(&self.view, key)
+        self.tables.get(key)
     }
 
     fn into_scan(self: Box<Self>) -> Result<Scan<'static>, EngineError> {
-        let rows = self.view.iter(&self.files.keyspace);
-        // The rows keep the view, and the files must outlive both.
+        // The rows keep their tables, and the directory must outlive both.
         let files = self.files;
-        Ok(Box::new(rows.map(move |guard| {
+        Ok(Box::new(self.tables.scan(&KeyRange::all()).inspect(move |_| {
             let _held = &files;
-            row(guard)
         })))
     }
 }
 
-/// Copied out of the block it lies in: a slice would keep the whole block in memory for as long as the row is held.
-fn row(guard: Guard) -> Result<Row, EngineError> {
-    let (key, value) = guard.into_inner().map_err(not_read)?;
-    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
-}
-
-fn not_opened(error: fjall::Error) -> EngineError {
-    match error {
-        fjall::Error::Locked => EngineError::Locked { engine: NAME },
-        error => EngineError::Damaged { engine: NAME, reason: error.to_string() },
+/// The tree writes a checksum of its list of tables and never reads it: with one wrong bit there it opens without a whole
+/// level, and every record in that one would be new again.
+fn check_list(path: &Path) -> io::Result<()> {
+    if path.join("keyspaces").exists() {
+        return Err(io::Error::other("an earlier release wrote it, with a journal; a node builds it again"));
     }
+    let current = match fs::read(path.join(lsm_tree::file::CURRENT_VERSION_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        current => current?,
+    };
+    let damaged = || io::Error::other("its list of tables does not fit its checksum");
+    let (number, checksum) = current.split_first_chunk::<8>().ok_or_else(damaged)?;
+    let mut list = fs::File::open(path.join(format!("v{}", u64::from_le_bytes(*number))))?;
+    let mut summed = ChecksummedWriter::new(io::sink());
+    io::copy(&mut list, &mut summed)?;
+    if checksum.starts_with(&summed.checksum().into_u128().to_le_bytes()) { Ok(()) } else { Err(damaged()) }
 }
 
-fn not_read(error: fjall::Error) -> EngineError {
+fn not_opened(error: impl std::fmt::Display) -> EngineError {
+    EngineError::Damaged { engine: NAME, reason: error.to_string() }
+}
+
+fn not_read(error: lsm_tree::Error) -> EngineError {
     EngineError::Read { engine: NAME, source: EngineCause::new(error) }
 }
 
-fn not_written(error: fjall::Error) -> EngineError {
-    match error {
-        fjall::Error::Poisoned => EngineError::Stopped { engine: NAME },
-        error => EngineError::Write { engine: NAME, source: EngineCause::new(error) },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const BATCH_BYTES: usize = 4 << 20;
-
-    /// So many batches. The keys of each lie among those of all others, and none can be packed.
-    fn batches(count: u64) -> impl Iterator<Item = Batch> {
-        let mut noise = 1_u64;
-        let drawn = std::iter::repeat_with(move || {
-            noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            noise.to_le_bytes()
-        });
-        let value: Bytes = drawn.take(BATCH_BYTES / 64 / 8).flatten().collect();
-        (0..count).map(move |number| {
-            let mut batch = Batch::new();
-            for row in 0..64_u64 {
-                batch.put(format!("{row:02}-{number:04}"), value.clone());
-            }
-            batch
-        })
-    }
-
-    /// A table is synced at its end, and the log's syncs wait behind that.
-    #[test]
-    fn merged_tables_are_small() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = dir.path().join("store");
-        let engine = FjallEngine::open(&store).unwrap();
-        let tables = store.join("keyspaces/1/tables");
-        for batch in batches(8 * FJALL_MEMTABLE_BYTES / BATCH_BYTES as u64) {
-            engine.write(batch).unwrap();
-            // Else what is written out would be as large as what has come meanwhile.
-            while engine.files.database.write_buffer_size() > FJALL_MEMTABLE_BYTES {
-                std::thread::sleep(FJALL_LOOK);
-            }
-            let files = std::fs::read_dir(&tables).unwrap().map(|file| file.unwrap());
-            // One that is gone by now was merged.
-            let largest = files.filter_map(|file| Some(file.metadata().ok()?.len())).max().unwrap_or(0);
-            assert!(largest <= FJALL_TABLE_BYTES + 2 * BATCH_BYTES as u64, "a table of {largest} bytes");
-        }
-    }
-
-    /// What comes faster than tables are merged must not pile up in memory.
-    #[test]
-    fn memtables_are_bounded_while_tables_are_merged() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = FjallEngine::open(&dir.path().join("store")).unwrap();
-        let count = 3 * FJALL_MEMTABLES_BYTES_MAX / BATCH_BYTES as u64;
-        for (number, batch) in batches(count).enumerate() {
-            engine.write(batch).unwrap();
-            let held = engine.files.database.write_buffer_size();
-            assert!(held <= FJALL_MEMTABLES_BYTES_MAX + 2 * BATCH_BYTES as u64, "{held} bytes after batch {number}");
-        }
-    }
+fn not_written(error: lsm_tree::Error) -> EngineError {
+    EngineError::Write { engine: NAME, source: EngineCause::new(error) }
 }

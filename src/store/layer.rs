@@ -1,21 +1,22 @@
-//! A layer of the write-behind overlay: what changed since the last flush, in the types that apply works with. Nothing is
-//! encoded before a flush, and then only the last value of each key.
+//! A layer of the write-behind overlay: what changed since the last flush. Only the last value of each key is written.
 
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use foldhash::fast::RandomState;
 
+use super::{engine::Batch, heads::Heads};
 use crate::{
     id::{KeyedHash, Position, Tenant, Time},
+    limits,
     records::{
         codec,
         command::{RecordRef, Sealed, Token},
         keys::StoreKey,
-        record::{Head, Row},
+        record::Row,
         state::{Counters, Deadline, SinceList},
     },
 };
@@ -30,10 +31,9 @@ pub(super) struct Slot<V> {
     pub is_new: bool,
 }
 
-/// A place in the since index, ordered as its key.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A place in a tenant's part of the since index, ordered as its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct SincePlace {
-    pub tenant: Tenant,
     pub list: SinceList,
     pub at: Time,
     pub operation: KeyedHash,
@@ -42,11 +42,11 @@ pub(super) struct SincePlace {
 
 impl SincePlace {
     pub fn new(list: SinceList, at: Time, of: &RecordRef) -> Self {
-        Self { tenant: of.tenant.clone(), list, at, operation: of.operation, record: of.record }
+        Self { list, at, operation: of.operation, record: of.record }
     }
 
-    pub fn of(&self) -> RecordRef {
-        RecordRef { tenant: self.tenant.clone(), operation: self.operation, record: self.record }
+    pub fn of(&self, tenant: &Tenant) -> RecordRef {
+        RecordRef { tenant: tenant.clone(), operation: self.operation, record: self.record }
     }
 }
 
@@ -56,12 +56,13 @@ pub(super) type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
 /// What changed since the last flush.
 #[derive(Debug, Default)]
 pub(super) struct Layer {
-    pub heads: Map<RecordRef, Option<Arc<Head>>>,
+    pub heads: Heads,
     pub bodies: Map<RecordRef, Option<Sealed>>,
     pub rows: Map<(RecordRef, u8), Option<Arc<Row>>>,
-    pub counters: Map<(Tenant, Option<KeyedHash>), Counters>,
+    pub counters: Map<Tenant, Map<Option<KeyedHash>, Counters>>,
     pub deadlines: BTreeMap<(Time, RecordRef), Slot<Deadline>>,
-    pub since: BTreeMap<SincePlace, Slot<Position>>,
+    /// In no order: nearly all of them are removed again before anybody lists them.
+    pub since: Map<Tenant, Map<SincePlace, Slot<Position>>>,
     pub audit: Map<(Option<Tenant>, u64), Option<Bytes>>,
     pub policies: Map<(Tenant, Option<KeyedHash>), Option<Bytes>>,
     pub tenants: Map<Tenant, ()>,
@@ -77,20 +78,55 @@ pub(super) struct Layer {
 /// Memory of an entry beside its value, bytes: key, map and pointers, rounded up.
 pub(super) const ENTRY_BYTES: usize = 160;
 
-/// Room made for an encoded head at most, bytes: with a body inside it takes little more than this.
-const HEAD_ROOM_MAX: usize = 2 << 10;
+/// Puts a slot at this entry of a map, ordered or not, and keeps count of the memory that it takes.
+macro_rules! put_slot {
+    ($map:ident, $entry:expr, $slot:expr, $bytes:expr) => {{
+        use std::collections::$map::Entry;
+        let Slot { value, is_new } = $slot;
+        match $entry {
+            Entry::Vacant(place) => {
+                place.insert(Slot { is_new: is_new && value.is_some(), value });
+                $bytes += ENTRY_BYTES;
+            }
+            Entry::Occupied(place) if value.is_none() && place.get().is_new => {
+                place.remove();
+                $bytes -= ENTRY_BYTES;
+            }
+            Entry::Occupied(mut place) => place.get_mut().value = value,
+        }
+    }};
+}
 
-/// Puts an entry into an ordered index of a layer.
-pub(super) fn put_slot<K: Ord, V>(index: &mut BTreeMap<K, Slot<V>>, key: K, value: Option<V>, is_new: bool) {
-    use std::collections::btree_map::Entry;
-    match index.entry(key) {
-        Entry::Vacant(place) => {
-            place.insert(Slot { is_new: is_new && value.is_some(), value });
+fn of_all<K, V>(tenants: &Map<Tenant, Map<K, V>>) -> impl Iterator<Item = (&Tenant, &K, &V)> {
+    tenants.iter().flat_map(|(tenant, own)| own.iter().map(move |(key, value)| (tenant, key, value)))
+}
+
+/// A batch in the making. Its keys and small values lie side by side in chunks, instead of in an allocation each.
+struct Packing {
+    changes: Vec<(Bytes, Option<Bytes>)>,
+    chunk: BytesMut,
+    scratch: Vec<u8>,
+}
+
+impl Packing {
+    fn packed(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+        self.scratch.clear();
+        encode(&mut self.scratch);
+        if self.chunk.capacity() < self.scratch.len() {
+            self.chunk = BytesMut::with_capacity(limits::OVERLAY_CHUNK_BYTES.max(self.scratch.len()));
         }
-        Entry::Occupied(place) if value.is_none() && place.get().is_new => {
-            place.remove();
-        }
-        Entry::Occupied(mut place) => place.get_mut().value = value,
+        self.chunk.extend_from_slice(&self.scratch);
+        self.chunk.split().freeze()
+    }
+
+    fn add_encoded(&mut self, key: StoreKey, value: Option<Bytes>) {
+        let key = self.packed(|bytes| key.encode_onto(bytes));
+        self.changes.push((key, value));
+    }
+
+    fn add(&mut self, key: StoreKey, value: Option<&impl bincode::Encode>) {
+        let value = value.map(|value| self.packed(|bytes| codec::encode_onto(value, bytes)));
+        self.add_encoded(key, value);
     }
 }
 
@@ -99,43 +135,52 @@ impl Layer {
         self.bytes == 0
     }
 
-    /// The last value of every key that changed, with those of `others`, in key order; none where it is removed.
-    pub fn changes(&self, others: Changes) -> Changes {
-        let mut changes: Changes = Vec::with_capacity(self.heads.len() + self.deadlines.len() + others.len() + 64);
-        changes.extend(others);
-        let mut add = |key: StoreKey, value: Option<Bytes>| changes.push((key.encode(), value));
-        for (record, head) in &self.heads {
-            // What a head counts for is more than it takes, but for a body of its own.
-            let encoded = |head: &Arc<Head>| codec::encode_in(&**head, (head.bytes() as usize).min(HEAD_ROOM_MAX));
-            add(StoreKey::Head(record.clone()), head.as_ref().map(encoded));
+    pub fn put_deadline(&mut self, at: Time, record: &RecordRef, slot: Slot<Deadline>) {
+        put_slot!(btree_map, self.deadlines.entry((at, record.clone())), slot, self.bytes);
+    }
+
+    pub fn put_since(&mut self, tenant: &Tenant, place: SincePlace, swept: Option<Position>) {
+        let own = match self.since.get_mut(tenant) {
+            Some(own) => own,
+            None => self.since.entry(tenant.clone()).or_default(),
+        };
+        put_slot!(hash_map, own.entry(place), Slot { value: swept, is_new: true }, self.bytes);
+    }
+
+    /// The last value of every key that changed, with those of `others`.
+    pub fn batch(&self, others: &Changes) -> Batch {
+        let most = self.heads.records().len() + self.deadlines.len() + others.len() + 1024;
+        let mut all = Packing { changes: Vec::with_capacity(most), chunk: BytesMut::new(), scratch: Vec::new() };
+        for (record, head) in self.heads.encoded() {
+            all.add_encoded(StoreKey::Head(record.clone()), head);
         }
         for (record, body) in &self.bodies {
-            add(StoreKey::Body(record.clone()), body.as_ref().map(codec::encode));
-        }
-        for ((record, slot), row) in &self.rows {
-            add(StoreKey::Row(record.clone(), *slot), row.as_ref().map(|row| codec::encode(&**row)));
-        }
-        for ((tenant, operation), counters) in &self.counters {
-            let kept = (*counters != Counters::default()).then(|| codec::encode(counters));
-            add(StoreKey::Counters(tenant.clone(), *operation), kept);
+            all.add_encoded(StoreKey::Body(record.clone()), body.as_ref().map(codec::encode));
         }
         for ((at, record), slot) in &self.deadlines {
-            add(StoreKey::Deadline(*at, record.clone()), slot.value.as_ref().map(codec::encode));
+            all.add(StoreKey::Deadline(*at, record.clone()), slot.value.as_ref());
         }
-        for (place, slot) in &self.since {
-            add(StoreKey::Since(place.list, place.at, place.of()), slot.value.as_ref().map(codec::encode));
+        for (tenant, place, slot) in of_all(&self.since) {
+            all.add(StoreKey::Since(place.list, place.at, place.of(tenant)), slot.value.as_ref());
+        }
+        for (tenant, operation, counters) in of_all(&self.counters) {
+            let kept = Some(counters).filter(|counters| **counters != Counters::default());
+            all.add(StoreKey::Counters(tenant.clone(), *operation), kept);
+        }
+        for ((record, slot), row) in &self.rows {
+            all.add(StoreKey::Row(record.clone(), *slot), row.as_deref());
         }
         for ((chain, sequence), row) in &self.audit {
-            add(StoreKey::Audit(chain.clone(), *sequence), row.clone());
+            all.add_encoded(StoreKey::Audit(chain.clone(), *sequence), row.clone());
         }
         for ((tenant, operation), level) in &self.policies {
-            add(StoreKey::Policy(tenant.clone(), *operation), level.clone());
+            all.add_encoded(StoreKey::Policy(tenant.clone(), *operation), level.clone());
         }
         for (id, token) in &self.tokens {
-            add(StoreKey::Token(*id), token.as_ref().map(|token| codec::encode(&**token)));
+            all.add(StoreKey::Token(*id), token.as_deref());
         }
-        changes.extend(self.keys.iter().map(|(key, value)| (key.clone(), value.clone())));
-        changes.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        changes
+        let encoded = self.keys.iter().chain(others.iter().map(|(key, value)| (key, value)));
+        all.changes.extend(encoded.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())));
+        all.changes.into()
     }
 }

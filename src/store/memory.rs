@@ -1,9 +1,14 @@
 //! An engine that holds everything in memory: for the simulation and for tests. It has no files, no threads and no order of
 //! its own that could differ from run to run.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    ops::Bound,
+    sync::Arc,
+};
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 
 use super::engine::{Ascending, Batch, Engine, EngineError, EngineSnapshot, KeyRange, LoadRows, Row, Scan};
@@ -16,6 +21,8 @@ type Map = BTreeMap<Bytes, Bytes>;
 pub struct MemoryEngine {
     /// Copied as a whole by the first write after a view was taken, and only then.
     map: RwLock<Arc<Map>>,
+    /// Its keys once more, never iterated: most look-ups are for a key that is absent, and need not walk down the tree.
+    keys: RwLock<HashSet<Bytes, RandomState>>,
 }
 
 impl MemoryEngine {
@@ -27,7 +34,8 @@ impl MemoryEngine {
 
 impl Engine for MemoryEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.map.read().get(key).cloned())
+        let map = self.map.read();
+        Ok(if self.keys.read().contains(key) { map.get(key).cloned() } else { None })
     }
 
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError> {
@@ -36,12 +44,17 @@ impl Engine for MemoryEngine {
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
         let mut map = self.map.write();
-        let map = Arc::make_mut(&mut map);
+        let (map, mut keys) = (Arc::make_mut(&mut map), self.keys.write());
         for (key, value) in batch {
-            match value {
-                Some(value) => map.insert(key, value),
-                None => map.remove(&key),
-            };
+            if let Some(value) = value {
+                // Copies: a slice would keep all of its chunk.
+                let key = Bytes::copy_from_slice(&key);
+                keys.insert(key.clone());
+                map.insert(key, Bytes::copy_from_slice(&value));
+            } else {
+                keys.remove(&key);
+                map.remove(&key);
+            }
         }
         Ok(())
     }
@@ -63,6 +76,7 @@ impl Engine for MemoryEngine {
         for row in rows {
             let (key, value) = row?;
             order.admit(&key)?;
+            self.keys.write().insert(key.clone());
             Arc::make_mut(&mut self.map.write()).insert(key, value);
             loaded += 1;
         }

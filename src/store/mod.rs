@@ -12,6 +12,7 @@ pub mod directory;
 pub mod dump;
 pub mod engine;
 pub mod fjall;
+mod heads;
 mod layer;
 pub mod memory;
 pub mod overlay;

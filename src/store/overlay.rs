@@ -1,11 +1,11 @@
 //! The replicated state over an engine: an overlay in memory that takes all writes, and the engine behind it. Reads look
 //! in the active layer, in the one that is being flushed, then in the engine.
 
+mod ordered;
+
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     fmt::Display,
-    iter::Peekable,
-    ops::Bound,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -18,15 +18,16 @@ use parking_lot::Mutex;
 
 use super::{
     engine::{Engine, EngineError, KeyRange},
-    layer::{Changes, ENTRY_BYTES, Layer, SincePlace, put_slot},
+    layer::{Changes, ENTRY_BYTES, Layer, SincePlace, Slot},
 };
 use crate::{
     fatal,
     id::{KeyedHash, Position, Tenant, Time},
     limits,
     records::{
+        answer::Applied,
         codec::{self, CodecError},
-        command::{RecordRef, Sealed, Token},
+        command::{Entry, RecordRef, Sealed, Token},
         keys::{self, META_ENABLED, META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
         policy::PolicyLevel,
         record::{Head, Row},
@@ -34,9 +35,6 @@ use crate::{
         state::{AuditRow, Counters, Deadline, Ended, Event, Globals, SinceList, State, TenantState},
     },
 };
-
-/// A part of the deadline index, in its order: none where an entry was removed.
-type Source<'a> = Box<dyn Iterator<Item = ((Time, RecordRef), Option<Deadline>)> + 'a>;
 
 /// The state in memory and the engine behind it.
 pub struct Overlay {
@@ -61,6 +59,8 @@ pub struct Overlay {
     /// be looked for in the engine again when it is applied. Only a flush brings heads into the engine, only of records
     /// that stand in a layer, and whoever enters a layer leaves this set.
     absent: Mutex<HashSet<RecordRef, RandomState>>,
+    /// Whether an entry is being applied: what is found absent then is not looked for again.
+    is_applying: bool,
     /// Up to where the heads of a closed tenant were removed: nothing comes before it any more.
     emptied_to: Option<RecordRef>,
     pub(super) touched: Vec<RecordRef>,
@@ -158,6 +158,7 @@ impl Overlay {
                 record: KeyedHash([0; 16]),
             },
             absent: Mutex::default(),
+            is_applying: false,
             emptied_to: None,
             touched: Vec::new(),
             events: Vec::new(),
@@ -165,13 +166,22 @@ impl Overlay {
         })
     }
 
+    /// Applies an entry.
+    pub(super) fn apply(&mut self, entry: &Entry) -> Vec<Applied> {
+        self.is_applying = true;
+        let answers = crate::records::apply(self, entry);
+        self.is_applying = false;
+        answers
+    }
+
+    /// Whether enough has changed for a flush, and none is under way.
+    pub fn is_flush_due(&self) -> bool {
+        self.flushing.is_none() && self.active.bytes >= self.engine.flush_at().bytes
+    }
+
     /// Everything that a flush writes: the layer's changes, and the small state as of the same moment.
     pub(super) fn start_flush(&mut self) -> (Arc<Layer>, Changes) {
-        // The next layer becomes about as large: its map need not grow step by step.
-        let next = Layer {
-            heads: HashMap::with_capacity_and_hasher(self.active.heads.len(), RandomState::default()),
-            ..Layer::default()
-        };
+        let next = Layer { heads: self.active.heads.next(), ..Layer::default() };
         let layer = Arc::new(std::mem::replace(&mut self.active, next));
         self.flushing = Some(Arc::clone(&layer));
         let mut small = vec![(StoreKey::Meta(META_GLOBALS.into()).encode(), Some(codec::encode(&self.globals)))];
@@ -200,165 +210,6 @@ impl Overlay {
 
     fn stored<T: bincode::Decode<()>>(&self, key: &StoreKey) -> Option<T> {
         read(self.engine.get(&key.encode())).map(|bytes| decoded(&bytes))
-    }
-
-    /// The first time at which something is due, if anything ever is.
-    pub fn next_due(&self) -> Option<Time> {
-        self.first_due(Time(u64::MAX), 1).into_iter().next().map(|(at, ..)| at)
-    }
-
-    /// The entries of the deadline index up to `now`, oldest first, at most `max`.
-    fn first_due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
-        let from = self.due_from.load(Ordering::Relaxed);
-        let mut sources: Vec<Peekable<Source<'_>>> = Vec::new();
-        for layer in self.layers() {
-            let mut entries = layer.deadlines.range((Time(from), self.lowest.clone())..).peekable();
-            if entries.peek().is_some_and(|((at, _), _)| *at <= now) {
-                let entries: Source<'_> = Box::new(entries.map(|(key, slot)| (key.clone(), slot.value)));
-                sources.push(entries.peekable());
-            }
-        }
-        let engine_from = self.engine_due_from.load(Ordering::Relaxed).max(from);
-        if engine_from <= now.0 {
-            let mut entries = self.engine_deadlines(engine_from).peekable();
-            let first = entries.peek().map_or(u64::MAX, |((at, _), _)| at.0);
-            self.engine_due_from.store(first, Ordering::Relaxed);
-            if first <= now.0 {
-                sources.push(entries);
-            }
-        }
-        let mut due = Vec::new();
-        while due.len() < max {
-            let heads = sources.iter_mut().filter_map(|source| source.peek().map(|(key, _)| key));
-            let Some(first) = heads.min().filter(|(at, _)| *at <= now).cloned() else { break };
-            // The newest layer comes first and decides; the others' entries at this place are older.
-            let mut newest = None;
-            for source in &mut sources {
-                if source.peek().is_some_and(|(key, _)| *key == first) {
-                    let entry = source.next().map(|(_, value)| value);
-                    newest = newest.or(entry);
-                }
-            }
-            if let Some(deadline) = newest.flatten() {
-                due.push((first.0, first.1, deadline));
-            }
-        }
-        due
-    }
-
-    fn engine_deadlines(&self, from: u64) -> Source<'_> {
-        let mut start = vec![keys::DEADLINES];
-        start.extend_from_slice(&from.to_be_bytes());
-        let scan = read(self.engine.scan(&KeyRange::new(start, vec![keys::DEADLINES + 1])));
-        Box::new(scan.map(|row| {
-            let (key, value) = read(row);
-            match decoded_key(&key) {
-                StoreKey::Deadline(at, record) => ((at, record), Some(decoded(&value))),
-                _ => end("the store can't be read", "another key stands in the deadline index"),
-            }
-        }))
-    }
-
-    /// Up to `max` heads of a tenant (of one operation of it) behind `after`, in the order of their keys.
-    pub fn heads(
-        &self,
-        tenant: &Tenant,
-        operation: Option<KeyedHash>,
-        after: Option<&RecordRef>,
-        max: usize,
-    ) -> Vec<(RecordRef, Arc<Head>)> {
-        let wanted = |record: &RecordRef| {
-            record.tenant == *tenant
-                && operation.is_none_or(|operation| record.operation == operation)
-                && after.is_none_or(|after| record > after)
-        };
-        let mut newer: BTreeMap<RecordRef, Option<Arc<Head>>> = BTreeMap::new();
-        let layers: Vec<&Layer> = self.layers().collect();
-        for layer in layers.iter().rev() {
-            let changed = layer.heads.iter().filter(|(record, _)| wanted(record));
-            newer.extend(changed.map(|(record, head)| (record.clone(), head.clone())));
-        }
-        let mut range = KeyRange::prefix(keys::tenant_prefix(keys::HEADS, tenant, operation));
-        if let Some(after) = after {
-            range = range.after(&StoreKey::Head(after.clone()).encode());
-        }
-        let mut found = Vec::new();
-        let mut newer = newer.into_iter().peekable();
-        for row in read(self.engine.scan(&range)) {
-            let (key, value) = read(row);
-            let StoreKey::Head(record) = decoded_key(&key) else { break };
-            while let Some((earlier, head)) = newer.next_if(|(earlier, _)| *earlier < record) {
-                found.extend(head.map(|head| (earlier, head)));
-            }
-            match newer.next_if(|(same, _)| *same == record) {
-                Some((_, head)) => found.extend(head.map(|head| (record, head))),
-                None => found.push((record, Arc::new(decoded(&value)))),
-            }
-            if found.len() >= max {
-                break;
-            }
-        }
-        if found.len() < max {
-            found.extend(newer.filter_map(|(record, head)| Some((record, head?))));
-        }
-        found.truncate(max);
-        found
-    }
-
-    /// Up to `max` records of a list of the since index behind `after`, oldest first, each with the position of the sweep
-    /// that wrote down its lapse.
-    pub fn since(
-        &self,
-        tenant: &Tenant,
-        list: SinceList,
-        after: Option<(Time, &RecordRef)>,
-        max: usize,
-    ) -> Vec<(Time, RecordRef, Position)> {
-        let prefix = keys::since_prefix(tenant, list);
-        let mut range = KeyRange::prefix(prefix);
-        let first = match after {
-            Some((at, record)) => {
-                range = range.after(&StoreKey::Since(list, at, record.clone()).encode());
-                Bound::Excluded(SincePlace::new(list, at, record))
-            }
-            None => Bound::Included(SincePlace {
-                tenant: tenant.clone(),
-                list,
-                at: Time(0),
-                operation: KeyedHash([0; 16]),
-                record: KeyedHash([0; 16]),
-            }),
-        };
-        let mut newer: BTreeMap<SincePlace, Option<Position>> = BTreeMap::new();
-        let layers: Vec<&Layer> = self.layers().collect();
-        // Removed entries hide the engine's: as many more of the engine's are looked at.
-        for layer in layers.iter().rev() {
-            let entries = layer.since.range((first.clone(), Bound::Unbounded));
-            let listed = entries.take_while(|(place, _)| place.tenant == *tenant && place.list == list);
-            newer.extend(listed.map(|(place, slot)| (place.clone(), slot.value)));
-        }
-        let mut found = Vec::new();
-        let mut newer = newer.into_iter().peekable();
-        for row in read(self.engine.scan(&range)) {
-            let (key, value) = read(row);
-            let StoreKey::Since(_, at, record) = decoded_key(&key) else { break };
-            let place = SincePlace::new(list, at, &record);
-            while let Some((earlier, swept)) = newer.next_if(|(earlier, _)| *earlier < place) {
-                found.extend(swept.map(|swept| (earlier.at, earlier.of(), swept)));
-            }
-            match newer.next_if(|(same, _)| *same == place) {
-                Some((_, swept)) => found.extend(swept.map(|swept| (at, record, swept))),
-                None => found.push((at, record, decoded(&value))),
-            }
-            if found.len() >= max {
-                break;
-            }
-        }
-        if found.len() < max {
-            found.extend(newer.filter_map(|(place, swept)| Some((place.at, place.of(), swept?))));
-        }
-        found.truncate(max);
-        found
     }
 
     /// All rows of a record's history, by slot.
@@ -432,11 +283,11 @@ impl State for Overlay {
 
     fn head(&self, record: &RecordRef) -> Option<Arc<Head>> {
         match self.layers().find_map(|layer| layer.heads.get(record)) {
-            Some(head) => head.clone(),
+            Some(head) => head,
             None if self.absent.lock().contains(record) => None,
             None => {
                 let head = self.stored(&StoreKey::Head(record.clone())).map(Arc::new);
-                if head.is_none() {
+                if head.is_none() && !self.is_applying {
                     let mut absent = self.absent.lock();
                     if absent.len() >= limits::OVERLAY_ABSENT_MAX {
                         absent.clear();
@@ -450,8 +301,7 @@ impl State for Overlay {
 
     fn put_head(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
         self.absent.get_mut().remove(record);
-        self.active.bytes += ENTRY_BYTES + head.as_ref().map_or(0, |head| head.bytes() as usize);
-        self.active.heads.insert(record.clone(), head);
+        self.active.heads.put(record, head, &mut self.active.bytes);
         self.touch(record);
     }
 
@@ -494,21 +344,19 @@ impl State for Overlay {
     }
 
     fn counters(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> Counters {
-        let place = (tenant.clone(), operation);
-        match self.layers().find_map(|layer| layer.counters.get(&place)) {
+        match self.layers().find_map(|layer| layer.counters.get(tenant)?.get(&operation)) {
             Some(counters) => *counters,
-            None => self.stored(&StoreKey::Counters(place.0, operation)).unwrap_or_default(),
+            None => self.stored(&StoreKey::Counters(tenant.clone(), operation)).unwrap_or_default(),
         }
     }
 
     fn count(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, more: Counters, less: Counters) {
-        let place = (tenant.clone(), operation);
-        if let Some(counters) = self.active.counters.get_mut(&place) {
+        if let Some(counters) = self.active.counters.get_mut(tenant).and_then(|own| own.get_mut(&operation)) {
             *counters = counters.changed(more, less);
             return;
         }
         let counters = self.counters(tenant, operation).changed(more, less);
-        self.active.counters.insert(place, counters);
+        self.active.counters.entry(tenant.clone()).or_default().insert(operation, counters);
         self.active.bytes += ENTRY_BYTES;
     }
 
@@ -522,10 +370,10 @@ impl State for Overlay {
 
     fn put_deadline(&mut self, at: Time, record: &RecordRef, deadline: Option<Deadline>, is_new: bool) {
         if deadline.is_some() {
-            self.due_from.fetch_min(at.0, Ordering::Relaxed);
+            let from = self.due_from.get_mut();
+            *from = at.0.min(*from);
         }
-        self.active.bytes += ENTRY_BYTES;
-        put_slot(&mut self.active.deadlines, (at, record.clone()), deadline, is_new);
+        self.active.put_deadline(at, record, Slot { value: deadline, is_new });
     }
 
     fn due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
@@ -540,8 +388,7 @@ impl State for Overlay {
     }
 
     fn put_since(&mut self, list: SinceList, at: Time, record: &RecordRef, swept: Option<Position>) {
-        self.active.bytes += ENTRY_BYTES;
-        put_slot(&mut self.active.since, SincePlace::new(list, at, record), swept, swept.is_some());
+        self.active.put_since(&record.tenant, SincePlace::new(list, at, record), swept);
     }
 
     fn audit_row(&self, chain: Option<&Tenant>, sequence: u64) -> Option<Arc<AuditRow>> {

@@ -19,7 +19,7 @@ use std::{
     io,
     path::Path,
     sync::{Arc, OnceLock, atomic::AtomicBool},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bincode::{Decode, Encode};
@@ -40,7 +40,6 @@ use crate::{
     id::{Position, Time},
     limits,
     records::{
-        self,
         answer::Applied,
         audit,
         codec::{self, Blob},
@@ -260,7 +259,7 @@ impl Records {
     /// Applies an entry (none: a blank or membership entry, which only moves the mark).
     pub fn apply(&self, mark: Mark, entry: Option<&Entry>) -> Vec<Applied> {
         let mut inner = self.inner.write();
-        let answers = entry.map_or_else(Vec::new, |entry| records::apply(&mut inner.overlay, entry));
+        let answers = entry.map_or_else(Vec::new, |entry| inner.overlay.apply(entry));
         inner.mark = mark;
         if let (Some(observer), Some(entry)) = (self.observer.get(), entry) {
             observer.applied(entry, &answers, inner.overlay.globals().position);
@@ -272,7 +271,7 @@ impl Records {
                 listener.applied(touched, events, &inner.overlay);
             }
         }
-        let is_due = inner.overlay.active.bytes >= limits::OVERLAY_FLUSH_BYTES && inner.overlay.flushing.is_none();
+        let is_due = inner.overlay.is_flush_due();
         drop(inner);
         if is_due {
             self.want_flush();
@@ -374,15 +373,8 @@ impl Records {
     fn write(&self, Unfinished { layer, small, .. }: &Unfinished) -> Result<(), EngineError> {
         let engine = Arc::clone(&self.inner.read().overlay.engine);
         let began = Instant::now();
-        let changes = layer.changes(small.clone());
-        let rows = changes.len() as u64;
-        let mut batch = Batch::with_capacity(changes.len());
-        for (key, value) in changes {
-            match value {
-                Some(value) => batch.put(key, value),
-                None => batch.delete(key),
-            }
-        }
+        let batch = layer.batch(small);
+        let rows = batch.len() as u64;
         engine.write(batch)?;
         if let Some(measured) = self.measured.get() {
             measured.flushes.inc();
@@ -460,9 +452,10 @@ impl Records {
     /// ends the process.
     pub fn run_flusher(&self) {
         loop {
+            let pause = self.inner.read().overlay.engine.flush_at().age;
             let mut wanted = self.wanted.lock();
             if !wanted.is_wanted && !wanted.is_over {
-                self.wake.wait_for(&mut wanted, Duration::from_millis(limits::OVERLAY_FLUSH_MS));
+                self.wake.wait_for(&mut wanted, pause);
             }
             drop(wanted);
             if self.flush_as_wanted() {
@@ -474,7 +467,7 @@ impl Records {
     /// [`Records::run_flusher`] without a thread.
     pub async fn run_flusher_as_task(&self) {
         loop {
-            let pause = Duration::from_millis(limits::OVERLAY_FLUSH_MS);
+            let pause = self.inner.read().overlay.engine.flush_at().age;
             // Too long without a word is as good as one.
             let _ = tokio::time::timeout(pause, self.wake_task.notified()).await;
             if self.flush_as_wanted() {

@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::engine::{Batch, Engine, EngineError, EngineSnapshot, KeyRange, LoadRows, Row, Scan};
+use super::engine::{Batch, Engine, EngineError, EngineSnapshot, FlushAt, KeyRange, LoadRows, Row, Scan};
 
 const MARK: &str = "condemned";
 
@@ -101,6 +101,10 @@ impl<E: Engine> Engine for Watched<E> {
 
     fn room_for(&self, bytes: u64) -> u64 {
         self.engine.room_for(bytes)
+    }
+
+    fn flush_at(&self) -> FlushAt {
+        self.engine.flush_at()
     }
 
     fn settle(&self) {

@@ -282,7 +282,7 @@ fn run(steps: Vec<Step>) {
     let mut apply = |store: &Records, plain: &mut MemoryState, entry: Entry| {
         index += 1;
         let mark = Mark { index, term: 1, node: 1, membership: Bytes::from_static(b"members") };
-        assert_eq!(store.apply(mark, Some(&entry)), records::apply(plain, &entry));
+        assert_eq!(store.apply(mark, Some(&entry)), crate::records::apply(plain, &entry));
     };
     apply(&store, &mut plain, opening());
     for step in steps {
@@ -480,7 +480,7 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
         index += 1;
         let entry = Entry { time: Time(time), commands: commands.into_iter().map(Arc::new).collect() };
         let answers = store.apply(Mark { index, ..Mark::default() }, Some(&entry));
-        assert_eq!(answers, records::apply(&mut plain, &entry));
+        assert_eq!(answers, crate::records::apply(&mut plain, &entry));
     };
     let claim = |n: u8| claim_of(record(n), n, Some(1000));
     apply(1_000_000, opening().commands.iter().map(|command| (**command).clone()).collect());

@@ -329,7 +329,7 @@ mod on_disk {
             drop(engine);
             let path = fs::read_dir(dir.path()).expect("listed").next().expect("one").expect("read").path();
             // The files that say what the rest means: fjall's list of tables, sled's settings.
-            let victim = path.join(if kind == EngineKind::Fjall { "version" } else { "conf" });
+            let victim = path.join(if kind == EngineKind::Fjall { "current" } else { "conf" });
             fs::write(&victim, b"not what was here").expect("overwritten");
             let alone = directory::open(kind, &path).map(|_| ());
             assert!(matches!(alone, Err(EngineError::Damaged { .. })), "{kind}: {alone:?}");
@@ -349,10 +349,14 @@ mod on_disk {
         let rows = numbered((0..20_000).map(|n| (n, n)));
         engines.open_next().expect("opened").load_sorted(&mut rows.into_iter().map(Ok), finish).expect("loaded");
         // The data blocks come first in a table; its index at the end stays whole, so that it opens.
-        let tables = dir.path().join("fjall-00000001/keyspaces/1/tables");
+        let tables = dir.path().join("fjall-00000001/tables");
         for table in fs::read_dir(tables).expect("listed") {
             let path = table.expect("read").path();
             let mut bytes = fs::read(&path).expect("read");
+            // The small one holds what a start reads.
+            if bytes.len() < 10_000 {
+                continue;
+            }
             let flipped = bytes.len() / 4;
             bytes[flipped] ^= 0x10;
             fs::write(&path, bytes).expect("written");

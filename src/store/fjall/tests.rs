@@ -1,0 +1,124 @@
+//! What this engine does beyond what all of them must: it merges.
+
+use std::os::unix::fs::FileExt;
+
+use super::*;
+
+const RUNS: u64 = limits::FJALL_RUNS_MERGED as u64;
+
+/// A batch whose 64 keys lie among those of all others.
+fn batch(number: u64, bytes: usize) -> Batch {
+    let value = Bytes::from(vec![7; bytes / 64]);
+    let mut batch = Batch::new();
+    (0..64).for_each(|row| batch.put(format!("{row:02}-{number:04}"), value.clone()));
+    batch
+}
+
+fn set(engine: &FjallEngine, key: &'static str, value: Option<&'static str>) {
+    let mut batch = Batch::new();
+    match value {
+        Some(value) => batch.put(key, value),
+        None => batch.delete(key),
+    }
+    engine.write(batch).unwrap();
+}
+
+/// Writes enough for all that was written before to be merged, and waits for that.
+fn merge(engine: &FjallEngine) {
+    for number in 0..2 * RUNS {
+        engine.write(batch(number, 640)).unwrap();
+        engine.files.merging.room(|| false).unwrap();
+    }
+}
+
+fn table_bytes(dir: &Path) -> Vec<u64> {
+    fs::read_dir(dir.join("tables")).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).collect()
+}
+
+#[test]
+fn a_read_looks_into_few_tables_and_merged_ones_are_small() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    // The first ones take long to merge; the others come meanwhile.
+    for number in 0..4 * limits::FJALL_RUNS_MAX as u64 {
+        engine.write(batch(number, if number <= RUNS { 6 << 20 } else { 640 })).unwrap();
+        assert!(engine.files.tree.l0_run_count() <= limits::FJALL_RUNS_MAX);
+    }
+    engine.files.merging.room(|| false).unwrap();
+    let tables = table_bytes(dir.path());
+    assert_eq!(tables.len(), engine.files.tree.table_count(), "what was merged is gone");
+    assert!(tables.iter().all(|bytes| *bytes < limits::FJALL_TABLE_BYTES + (1 << 20)), "{tables:?}");
+}
+
+#[test]
+fn what_is_written_after_a_restart_is_the_newer_in_a_merge() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    merge(&engine);
+    set(&engine, "10-changed", Some("old"));
+    set(&engine, "10-removed", Some("old"));
+    drop(engine);
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    set(&engine, "10-changed", Some("new"));
+    set(&engine, "10-removed", None);
+    merge(&engine);
+    assert_eq!(engine.get(b"10-changed").unwrap().unwrap(), "new");
+    assert_eq!(engine.get(b"10-removed").unwrap(), None);
+}
+
+#[test]
+fn a_view_outlives_the_merge_of_its_tables() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    set(&engine, "10-seen", Some("then"));
+    let view = engine.snapshot().unwrap();
+    set(&engine, "10-seen", None);
+    merge(&engine);
+    assert_eq!(view.get(b"10-seen").unwrap().unwrap(), "then");
+    let rows: Vec<_> = view.into_scan().unwrap().map(Result::unwrap).collect();
+    assert_eq!(rows, [("10-seen".into(), "then".into())]);
+    assert_eq!(table_bytes(dir.path()).len(), engine.files.tree.table_count(), "they went with it");
+}
+
+#[test]
+fn a_wrong_bit_in_any_byte_of_any_file_is_damage_or_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    for (key, value) in [("a", Some("1")), ("b", Some("2")), ("b", None)] {
+        set(&engine, key, value);
+        engine.files.merging.room(|| false).unwrap();
+    }
+    drop(engine);
+    let read = || {
+        crate::store::watched::caught(NAME, || {
+            let engine = FjallEngine::open(dir.path())?;
+            let rows = engine.scan(&KeyRange::all())?.collect::<Result<Vec<_>, _>>()?;
+            Ok((engine.get(b"a")?, engine.get(b"b")?, rows))
+        })
+    };
+    let whole = read().unwrap();
+    let paths = ["", "tables"].into_iter().flat_map(|below| fs::read_dir(dir.path().join(below)).unwrap());
+    for path in paths.map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect::<Vec<_>>() {
+        let file = fs::File::options().write(true).open(&path).unwrap();
+        for (at, byte) in (0..).zip(fs::read(&path).unwrap()) {
+            file.write_all_at(&[byte ^ 1], at).unwrap();
+            assert!(read().ok().is_none_or(|found| found == whole), "byte {at} of {}", path.display());
+            file.write_all_at(&[byte], at).unwrap();
+        }
+    }
+    assert_eq!(read().unwrap(), whole);
+}
+
+#[test]
+fn a_merge_that_fails_stops_the_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    engine.write(batch(0, 64 << 10)).unwrap();
+    let table = dir.path().join("tables/0");
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[1000] ^= 1;
+    fs::write(&table, bytes).unwrap();
+    let mut writes = (1..2 * limits::FJALL_RUNS_MAX as u64).map(|number| engine.write(batch(number, 640)));
+    assert!(writes.any(|written| written.is_err()));
+    assert!(writes.all(|written| written.is_err()), "for good");
+}

@@ -1,0 +1,180 @@
+//! What is read in order: the layers and the engine are merged, and the newest decides.
+
+use std::{
+    cmp::Reverse,
+    collections::BinaryHeap,
+    iter::Peekable,
+    sync::{Arc, atomic::Ordering},
+};
+
+use super::{Overlay, decoded, decoded_key, end, read};
+use crate::{
+    id::{KeyedHash, Position, Tenant, Time},
+    records::{
+        command::RecordRef,
+        keys::{self, StoreKey},
+        record::Head,
+        state::{Deadline, SinceList, State},
+    },
+    store::{engine::KeyRange, layer::SincePlace},
+};
+
+/// A part of the deadline index, in its order: none where an entry was removed.
+type Source<'a> = Box<dyn Iterator<Item = ((Time, RecordRef), Option<Deadline>)> + 'a>;
+
+/// Each once, in order. By a heap: a page takes only the first few of tens of thousands.
+fn ascending<T: Ord>(all: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let mut left: BinaryHeap<_> = all.map(Reverse).collect();
+    std::iter::from_fn(move || {
+        let first = left.pop()?;
+        while left.peek() == Some(&first) {
+            left.pop();
+        }
+        Some(first.0)
+    })
+}
+
+impl Overlay {
+    /// The first time at which something is due, if anything ever is.
+    pub fn next_due(&self) -> Option<Time> {
+        self.first_due(Time(u64::MAX), 1).into_iter().next().map(|(at, ..)| at)
+    }
+
+    /// The entries of the deadline index up to `now`, oldest first, at most `max`.
+    pub(super) fn first_due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
+        let from = self.due_from.load(Ordering::Relaxed);
+        let mut sources: Vec<Peekable<Source<'_>>> = Vec::new();
+        for layer in self.layers() {
+            let mut entries = layer.deadlines.range((Time(from), self.lowest.clone())..).peekable();
+            if entries.peek().is_some_and(|((at, _), _)| *at <= now) {
+                let entries: Source<'_> = Box::new(entries.map(|(key, slot)| (key.clone(), slot.value)));
+                sources.push(entries.peekable());
+            }
+        }
+        let engine_from = self.engine_due_from.load(Ordering::Relaxed).max(from);
+        if engine_from <= now.0 {
+            let mut entries = self.engine_deadlines(engine_from).peekable();
+            let first = entries.peek().map_or(u64::MAX, |((at, _), _)| at.0);
+            self.engine_due_from.store(first, Ordering::Relaxed);
+            if first <= now.0 {
+                sources.push(entries);
+            }
+        }
+        let mut due = Vec::new();
+        while due.len() < max {
+            let heads = sources.iter_mut().filter_map(|source| source.peek().map(|(key, _)| key));
+            let Some(first) = heads.min().filter(|(at, _)| *at <= now).cloned() else { break };
+            // The newest layer comes first and decides; the others' entries at this place are older.
+            let mut newest = None;
+            for source in &mut sources {
+                if source.peek().is_some_and(|(key, _)| *key == first) {
+                    let entry = source.next().map(|(_, value)| value);
+                    newest = newest.or(entry);
+                }
+            }
+            if let Some(deadline) = newest.flatten() {
+                due.push((first.0, first.1, deadline));
+            }
+        }
+        due
+    }
+
+    fn engine_deadlines(&self, from: u64) -> Source<'_> {
+        let mut start = vec![keys::DEADLINES];
+        start.extend_from_slice(&from.to_be_bytes());
+        let scan = read(self.engine.scan(&KeyRange::new(start, vec![keys::DEADLINES + 1])));
+        Box::new(scan.map(|row| {
+            let (key, value) = read(row);
+            match decoded_key(&key) {
+                StoreKey::Deadline(at, record) => ((at, record), Some(decoded(&value))),
+                _ => end("the store can't be read", "another key stands in the deadline index"),
+            }
+        }))
+    }
+
+    /// Up to `max` heads of a tenant (of one operation of it) behind `after`, in the order of their keys.
+    pub fn heads(
+        &self,
+        tenant: &Tenant,
+        operation: Option<KeyedHash>,
+        after: Option<&RecordRef>,
+        max: usize,
+    ) -> Vec<(RecordRef, Arc<Head>)> {
+        let wanted = |record: &RecordRef| {
+            record.tenant == *tenant
+                && operation.is_none_or(|operation| record.operation == operation)
+                && after.is_none_or(|after| record > after)
+        };
+        let changed = self.layers().flat_map(|layer| layer.heads.records()).filter(|record| wanted(record));
+        let newer = ascending(changed).map(|record| (record.clone(), self.head(record)));
+        let mut range = KeyRange::prefix(keys::tenant_prefix(keys::HEADS, tenant, operation));
+        if let Some(after) = after {
+            range = range.after(&StoreKey::Head(after.clone()).encode());
+        }
+        let mut found = Vec::new();
+        let mut newer = newer.peekable();
+        for row in read(self.engine.scan(&range)) {
+            let (key, value) = read(row);
+            let StoreKey::Head(record) = decoded_key(&key) else { break };
+            while let Some((earlier, head)) = newer.next_if(|(earlier, _)| *earlier < record && found.len() < max) {
+                found.extend(head.map(|head| (earlier, head)));
+            }
+            match newer.next_if(|(same, _)| *same == record) {
+                Some((_, head)) => found.extend(head.map(|head| (record, head))),
+                None => found.push((record, Arc::new(decoded(&value)))),
+            }
+            if found.len() >= max {
+                break;
+            }
+        }
+        if found.len() < max {
+            found.extend(newer.filter_map(|(record, head)| Some((record, head?))).take(max));
+        }
+        found.truncate(max);
+        found
+    }
+
+    /// Up to `max` records of a list of the since index behind `after`, oldest first, each with the position of the sweep
+    /// that wrote down its lapse.
+    pub fn since(
+        &self,
+        tenant: &Tenant,
+        list: SinceList,
+        after: Option<(Time, &RecordRef)>,
+        max: usize,
+    ) -> Vec<(Time, RecordRef, Position)> {
+        let prefix = keys::since_prefix(tenant, list);
+        let mut range = KeyRange::prefix(prefix);
+        if let Some((at, record)) = after {
+            range = range.after(&StoreKey::Since(list, at, record.clone()).encode());
+        }
+        let after = after.map(|(at, record)| SincePlace::new(list, at, record));
+        let own = || self.layers().filter_map(|layer| layer.since.get(tenant));
+        // Removed entries hide the engine's: as many more of those are looked at.
+        let listed = own().flat_map(|own| own.keys()).filter(|place| place.list == list && Some(**place) > after);
+        let newer =
+            ascending(listed).map(|place| (*place, own().find_map(|own| own.get(place)).and_then(|slot| slot.value)));
+        let mut found = Vec::new();
+        let mut newer = newer.peekable();
+        for row in read(self.engine.scan(&range)) {
+            let (key, value) = read(row);
+            let StoreKey::Since(_, at, record) = decoded_key(&key) else { break };
+            let place = SincePlace::new(list, at, &record);
+            while let Some((earlier, swept)) = newer.next_if(|(earlier, _)| *earlier < place && found.len() < max) {
+                found.extend(swept.map(|swept| (earlier.at, earlier.of(tenant), swept)));
+            }
+            match newer.next_if(|(same, _)| *same == place) {
+                Some((_, swept)) => found.extend(swept.map(|swept| (at, record, swept))),
+                None => found.push((at, record, decoded(&value))),
+            }
+            if found.len() >= max {
+                break;
+            }
+        }
+        if found.len() < max {
+            found.extend(newer.filter_map(|(place, swept)| Some((place.at, place.of(tenant), swept?))).take(max));
+        }
+        found.truncate(max);
+        found
+    }
+}
