@@ -1,15 +1,17 @@
-//! What the log costs over the disk: appends of 300 B entries by 1, 16 and 256 waiters, against a bare loop that writes
-//! and syncs the same bytes in the same batches on a file full of zeros.
+//! What the log costs over the disk: appends of 300 B entries by 1, 16 and 256 waiters, against two loops on a file full of zeros.
 //!
-//! Each waiter appends again as soon as it's told, so a batch is what arrived while the one before was synced. The bare
-//! loop gets the batch sizes that the log had in the run before, and runs take turns: the disk's moods hit both.
+//! Each waiter appends again as soon as it's told, so a batch is what arrived while the one before was synced. The **raw** loop is
+//! the least that a group commit can be, with the same waiters: a thread that takes what waits, checksums, writes, syncs and
+//! tells. The **bare** loop is the disk alone, without waiters: it writes and syncs batches of the sizes that the log had.
+//! Runs take turns: the disk's moods hit all. The log is measured once it uses its segments again, as that of a node does that
+//! has run for a while; until then it fills new ones with zeros beside the appends.
 //!
 //! `cargo bench --bench wal_append -- [DIR [SECONDS]]`; the default directory is the system's temporary one, which must
 //! not be in memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -19,11 +21,17 @@ use semel::disk::{Call, Disk, DiskError, File, Lock, Mode, OsDisk};
 use semel::id::{ClusterId, DiskId, LineageId};
 use semel::wal::{Identity, Options, Purged, Wal, WalEntry};
 
+/// As the `semel` binary has it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const ENTRY_BYTES: usize = 300;
 /// A frame of such an entry: 40 bytes before it, padded to 8.
 const FRAME_BYTES: u64 = 344;
 const ROUNDS: usize = 5;
 const SEGMENT_BYTES: u64 = 64 << 20;
+/// Of the loops' file: as much as the segments that the log goes round in.
+const ZEROS_BYTES: u64 = 3 * SEGMENT_BYTES;
 
 struct Outcome {
     appends_per_s: f64,
@@ -39,7 +47,7 @@ fn main() {
     let seconds = args.next().and_then(|text| text.parse().ok()).unwrap_or(2.0);
     let time = Duration::from_secs_f64(seconds);
     println!("{ROUNDS} rounds of {seconds} s each, entries of {ENTRY_BYTES} B, in {}", dir.display());
-    println!("waiters  log/s (p50/p99 us)        bare/s (p50/p99 us)       log : bare, rounds          median  batch");
+    println!("waiters  log/s (p50/p99 us)    raw/s                 bare/s                log : raw  log : bare  batch");
     for waiters in [1, 16, 256] {
         compare(&dir, waiters, time);
     }
@@ -47,26 +55,31 @@ fn main() {
 }
 
 fn compare(dir: &Path, waiters: usize, time: Duration) {
-    let mut ratios = Vec::new();
-    let (mut log, mut bare) = (Vec::new(), Vec::new());
+    let run = dir.join(waiters.to_string());
+    let mut wal = Log::create(&run.join("log"));
+    let file = OsDisk.open(&run.join("zeros"), Mode::CreateNew).expect("a fresh file");
+    file.zero_fill(0, ZEROS_BYTES).and_then(|()| file.sync_data()).expect("there is room");
+    let (mut log, mut raw, mut bare) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..ROUNDS {
-        let run = dir.join(format!("{waiters}-{round}"));
-        let of_log = run_log(&run, waiters, time);
-        let of_bare = run_bare(&run, &of_log.batches, time);
-        ratios.push(of_log.appends_per_s / of_bare.appends_per_s);
-        log.push(of_log);
-        bare.push(of_bare);
-        std::fs::remove_dir_all(&run).expect("the bench removes what it made");
+        log.push(wal.run(waiters, time));
+        raw.push(run_raw(&*file, waiters, time));
+        bare.push(run_bare(&*file, &log[round].batches, time));
     }
+    wal.wal.close();
+    let ratio = |others: &[Outcome]| {
+        median(
+            &mut log.iter().zip(others).map(|(log, other)| log.appends_per_s / other.appends_per_s).collect::<Vec<_>>(),
+        )
+    };
     let batches: usize = log.iter().map(|outcome| outcome.batches.len()).sum();
     let bytes: u64 = log.iter().flat_map(|outcome| &outcome.batches).sum();
-    let rounds: Vec<String> = ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
     println!(
-        "{waiters:>7}  {:<24}  {:<24}  {:<26}  {:.2}    {:.1}",
+        "{waiters:>7}  {:<20}  {:<20}  {:<20}  {:>9.2}  {:>10.2}  {:>5.1}",
         describe(&log),
+        describe(&raw),
         describe(&bare),
-        rounds.join(" "),
-        median(&mut ratios),
+        ratio(&raw),
+        ratio(&bare),
         bytes as f64 / FRAME_BYTES as f64 / batches as f64,
     );
 }
@@ -93,55 +106,97 @@ fn identity() -> Identity {
     Identity { lineage_id: LineageId([1; 16]), cluster_id: ClusterId([1; 16]), node_id: 1, disk_id: DiskId([1; 16]) }
 }
 
-fn run_log(dir: &Path, waiters: usize, time: Duration) -> Outcome {
-    let batches = Arc::new(Batches::default());
-    let disk = Arc::new(Watched { batches: batches.clone() });
-    let options = Options::new(SEGMENT_BYTES).expect("a size that fits");
-    let wal = Wal::create(disk, dir, identity(), &options).expect("a fresh directory takes a log");
-    // The first segment ahead of use is being filled: that isn't what is measured.
-    std::thread::sleep(Duration::from_secs(1));
-    batches.on.store(true, Ordering::Relaxed);
+/// Tells a waiter that its entry is durable.
+type Tell = Box<dyn FnOnce() + Send>;
+
+/// So many waiters append, each again as soon as it's told.
+fn wait_in_turn(waiters: usize, time: Duration, mut append: impl FnMut(Tell)) -> Outcome {
     let (tell, told) = mpsc::sync_channel::<Instant>(waiters);
-    let payload = Bytes::from(vec![7; ENTRY_BYTES]);
-    let mut index = 0;
-    let mut append = || {
+    let mut ask = || {
         let (tell, asked) = (tell.clone(), Instant::now());
-        let entry = WalEntry { index, term: 1, payload: payload.clone() };
-        wal.append(vec![entry], move |done| {
-            done.expect("the disk works");
-            tell.send(asked).expect("the bench waits for everyone");
-        });
-        // As a node does: what is old enough goes, and its segments are used again.
-        if index % 100_000 == 99_999 {
-            wal.purge(Purged { index: index - 50_000, term: 1, payload: Bytes::new() }, |_| {});
-        }
-        index += 1;
+        append(Box::new(move || tell.send(asked).expect("the bench waits for everyone")));
     };
-    let began = Instant::now();
-    (0..waiters).for_each(|_| append());
-    let mut latency = histogram();
-    let mut done = 0;
+    let (began, mut latency) = (Instant::now(), histogram());
+    (0..waiters).for_each(|_| ask());
     while began.elapsed() < time {
-        let asked = told.recv().expect("the log answers");
+        let asked = told.recv().expect("everyone is told");
         latency.record(asked.elapsed().as_micros() as u64).expect("within a minute");
-        done += 1;
-        append();
+        ask();
     }
-    let appends_per_s = f64::from(done) / began.elapsed().as_secs_f64();
-    batches.on.store(false, Ordering::Relaxed);
-    for _ in 0..waiters {
-        told.recv().expect("the log answers");
-    }
-    wal.close();
-    let batches = std::mem::take(&mut *batches.bytes.lock().expect("nobody panics"));
-    Outcome { appends_per_s, latency, batches }
+    let appends_per_s = latency.len() as f64 / began.elapsed().as_secs_f64();
+    told.iter().take(waiters).for_each(drop);
+    Outcome { appends_per_s, latency, batches: Vec::new() }
 }
 
-/// Writes and syncs batches of these sizes, one behind the other, through files that were filled with zeros before.
-fn run_bare(dir: &Path, batches: &[u64], time: Duration) -> Outcome {
-    let file = OsDisk.open(&dir.join("bare"), Mode::CreateNew).expect("a fresh file");
-    file.zero_fill(0, 4 * SEGMENT_BYTES).expect("there is room");
-    file.sync_data().expect("the disk works");
+/// The log, and what it was given.
+struct Log {
+    wal: Wal,
+    batches: Arc<Batches>,
+    next: u64,
+}
+
+impl Log {
+    fn create(dir: &Path) -> Self {
+        let batches = Arc::new(Batches::default());
+        let disk = Arc::new(Watched { batches: batches.clone() });
+        let options = Options::new(SEGMENT_BYTES).expect("a size that fits");
+        let wal = Wal::create(disk, dir, identity(), &options).expect("a fresh directory takes a log");
+        let mut log = Self { wal, batches, next: 0 };
+        while log.next * FRAME_BYTES < ZEROS_BYTES {
+            log.run(1024, Duration::from_millis(100));
+        }
+        log
+    }
+
+    fn run(&mut self, waiters: usize, time: Duration) -> Outcome {
+        let payload = Bytes::from_static(&[7; ENTRY_BYTES]);
+        let outcome = wait_in_turn(waiters, time, |tell| {
+            let index = self.next;
+            self.next += 1;
+            self.wal.append(vec![WalEntry { index, term: 1, payload: payload.clone() }], move |done| {
+                done.expect("the disk works");
+                tell();
+            });
+            // As a node does: what is old enough goes, and its segments are used again.
+            if index % 100_000 == 99_999 {
+                self.wal.purge(Purged { index: index - 50_000, term: 1, payload: Bytes::new() }, |_| {});
+            }
+        });
+        Outcome { batches: std::mem::take(&mut *self.batches.bytes.lock().expect("nobody panics")), ..outcome }
+    }
+}
+
+/// Writes and syncs at `at`, or at the beginning where the zeros end; answers where the next batch goes.
+fn write_synced(file: &dyn File, bytes: &[u8], at: u64) -> u64 {
+    let at = if at + bytes.len() as u64 > ZEROS_BYTES { 0 } else { at };
+    file.write_at(bytes, at).and_then(|()| file.sync_data()).expect("the disk works");
+    at + bytes.len() as u64
+}
+
+fn run_raw(file: &dyn File, waiters: usize, time: Duration) -> Outcome {
+    let (queue, queued) = mpsc::sync_channel::<Tell>(waiters);
+    let write = move || {
+        let (mut frames, mut waiting, mut at) = (Vec::new(), Vec::new(), 0);
+        while let Ok(first) = queued.recv() {
+            waiting.extend(std::iter::once(first).chain(queued.try_iter()));
+            frames.clear();
+            for _ in &waiting {
+                let frame = std::hint::black_box([7; FRAME_BYTES as usize - 4]);
+                frames.extend_from_slice(&crc32fast::hash(&frame).to_le_bytes());
+                frames.extend_from_slice(&frame);
+            }
+            at = write_synced(file, &frames, at);
+            waiting.drain(..).for_each(|tell| tell());
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(write);
+        wait_in_turn(waiters, time, move |tell| queue.send(tell).expect("the loop runs"))
+    })
+}
+
+/// Writes and syncs batches of these sizes, one behind the other.
+fn run_bare(file: &dyn File, batches: &[u64], time: Duration) -> Outcome {
     let bytes = vec![7; batches.iter().copied().max().unwrap_or(FRAME_BYTES) as usize];
     let mut latency = histogram();
     let (mut at, mut done) = (0, 0.0);
@@ -150,23 +205,17 @@ fn run_bare(dir: &Path, batches: &[u64], time: Duration) -> Outcome {
         if began.elapsed() >= time {
             break;
         }
-        if at + batch > 4 * SEGMENT_BYTES {
-            at = 0;
-        }
         let asked = Instant::now();
-        file.write_at(&bytes[..*batch as usize], at).expect("the disk works");
-        file.sync_data().expect("the disk works");
+        at = write_synced(file, &bytes[..*batch as usize], at);
         latency.record(asked.elapsed().as_micros() as u64).expect("within a minute");
-        at += batch;
         done += *batch as f64 / FRAME_BYTES as f64;
     }
     Outcome { appends_per_s: done / began.elapsed().as_secs_f64(), latency, batches: Vec::new() }
 }
 
-/// What the log wrote before each sync, while it's watched.
+/// What the log wrote before each sync.
 #[derive(Default)]
 struct Batches {
-    on: AtomicBool,
     written: AtomicU64,
     bytes: std::sync::Mutex<Vec<u64>>,
 }
@@ -231,7 +280,7 @@ impl File for WatchedFile {
     }
     fn sync_data(&self) -> Result<(), DiskError> {
         let written = self.batches.written.swap(0, Ordering::Relaxed);
-        if written >= FRAME_BYTES && self.batches.on.load(Ordering::Relaxed) {
+        if written >= FRAME_BYTES {
             self.batches.bytes.lock().map_err(|_| self.fail())?.push(written);
         }
         self.file.sync_data()

@@ -83,24 +83,22 @@ impl Shared {
 
     /// Queues a call, or tells `done` at once why not.
     pub(super) fn submit(&self, work: Work, done: Done) {
-        let refused = {
-            let mut queue = self.queue.lock();
-            match queue.admit(&work) {
-                Ok(bytes) => {
-                    queue.bytes += bytes;
-                    queue.requests.push_back(Request { work, bytes, done });
-                    self.has_requests.store(true, Ordering::Release);
-                    None
-                }
-                Err(error) => Some((error, done)),
+        let mut queue = self.queue.lock();
+        let bytes = match queue.admit(&work) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                drop(queue);
+                return done(Err(error));
             }
         };
-        match refused {
-            Some((error, done)) => done(Err(error)),
-            None => {
-                self.arrived.notify_one();
-                self.arrived_task.notify_one();
-            }
+        queue.bytes += bytes;
+        queue.requests.push_back(Request { work, bytes, done });
+        // The writer takes the others with the first.
+        if queue.requests.len() == 1 {
+            self.has_requests.store(true, Ordering::Release);
+            drop(queue);
+            self.arrived.notify_one();
+            self.arrived_task.notify_one();
         }
     }
 
