@@ -52,6 +52,9 @@ pub(super) struct Certs {
     /// Make new certificates under the authorities that are there.
     #[arg(long)]
     renew: bool,
+    /// Print what was done as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// A node and its host's names.
@@ -92,7 +95,10 @@ impl Certs {
         }
         let set = Set { cluster_name: &self.cluster_name, nodes: &self.nodes, clients: &self.clients, days: self.days };
         let written = set.write(&self.out, self.renew)?;
-        println!("{written} certificates with their keys in {}", self.out.display());
+        match self.json {
+            true => println!("{}", serde_json::json!({"path": self.out.to_string_lossy(), "certificates": written})),
+            false => println!("{written} certificates with their keys in {}", self.out.display()),
+        }
         Ok(())
     }
 }

@@ -214,6 +214,7 @@ impl ClusterCommand {
                     }
                     members.value("node", node.members().json());
                 }
+                eprintln!("semel: asking for the replacement, and waiting until the new disk has caught up and votes");
                 change(&connection.connection_for(limits::CLUSTER_CATCH_UP_MS), "replace", members, 0)
             }
             ClusterCommand::Transfer { id, connection } => {

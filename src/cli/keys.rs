@@ -78,6 +78,9 @@ pub(super) struct Generate {
     /// The number of the key; the next one by default. It must never have been used.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     id: Option<u32>,
+    /// Print what was done as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 impl KeysCommand {
@@ -126,7 +129,10 @@ impl Generate {
     fn run(self) -> Result<(), Failure> {
         match generate(&self.out, self.id) {
             Ok(id) => {
-                println!("key {id} is in {}", self.out.display());
+                match self.json {
+                    true => println!("{}", serde_json::json!({"path": self.out.to_string_lossy(), "id": id})),
+                    false => println!("key {id} is in {}", self.out.display()),
+                }
                 Ok(())
             }
             Err(error @ (KeyFileError::Taken { .. } | KeyFileError::Exposed { .. })) => {

@@ -170,8 +170,13 @@ impl Command {
             Command::Inspect(command) => command.run(),
             Command::Fingerprint(command) => command.run(),
             Command::Completions { shell } => {
-                clap_complete::generate(shell, &mut Cli::command(), "semel", &mut io::stdout());
-                Ok(())
+                // Written by itself, it panics at a closed pipe.
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut Cli::command(), "semel", &mut script);
+                match io::Write::write_all(&mut io::stdout(), &script) {
+                    Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(anyhow::Error::from(error).into()),
+                    _ => Ok(()),
+                }
             }
         }
     }

@@ -1,4 +1,4 @@
-//! How far something long is, on standard error, about once a second.
+//! How far something long is, on standard error, about once a second and at its end.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -23,7 +23,7 @@ impl Progress {
 
     /// So many bytes are done.
     pub(super) fn at(&mut self, bytes: u64) {
-        if self.told.elapsed() >= PAUSE {
+        if self.told.elapsed() >= PAUSE || (bytes == self.total && bytes > 0) {
             self.told = Instant::now();
             self.has_told = true;
             let of = if self.total == 0 { String::new() } else { format!(" of {:.1}", self.total as f64 / MIB) };
