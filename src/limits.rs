@@ -237,6 +237,8 @@ pub const ENTRY_COMMANDS_MAX: usize = 4096;
 pub const ENTRY_BYTES_MAX: usize = 256 << 10;
 /// Bytes of one command: what still fits the log's largest payload.
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;
+/// Room in which a command is encoded to begin with, bytes.
+pub const COMMAND_BYTES_USUAL: usize = 512;
 /// Log entries with commands that are proposed and not applied yet.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4;
 /// Commands that wait to be proposed, in the lines of all tenants.
@@ -446,8 +448,9 @@ pub const READY_MS: u64 = 2500;
 
 /// Commands of a session that wait for their answers; more are not read before some are answered.
 pub const SESSION_UNANSWERED_MAX: usize = 8192;
-/// Answers in one frame of a session.
-pub const SESSION_FRAME_ITEMS_MAX: usize = 256;
+/// Answers in one frame of a session. With hundreds, all its callers would move in one crowd, and client and node would each
+/// wait for the other.
+pub const SESSION_FRAME_ITEMS_MAX: usize = 64;
 /// A frame of answers takes no further one beyond this, bytes: whoever reads it must hold it whole.
 pub const SESSION_FRAME_BYTES_MAX: usize = 4 << 20;
 /// Frames of a session that its client has not taken yet.

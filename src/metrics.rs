@@ -137,6 +137,8 @@ metrics! {
         "semel_sessions", "Open sessions";
     watchers: Gauge = Gauge::default(),
         "semel_watchers", "Open watches of indeterminate records";
+    slowed_requests: Counter = Counter::default(),
+        "semel_slowed_requests_total", "Calls of a tenant's flood that had to wait for the sake of another tenant";
     waiters: Gauge = Gauge::default(),
         "semel_waiters", "Claims that wait for a record to change; back to 0 when nobody waits";
     authentication_failures: Counter = Counter::default(),

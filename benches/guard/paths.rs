@@ -147,7 +147,7 @@ fn calls(times: u64) {
     let records = Arc::new(Records::open(Arc::new(MemoryEngine::new())).expect("an empty engine"));
     let log = Arc::new(AtOnce { records: Arc::clone(&records), index: 1.into() });
     log.apply(vec![Arc::new(crate::cycle::init())]);
-    let service = Arc::new(Service::new(log, records, Arc::<Keychain>::default()));
+    let service = Arc::new(Service::new(log, records, Arc::<Keychain>::default(), std::num::NonZeroU32::MAX));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let fingerprint = Fingerprint::json_text(REQUEST).expect("good JSON");
     let caller = Caller::open();

@@ -236,7 +236,7 @@ impl Method {
 
     /// The method of this HTTP method and path. None: not in the table, and so denied.
     pub fn of_route(verb: &str, path: &str) -> Option<Self> {
-        let is_this = |route: &str| route.split_once(' ').is_some_and(|(v, p)| v == verb && p == path);
+        let is_this = |route: &str| route.strip_suffix(path).and_then(|before| before.strip_suffix(' ')) == Some(verb);
         Self::ALL.iter().copied().find(|method| is_this(method.route()))
     }
 }

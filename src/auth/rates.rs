@@ -21,6 +21,17 @@ pub struct RequestRates {
     pub token_per_s: Option<u32>,
     /// Of all credentials of a tenant, a second.
     pub tenant_per_s: Option<u32>,
+    /// Of a tenant while another one calls modestly, a second; none where it goes by the processors.
+    pub flood_per_s: Option<u32>,
+}
+
+impl RequestRates {
+    /// The calls a second that a flood is slowed to on this machine.
+    pub fn flood(&self) -> NonZeroU32 {
+        let processors = || std::thread::available_parallelism().map_or(1, |count| count.get() as u32);
+        let per_s = self.flood_per_s.unwrap_or_else(|| processors() * limits::FLOOD_PER_S_PER_PROCESSOR);
+        NonZeroU32::new(per_s).unwrap_or(NonZeroU32::MIN)
+    }
 }
 
 /// Counts calls.
@@ -111,7 +122,7 @@ mod tests {
     #[test]
     fn a_credential_beyond_its_rate_costs_no_other_one_anything() {
         let [one, two, three, other] = callers();
-        let rated = Rated::new(RequestRates { token_per_s: Some(2), tenant_per_s: Some(5) });
+        let rated = Rated::new(RequestRates { token_per_s: Some(2), tenant_per_s: Some(5), flood_per_s: None });
         // Two at once, then none for half a second: far longer than this takes.
         for caller in [&one, &two] {
             let codes: Vec<_> = (0..20).map(|_| code(rated.admit(caller))).collect();
@@ -128,7 +139,7 @@ mod tests {
     #[test]
     fn what_is_noted_takes_from_what_is_left() {
         let [one, two, ..] = callers();
-        let rated = Rated::new(RequestRates { token_per_s: Some(2), tenant_per_s: Some(3) });
+        let rated = Rated::new(RequestRates { token_per_s: Some(2), tenant_per_s: Some(3), flood_per_s: None });
         (0..100).for_each(|_| rated.note(&one));
         assert_eq!(code(rated.admit(&one)), Some(Code::RateLimited));
         // What was beyond the credential's rate has cost its tenant nothing.

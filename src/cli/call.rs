@@ -91,16 +91,21 @@ impl Node {
         })
     }
 
-    /// A node that is called without credentials, and once: an answer comes within `limit` or not at all.
-    /// `ca`: the authorities of an https:// node.
-    pub(super) fn plain(endpoint: &str, ca: Option<String>, limit: Duration) -> Result<Self, Failure> {
+    /// A node that is called once: an answer comes within `limit` or not at all.
+    /// `ca`: the authorities of an https:// node. `token`: only for one on this machine, whatever address it listens on.
+    pub(super) fn plain(
+        endpoint: &str,
+        ca: Option<String>,
+        token: Option<String>,
+        limit: Duration,
+    ) -> Result<Self, Failure> {
         let connection = Connection {
             endpoint: endpoint.to_owned(),
-            token: None,
+            token,
             ca,
             cert: None,
             cert_key: None,
-            insecure_plaintext_clients: false,
+            insecure_plaintext_clients: true,
             timeout: 0,
             json: false,
         };

@@ -171,7 +171,7 @@ impl<'a> Target<'a> {
         let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
             return Err(bad("--target must be a URL such as http://127.0.0.1:8080/orders"));
         };
-        let node = Node::plain(&format!("{scheme}://{authority}"), asked.ca.clone(), ANSWER)?;
+        let node = Node::plain(&format!("{scheme}://{authority}"), asked.ca.clone(), None, ANSWER)?;
         let field = |text: &String| {
             let (name, value) = text.split_once(':')?;
             Some((name.trim().parse().ok()?, HeaderValue::from_str(value.trim()).ok()?))

@@ -110,6 +110,22 @@ fn examples_can_be_copied_from_the_help() {
     assert!(walk(&Cli::command()) > 80, "examples are found");
 }
 
+/// Blocks of `console` are run (`tests/docs`). The others name other machines: at least they are understood.
+#[test]
+fn commands_of_the_docs_that_cannot_be_run_here_are_understood() {
+    let mut count = 0;
+    for page in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap() {
+        let text = std::fs::read_to_string(page.unwrap().path()).unwrap_or_default();
+        for block in text.split("```").skip(1).step_by(2).filter(|block| block.starts_with('\n')) {
+            for words in shown(&block.replace("\\\n", "").replace('\n', "\n  ")) {
+                Cli::try_parse_from(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+                count += 1;
+            }
+        }
+    }
+    assert!(count >= 10, "commands are found: {count}");
+}
+
 #[test]
 fn durations_have_a_unit() {
     for (text, ms) in [("500ms", 500), ("30s", 30_000), ("10m", 600_000), ("24h", 86_400_000), ("30d", 2_592_000_000)] {

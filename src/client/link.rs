@@ -121,7 +121,7 @@ impl Link {
 
     /// A command of the session.
     pub(super) async fn item(&self, kind: Kind, command: Command, give_up: Instant) -> Result<Answer, Error> {
-        self.repeat(kind, give_up, || self.session.call(command.clone(), give_up)).await
+        self.repeat(kind, give_up, || self.session.call(&command, give_up)).await
     }
 
     /// An owner's command.
@@ -145,6 +145,11 @@ impl Link {
         debug_assert!(request.attempt_id.is_some(), "a claim without attempt id can't be repeated");
         self.options.name(&mut request.record);
         let wait = Duration::from_millis(request.wait_ms.take().unwrap_or_default().into());
+        // Boxed: waiting must not make the future of every claim large.
+        if wait.is_zero() { self.claim_now(request).await } else { Box::pin(self.claim_within(request, wait)).await }
+    }
+
+    async fn claim_within(&self, request: v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {
         let until = Instant::now() + wait;
         let mut answer = self.claim_now(request.clone()).await?;
         while answer.answer() == v1::Answer::InProgress && Instant::now() < until {

@@ -55,7 +55,9 @@ pub(super) struct Session {
 
 /// A command that waits to be sent.
 struct Queued {
-    item: v1::Item,
+    item: Box<v1::Item>,
+    /// What it takes on the wire.
+    bytes: usize,
     /// The trace that it belongs to.
     trace: Option<String>,
     ticket: Arc<Ticket>,
@@ -105,16 +107,17 @@ impl Session {
 
     /// Sends one command and waits for its answer, until `give_up`. While no connection comes about the command stays
     /// queued, which costs nobody anything; once it was sent, it is waited for as long as one attempt may take.
-    pub(super) async fn call(&self, command: Command, give_up: Instant) -> Result<Answer, Error> {
-        let item = v1::Item { command: Some(command) };
-        if item.encoded_len() > limits::CLIENT_ITEM_BYTES_MAX {
+    pub(super) async fn call(&self, command: &Command, give_up: Instant) -> Result<Answer, Error> {
+        let item = Box::new(v1::Item { command: Some(command.clone()) });
+        let bytes = item.encoded_len();
+        if bytes > limits::CLIENT_ITEM_BYTES_MAX {
             // It would break the stream, for all who share it.
             return Err(Refusal::new(Code::RequestTooLarge, "the command is larger than the service takes").into());
         }
         let started = Instant::now();
         let ticket = Arc::new(Ticket::default());
         let (sender, mut receiver) = oneshot::channel();
-        let queued = Queued { item, trace: traces::own(), ticket: ticket.clone(), answer: sender };
+        let queued = Queued { item, bytes, trace: traces::own(), ticket: ticket.clone(), answer: sender };
         match timeout_at(give_up, self.queue.send(queued)).await {
             Err(_) => return Err(self.unreachable("too many commands wait for a connection")),
             Ok(Err(_)) => return Err(Error::Closed),
@@ -351,10 +354,10 @@ impl Driver {
 
     /// As much of the backlog as fits a frame.
     fn frame(&mut self, room: usize, in_flight: &mut InFlight) -> v1::SessionRequest {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let (mut items, mut bytes) = (Vec::with_capacity(self.backlog.len().min(room)), 0);
         let sent_at = Instant::now();
         while let Some(first) = self.backlog.front() {
-            bytes += first.item.encoded_len();
+            bytes += first.bytes;
             let full = items.len() == room.min(limits::CLIENT_FRAME_ITEMS_MAX);
             if full || (!items.is_empty() && bytes > limits::CLIENT_FRAME_BYTES_MAX) {
                 break;
@@ -364,7 +367,7 @@ impl Driver {
                 continue;
             }
             self.next_id += 1;
-            items.push(v1::SessionItem { id: self.next_id, item: Some(queued.item), traceparent: queued.trace });
+            items.push(v1::SessionItem { id: self.next_id, item: Some(*queued.item), traceparent: queued.trace });
             in_flight.insert(self.next_id, Waiting { sent_at, answer: queued.answer });
         }
         v1::SessionRequest { items }

@@ -50,6 +50,7 @@ impl Source {
             rates: RequestRates {
                 token_per_s: rate("limits.token_requests_per_s", limits.token_requests_per_s)?,
                 tenant_per_s: rate("limits.tenant_requests_per_s", limits.tenant_requests_per_s)?,
+                flood_per_s: rate("limits.flood_requests_per_s", limits.flood_requests_per_s)?,
             },
         })
     }

@@ -201,6 +201,9 @@ table! {
         token_requests_per_s: Option<u64> = None, "1000";
         /// The same of all callers of a tenant. Default: none.
         tenant_requests_per_s: Option<u64> = None, "10000";
+        /// Calls a second that a tenant is slowed to while another one calls less than that, for the sake of the other's
+        /// latency; 16777216 slows nobody. Default: 1500 for each processor.
+        flood_requests_per_s: Option<u64> = None, "16000";
     }
 }
 

@@ -184,16 +184,17 @@ fn values_outside_their_bounds_name_key_and_line() {
 #[test]
 fn requests_are_bounded_as_the_file_says() {
     let text = "[limits]\nhead_timeout_ms = 100\nhead_bytes_max = 8192\nhead_fields_max = 16\nbody_idle_timeout_ms = 200\n\
-                streams_per_connection_max = 2\ntoken_requests_per_s = 3\ntenant_requests_per_s = 4\n[metrics]\ntenant_labels = true\n";
+                streams_per_connection_max = 2\ntoken_requests_per_s = 3\ntenant_requests_per_s = 4\n\
+                flood_requests_per_s = 5\n[metrics]\ntenant_labels = true\n";
     let config = checked(text).unwrap();
     let ms = Duration::from_millis;
     let heads = Heads { timeout: ms(100), bytes_max: 8192, fields_max: 16, streams_max: 2 };
-    let rates = RequestRates { token_per_s: Some(3), tenant_per_s: Some(4) };
+    let rates = RequestRates { token_per_s: Some(3), tenant_per_s: Some(4), flood_per_s: Some(5) };
     assert_eq!(config.limits.requests, Requests { heads, body_idle: ms(200), rates });
     assert!(config.tenant_labels);
     let defaults = checked("").unwrap();
     let heads = Heads { timeout: ms(10_000), bytes_max: 16_384, fields_max: 100, streams_max: 256 };
-    let rates = RequestRates { token_per_s: None, tenant_per_s: None };
+    let rates = RequestRates { token_per_s: None, tenant_per_s: None, flood_per_s: None };
     assert_eq!(defaults.limits.requests, Requests { heads, body_idle: ms(30_000), rates });
     assert!(!defaults.tenant_labels);
 }

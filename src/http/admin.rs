@@ -38,7 +38,7 @@ pub trait Observed: Send + Sync + 'static {
 }
 
 /// What is looked at: `/healthz`, `/readyz` and `/problems/NAME` by anybody, `/metrics` too but where it tells tenants by name,
-/// `/v1/status` on the node's own machine or with a credential.
+/// `/v1/status` with a credential, or on the node's own machine while the cluster has made no token.
 pub fn routes<O: Observed>(node: Arc<O>) -> Router {
     let only_get = |route: MethodRouter<Arc<O>>| route.fallback(|| async { problem::method_not_allowed("GET") });
     Router::new()

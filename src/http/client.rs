@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::body::Body;
+use futures_util::FutureExt;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version, header, request::Parts};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -85,7 +86,8 @@ impl<C: Calls> Clients<C> {
         let path = request.uri().path();
         let method = if is_grpc { Method::of_grpc(path) } else { Method::of_route(request.method().as_str(), path) };
         let (name, parent) = (method.map_or("unknown", Method::as_str), traces::parent(request.headers()));
-        let answered = async { if is_grpc { self.grpc(request).await } else { self.json(request, http_1).await } };
+        // Boxed: a future is as large as the largest that it may await, and this one is moved several times before it runs.
+        let answered = if is_grpc { self.grpc(request).boxed() } else { self.json(request, http_1).boxed() };
         let mut response = traces::within(name, parent, answered).await;
         name_cluster(&mut response, self.door.calls.cluster_id());
         response
@@ -193,7 +195,7 @@ impl<C: Calls> Clients<C> {
         match method {
             Method::Claim => {
                 let request = request::<v1::ClaimRequest, ClaimRequest>(body).await?;
-                answer::<v1::ClaimAnswer>(kept, calls.claim(caller, request).await?).await
+                answer::<v1::ClaimAnswer>(kept, self.door.judged_claim(caller, request).await?).await
             }
             Method::Begin => self.owner::<v1::BeginRequest>(caller, body, kept).await,
             Method::Renew => self.owner::<v1::RenewRequest>(caller, body, kept).await,

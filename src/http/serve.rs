@@ -3,6 +3,7 @@
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
+use futures_util::future::{self, Either, FutureExt};
 use http::{HeaderValue, Request, Response, Version, header};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -180,15 +181,15 @@ async fn connection<A, F>(
         // HTTP/1 counts them itself.
         let is_too_long = request.headers().len() > fields_max;
         let version = request.version();
-        let answered = (!is_too_long).then(|| answer(request, from));
-        async move {
-            let mut response = match answered {
-                Some(answered) => answered.await,
-                None => too_many_fields(),
-            };
+        let answered = match is_too_long {
+            true => Either::Left(future::lazy(|_| too_many_fields())),
+            false => Either::Right(answer(request, from)),
+        };
+        // No block of its own: that would hold the future twice, as what it was given and as what it awaits.
+        answered.map(move |mut response| {
             tell_of_retirement(&mut response, version, retires);
             Ok::<_, Infallible>(response.map(|body| Answer::new(body, account, answering)))
-        }
+        })
     });
     let mut served = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
     let mut overstays = pin!(doing.overstays(spans));

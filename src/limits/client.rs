@@ -7,7 +7,7 @@ pub const CLIENT_QUEUE_MAX: usize = 4096;
 /// Commands of a session that may be unanswered at once.
 pub const CLIENT_IN_FLIGHT_MAX: usize = 4096;
 /// Commands in one frame of a session.
-pub const CLIENT_FRAME_ITEMS_MAX: usize = 256;
+pub const CLIENT_FRAME_ITEMS_MAX: usize = 64;
 /// A frame of a session takes no further command beyond this, bytes: it stays far below `REQUEST_BYTES_MAX`.
 pub const CLIENT_FRAME_BYTES_MAX: usize = 512 << 10;
 /// Largest command of a session, bytes: with its frame around it, it still fits `REQUEST_BYTES_MAX`.

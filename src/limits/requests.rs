@@ -38,3 +38,26 @@ pub const PIECE_KEPT_BYTES: usize = 1 << 10;
 pub const WRITTEN_FREELY_BYTES_MAX: usize = 64 << 10;
 /// Records of a list that are examined in one step: nothing is applied and nobody else's list goes on meanwhile.
 pub const PAGE_STEP_RECORDS: usize = 64;
+/// Room in which a message of gRPC is read or written to begin with, bytes: every call has its own, also one that waits.
+pub const MESSAGE_BYTES_USUAL: usize = 512;
+/// Messages of a stream that are ready together are sent together, up to about so many bytes.
+pub const MESSAGES_JOINED_BYTES: usize = 32 << 10;
+
+// Floods.
+
+/// Calls a second, for each processor, that a tenant's flood is slowed to by default while another tenant calls.
+pub const FLOOD_PER_S_PER_PROCESSOR: u32 = 1500;
+/// So many bytes of an outcome or a checkpoint count as one call more.
+pub const FLOOD_CALL_BYTES: usize = 2 << 10;
+/// What that rate allows in so long may come at once, and is no flood, ms.
+pub const FLOOD_BURST_MS: u64 = 250;
+/// How long after a modest tenant's last call floods are slowed for it, ms.
+pub const FLOOD_SLOWED_MS: u64 = 250;
+/// Longest wait of a call in a flood, ms; one that would have to wait longer is refused.
+pub const FLOOD_WAIT_MS_MAX: u64 = 3000;
+/// Longest wait of an owner's command, which is never refused, ms: its lease runs meanwhile.
+pub const FLOOD_OWNER_WAIT_MS_MAX: u64 = 50;
+/// Items of a batch that go on together in a flood.
+pub const FLOOD_BATCH_ITEMS: usize = 8;
+/// Tenants whose calls are counted, beyond which those that owe nothing are dropped.
+pub const FLOOD_TENANTS_KEPT: usize = 1024;

@@ -103,7 +103,7 @@ impl Log for ConsensusLog {
         }
         match self.heard() {
             Some(time) => Ok(time.max(self.consensus.now())),
-            None => self.barrier().await,
+            None => Box::pin(self.barrier()).await,
         }
     }
 
@@ -129,7 +129,7 @@ impl NodeCalls {
     pub(super) fn new(consensus: Consensus, metrics: Arc<Metrics>, is_encrypted: bool, rates: RequestRates) -> Self {
         let log = ConsensusLog::new(consensus.clone(), Arc::clone(&metrics), is_encrypted);
         let touch = Arc::clone(&log.touch);
-        let service = Service::new(Arc::new(log), consensus.records(), Arc::clone(consensus.keys()));
+        let service = Service::new(Arc::new(log), consensus.records(), Arc::clone(consensus.keys()), rates.flood());
         Self { consensus, service, metrics, touch, rated: Rated::new(rates), is_leaving: AtomicBool::new(false) }
     }
 
@@ -178,7 +178,8 @@ macro_rules! counted {
         $(async fn $call(&self, caller: &Caller, request: $Request) -> Result<$Answer, Refusal> {
             let began = Instant::now();
             let answer = match self.rated.admit(caller) {
-                Ok(()) => self.service.$call(caller, request).await,
+                // Boxed: a door's future is as large as that of its largest call.
+                Ok(()) => Box::pin(self.service.$call(caller, request)).await,
                 Err(refusal) => Err(refusal),
             };
             self.count(Method::$Method, began, &answer, |_| "ok");
@@ -221,7 +222,7 @@ impl Calls for NodeCalls {
                 Err(_) => {}
             }
         }
-        let answer = self.service.batch(caller, request).await;
+        let answer = Box::pin(self.service.batch(caller, request)).await;
         match &answer {
             Ok(answer) => {
                 for (method, item) in methods.into_iter().zip(&answer.items) {

@@ -67,6 +67,7 @@ impl Observing {
         metrics.clock_offset_seconds.set(status.clock_offset_ms as f64 / 1000.0);
         metrics.time_rate.set(self.consensus.time_rate().unwrap_or(0) as f64 / 1000.0);
         self.refresh_members(&status);
+        metrics.slowed_requests.inc_by(self.calls.service.take_count_of_slowed());
         metrics.waiters.set(gauge_value(self.calls.service.waiting() as u64));
         metrics.watchers.set(gauge_value(self.calls.service.watching() as u64));
         let (commands, bytes) = self.consensus.queued();
@@ -177,6 +178,13 @@ impl Observed for Observing {
     }
 
     fn admit_to_status(&self, request: &Request) -> Result<(), Refusal> {
+        // Being near stands in for a credential only while the cluster has given out none; and one that is shown decides.
+        let records = self.consensus.records();
+        let is_shown = request.headers().contains_key(::http::header::AUTHORIZATION);
+        let has_tokens = records.read().tokens().next().is_some();
+        if has_tokens || (is_shown && self.calls.cluster_id().is_some()) {
+            return self.auth.admit(request.headers(), request.extensions())?.permit(Method::Status);
+        }
         operations::admit(&self.auth, Method::Status, request).map(drop)
     }
 

@@ -64,7 +64,11 @@ impl LogTokens for StateTokens {
     }
 
     fn cipher(&self, tenant: Option<&Tenant>) -> Option<Arc<Cipher>> {
-        self.consensus.keys().cipher(&*self.consensus.records().read(), tenant).ok()
+        let records = self.consensus.records();
+        let state = records.read();
+        // Sealing was just enabled, and this tenant has no keys yet: the scopes of its tokens are still in clear.
+        let is_clear = tenant.and_then(|name| state.tenant(name)).is_some_and(|own| own.index_key.wrapping_id == 0);
+        self.consensus.keys().cipher(&*state, tenant).ok().or_else(|| is_clear.then(|| Arc::new(Cipher::null())))
     }
 
     fn token(&self, id: &[u8; ID_BYTES]) -> Option<Arc<Token>> {

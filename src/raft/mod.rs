@@ -58,6 +58,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
+use futures_util::FutureExt;
 use tokio::{
     sync::{Mutex, watch},
     task::JoinHandle,
@@ -322,7 +323,10 @@ impl Consensus {
         let running = self.running()?;
         running.judge_level(&commands)?;
         // Boxed: who leads is known but for moments, and every command's future would be as large as that wait.
-        Box::pin(running.lead()).await?;
+        match running.lead().now_or_never() {
+            Some(lead) => lead?,
+            None => Box::pin(running.lead()).await?,
+        };
         Ok((running.queue.push(commands)?, running.propose_timeout))
     }
 

@@ -23,11 +23,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use openraft::{errors::ClientWriteError, raft::ClientWriteResult};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
-use fair::{Bounds, Fair, Shares, tenant_of};
+use fair::{Bounds, Fair, Shares};
 
 use super::{
     forward::Forward,
@@ -122,7 +122,7 @@ struct Waiting {
 impl Queue {
     /// Queues these commands in this order, all or none. Where the tenant's line is long enough already, the tickets say so.
     pub fn push(&self, commands: Vec<Arc<Command>>) -> Result<Vec<Ticket>, Refusal> {
-        let encoded = commands.iter().map(|command| codec::encode(&**command).slice(1..)).collect();
+        let encoded = commands.iter().map(|command| encoded(command)).collect();
         self.push_encoded(commands, encoded)
     }
 
@@ -175,6 +175,15 @@ impl Queue {
             _ => Err(unavailable("time was not agreed on in time")),
         }
     }
+}
+
+/// A command without its version byte.
+fn encoded(command: &Command) -> Bytes {
+    let mut bytes = Vec::with_capacity(limits::COMMAND_BYTES_USUAL);
+    codec::encode_onto(command, &mut bytes);
+    let mut bytes = Bytes::from(bytes);
+    bytes.advance(1);
+    bytes
 }
 
 /// Refused for want of room: not proposed, and never will be.
@@ -285,7 +294,7 @@ impl Batch {
         let mut bytes = Vec::with_capacity(head.len() + total);
         bytes.extend_from_slice(&head);
         encoded.iter().for_each(|command| bytes.extend_from_slice(command));
-        Proposal { entry: Arc::new(Entry { time, commands }), bytes: bytes.into() }
+        Proposal::encoded(bytes.into(), Entry { time, commands })
     }
 }
 
@@ -415,7 +424,7 @@ impl Proposer {
                 Item::Command(queued) => {
                     let size = queued.bytes.len();
                     bytes += size;
-                    if let Err(queued) = self.fair.join(queued, size, |queued| tenant_of(&queued.command)) {
+                    if let Err(queued) = self.fair.join(queued, size, |queued| queued.command.tenant()) {
                         // Its caller may wait no more; nothing was proposed of it either way.
                         let _ = queued.answer.send(Err(too_much()));
                     }

@@ -231,10 +231,11 @@ impl Replay {
         match &entry.payload {
             Payload::Blank | Payload::Membership(_) => self.records.apply(mark, None),
             Payload::Normal(proposal) => {
-                let taken = self.taken(&proposal.entry)?;
-                match taken < proposal.entry.commands.len() {
-                    true => self.records.apply(mark, Some(&first_commands(&proposal.entry, taken))),
-                    false => self.records.apply(mark, Some(&proposal.entry)),
+                let entry = proposal.take_entry();
+                let taken = self.taken(&entry)?;
+                match taken < entry.commands.len() {
+                    true => self.records.apply(mark, Some(&first_commands(&entry, taken))),
+                    false => self.records.apply(mark, Some(&entry)),
                 }
             }
         };

@@ -116,21 +116,19 @@ impl StateMachine {
             membership: membership.clone(),
         };
         let commands = match &entry.payload {
-            EntryPayload::Normal(proposal) => Some(&*proposal.entry),
+            EntryPayload::Normal(proposal) => Some(proposal.take_entry()),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         };
-        let read;
         let commands = match commands {
             Some(entry) if planted!(ApplyReadsClock) => {
                 let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
                 let time = entry.time.plus_ms(u64::from(wall.subsec_millis() / 100));
-                read = Entry { time, commands: entry.commands.clone() };
-                Some(&read)
+                Some(Entry { time, ..entry })
             }
             commands => commands,
         };
         // A broken invariant must not stay hidden in a task: whoever waits would wait for good.
-        match catch_unwind(AssertUnwindSafe(|| self.records.apply(mark, commands))) {
+        match catch_unwind(AssertUnwindSafe(|| self.records.apply(mark, commands.as_ref()))) {
             Ok(answers) => {
                 if let Some(entry) = commands {
                     self.progress.set_applied_time(entry.time);

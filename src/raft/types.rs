@@ -7,6 +7,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use openraft::{RaftTypeConfig, impls, vote::RaftLeaderId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _, ser::Error as _};
 
 use super::codec;
@@ -60,8 +61,8 @@ pub(super) fn log_id(term: u64, node: NodeId, index: u64) -> LogId {
 /// What stands in the log: the commands of many callers as one entry, and its encoding, which is made once.
 #[derive(Clone)]
 pub(super) struct Proposal {
-    /// The entry.
-    pub entry: Arc<command::Entry>,
+    /// The entry, until it is applied.
+    entry: Arc<Mutex<Option<command::Entry>>>,
     /// The same in bytes.
     pub bytes: Bytes,
 }
@@ -69,14 +70,24 @@ pub(super) struct Proposal {
 impl Proposal {
     /// A proposal of this entry.
     pub fn new(entry: command::Entry) -> Self {
-        let bytes = records::codec::encode(&entry);
-        Self { entry: Arc::new(entry), bytes }
+        Self::encoded(records::codec::encode(&entry), entry)
+    }
+
+    /// The same, where its bytes are at hand.
+    pub fn encoded(bytes: Bytes, entry: command::Entry) -> Self {
+        Self { entry: Arc::new(Mutex::new(Some(entry))), bytes }
     }
 
     /// The proposal that these bytes are.
     pub fn decode(bytes: Bytes) -> Result<Self, records::codec::CodecError> {
-        let entry = Arc::new(records::codec::decode(&bytes)?);
-        Ok(Self { entry, bytes })
+        records::codec::decode(&bytes).map(|entry| Self::encoded(bytes, entry))
+    }
+
+    /// The entry, to be applied. Only its bytes stay, for members that are behind: so its many small parts are freed while the
+    /// processor's caches have them, and are the next to be used.
+    pub fn take_entry(&self) -> command::Entry {
+        let entry = self.entry.lock().take();
+        entry.unwrap_or_else(|| records::codec::decode(&self.bytes).expect("they are the bytes of an entry"))
     }
 }
 
@@ -94,7 +105,7 @@ impl fmt::Debug for Proposal {
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} commands, {} bytes, time {}", self.entry.commands.len(), self.bytes.len(), self.entry.time.0)
+        write!(f, "{} bytes", self.bytes.len())
     }
 }
 

@@ -1,6 +1,8 @@
 //! What is proposed: every command in the shape in which it stands in the log. Contents that are a caller's secret
 //! are sealed fields; apply sees hashes, keyed digests, lengths and times.
 
+mod tenant;
+
 use std::sync::Arc;
 
 use bincode::{

@@ -36,7 +36,7 @@ where
     type Decoder = RequestDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::default())
+        ProstCodec::<T, U>::raw_encoder(buffers())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -55,6 +55,14 @@ impl<U: Message + Name + Default> Decoder for RequestDecoder<U> {
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         decode(buf).map(Some).map_err(status)
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffers()
+    }
+}
+
+fn buffers() -> BufferSettings {
+    BufferSettings::new(limits::MESSAGE_BYTES_USUAL, limits::MESSAGES_JOINED_BYTES)
 }
 
 /// Reads a message. Two bytes are enough for an item of a list that takes hundreds in memory: how many there are is looked at

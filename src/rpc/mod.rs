@@ -25,7 +25,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{Stream, StreamExt, stream};
 use tokio::{
     sync::watch,
-    time::{Interval, MissedTickBehavior, interval},
+    time::{Interval, MissedTickBehavior, interval, timeout},
 };
 use tonic::{Status, service::Routes};
 use tonic_health::pb::health_server::HealthServer;
@@ -36,7 +36,11 @@ use crate::{
     limits,
     proto::DESCRIPTOR,
     refusal::{Code, Refusal},
-    service::{Calls, Changes, StreamPlace, answer::WatchAnswer, request::WatchRequest},
+    service::{
+        Calls, Changes, StreamPlace,
+        answer::{ClaimAnswer, WatchAnswer},
+        request::{ClaimRequest, WatchRequest},
+    },
 };
 use generated::{policies_server::PoliciesServer, records_server::RecordsServer, tokens_server::TokensServer};
 use health::NodeHealth;
@@ -66,6 +70,20 @@ impl<C: Calls> Door<C> {
     /// The caller as its credential stands now.
     pub(crate) fn judge_again(&self, caller: &Arc<Caller>) -> Result<Arc<Caller>, Refusal> {
         self.auth.judge_again(caller).map(Arc::new)
+    }
+
+    /// A claim whose waiting ends with the caller's credential, of whichever kind: the service knows tokens of the log alone.
+    pub(crate) async fn judged_claim(&self, caller: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+        if request.wait_ms == 0 || caller.token_id().is_some() {
+            return self.calls.claim(caller, request).await;
+        }
+        let mut claim = std::pin::pin!(self.calls.claim(caller, request));
+        loop {
+            if let Ok(answer) = timeout(Duration::from_millis(limits::STREAM_JUDGED_MS), claim.as_mut()).await {
+                return answer;
+            }
+            self.auth.judge_again(caller)?;
+        }
     }
 
     /// Whether the node stops.

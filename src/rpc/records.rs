@@ -26,21 +26,17 @@ macro_rules! answer {
         let answer = $door.calls.$call(&caller, request).await.map_err(status)?;
         Ok(Response::new(answer.into()))
     }};
-    // With the JSON that the message holds.
-    ($door:expr, $request:expr, $Request:ty, $call:ident, $documents:expr) => {{
-        let account = account(&$request);
-        let (caller, message) = parts($request)?;
-        let turn = documents(&message, $documents).turn(&account).await;
-        let request = <$Request>::try_from(message).map_err(status)?;
-        drop(turn);
-        let answer = $door.calls.$call(&caller, request).await.map_err(status)?;
-        Ok(Response::new(answer.into()))
-    }};
 }
 
-/// Has the closure know what message it looks at.
-fn documents<M>(message: &M, of: impl FnOnce(&M) -> Documents) -> Documents {
-    of(message)
+/// The caller, and the request of a message that holds these JSON documents, once it is their turn.
+async fn in_turn<M, R>(request: Request<M>, documents: fn(&M) -> Documents) -> Result<(Arc<Caller>, R), Status>
+where
+    R: TryFrom<M, Error = Refusal>,
+{
+    let account = account(&request);
+    let (caller, message) = parts(request)?;
+    let _turn = documents(&message).turn(&account).await;
+    Ok((caller, R::try_from(message).map_err(status)?))
 }
 
 /// What the connection of a request makes the node keep.
@@ -62,7 +58,8 @@ impl<C: Calls> Records for Door<C> {
     type WatchIndeterminateStream = Messages<v1::WatchAnswer>;
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
-        answer!(self, request, ClaimRequest, claim, Documents::of_claim)
+        let (caller, request) = in_turn(request, Documents::of_claim).await?;
+        Ok(Response::new(self.judged_claim(&caller, request).await.map_err(status)?.into()))
     }
 
     async fn begin(&self, request: Request<v1::BeginRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
@@ -94,7 +91,8 @@ impl<C: Calls> Records for Door<C> {
     }
 
     async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<v1::BatchAnswer>, Status> {
-        answer!(self, request, BatchRequest, batch, |batch| batch.items.iter().map(Documents::of_item).sum())
+        let (caller, request) = in_turn(request, |batch| batch.items.iter().map(Documents::of_item).sum()).await?;
+        Ok(Response::new(self.calls.batch(&caller, request).await.map_err(status)?.into()))
     }
 
     async fn session(

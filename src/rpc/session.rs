@@ -121,43 +121,32 @@ impl<C: Calls> Session<C> {
         while reading || !self.running.is_empty() || !self.waiting.is_empty() {
             let unanswered = self.running.len() + self.waiting.len() + self.queued;
             let room = unanswered < limits::SESSION_UNANSWERED_MAX;
-            tokio::select! {
-                Some(done) = self.running.next(), if !self.running.is_empty() => {
-                    let frame = self.collect(done);
-                    let ended = frame.as_ref().is_err();
-                    if out.send(self.kept(frame)).await.is_err() || ended {
-                        return;
-                    }
-                }
-                Some(ended) = self.waiting.join_next(), if !self.waiting.is_empty() => {
-                    let frame = self.collect(step(ended));
-                    let ended = frame.as_ref().is_err();
-                    if out.send(self.kept(frame)).await.is_err() || ended {
-                        return;
-                    }
-                }
+            let answers = tokio::select! {
+                Some(done) = self.running.next(), if !self.running.is_empty() => Some(self.collect(done)),
+                Some(ended) = self.waiting.join_next(), if !self.waiting.is_empty() => Some(self.collect(step(ended))),
                 frame = frames.message(), if reading && room => match frame {
-                    Ok(Some(frame)) => {
-                        if let Err(refusal) = self.take(frame).await {
-                            // Nobody listens any more where this fails: nothing is left to be told.
-                            let _ = out.send(self.kept(Err(status(refusal)))).await;
-                            return;
-                        }
+                    Ok(Some(frame)) => match self.take(frame).await {
+                        // A look at what is ready sets its commands going.
+                        Ok(()) => self.ready().map(|done| self.collect(done)),
+                        Err(refusal) => Some(Err(status(refusal))),
+                    },
+                    Ok(None) => {
+                        reading = false;
+                        None
                     }
-                    Ok(None) => reading = false,
-                    Err(broken) => {
-                        let _ = out.send(self.kept(Err(super::told(broken)))).await;
-                        return;
-                    }
+                    Err(broken) => Some(Err(super::told(broken))),
                 },
                 _ = judged.tick() => {
-                    if let Err(refusal) = self.judge() {
-                        let _ = out.send(self.kept(Err(status(refusal)))).await;
-                        return;
-                    }
                     reading = reading && !self.door.stops() && self.retires.is_none_or(|Retires(at)| at > Instant::now());
+                    self.judge().err().map(|refusal| Err(status(refusal)))
                 }
                 () = out.closed() => return,
+            };
+            if let Some(frame) = answers {
+                let is_last = frame.is_err();
+                if out.send(self.kept(frame)).await.is_err() || is_last {
+                    return;
+                }
             }
         }
     }
@@ -201,7 +190,7 @@ impl<C: Calls> Session<C> {
 
     /// Starts a command, or puts it behind the one that has its record's turn.
     fn enter(&mut self, sent: Sent) {
-        match self.turns.entry(name(&sent.command).clone()) {
+        match self.turns.entry(sent.command.record().clone()) {
             Entry::Occupied(mut behind) => {
                 behind.get_mut().push_back(sent);
                 self.queued += 1;
@@ -215,8 +204,8 @@ impl<C: Calls> Session<C> {
 
     fn start(&mut self, Sent { id, command, parent, share }: Sent) {
         let method = command.method().as_str();
-        let (door, caller) = (self.door.clone(), self.caller.clone());
-        let turn = name(&command).clone();
+        let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
+        let turn = command.record().clone();
         let answered = move |turn, answer| {
             drop(share);
             Step::Answered { id, turn: Some(turn), answer }
@@ -225,25 +214,25 @@ impl<C: Calls> Session<C> {
         let running = match command {
             Command::Claim(claim) if claim.wait_ms > 0 => async move {
                 let at_once = ClaimRequest { wait_ms: 0, ..(*claim).clone() };
-                match door.calls.claim(&caller, at_once).await {
+                match calls.claim(&caller, at_once).await {
                     Ok(answer) if matches!(answer.found, Found::InProgress { .. }) => Step::Waits { id, turn, claim },
                     answer => answered(turn, answer.map(ItemAnswer::Claim)),
                 }
             }
             .boxed(),
             Command::Claim(claim) => async move {
-                let answer = door.calls.claim(&caller, *claim).await;
+                let answer = calls.claim(&caller, *claim).await;
                 answered(turn, answer.map(ItemAnswer::Claim))
             }
             .boxed(),
             Command::Get(get) => async move {
-                let answer = door.calls.get(&caller, get).await;
+                let answer = calls.get(&caller, get).await;
                 answered(turn, answer.map(|record| ItemAnswer::Get(Box::new(record))))
             }
             .boxed(),
             Command::Owner(owner) => async move {
                 let kind = owner.action.kind();
-                let answer = door.calls.owner(&caller, *owner).await;
+                let answer = calls.owner(&caller, *owner).await;
                 answered(turn, answer.map(|answer| ItemAnswer::Owner(kind, answer)))
             }
             .boxed(),
@@ -252,9 +241,9 @@ impl<C: Calls> Session<C> {
     }
 
     fn wait(&mut self, id: u64, claim: ClaimRequest) {
-        let (door, caller) = (self.door.clone(), self.caller.clone());
+        let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
         self.waiting.spawn(async move {
-            let answer = door.calls.claim(&caller, claim).await.map(ItemAnswer::Claim);
+            let answer = calls.claim(&caller, claim).await.map(ItemAnswer::Claim);
             Step::Answered { id, turn: None, answer }
         });
     }
@@ -315,12 +304,4 @@ impl<C: Calls> Session<C> {
 /// What a task came to. None is cancelled while its session lives; a panic goes on in the session.
 fn step(ended: Result<Step, JoinError>) -> Step {
     ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-}
-
-fn name(command: &Command) -> &RecordName {
-    match command {
-        Command::Claim(claim) => &claim.record,
-        Command::Owner(owner) => &owner.record,
-        Command::Get(get) => &get.record,
-    }
 }

@@ -6,25 +6,21 @@ use super::{
     Log,
     answer::{BatchAnswer, ItemAnswer},
     claim::Decided,
-    node::{Service, Target, at, mismatch},
-    owner::{no_record, owner_answer, owner_command},
+    node::{Service, Target, at},
+    owner::{changed, no_record, owner_command},
     request::{BatchRequest, Command, OwnerKind},
 };
 use crate::{
     auth::{Caller, Method, caller::unauthenticated},
-    id::Position,
-    records::{
-        self,
-        answer::{Answer, Applied},
-        command::Claim,
-    },
+    id::{Position, Uuid},
+    records::{self, answer::Applied},
     refusal::{Code, Refusal},
 };
 
 /// What is known of an item before the log answers.
 enum Item {
     /// Proposed; what its answer is made with.
-    Claim(Target, Arc<Claim>),
+    Claim(Target, Uuid),
     /// Proposed.
     Owner(OwnerKind),
 }
@@ -46,14 +42,13 @@ impl<L: Log> Service<L> {
                         Some(self.do_get(caller, get).await.map(|record| ItemAnswer::Get(Box::new(record))));
                     continue;
                 }
-                Ok(Command::Claim(claim)) => self.prepare_claim(caller, &claim).await.map(|(target, claim, _)| {
-                    let command = records::command::Command::Claim(Box::new((*claim).clone()));
-                    (Item::Claim(target, claim), command)
+                Ok(Command::Claim(claim)) => self.prepare_claim(caller, &claim).await.map(|(target, claim)| {
+                    (Item::Claim(target, claim.attempt_id), records::command::Command::Claim(claim))
                 }),
                 Ok(Command::Owner(owner)) => self.prepare_item(caller, *owner).await,
             };
             match prepared {
-                Ok((item, command)) => waiting.push((place, item, Arc::new(command))),
+                Ok((item, command)) => waiting.push((place, item, Arc::new(caller.commands(command)))),
                 Err(refusal) => answers[place] = Some(Err(refusal)),
             }
         }
@@ -88,42 +83,30 @@ impl<L: Log> Service<L> {
         let mut commands = Vec::with_capacity(waiting.len());
         for (place, item, command) in waiting.drain(..) {
             items.push((place, item));
-            commands.push(match caller.token_id() {
-                Some(id) => Arc::new((*command).clone().by_token(id)),
-                None => command,
-            });
+            commands.push(command);
         }
         let applied = self.log.propose(commands).await;
         for ((place, item), applied) in items.into_iter().zip(applied) {
-            answers[place] = Some(self.item_answer(item, applied));
+            answers[place] = Some(self.item_answer(caller, item, applied));
         }
     }
 
-    fn item_answer(&self, item: Item, applied: Result<Applied, Refusal>) -> Result<ItemAnswer, Refusal> {
+    fn item_answer(
+        &self,
+        caller: &Caller,
+        item: Item,
+        applied: Result<Applied, Refusal>,
+    ) -> Result<ItemAnswer, Refusal> {
         if let Ok(Applied { answer: Err(refusal), .. }) = &applied
             && refusal.code == Code::Unauthenticated
         {
             return Err(unauthenticated());
         }
         match item {
-            Item::Claim(target, claim) => {
-                let named = |refusal: Refusal| Refusal { attempt_id: Some(claim.attempt_id), ..refusal };
-                let applied = applied.map_err(named)?;
-                match applied.answer.map_err(named)? {
-                    Answer::Claim(answer) => {
-                        let decided = Decided { index: applied.index, now: applied.now, answer };
-                        self.claim_answer(&target, &claim, decided).map(ItemAnswer::Claim).map_err(named)
-                    }
-                    other => Err(mismatch(&other)),
-                }
+            Item::Claim(target, attempt_id) => {
+                self.claim_answer(caller, &target, attempt_id, applied.and_then(Decided::of)).map(ItemAnswer::Claim)
             }
-            Item::Owner(kind) => {
-                let applied = applied?;
-                match applied.answer? {
-                    Answer::Changed(changed) => Ok(ItemAnswer::Owner(kind, owner_answer(applied.index, changed))),
-                    other => Err(mismatch(&other)),
-                }
-            }
+            Item::Owner(kind) => applied.and_then(changed).map(|answer| ItemAnswer::Owner(kind, answer)),
         }
     }
 }

@@ -4,20 +4,24 @@ use super::{Calls, Changes, Log, Service, StreamPlace, answer::*, request::*};
 use crate::{auth::Caller, id::ClusterId, refusal::Refusal};
 
 impl<L: Log> Calls for Service<L> {
-    async fn claim(&self, caller: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
-        self.do_claim(caller, request).await
+    async fn claim(&self, caller: &Caller, mut request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+        let waited = self.slowed(caller, &request.record).await?;
+        request.has_waited(waited);
+        self.do_claim(caller, &request).await
     }
 
     async fn owner(&self, caller: &Caller, request: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
+        self.slowed_owner(caller, &request).await;
         self.do_owner(caller, request).await
     }
 
     async fn get(&self, caller: &Caller, request: GetRequest) -> Result<Record, Refusal> {
+        self.slowed(caller, &request.record).await?;
         self.do_get(caller, request).await
     }
 
     async fn batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {
-        self.do_batch(caller, request).await
+        self.slowed_batch(caller, request).await
     }
 
     async fn list(&self, caller: &Caller, request: ListRequest) -> Result<ListAnswer, Refusal> {
@@ -25,18 +29,22 @@ impl<L: Log> Calls for Service<L> {
     }
 
     async fn investigate(&self, caller: &Caller, request: InvestigateRequest) -> Result<Record, Refusal> {
+        self.slowed(caller, &request.record).await?;
         self.do_investigate(caller, request).await
     }
 
     async fn resolve(&self, caller: &Caller, request: ResolveRequest) -> Result<OwnerAnswer, Refusal> {
+        self.slowed(caller, &request.record).await?;
         self.do_resolve(caller, request).await
     }
 
     async fn forget(&self, caller: &Caller, request: ForgetRequest) -> Result<OwnerAnswer, Refusal> {
+        self.slowed(caller, &request.record).await?;
         self.do_forget(caller, request).await
     }
 
     async fn history(&self, caller: &Caller, request: HistoryRequest) -> Result<HistoryAnswer, Refusal> {
+        self.slowed(caller, &request.record).await?;
         self.do_history(caller, request).await
     }
 

@@ -1,6 +1,6 @@
 //! Claims: decided from the state where they change nothing, in the log where they might; with waiting in between.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use tokio::time::Instant;
 
@@ -14,11 +14,11 @@ use super::{
 };
 use crate::{
     auth::{Caller, Method},
-    id::{Position, Time},
+    id::{Position, Time, Uuid},
     limits,
     records::{
         Decision,
-        answer::{self, Answer},
+        answer::{self, Answer, Applied},
         command::{Claim, Command, RecordRef},
         decide,
         policy::{Effective, LowEntropyKeys},
@@ -34,6 +34,16 @@ pub(super) struct Decided {
     pub index: Position,
     pub now: Time,
     pub answer: answer::ClaimAnswer,
+}
+
+impl Decided {
+    /// What the log has answered.
+    pub fn of(applied: Applied) -> Result<Self, Refusal> {
+        match applied.answer? {
+            Answer::Claim(answer) => Ok(Self { index: applied.index, now: applied.now, answer }),
+            other => Err(mismatch(&other)),
+        }
+    }
 }
 
 /// What a look at the state tells of a claim.
@@ -52,27 +62,31 @@ fn cut_off() -> Refusal {
 }
 
 impl<L: Log> Service<L> {
-    pub(super) async fn do_claim(&self, caller: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+    pub(super) async fn do_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+        // Boxed, here and below: what happens seldom must not make the future of every claim large.
+        if request.wait_ms > 0 {
+            return Box::pin(self.do_waiting_claim(caller, request)).await;
+        }
+        let (target, claim) = self.prepare_claim(caller, request).await?;
+        let attempt_id = claim.attempt_id;
+        self.claim_answer(caller, &target, attempt_id, self.claim_at_once(caller, claim).await)
+    }
+
+    async fn do_waiting_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
         let received = Instant::now();
-        let asked = Duration::from_millis(u64::from(request.wait_ms.min(limits::WAIT_MS_LIMIT)));
-        let (target, claim, policy) = loop {
-            match self.prepare_claim(caller, &request).await {
+        let until = |ms_max: u32| received + Duration::from_millis(u64::from(request.wait_ms.min(ms_max)));
+        let (target, claim) = loop {
+            match self.prepare_claim(caller, request).await {
                 // Whoever waits, waits for a leader too.
-                Err(refusal) if is_leaderless(&refusal) && self.may_be_led(caller, received + asked) => {
-                    Box::pin(self.pause(received + asked)).await;
+                Err(refusal) if is_leaderless(&refusal) && self.may_be_led(caller, until(limits::WAIT_MS_LIMIT)) => {
+                    self.pause(until(limits::WAIT_MS_LIMIT)).await;
                 }
                 prepared => break prepared?,
             }
         };
-        let named = |refusal: Refusal| Refusal { attempt_id: Some(claim.attempt_id), ..refusal };
-        let wait_ms = request.wait_ms.min(policy.policy.wait_ms_max);
-        // Boxed, here and below: what happens seldom must not make the future of every claim large.
-        let decided = if wait_ms == 0 {
-            self.claim_at_once(caller, &claim).await
-        } else {
-            Box::pin(self.claim_waiting(caller, &claim, received + Duration::from_millis(u64::from(wait_ms)))).await
-        };
-        self.claim_answer(&target, &claim, decided.map_err(named)?).map_err(named)
+        let wait_ms_max = self.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
+        let decided = self.claim_waiting(caller, &claim, until(wait_ms_max)).await;
+        self.claim_answer(caller, &target, claim.attempt_id, decided)
     }
 
     /// Judges a claim and makes the command of it.
@@ -80,8 +94,13 @@ impl<L: Log> Service<L> {
         &self,
         caller: &Caller,
         request: &ClaimRequest,
-    ) -> Result<(Target, Arc<Claim>, Effective), Refusal> {
-        let received = if request.ttl_ms.is_some() { Box::pin(self.log.time()).await? } else { self.log.now() };
+    ) -> Result<(Target, Box<Claim>), Refusal> {
+        let not_after = match request.ttl_ms {
+            // Used up in a flood (a request's own 0 is none): the log would still take it within the same millisecond.
+            Some(0) => Some(Time(0)),
+            Some(ttl_ms) => Some(self.log.time().await?.plus_ms(u64::from(ttl_ms))),
+            None => None,
+        };
         let id = self.authorize(caller, Method::Claim, request.record.clone())?;
         let target = self.target_or_open(id).await?;
         let policy = self.policy(&target.record.tenant, Some(target.record.operation));
@@ -103,10 +122,10 @@ impl<L: Log> Service<L> {
             labels: target.names.labels(&target.record, &request.labels),
             replay_s: request.replay_s,
             evidence_s: request.evidence_s,
-            not_after: request.ttl_ms.map(|ttl_ms| received.plus_ms(u64::from(ttl_ms))),
+            not_after,
             actor: target.names.text(Field::Actor, &target.record, caller.actor(None)),
         };
-        Ok((target, Arc::new(claim), policy))
+        Ok((target, Box::new(claim)))
     }
 
     /// Whether there is a record. One that was made under an older policy answers its retries: whoever was told that the
@@ -118,12 +137,12 @@ impl<L: Log> Service<L> {
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
-    async fn claim_at_once(&self, caller: &Caller, claim: &Arc<Claim>) -> Result<Decided, Refusal> {
+    async fn claim_at_once(&self, caller: &Caller, claim: Box<Claim>) -> Result<Decided, Refusal> {
         // A look at the state as it is here spares new claims the barrier: they are decided in the log anyway.
         let is_new = {
             let state = self.records.read();
             let now = state.globals().time;
-            match decide(&*state, claim, now) {
+            match decide(&*state, &claim, now) {
                 Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_)))
                     if planted!(ReplayFromStaleFollower) =>
                 {
@@ -132,18 +151,15 @@ impl<L: Log> Service<L> {
                 decision => matches!(decision, Ok(Decision::Propose)),
             }
         };
-        if !is_new && let Look::Answer(decided) = Box::pin(self.look(caller, claim)).await? {
+        if !is_new && let Look::Answer(decided) = Box::pin(self.look(caller, &claim)).await? {
             return Ok(decided);
         }
         self.claim_in_log(caller, claim).await
     }
 
-    async fn claim_in_log(&self, caller: &Caller, claim: &Arc<Claim>) -> Result<Decided, Refusal> {
-        let applied = self.propose_by(caller, Command::Claim(Box::new((**claim).clone()))).await?;
-        match applied.answer? {
-            Answer::Claim(answer) => Ok(Decided { index: applied.index, now: applied.now, answer }),
-            other => Err(mismatch(&other)),
-        }
+    async fn claim_in_log(&self, caller: &Caller, claim: Box<Claim>) -> Result<Decided, Refusal> {
+        let applied = self.propose_by(caller, Command::Claim(claim)).await?;
+        Decided::of(applied)
     }
 
     /// Decides a claim from the linearizable state, at applied time.
@@ -164,13 +180,13 @@ impl<L: Log> Service<L> {
 
     /// Waits for another owner, until then at most. The waiter lives on this node, whoever leads: a change of leader ends
     /// a try, never the waiting. Only a claim whose own proposal was broken off is told that its result is not known.
-    async fn claim_waiting(&self, caller: &Caller, claim: &Arc<Claim>, until: Instant) -> Result<Decided, Refusal> {
+    async fn claim_waiting(&self, caller: &Caller, claim: &Claim, until: Instant) -> Result<Decided, Refusal> {
         let mut waiter = None;
         loop {
             if let Some(waiter) = &mut waiter {
                 Waiter::look(waiter);
             }
-            match self.try_in_turn(caller, claim, waiter.as_ref()).await {
+            match Box::pin(self.try_in_turn(caller, claim, waiter.as_ref())).await {
                 Ok(Some(decided)) => {
                     let goes_on = matches!(decided.answer, answer::ClaimAnswer::InProgress { .. });
                     if !goes_on || !self.may_wait(until) {
@@ -200,7 +216,7 @@ impl<L: Log> Service<L> {
     async fn try_in_turn(
         &self,
         caller: &Caller,
-        claim: &Arc<Claim>,
+        claim: &Claim,
         waiter: Option<&Waiter>,
     ) -> Result<Option<Decided>, Refusal> {
         if let Look::Answer(decided) = self.look_in_touch(caller, claim).await? {
@@ -212,7 +228,7 @@ impl<L: Log> Service<L> {
             Some(Some(turn)) => Some(turn),
             Some(None) => return Ok(None),
         };
-        let decided = self.claim_in_log(caller, claim).await;
+        let decided = self.claim_in_log(caller, Box::new(claim.clone())).await;
         drop(turn);
         decided.map(Some)
     }
@@ -279,21 +295,37 @@ impl<L: Log> Service<L> {
     /// Opens an answer of the log for the caller.
     pub(super) fn claim_answer(
         &self,
+        caller: &Caller,
         target: &Target,
-        claim: &Claim,
-        decided: Decided,
+        attempt_id: Uuid,
+        decided: Result<Decided, Refusal>,
     ) -> Result<ClaimAnswer, Refusal> {
-        let Decided { index, now, answer } = decided;
+        let answer = decided.and_then(|Decided { index, now, answer }| {
+            Ok(ClaimAnswer { attempt_id, index, found: self.found(caller, target, now, answer)? })
+        });
+        answer.map_err(|refusal| match refusal.code {
+            // One body, wherever it was found out.
+            Code::Unauthenticated => refusal,
+            _ => Refusal { attempt_id: Some(attempt_id), ..refusal },
+        })
+    }
+
+    fn found(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        now: Time,
+        answer: answer::ClaimAnswer,
+    ) -> Result<Found, Refusal> {
         let Target { names, record, .. } = target;
         let retry_after_ms = |ms: u64| u32::try_from(ms).unwrap_or(u32::MAX);
-        let found = match answer {
+        Ok(match answer {
             answer::ClaimAnswer::New(new) => Found::New(Box::new(granted(target, *new)?)),
             answer::ClaimAnswer::InProgress { retry_after_ms: ms, since } => {
                 Found::InProgress { retry_after_ms: retry_after_ms(ms), since }
             }
             answer::ClaimAnswer::Conflict { state, since } => {
-                let actor = names.opened_text(Field::Actor, record, &claim.actor).unwrap_or_default();
-                self.seen.conflict(target.id.clone(), now, &actor);
+                self.seen.conflict(target.id.clone(), now, caller.actor(None));
                 Found::Conflict { state, since }
             }
             answer::ClaimAnswer::Indeterminate { since, reason, retry_after_ms: ms } => {
@@ -305,8 +337,7 @@ impl<L: Log> Service<L> {
             answer::ClaimAnswer::Expired { reason, completed_at, evidence_until } => {
                 Found::Expired { reason, completed_at, evidence_until }
             }
-        };
-        Ok(ClaimAnswer { attempt_id: claim.attempt_id, index, found })
+        })
     }
 }
 

@@ -12,6 +12,7 @@ mod calls;
 mod claim;
 mod cursor;
 mod events;
+mod floods;
 pub mod heavy;
 mod list;
 mod log;
@@ -23,6 +24,7 @@ mod read;
 mod reconcile;
 pub mod request;
 mod seen;
+mod slowed;
 mod streams;
 mod tenants;
 #[cfg(test)]

@@ -91,8 +91,7 @@ impl Names {
     /// Fingerprints, keyed to compare and sealed to show.
     pub fn fingerprints(&self, record: &RecordRef, plain: &[Fingerprint]) -> Fingerprints {
         let keyed = plain.iter().map(|fingerprint| {
-            let mut content = fingerprint.scheme().to_be_bytes().to_vec();
-            content.extend_from_slice(fingerprint.digest());
+            let content = [&fingerprint.scheme().to_be_bytes()[..], fingerprint.digest()].concat();
             (fingerprint.scheme(), self.digest(b"fp", &content))
         });
         let shown: Vec<(u32, [u8; 32])> = plain.iter().map(|one| (one.scheme(), *one.digest())).collect();
@@ -132,7 +131,8 @@ impl Names {
     /// An outcome as it is proposed.
     pub fn outcome(&self, record: &RecordRef, fence: Fence, outcome: &request::Outcome) -> ProposedOutcome {
         let headers = outcome.headers.as_map();
-        let mut content = outcome.status.to_be_bytes().to_vec();
+        let mut content = Vec::with_capacity(outcome.body.0.len() + 128);
+        content.extend_from_slice(&outcome.status.to_be_bytes());
         match &outcome.content_type {
             Some(content_type) => id::join(&mut content, content_type.as_bytes()),
             None => id::join_absent(&mut content),
@@ -166,7 +166,7 @@ impl Names {
         let mut mac = self.downstream.clone();
         mac.update(&of.joined());
         let digest = finish(mac);
-        format!("sml_{}", base32(&digest[..25]))
+        ["sml_", &base32(&digest[..25])].concat()
     }
 
     /// A field of a record, sealed.

@@ -10,7 +10,8 @@ use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::Mutex;
 
 use super::{
-    Log, Streams, events::Events, names::Names, request::RecordName, seen::Seen, tenants::Tenants, waiters::Waiters,
+    Log, Streams, events::Events, floods::Floods, names::Names, request::RecordName, seen::Seen, tenants::Tenants,
+    waiters::Waiters,
 };
 use crate::{
     auth::{Caller, Method},
@@ -19,7 +20,7 @@ use crate::{
     limits,
     records::{
         answer::{Answer, Applied},
-        command::{Command, RecordRef},
+        command::{Command, Entry, RecordRef},
         effective_of,
         policy::Effective,
         record::Standing,
@@ -43,6 +44,7 @@ pub struct Service<L> {
     pub seen: Arc<Seen>,
     pub(super) tenants: Arc<Tenants>,
     pub(super) streams: Arc<Streams>,
+    pub(super) floods: Arc<Floods>,
     rates: Mutex<HashMap<(Tenant, Option<KeyedHash>), Rate>>,
 }
 
@@ -59,6 +61,7 @@ struct Hearing {
     /// They hold the records, which hold this.
     tenants: Weak<Tenants>,
     seen: Arc<Seen>,
+    floods: Arc<Floods>,
 }
 
 impl Listener for Hearing {
@@ -80,6 +83,10 @@ impl Listener for Hearing {
         self.events.add(events, state.globals().position);
     }
 
+    fn logged(&self, entry: &Entry) {
+        self.floods.logged(entry, tokio::time::Instant::now());
+    }
+
     fn replaced(&self, state: &Overlay) {
         self.tenants.upgrade().into_iter().for_each(|tenants| tenants.replaced(state));
         state.key_table().closings.keys().for_each(|tenant| self.waiters.wake_tenant(tenant));
@@ -95,9 +102,18 @@ pub(super) struct Target {
     pub joined: bytes::Bytes,
 }
 
+impl Target {
+    fn under(names: Arc<Names>, id: RecordId) -> Self {
+        let (record, joined) = names.record(&id);
+        Self { names, id, record, joined }
+    }
+}
+
 impl<L: Log> Service<L> {
-    /// The calls over this log and the state that it makes, whose sealed fields these keys open.
-    pub fn new(log: Arc<L>, records: Arc<Records>, keys: Arc<Keychain>) -> Self {
+    /// The calls over this log and the state that it makes, whose sealed fields these keys open. A tenant's flood is slowed to
+    /// `flood_per_s` calls a second while another tenant calls.
+    pub fn new(log: Arc<L>, records: Arc<Records>, keys: Arc<Keychain>, flood_per_s: NonZeroU32) -> Self {
+        let floods = Arc::new(Floods::new(flood_per_s));
         let waiters = Arc::new(Waiters::default());
         let events = Arc::new(Events::default());
         let (tenants, seen) = (Arc::new(Tenants::new(Arc::clone(&records), keys)), Arc::new(Seen::default()));
@@ -106,9 +122,10 @@ impl<L: Log> Service<L> {
             events: Arc::clone(&events),
             tenants: Arc::downgrade(&tenants),
             seen: Arc::clone(&seen),
+            floods: Arc::clone(&floods),
         };
         records.listen(Arc::new(hearing));
-        Self { log, records, waiters, events, seen, tenants, streams: Arc::default(), rates: Mutex::default() }
+        Self { log, records, waiters, events, seen, tenants, floods, streams: Arc::default(), rates: Mutex::default() }
     }
 
     /// How many claims wait now.
@@ -155,15 +172,13 @@ impl<L: Log> Service<L> {
 
     /// The record that a call names, in a tenant that is open.
     pub(super) fn target(&self, id: RecordId) -> Result<Option<Target>, Refusal> {
-        let Some(names) = self.names_of(&id.tenant)? else { return Ok(None) };
-        let (record, joined) = names.record(&id);
-        Ok(Some(Target { names, id, record, joined }))
+        Ok(self.names_of(&id.tenant)?.map(|names| Target::under(names, id)))
     }
 
     /// The same, also where this node has not heard yet that the tenant was opened.
     pub(super) async fn known_target(&self, id: RecordId) -> Result<Option<Target>, Refusal> {
-        if let Some(target) = self.target(id.clone())? {
-            return Ok(Some(target));
+        if let Some(names) = self.names_of(&id.tenant)? {
+            return Ok(Some(Target::under(names, id)));
         }
         Box::pin(self.log.barrier()).await?;
         self.target(id)
@@ -172,8 +187,7 @@ impl<L: Log> Service<L> {
     /// The same, in a tenant that is opened where this is its first use.
     pub(super) async fn target_or_open(&self, id: RecordId) -> Result<Target, Refusal> {
         let names = self.names_or_open(&id.tenant).await?;
-        let (record, joined) = names.record(&id);
-        Ok(Target { names, id, record, joined })
+        Ok(Target::under(names, id))
     }
 
     /// Proposes one command.

@@ -371,6 +371,15 @@ pub enum Command {
 }
 
 impl Command {
+    /// The record that it names.
+    pub fn record(&self) -> &RecordName {
+        match self {
+            Command::Claim(claim) => &claim.record,
+            Command::Owner(owner) => &owner.record,
+            Command::Get(get) => &get.record,
+        }
+    }
+
     /// The call that it is.
     pub fn method(&self) -> Method {
         match self {

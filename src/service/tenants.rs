@@ -18,7 +18,7 @@ use crate::{
 pub(super) struct Tenants {
     records: Arc<Records>,
     keys: Arc<Keychain>,
-    names: RwLock<HashMap<Tenant, Arc<Names>>>,
+    names: RwLock<HashMap<Tenant, Arc<Names>, foldhash::fast::RandomState>>,
 }
 
 impl Tenants {

@@ -148,7 +148,12 @@ impl Running {
             claims: AtomicUsize::new(0),
             is_cut_off: AtomicBool::new(false),
         });
-        let service = Arc::new(Service::new(Arc::clone(&log), consensus.records(), Arc::clone(consensus.keys())));
+        let service = Arc::new(Service::new(
+            Arc::clone(&log),
+            consensus.records(),
+            Arc::clone(consensus.keys()),
+            std::num::NonZeroU32::MAX,
+        ));
         Self { service, log, _dir: dir }
     }
 

@@ -80,6 +80,9 @@ impl<L: Log> Service<L> {
     ) -> Result<TokenAnswer, Refusal> {
         let CreateTokenRequest { tenant, operations, permissions, lasts, note, token } = request;
         let mut tenant = caller.authorize_tokens(Method::CreateToken, tenant.as_ref())?;
+        if !caller.may_give(&operations, permissions) {
+            return Err(forbidden());
+        }
         let is_cluster = permissions == Permissions::of(&[Permission::Cluster]);
         if tenant.is_none() && !is_cluster && *caller.scope() == Scope::Open {
             tenant = Some(Tenant::parse(OPEN_TENANT).expect("a valid tenant"));
@@ -87,9 +90,6 @@ impl<L: Log> Service<L> {
         if is_cluster != tenant.is_none() || (permissions.has(Permission::Cluster) && !is_cluster) {
             let detail = "permissions: `cluster` stands alone and without tenant; the other permissions need a tenant";
             return Err(Refusal::invalid(detail));
-        }
-        if !caller.may_give(&operations, permissions) {
-            return Err(forbidden());
         }
         let now = self.log.time().await?;
         let expires_at = expiry(lasts, now)?;
@@ -106,6 +106,9 @@ impl<L: Log> Service<L> {
             created_by: actor.to_owned(),
         };
         let cipher = self.tenants.cipher(tenant.as_ref())?;
+        // Apply compares sealed bytes, and no two sealings are alike: a repeat brings those that are kept.
+        let kept = self.known_token(&token.id).await?.filter(|known| known.tenant == tenant);
+        let kept = kept.filter(|known| TokenScope::open(&known.scope, token.id, &cipher).as_ref() == Some(&scope));
         let words: Vec<&str> = permissions.each().map(Permission::as_str).collect();
         let detail = format!("token {}: {} for {}", id_text(&token.id), words.join(", "), scope.operations.join(", "));
         let created = TokenCreated {
@@ -118,7 +121,7 @@ impl<L: Log> Service<L> {
                 expires_at: Some(expires_at),
                 revoked_at: None,
                 created: Position::default(),
-                scope: scope.seal(token.id, &cipher),
+                scope: kept.map_or_else(|| scope.seal(token.id, &cipher), |known| known.scope.clone()),
             },
             tenant_max: limits::TOKENS_PER_TENANT_MAX,
             total_max: limits::TOKENS_MAX,
@@ -137,14 +140,17 @@ impl<L: Log> Service<L> {
         let tenant = caller.authorize_tokens(Method::RevokeToken, None)?;
         // In the chain of whoever may revoke it; which one that is, is decided by the token where it is applied.
         let known = self.known_token(&request.token_id).await?;
+        // Another tenant's is as one that there is not.
+        let known = known.filter(|token| tenant.is_none() || token.tenant == tenant);
         let of = known.as_ref().and_then(|token| token.tenant.as_ref());
+        let detail = format!("token {}: {}", id_text(&request.token_id), request.reason.as_str());
         self.judge(caller, of)?;
         let cipher = self.tenants.cipher(of)?;
         let revoked = TokenRevoked {
             id: request.token_id,
             tenant,
             actor: cipher.seal(Field::AuditActor, Subject::Audit, caller.actor(None).as_bytes().to_vec()),
-            reason: cipher.seal(Field::AuditDetail, Subject::Audit, request.reason.as_str().as_bytes().to_vec()),
+            reason: cipher.seal(Field::AuditDetail, Subject::Audit, detail.into_bytes()),
         };
         let (info, index) = self.token_answer(caller, Command::TokenRevoked(Box::new(revoked))).await?;
         Ok(TokenAnswer { info, token: None, index })

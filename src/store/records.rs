@@ -123,6 +123,9 @@ pub trait Listener: Send + Sync {
     /// The records whose heads were written, the events with their positions, and the state as it is now.
     fn applied(&self, touched: Vec<RecordRef>, events: Vec<(Position, Event)>, state: &Overlay);
 
+    /// The entry itself.
+    fn logged(&self, entry: &Entry);
+
     /// The whole state was replaced by a snapshot's.
     fn replaced(&self, _state: &Overlay) {}
 }
@@ -268,6 +271,7 @@ impl Records {
             let touched = std::mem::take(&mut inner.overlay.touched);
             let events = std::mem::take(&mut inner.overlay.events);
             if let Some(listener) = self.listener.get() {
+                entry.into_iter().for_each(|entry| listener.logged(entry));
                 listener.applied(touched, events, &inner.overlay);
             }
         }

@@ -10,7 +10,8 @@ use std::{
 };
 
 use semel::{
-    config::{Access, Config, Forming, NodeLimits, RaftTimes, StoreKind, Tls},
+    auth::RequestRates,
+    config::{Access, Config, Forming, NodeLimits, RaftTimes, Requests, StoreKind, Tls},
     disk::fault::FaultDisk,
     fatal,
     node::{Node, World},
@@ -260,7 +261,11 @@ impl Slot {
                 connections_per_address_max: 256,
                 idle: Duration::from_secs(300),
                 authentication_failures_per_s: 10,
-                requests: Default::default(),
+                // Left to itself it would go by this machine's processors. So few that bursts are slowed.
+                requests: Requests {
+                    rates: RequestRates { flood_per_s: Some(400), ..Default::default() },
+                    ..Default::default()
+                },
                 unauthenticated: Duration::from_secs(10),
             },
             tls: Tls::default(),

@@ -157,10 +157,15 @@ fn ask(node: &Looked, path: &str) -> Option<Json> {
     door(node).and_then(|door| door.get(path)).ok().map(|answer| answer.json)
 }
 
-fn door(Looked { node, way: Way { ca, .. } }: &Looked) -> Result<call::Node, Failure> {
+fn door(Looked { node, way: Way { ca, first_token } }: &Looked) -> Result<call::Node, Failure> {
     let scheme = if ca.is_some() { "https" } else { "http" };
     let endpoint = format!("{scheme}://{}", node.admin_listen);
-    call::Node::plain(&endpoint, ca.clone(), Duration::from_millis(limits::DEV_ANSWER_MS))
+    call::Node::plain(
+        &endpoint,
+        ca.clone(),
+        first_token.as_ref().map(TokenText::reveal),
+        Duration::from_millis(limits::DEV_ANSWER_MS),
+    )
 }
 
 fn text(json: &Json, name: &str) -> String {

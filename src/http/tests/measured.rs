@@ -11,6 +11,7 @@ use crate::{metrics::NAMES, proto::v1};
 /// What one node at rest on loopback, with nothing wrong, rightly shows as nothing.
 const NOTHING: &[(&str, &str)] = &[
     ("semel_refused_connections_total", "no limit was met"),
+    ("semel_slowed_requests_total", "nobody floods"),
     ("semel_waiters", "nobody waits for long"),
     ("semel_unreadable_fields_total", "every field opens"),
     ("semel_authentication_failures_total", "development mode asks for no credential"),

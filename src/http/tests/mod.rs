@@ -11,6 +11,7 @@ mod node;
 mod random;
 mod rates;
 mod scripted;
+mod sealed_tokens;
 mod session;
 mod shapes;
 mod tokens;

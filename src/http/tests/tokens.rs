@@ -79,7 +79,7 @@ impl Guarded {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         // What needs no credential on the node's own machine needs one of a page.
-        if Method::of_route(verb, path).is_some_and(|method| method.needs() == Needs::FirstContact) {
+        if Method::of_route(verb, path).is_some_and(|method| matches!(method, Method::Init | Method::Restore)) {
             request = request.header("origin", "http://elsewhere.example");
         }
         let request = request.body(Full::from(body.to_owned())).unwrap();
@@ -350,10 +350,21 @@ async fn a_json_web_token_has_a_name_in_the_history_and_ends_with_its_key() {
     let mut watch = records.watch_indeterminate(request).await.unwrap().into_inner();
     watch.next().await.unwrap().unwrap();
 
-    std::fs::write(guarded.directory.path().join("jwks.json"), Issuer::set(&[&Issuer::new("two", 2)])).unwrap();
-    guarded.node.reload().await;
+    let waits = r#"{"record":{"operation":"charge","key":"session-1"},"request":1,"wait_ms":20000}"#;
+    let (waited, ()) = tokio::join!(guarded.post("/v1/claim", &token, waits), async {
+        let is_waiting = async {
+            while guarded.node.calls().waiting() == 0 {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(WAIT, is_waiting).await.expect("the claim waits");
+        std::fs::write(guarded.directory.path().join("jwks.json"), Issuer::set(&[&Issuer::new("two", 2)])).unwrap();
+        guarded.node.reload().await;
+        // The session may have ended by itself already.
+        let _ = items.send(item(2)).await;
+    });
+    assert_eq!(waited.0, 401, "a claim that waits ends too: {}", waited.1);
     assert_eq!(guarded.post("/v1/list", &token, "{}").await.0, 401);
-    items.send(item(2)).await.unwrap();
     let ended = timeout(WAIT, session.message()).await.expect("the session ends").unwrap_err();
     assert_eq!(ended.code(), tonic::Code::Unauthenticated);
     let ended = timeout(WAIT, watch.next()).await.expect("the watch ends").unwrap().unwrap_err();
@@ -377,7 +388,7 @@ async fn nobody_gives_more_than_they_have() {
         (r#"{"permissions":["claim"]}"#, 400),
         (r#"{"permissions":["reconcile"],"operations":["ping"]}"#, 403),
         (r#"{"tenant":"globex","permissions":["claim"],"operations":["ping"]}"#, 403),
-        (r#"{"permissions":["cluster"],"operations":["ping"]}"#, 400),
+        (r#"{"permissions":["cluster"],"operations":["ping"]}"#, 403),
         (r#"{"permissions":["all"],"operations":["ping"]}"#, 400),
         (r#"{"permissions":[],"operations":["ping"]}"#, 400),
         (r#"{"permissions":["claim"],"operations":["ping"],"ttl_s":31622401}"#, 400),

@@ -69,6 +69,6 @@ fn joined_commands_are_the_encoding_of_the_entry() {
         let commands: Vec<_> = (0..count).map(opened).collect();
         let encoded: Vec<Bytes> = commands.iter().map(|c| codec::encode(&**c).slice(1..)).collect();
         let proposal = Batch::proposal(commands, &encoded, 0, Time(1_700_000_000_000));
-        assert_eq!(proposal.bytes, codec::encode(&*proposal.entry), "{count} commands");
+        assert_eq!(proposal.bytes, codec::encode(&proposal.take_entry()), "{count} commands");
     }
 }
