@@ -9,6 +9,8 @@
 //! - L3. The entries in the tail follow each other, and the last of them is the last of the log.
 //! - L4. The disk is never asked for an index that the tail has: a truncation holds for the tail at once, and for the disk
 //!   only when its writer has come to it.
+//! - L5. Before entries are truncated, the log notes how far it had come, in a mark of this node itself. The others remember
+//!   those entries: without the note, a node that crashes before their replacements come looks like one that has lost them.
 
 use std::{
     collections::VecDeque,
@@ -27,7 +29,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    codec,
+    codec::{
+        self,
+        message::{Acknowledged, End},
+    },
+    roster,
     types::{LogEntry, LogId, Payload, Types, Vote},
 };
 use crate::{
@@ -35,7 +41,7 @@ use crate::{
     id::Time,
     limits,
     store::records::Durable,
-    wal::{Purged, Recovered, Wal, WalEntry, WalError},
+    wal::{Identity, Purged, Recovered, Wal, WalEntry, WalError},
     work,
 };
 
@@ -100,6 +106,8 @@ struct Tail {
     /// Counts truncations: what became durable before one proves nothing about indexes after it.
     epoch: u64,
     last: Option<LogId>,
+    /// The highest entry that was ever truncated (L5).
+    truncated: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
 }
@@ -137,10 +145,12 @@ impl Tail {
         }
     }
 
-    fn truncate(&mut self, last_kept: Option<LogId>) {
+    /// Answers the highest entry that was ever truncated, if anything is now.
+    fn truncate(&mut self, last_kept: Option<LogId>) -> Option<LogId> {
         if last_kept >= self.last {
-            return;
+            return None;
         }
+        self.truncated = self.truncated.max(self.last);
         let next = last_kept.map_or(0, |id| id.index + 1);
         while self.next() > next
             && let Some(entry) = self.entries.pop_back()
@@ -154,6 +164,7 @@ impl Tail {
         self.epoch += 1;
         self.last = last_kept.max(self.purged);
         self.durable_last = self.durable_last.min(self.last);
+        self.truncated
     }
 
     fn purge(&mut self, upto: LogId) {
@@ -182,6 +193,7 @@ fn entry_bytes(entry: &LogEntry) -> usize {
 #[derive(Clone)]
 pub(super) struct LogStore {
     wal: Wal,
+    identity: Identity,
     tail: Arc<Mutex<Tail>>,
     progress: Arc<Progress>,
 }
@@ -199,6 +211,9 @@ impl LogStore {
             None => purged,
         };
         let vote = recovered.vote.as_ref().map(|bytes| codec::decode_vote(bytes)).transpose();
+        let identity = recovered.identity;
+        let own = recovered.peer_marks.iter().find(|mark| mark.node_id == identity.node_id);
+        let own = own.map(|mark| Acknowledged::decode(&mark.vote)).transpose().map_err(io::Error::other)?;
         let tail = Tail {
             entries: VecDeque::new(),
             first: recovered.next,
@@ -207,15 +222,22 @@ impl LogStore {
             durable_last: last,
             epoch: 0,
             last,
+            truncated: own.and_then(|own| own.log),
             purged,
             vote: vote.map_err(io::Error::other)?,
         };
-        Ok(Self { wal, tail: Arc::new(Mutex::new(tail)), progress })
+        Ok(Self { wal, identity, tail: Arc::new(Mutex::new(tail)), progress })
     }
 
     /// The last entry there is.
     pub fn last(&self) -> Option<LogId> {
         self.tail.lock().last
+    }
+
+    /// The highest entry that this log has ever held, also where a leader has had it truncated since (L5).
+    pub fn highest_held(&self) -> Option<LogId> {
+        let tail = self.tail.lock();
+        tail.last.max(tail.truncated)
     }
 
     /// The last entry known to be durable: what this node has held to, come what may.
@@ -432,7 +454,12 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.wal.room().await.map_err(io::Error::other)?;
-        self.tail.lock().truncate(last_log_id);
+        let truncated = self.tail.lock().truncate(last_log_id);
+        if truncated.is_some() {
+            let own = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
+            self.wal.note_peer(roster::mark(own, Acknowledged { vote: None, log: truncated }), stop_if_failed);
+            self.wal.room().await.map_err(io::Error::other)?;
+        }
         self.wal.truncate_after(last_log_id.map(|id| id.index), stop_if_failed);
         Ok(())
     }

@@ -88,6 +88,7 @@ impl Options {
         let new = Promise {
             disk_id: DiskId(entropy::bytes()),
             healing: Some(identity.disk_id),
+            heals_anew: promise.healing.is_some(),
             lineage_id: identity.lineage_id,
             cluster_id: identity.cluster_id,
             ..promise.clone()
@@ -111,6 +112,7 @@ impl Shared {
     /// Puts aside what is here and waits to be healed. Nothing of it is open any more; the caller holds `forming`.
     pub(super) async fn quarantine(&self, identity: Identity, membership: &StoredMembership) {
         let promise = self.standing.lock().promise.clone();
+        let heals_anew = promise.as_ref().is_some_and(|promise| promise.healing.is_some());
         let (founders, remembered) = promise.map(|promise| (promise.founders, promise.known)).unwrap_or_default();
         let named = known(membership);
         let promise = Promise {
@@ -119,6 +121,7 @@ impl Shared {
             node_id: identity.node_id,
             disk_id: DiskId(entropy::bytes()),
             healing: Some(identity.disk_id),
+            heals_anew,
             founders,
             known: if named.is_empty() { remembered } else { named },
         };
@@ -238,6 +241,7 @@ impl Shared {
             node_id,
             disk_id,
             healing: None,
+            heals_anew: false,
             founders: Vec::new(),
             known: Vec::new(),
         };
@@ -298,7 +302,8 @@ impl Shared {
         let _alone = self.promising.lock().await;
         let current = self.standing.lock().promise.clone().filter(|current| current.disk_id == promise.disk_id);
         let Some(current) = current else { return };
-        let done = Promise { healing: None, ..current };
+        // In a learner's place it has become a learner. It asks once more: a healing that is resumed ends with a vote.
+        let done = Promise { healing: current.healing.filter(|_| current.heals_anew), heals_anew: false, ..current };
         let (options, written) = (self.options.clone(), done.clone());
         match blocking(move || options.write_promise(&written)).await {
             Ok(()) => self.standing.lock().promise = Some(done),

@@ -208,7 +208,7 @@ impl Roster {
     }
 
     /// Takes over what the log remembers. A mark that can't be read is of a newer release, and is left alone.
-    pub fn recovered(&self, marks: &[PeerMark]) {
+    pub fn recovered<'a>(&self, marks: impl IntoIterator<Item = &'a PeerMark>) {
         let mut known = self.known.lock();
         for mark in marks {
             if let Ok(acknowledged) = Acknowledged::decode(&mark.vote) {
@@ -239,12 +239,16 @@ impl Roster {
         });
         for (node_id, (disk_id, acknowledged, is_written)) in &mut known.marks {
             if !std::mem::replace(is_written, true) {
-                let log = acknowledged.log.map(|id| (id.index, id.leader_id.term));
-                let mark = PeerMark { node_id: *node_id, disk_id: *disk_id, vote: acknowledged.encode(), log };
-                wal.note_peer(mark, failed);
+                wal.note_peer(mark(End { node_id: *node_id, disk_id: *disk_id }, *acknowledged), failed);
             }
         }
     }
+}
+
+/// What a node has acknowledged, as the log keeps it.
+pub(super) fn mark(End { node_id, disk_id }: End, acknowledged: Acknowledged) -> PeerMark {
+    let log = acknowledged.log.map(|id| (id.index, id.leader_id.term));
+    PeerMark { node_id, disk_id, vote: acknowledged.encode(), log }
 }
 
 /// Snapshots on their way to members: the log behind them is held back, so that a member that has installed one finds what

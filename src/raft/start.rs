@@ -291,7 +291,7 @@ impl Options {
         let owner = SnapshotOwner { lineage: identity.lineage_id.0, cluster: identity.cluster_id.0 };
         let snapshots = SnapshotStore::open(Arc::clone(&self.disk), self.dir.join("snapshots"), owner, [])?;
         let progress = Arc::new(Progress::default());
-        peers.roster.recovered(&recovered.peer_marks);
+        peers.roster.recovered(recovered.peer_marks.iter().filter(|mark| mark.node_id != identity.node_id));
         let log = LogStore::open(wal.clone(), &recovered, Arc::clone(&progress)).map_err(StartError::Kept)?;
         let records = match empty {
             Some(records) => {

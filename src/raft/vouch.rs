@@ -184,7 +184,7 @@ impl Opened {
         let newest =
             newest.map(|file| super::state_machine::core_meta(&file.meta)).transpose().map_err(StartError::Kept)?;
         let reached = newest.and_then(|meta| meta.last_log_id).max(super::state_machine::applied(&mark));
-        let own = Acknowledged { vote: self.log.vote(), log: self.log.last().max(reached) };
+        let own = Acknowledged { vote: self.log.vote(), log: self.log.highest_held().max(reached) };
         let named = promise.filter(|promise| promise.cluster_id == identity.cluster_id).map(Promise::named);
         Ok(Unvouched { identity, own, membership, named: named.unwrap_or_default() })
     }

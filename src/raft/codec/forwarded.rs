@@ -24,6 +24,8 @@ pub(in crate::raft) struct Promise {
     pub disk_id: DiskId,
     /// The disk that was put aside, where this promise is to heal it.
     pub healing: Option<DiskId>,
+    /// That disk was still healing itself: the cluster may know it as a learner only, though the node is to vote.
+    pub heals_anew: bool,
     /// The members that the cluster is formed of, as named at init. Empty for a node that is added later.
     pub founders: Vec<Founder>,
     /// The members as last known: whom to ask when the log can't tell.
@@ -49,7 +51,7 @@ impl Promise {
         bytes.extend_from_slice(&self.cluster_id.0);
         put_u64(&mut bytes, self.node_id);
         bytes.extend_from_slice(&self.disk_id.0);
-        bytes.push(u8::from(self.healing.is_some()));
+        bytes.push(self.healing.map_or(0, |_| 1 + u8::from(self.heals_anew)));
         bytes.extend_from_slice(&self.healing.unwrap_or_default().0);
         put_founders(&mut bytes, &self.founders);
         put_founders(&mut bytes, &self.known);
@@ -69,13 +71,20 @@ impl Promise {
         let mut reader = Reader::new(what, body)?;
         let (lineage_id, cluster_id) = (LineageId(reader.array()?), ClusterId(reader.array()?));
         let (node_id, disk_id) = (reader.u64()?, DiskId(reader.array()?));
-        let (is_healing, old) = (reader.flag()?, DiskId(reader.array()?));
+        let (is_healing, heals_anew) = match reader.u8()? {
+            0 => (false, false),
+            1 => (true, false),
+            2 => (true, true),
+            _ => return Err(reader.wrong()),
+        };
+        let old = DiskId(reader.array()?);
         let promise = Self {
             lineage_id,
             cluster_id,
             node_id,
             disk_id,
             healing: is_healing.then_some(old),
+            heals_anew,
             founders: reader.founders()?,
             known: reader.founders()?,
         };

@@ -121,6 +121,23 @@ async fn what_was_acknowledged_survives_a_crash() {
 }
 
 #[tokio::test]
+async fn a_log_that_was_truncated_knows_after_a_crash_how_far_it_had_come() {
+    let disk = FaultDisk::new();
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let mut log = create(&shared, Path::new("/wal"));
+    log.blocking_append((0..10).map(|index| entry(1, index, 0))).await.unwrap();
+    log.truncate_after(Some(log_id(1, 1, 6))).await.unwrap();
+    log.truncate_after(Some(log_id(1, 1, 4))).await.unwrap();
+    // A vote is durable behind everything before it.
+    log.save_vote(&Vote { leader_id: LeaderId { term: 2, node_id: 2 }, committed: true }).await.unwrap();
+    let crashed: Arc<dyn Disk> = Arc::new(disk.crashed(Crash::LoseUnsynced));
+    let mut log = open(&crashed, Path::new("/wal"));
+    assert_eq!((log.last(), log.highest_held()), (Some(log_id(1, 1, 4)), Some(log_id(1, 1, 9))));
+    log.blocking_append([entry(2, 5, 0)]).await.unwrap();
+    assert_eq!(log.highest_held(), Some(log_id(2, 1, 5)));
+}
+
+#[tokio::test]
 async fn truncated_entries_are_gone_also_after_a_crash() {
     let disk = FaultDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -78,6 +78,7 @@ fn founders() -> Vec<Founder> {
 
 fn promise() -> Promise {
     Promise {
+        heals_anew: false,
         lineage_id: LineageId([0x11; 16]),
         cluster_id: ClusterId([0xc1; 16]),
         node_id: 1,

@@ -172,6 +172,7 @@ async fn a_node_that_does_not_know_the_leader_is_healed() {
         node_id: id,
         disk_id: DiskId([0xd1; 16]),
         healing: Some(identity.disk_id),
+        heals_anew: false,
         founders: Vec::new(),
         known: vec![known],
     };
@@ -183,6 +184,27 @@ async fn a_node_that_does_not_know_the_leader_is_healed() {
     wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
     assert_eq!(cluster.node(id).status().disk_id, Some(promise.disk_id));
     cluster.agree().await;
+}
+
+/// The leader sees a learner's disk being replaced: only the node knows that it was on its way to vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_is_damaged_again_while_it_heals_votes_in_the_end() {
+    let mut cluster = Cluster::new(3).await;
+    cluster.claim(1).await;
+    let id = cluster.follower().await.status().node_id;
+    let first = cluster.node(id).shared.standing.lock().promise.clone().unwrap();
+    let running = cluster.leader_among(&[id]).await.shared.running.load_full().unwrap();
+    let known = crate::raft::quarantine::known(&running.membership());
+    let second = Promise { disk_id: DiskId([0xd1; 16]), healing: Some(first.disk_id), known, ..first };
+    cluster.member(id).kill(false).await;
+    running.leave(id).await.unwrap();
+    running.add_learner(id, second.disk_id, cluster.addresses()[&id].clone()).await.unwrap();
+    let member = cluster.member(id);
+    let options = options(Arc::new(member.disk.clone()), Path::new(DIR), member.engines.clone());
+    let third = options.put_aside_at_start(second.identity(), &second).unwrap();
+    member.start().await;
+    wait_long(|| running.voters().contains(&id).then_some(())).await;
+    assert_eq!(running.member(id).unwrap().disk_id, third.disk_id);
 }
 
 /// One change at a time: none of them waits for whoever is gone.
