@@ -150,6 +150,7 @@ impl World {
 
 /// A running node.
 pub struct Node {
+    _kept: Kept,
     consensus: Consensus,
     stopping: watch::Sender<bool>,
     /// Ends what other nodes are answered with.
@@ -166,6 +167,15 @@ pub struct Node {
     _aside: Aside,
     // Given back last.
     _lock: Box<dyn Lock>,
+}
+
+/// Tells the store when its node is dropped, stopped or not: a program that embeds a node outlives its directory.
+struct Kept(Arc<Records>);
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
 }
 
 impl Node {
@@ -337,6 +347,7 @@ impl Node {
         ];
         others.extend(forming);
         Ok(Self {
+            _kept: Kept(consensus.records()),
             consensus,
             stopping,
             ended,

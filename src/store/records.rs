@@ -191,6 +191,7 @@ pub struct Measured {
 struct Wanted {
     is_wanted: bool,
     is_over: bool,
+    is_abandoned: bool,
 }
 
 /// Figures of the overlay, for metrics.
@@ -491,7 +492,9 @@ impl Records {
         if (is_moved || !self.is_flushed())
             && let Err(error) = self.flush_or_put_off()
         {
-            fatal::end(format!("the store can't be written: {error}"));
+            if !self.wanted.lock().is_abandoned {
+                fatal::end(format!("the store can't be written: {error}"));
+            }
             return true;
         }
         if is_over {
@@ -504,6 +507,11 @@ impl Records {
     /// A flusher is about to run, perhaps after an earlier one has ended.
     pub fn begin_flusher(&self) {
         self.wanted.lock().is_over = false;
+    }
+
+    /// The node is gone, and its directory may go next: a flush that fails from now on ends the flusher, not the process.
+    pub fn abandon(&self) {
+        self.wanted.lock().is_abandoned = true;
     }
 
     /// Ends the flusher after a last flush.
