@@ -204,7 +204,8 @@ pub fn run(children: &Children, plan: Plan, known: &[Options]) -> bool {
     }
     let last = plan.from.saturating_add(seeds);
     let drawn = known.iter().cloned().chain((plan.from..last).map(Options::draw));
-    let mut shown = Instant::now();
+    let counted = Instant::now();
+    let mut shown = counted;
     each(children, drawn, |options, report| {
         total.add(options, &report);
         if report.failure.is_some() {
@@ -212,11 +213,11 @@ pub fn run(children: &Children, plan: Plan, known: &[Options]) -> bool {
         }
         if shown.elapsed() > Duration::from_secs(2) {
             shown = Instant::now();
-            progress(&total, started.elapsed());
+            progress(&total, counted.elapsed());
         }
         total.failed.len() < plan.failures_max && plan.limit.is_none_or(|limit| started.elapsed() < limit)
     });
-    progress(&total, started.elapsed());
+    progress(&total, counted.elapsed());
     show_faults(&total);
     let never = total.never_fired();
     for kind in &never {

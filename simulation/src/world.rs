@@ -28,6 +28,7 @@ use bytes::Bytes;
 use rand::{Rng, seq::IndexedRandom};
 use semel::{
     client::Client,
+    net::Net,
     raft::RoleWord,
     records::{check::check, command::FEATURE_LEVEL, keys::StoreKey, state::State as _},
     store::records::{META_MARK, Records},
@@ -38,7 +39,7 @@ use self::{
     clock::SimClock,
     faults::{Asked, Faults},
     host::{ADMIN_PORT, Shape, Slot},
-    net::{Links, SimNet},
+    net::{GATE, Gated, Links, SimNet},
     plain::Plain,
     restores::Shelf,
     watched::Watched,
@@ -63,6 +64,8 @@ const LIVENESS_MS: u64 = 30_000;
 const SPARE_NODES: u64 = 2;
 /// On how many hosts the clients with the library run.
 const CALLER_HOSTS: u16 = 2;
+/// One in so many of them can't follow the leader.
+const GATED_EVERY: u16 = 4;
 /// The host of the operator and of the clients without a library.
 const OUTSIDE: &str = "outside";
 /// How many clients without a library there are.
@@ -165,9 +168,7 @@ struct Callers {
 
 fn setting(options: &Options, fired: &Fired, watch: Watch, links: &Arc<Links>, phase: &Rc<Cell<Phase>>) -> Setting {
     let (is_faulty, goes_on) = (Rc::clone(phase), Rc::clone(phase));
-    let endpoints: Vec<String> =
-        (1..=u64::from(options.nodes)).map(|id| format!("http://{}:{}", host::name(id), host::CLIENT_PORT)).collect();
-    let (links, nodes) = (Arc::clone(links), usize::from(options.nodes));
+    let (links, nodes) = (Arc::clone(links), u64::from(options.nodes));
     Setting {
         options: options.clone(),
         fired: fired.clone(),
@@ -176,14 +177,14 @@ fn setting(options: &Options, fired: &Fired, watch: Watch, links: &Arc<Links>, p
         watch,
         connect: Box::new(move |number| {
             let net = SimNet { host: 1_000 + u64::from(number), links: Arc::clone(&links) };
-            // Each begins with another node, and stays there until it fails: followers are asked as much as leaders.
-            let mut endpoints = endpoints.clone();
-            endpoints.rotate_left(usize::from(number) % nodes);
-            Client::builder()
-                .endpoints(endpoints)
-                .insecure_plaintext()
-                .clock(Arc::new(SimClock::default()))
-                .net(Arc::new(net))
+            let (gate, net): (_, Arc<dyn Net>) = match number % GATED_EVERY {
+                1 => (GATE, Arc::new(Gated(net))),
+                _ => ("", Arc::new(net)),
+            };
+            // Each begins with another node.
+            let ids = (0..nodes).map(|n| 1 + (n + u64::from(number)) % nodes);
+            let endpoints = ids.map(|id| format!("http://{gate}{}:{}", host::name(id), host::CLIENT_PORT));
+            Client::builder().endpoints(endpoints).insecure_plaintext().clock(Arc::new(SimClock::default())).net(net)
         }),
         shared: RefCell::default(),
         is_faulty: Box::new(move || is_faulty.get() == Phase::Faults),

@@ -159,6 +159,26 @@ impl Net for SimNet {
     }
 }
 
+/// What stands before a node's name where it is reached from another network.
+pub const GATE: &str = "gate-of-";
+
+/// The network of a client in another network: it reaches nodes by [`GATE`], and not under the names that they tell. So it can't
+/// follow the leader, and followers answer it.
+pub struct Gated(pub SimNet);
+
+impl Net for Gated {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        match address.strip_prefix(GATE) {
+            Some(address) => self.0.connect(address),
+            None => Box::pin(async { Err(io::ErrorKind::HostUnreachable.into()) }),
+        }
+    }
+
+    fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        self.0.listen(address)
+    }
+}
+
 struct SimListener {
     net: SimNet,
     listener: TcpListener,
