@@ -1,4 +1,4 @@
-//! A million records: the memory that they leave the node with, and its restart.
+//! A million records: the memory that they leave the node with, its restart, and a snapshot of them while it serves.
 
 use std::{
     path::Path,
@@ -12,11 +12,13 @@ use semel::Client;
 use super::{
     Asked,
     callers::{Run, call, drive, heading, print, read_back, unique},
+    due::probe,
     node::{Dev, resident_mib, tell},
 };
 
 /// Callers that complete them.
 const CONCURRENT: usize = 256;
+const PARTS: u64 = 10;
 
 /// Completes so many records, and tells the memory that they leave the node with.
 pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
@@ -24,11 +26,14 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     let clients = dev.clients(asked.sessions).await;
     println!("resident with no record: {} MiB", resident_mib(&dev.pid()).0);
     heading();
-    let run = Run::of(records);
-    let (seen, figures) = drive(&dev, &clients, CONCURRENT, Arc::new(run), None).await;
-    print(CONCURRENT, &seen, &figures, &dev.pid());
-    unique(&seen);
-    let sampled: Vec<(String, Bytes)> = seen.into_iter().flat_map(|one| one.sampled).collect();
+    let mut sampled: Vec<(String, Bytes)> = Vec::new();
+    // A line for each tenth: how the rate holds as the store grows.
+    for _ in 0..PARTS {
+        let (seen, figures) = drive(&dev, &clients, CONCURRENT, Arc::new(Run::of(records.div_ceil(PARTS))), None).await;
+        print(CONCURRENT, &seen, &figures, &dev.pid());
+        unique(&seen);
+        sampled.extend(seen.into_iter().flat_map(|one| one.sampled));
+    }
     tell(&dev, "after the last completion");
     tokio::time::sleep(Duration::from_secs(10)).await;
     tell(&dev, "10 s later");
@@ -42,6 +47,10 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     println!("a restart took {:.1?} to its first answer", began.elapsed());
     read_back(&clients[0], &sampled).await;
     tell(&dev, "after the restart and the sample");
+    let (usual, _) = probe(&dev, tokio::time::sleep(Duration::from_secs(5)), "as usual").await;
+    let (during, _) = probe(&dev, dev.snapshot(), "while a snapshot is taken").await;
+    println!("p99 then is {:.2} times the usual", during / usual);
+    tell(&dev, "after the snapshot");
     dev.stop();
 }
 

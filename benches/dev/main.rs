@@ -1,6 +1,6 @@
 //! The whole product from outside: `semel dev` as a process of its own, driven over one session of the client library.
 //!
-//! `cargo bench --bench dev -- [SECONDS] [at=1,16,64,256,1024] [records=N] [due=N] [overload=CLIENTS] [waiters=N]
+//! `cargo bench --bench dev -- [SECONDS] [at=1,16,64,256,1024] [records=N] [due=N] [overload=CLIENTS] [waiters=N] [flood]
 //! [endpoints=URL,...] [store=fjall|sled] [dir=DIR] [sessions=N] [bin=SEMEL]`
 //!
 //! Each of so many concurrent callers claims a random key (begun) and completes it with an outcome of 300 B, again and
@@ -11,12 +11,13 @@
 //! `records=N` completes so many records instead, and then tells the node's resident memory: at once, after a rest, and
 //! after a restart; with `endpoints` in a service that runs already, and no more. `due=N` completes so many whose windows end
 //! within one minute, and tells what callers notice of it. `overload=CLIENTS` offers twice what the node can do.
-//! `waiters=N` has so many wait for one record. The directory must not be in memory. Without
-//! `--bench` (as a test runner calls it) it is short.
+//! `waiters=N` has so many wait for one record. `flood` has one tenant flood beside another. The directory must not be in
+//! memory. Without `--bench` (as a test runner calls it) it is short.
 
 mod callers;
 mod due;
 mod fill;
+mod flood;
 #[path = "../peers/measure.rs"]
 mod measure;
 mod node;
@@ -48,6 +49,7 @@ struct Asked {
     due: Option<u64>,
     overload: Option<u64>,
     waiters: Option<u64>,
+    floods: bool,
     /// Where a service runs already.
     endpoints: Option<String>,
     store: String,
@@ -74,6 +76,7 @@ impl Asked {
             due: named("due=").map(number),
             overload: named("overload=").map(number),
             waiters: named("waiters=").map(number),
+            floods: named("flood").is_some(),
             endpoints: named("endpoints=").map(str::to_owned),
             store: named("store=").unwrap_or("fjall").to_owned(),
             dir: named("dir=").map(PathBuf::from),
@@ -102,6 +105,10 @@ fn main() {
     }
     if let Some(count) = asked.waiters {
         runtime.block_on(waiters::waiters(&asked, dir.path(), count as usize));
+        return;
+    }
+    if asked.floods {
+        runtime.block_on(flood::flood(&asked, dir.path()));
         return;
     }
     match (asked.records, asked.due) {

@@ -14,7 +14,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::Asked;
+use super::{Asked, overload::post};
 
 /// `semel dev` as a process.
 pub struct Dev {
@@ -72,6 +72,14 @@ impl Dev {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.expect("it answers with text");
         answer
+    }
+
+    /// Has a snapshot taken, and waits for it.
+    pub async fn snapshot(&self) {
+        let at = self.addresses().1;
+        let mut stream = TcpStream::connect(at).await.expect("the operators' port takes connections");
+        let answer = post(&mut stream, at, "/v1/admin/snapshot", "{}").await.expect("it is answered");
+        assert_eq!(answer.status, 200, "{}", answer.body);
     }
 
     pub fn stop(mut self) {

@@ -62,10 +62,10 @@ struct Load {
 }
 
 /// An answer of HTTP, as far as it matters.
-struct Answered {
-    status: u16,
+pub struct Answered {
+    pub status: u16,
     retry_after_s: Option<u64>,
-    body: String,
+    pub body: String,
 }
 
 impl Load {
@@ -187,7 +187,7 @@ async fn ask(
     }
 }
 
-async fn post(stream: &mut TcpStream, at: SocketAddr, path: &str, body: &str) -> Result<Answered, &'static str> {
+pub async fn post(stream: &mut TcpStream, at: SocketAddr, path: &str, body: &str) -> Result<Answered, &'static str> {
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: {at}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
