@@ -276,8 +276,8 @@ impl Faults {
                 }
                 true
             }
-            FaultKind::ReadError => self.fail_disk(Failure::Eio),
-            FaultKind::DiskFull => self.fail_disk(Failure::Enospc),
+            FaultKind::ReadError => self.fail_disk(now, Failure::Eio),
+            FaultKind::DiskFull => self.fail_disk(now, Failure::Enospc),
             // Now and then all of them: they may be one storage in the end.
             FaultKind::SlowDisk if self.rng.random_ratio(1, 4) => {
                 let members: Vec<u64> = self.members.ids().collect();
@@ -425,7 +425,7 @@ impl Faults {
         }
     }
 
-    fn fail_disk(&mut self, failure: Failure) -> bool {
+    fn fail_disk(&mut self, now: u64, failure: Failure) -> bool {
         let node = self.node();
         let slot = self.slot(node);
         slot.is_wounded.set(true);
@@ -436,7 +436,14 @@ impl Faults {
             (_, 0) => disk.inner().fail_on(Call::Sync, "wal", 0, failure),
             (_, 1) => disk.inner().fail_on(Call::Write, "wal", 0, failure),
             (_, 2) => disk.inner().fail_on(Call::Sync, "snapshots", 0, failure),
-            _ => disk.inner().fail_any(self.rng.random_range(0..20), failure),
+            _ => {
+                let nth = self.rng.random_range(0..20);
+                if !self.can_wound() {
+                    return false;
+                }
+                self.wounds.any_call(node, now);
+                disk.inner().fail_any(nth, failure);
+            }
         }
         true
     }

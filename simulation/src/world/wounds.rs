@@ -26,6 +26,8 @@ const LOOKS: usize = 200;
 const AGAIN_MS: u64 = 2_000;
 /// How old a disk's copy is at least, ms.
 const OLD_MS: u64 = 2_000;
+/// For how long a node must be well until a call that was to fail is known to have left no damage, ms.
+const WELL_MS: u64 = 5_000;
 
 /// What is wrong with one node.
 #[derive(Clone, Debug)]
@@ -34,6 +36,8 @@ enum Wound {
     Disk { node: u64, is_lost: bool },
     /// A byte of this file is another one.
     Byte { node: u64, path: PathBuf, offset: usize, is: u8 },
+    /// One of its next calls fails, perhaps a read: what can't be read is damage.
+    Call { node: u64, well_since: u64 },
 }
 
 /// The wound that there is, if any, and copies of disks as they were.
@@ -69,6 +73,11 @@ impl Wounds {
         slot.is_old.set(kind == FaultKind::OldDisk);
         self.wound = Some(Wound::Disk { node: slot.id, is_lost: kind == FaultKind::LostDisk });
         Some(disk)
+    }
+
+    /// One of the next calls to this node's disk fails, whichever it is.
+    pub fn any_call(&mut self, node: u64, now: u64) {
+        self.wound = Some(Wound::Call { node, well_since: now });
     }
 
     /// Turns over a bit of a file of this kind; false where there is none.
@@ -146,6 +155,11 @@ impl Wounds {
                     );
                     Asked::of(other.id, "POST /v1/admin/replace", body)
                 })
+            }
+            Wound::Call { node, well_since } => {
+                let well_since = if is_healed(slots, node) { well_since } else { now };
+                self.wound = (now < well_since + WELL_MS).then_some(Wound::Call { node, well_since });
+                None
             }
             Wound::Byte { node, path, offset, is } => {
                 let contents = slot(slots, node).disk.borrow().inner().contents(&path);
