@@ -492,7 +492,7 @@ fn stop(error: WalError) -> io::Error {
     io::Error::other(error)
 }
 
-fn stop_if_failed(written: Result<(), WalError>) {
+pub(super) fn stop_if_failed(written: Result<(), WalError>) {
     if let Err(error) = written {
         let _ = stop(error);
     }

@@ -188,7 +188,11 @@ impl NetworkClient {
             }
         };
         let bytes = pieces.bytes();
-        tracing::info!(to = self.client.to.node_id, index, bytes, "a snapshot is sent");
+        let to = self.client.to.node_id;
+        // For a member that is down it is tried several times a second.
+        if self.peers.roster.is_reachable(to, Duration::from_millis(limits::HELLO_FRESH_MS)) {
+            tracing::info!(to, index, bytes, "a snapshot is sent");
+        }
         // A piece is read while the one before is on its way, and no more than that.
         let (parts, queued) = mpsc::channel::<Bytes>(1);
         let failed = Arc::new(Mutex::new(None));

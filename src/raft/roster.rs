@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use super::{
     codec::message::{Acknowledged, End, Envelope, Hello, NodeState},
+    log_store::stop_if_failed,
     peer::member::Book,
     types::{LogId, StoredMembership, Vote},
 };
@@ -26,7 +27,7 @@ use crate::{
     clock::{Clock, Monotonic},
     id::{DiskId, NodeId, Position, Time},
     limits,
-    wal::{PeerMark, Wal},
+    wal::{PeerMark, Wal, WalError},
 };
 
 /// The others: the way to them, and what is known of them.
@@ -225,10 +226,11 @@ impl Roster {
     /// Has the log note what is new since the last time; forgets who is no member.
     pub fn write_marks(&self, wal: &Wal, is_member: impl Fn(NodeId) -> bool) {
         let mut known = self.known.lock();
-        let failed = |written: Result<(), crate::wal::WalError>| {
-            if let Err(error) = written {
-                tracing::warn!(%error, "what a member has acknowledged could not be noted");
-            }
+        let failed = |written: Result<(), WalError>| match written {
+            Ok(()) => {}
+            // A node that went on would seem to remember what it no longer notes.
+            Err(WalError::Disk(_)) => stop_if_failed(written),
+            Err(error) => tracing::warn!(%error, "what a member has acknowledged could not be noted"),
         };
         known.marks.retain(|node, _| {
             let keep = is_member(*node);

@@ -456,6 +456,21 @@ async fn a_failed_sync_of_the_log_ends_the_node() {
     wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
+    let node = Node::new().await;
+    let said = Arc::new(Mutex::new(Vec::new()));
+    let heard = Arc::clone(&said);
+    fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
+    let shared = &node.consensus.shared;
+    let roster = roster::Roster::new(Arc::clone(&shared.options.clock));
+    let peer = codec::message::End { node_id: 2, disk_id: crate::id::DiskId([2; 16]) };
+    roster.acknowledged(peer, None, Some(types::log_id(1, 1, 1)));
+    node.disk.fail_on(Call::Write, "wal", 0, Failure::Eio);
+    roster.write_marks(&shared.running.load_full().unwrap().wal, |_| true);
+    wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
+}
+
 /// Whoever embeds a node may drop the runtime around it: that is no failure of the core, whichever of its tasks goes first.
 #[test]
 fn a_runtime_that_ends_around_a_node_ends_nothing_else() {
