@@ -61,8 +61,9 @@ def until(what, found, seconds=30):
         try:
             value = found()
         except urllib.error.HTTPError as error:
-            # Between two pages what was just found is gone ("stale element reference"), or not there yet.
-            if error.code != 404:
+            # Between two pages what was just found is gone ("stale element reference"), or not there yet; where the page
+            # changes in the middle of a command, the driver has no name for it.
+            if error.code not in (404, 500):
                 raise
             value = None
         if value:
