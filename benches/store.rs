@@ -24,7 +24,7 @@ use semel::{
 
 const RECORDS: u64 = 1_000_000;
 const RECORDS_IN_A_TEST: u64 = 2000;
-/// Changes in one batch, besides `last_applied`.
+/// Changes in a small batch, besides `last_applied`: what a node with little to do hands over.
 const BATCH: u64 = 256;
 /// Changes in one batch of the size that the write-behind flush hands over.
 const FLUSH: u64 = 16_384;
@@ -172,7 +172,7 @@ fn run(kind: EngineKind, records: u64) {
     let row_bytes = (key(0).len() + value(0, 0).len()) as u64;
     let reads = (records / 5).min(200_000);
 
-    write(engine, records, BATCH, |command| (command, Some(value(command, 0)))).print(kind, "fill, batches of 256");
+    write(engine, records, FLUSH, |command| (command, Some(value(command, 0)))).print(kind, "fill, batches of 16,384");
     sizes(kind, engine, "after the fill", records * row_bytes);
     // A fifth of the changes delete a record of the older half, a fifth bring one back or a new one, the rest overwrite.
     let mixed_commands = records / 2;
@@ -181,9 +181,10 @@ fn run(kind: EngineKind, records: u64) {
         1 => (records + command, Some(value(command, 1))),
         _ => (records / 2 + mixed(command) % (records / 2), Some(value(command, 1))),
     };
-    write(engine, mixed_commands, BATCH, change).print(kind, "put, overwrite, delete, by 256");
-    write(engine, mixed_commands, FLUSH, |command| (records / 2 + command % (records / 2), Some(value(command, 2))))
-        .print(kind, "overwrite, batches of 16,384");
+    write(engine, mixed_commands, FLUSH, change).print(kind, "put, overwrite, delete, by 16,384");
+    // No node sends these in a row, and fjall is slow at them: each is a table to be merged.
+    write(engine, records / 20, BATCH, |command| (records / 2 + command, Some(value(command, 2))))
+        .print(kind, "overwrite, batches of 256");
     sizes(kind, engine, "after the changes", records * row_bytes);
     read(kind, engine, "get, hit", reads, true, |n| records / 2 + mixed(n) % (records / 2));
     read(kind, engine, "get, miss", reads, false, |n| 1 << 50 | n);
