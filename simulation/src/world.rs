@@ -499,14 +499,8 @@ fn is_upgraded(records: &Records) -> bool {
 
 /// A hash of all that a replica has applied, row by row, with the entry that it is of.
 fn digest(records: &Records) -> (u64, u64) {
-    use std::hash::{DefaultHasher, Hasher};
-    let mut hasher = DefaultHasher::new();
     let (index, _, rows) = view(records);
-    for (key, value) in rows {
-        hasher.write(&key);
-        hasher.write(&value);
-    }
-    (index, hasher.finish())
+    (index, rows.fold(0, |hash, (key, value)| trace::fold(trace::fold(hash, &key), &value)))
 }
 
 /// The operator's host: forms the cluster, then does what it is asked.

@@ -8,6 +8,7 @@
 //! sync dooms the writes it should have covered, so that a later sync that succeeds doesn't make them durable; a failed
 //! write leaves half of itself. What it models more kindly: a directory that was created or renamed is durable at once.
 
+mod content;
 mod state;
 
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Call, Disk, DiskError, File, Lock, Mode};
+use content::Content;
 use state::{Admission, State};
 
 /// What a call that was chosen to fail does.
@@ -343,11 +345,7 @@ impl File for FaultFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize, DiskError> {
         let state = self.disk.enter_whole(Call::Read, &self.path, Some(self.life))?;
-        let live = &state.inode(self.inode).live;
-        let from = (offset as usize).min(live.len());
-        let count = buf.len().min(live.len() - from);
-        buf[..count].copy_from_slice(&live[from..from + count]);
-        Ok(count)
+        Ok(state.inode(self.inode).live.read(buf, offset as usize))
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<(), DiskError> {
@@ -357,7 +355,7 @@ impl File for FaultFile {
         // A write that fails has done a part of its work: half, which is as good as any.
         let done = if failure.is_some() { buf.len() / 2 } else { buf.len() };
         if !state.is_full(self.inode, offset + done as u64) {
-            state.write(self.inode, offset, &buf[..done]);
+            state.write(self.inode, offset, Content::of(&buf[..done]));
         }
         failure.map_or(Ok(()), |failure| Err(state::broken(Call::Write, &self.path, failure)))
     }
@@ -388,7 +386,7 @@ impl File for FaultFile {
         let failure = failure.or_else(|| state.full(self.inode, to));
         let done = if failure.is_some() { from + to.saturating_sub(from) / 2 } else { to };
         if !state.is_full(self.inode, done) && done > from {
-            state.write(self.inode, from, &vec![0; (done - from) as usize]);
+            state.write(self.inode, from, Content::zeros((done - from) as usize));
         }
         failure.map_or(Ok(()), |failure| Err(state::broken(Call::ZeroFill, &self.path, failure)))
     }

@@ -295,3 +295,11 @@ pub trait File: Send + Sync {
         Ok(())
     }
 }
+
+/// How many bytes there are before the zeros at the end. Those are most of what is looked through: a sector at a time.
+pub(crate) fn set_bytes(mut bytes: &[u8]) -> usize {
+    while let Some(before) = bytes.strip_suffix(&[0; 512]) {
+        bytes = before;
+    }
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}

@@ -21,6 +21,7 @@ mod touch;
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
@@ -192,7 +193,13 @@ impl Node {
     ///
     /// # Errors
     /// Those of [`Node::start`].
-    pub async fn start_in(config: Config, world: World) -> Result<Self, NodeError> {
+    // Boxed, and not inlined: the body of an `async fn` is compiled anew by each crate that awaits it, and this is all of a node.
+    #[inline(never)]
+    pub fn start_in(config: Config, world: World) -> BoxFuture<'static, Result<Self, NodeError>> {
+        Box::pin(Self::assemble(config, world))
+    }
+
+    async fn assemble(config: Config, world: World) -> Result<Self, NodeError> {
         let World { disk, clock, net, engines, observer, feature_level } = world;
         // Before anything is created, opened or changed.
         let keys = keys(&config, &disk).await?;

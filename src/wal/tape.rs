@@ -1,7 +1,7 @@
 //! Reads a segment's frames in order, a piece of the file at a time, and searches behind a hole.
 
 use super::frame::{ALIGN, Frame, HEAD_BYTES, NoFrame, SALT_AT, announced_bytes, decode, frame_bytes, u32_at};
-use crate::disk::{DiskError, File};
+use crate::disk::{DiskError, File, set_bytes};
 use crate::limits::WAL_READ_CHUNK_BYTES;
 
 /// A window on a file that slides forward. Frames are borrowed from it.
@@ -85,13 +85,15 @@ impl<'f> Tape<'f> {
             if looked == 0 {
                 break;
             }
-            let found = (0..places)
+            // Zeros hold no salt, unless that is zero.
+            let salted = if salt == 0 { places } else { places.min(set_bytes(stretch).div_ceil(ALIGN as usize)) };
+            let found = (0..salted)
                 .map(|place| place * ALIGN as usize)
                 .find(|place| stretch.len() >= place + HEAD_BYTES && u32_at(stretch, place + SALT_AT) == salt);
             // Each byte is looked at once: what is behind a find is looked at again from there.
             let passed = found.map_or(looked, |found| found + ALIGN as usize).min(stretch.len());
-            if let Some(last) = last_set(&stretch[..passed]) {
-                behind.data_end = behind.data_end.max(at + last as u64 + 1);
+            if let set @ 1.. = set_bytes(&stretch[..passed]) {
+                behind.data_end = behind.data_end.max(at + set as u64);
             }
             let Some(found) = found else {
                 at += looked as u64;
@@ -102,7 +104,7 @@ impl<'f> Tape<'f> {
             at = place + ALIGN;
             match self.frame(place, salt)? {
                 Ok(frame) => {
-                    let last = last_set(frame.payload).map_or(HEAD_BYTES, |last| HEAD_BYTES + last + 1);
+                    let last = HEAD_BYTES + set_bytes(frame.payload);
                     behind.data_end = behind.data_end.max(place + last as u64);
                     behind.frames += 1;
                     behind.durable_upto = behind.durable_upto.max(frame.durable_upto);
@@ -115,14 +117,4 @@ impl<'f> Tape<'f> {
         }
         Ok(behind)
     }
-}
-
-/// Where the last byte is that isn't zero. Zeros are most of what is looked through: eight at a time.
-fn last_set(bytes: &[u8]) -> Option<usize> {
-    let (chunks, rest) = bytes.as_chunks::<8>();
-    let in_rest = rest.iter().rposition(|byte| *byte != 0).map(|at| chunks.len() * 8 + at);
-    in_rest.or_else(|| {
-        let at = chunks.iter().rposition(|chunk| u64::from_ne_bytes(*chunk) != 0)?;
-        chunks[at].iter().rposition(|byte| *byte != 0).map(|last| at * 8 + last)
-    })
 }

@@ -51,7 +51,7 @@ pub fn end() -> (u64, u64) {
 }
 
 /// FNV-1a, eight bytes at a time: nobody is to be withstood here, only compared.
-fn fold(mut hash: u64, bytes: &[u8]) -> u64 {
+pub fn fold(mut hash: u64, bytes: &[u8]) -> u64 {
     const PRIME: u64 = 0x0100_0000_01b3;
     let mut words = bytes.chunks_exact(8);
     for word in &mut words {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::{Crash, Failure};
+use super::{Crash, Failure, content::Content};
 use crate::disk::{Call, DiskError};
 
 /// Disks promise at most that a sector is written whole or not; this one doesn't always promise even that.
@@ -21,7 +21,7 @@ pub(super) fn broken(call: Call, path: &Path, failure: Failure) -> DiskError {
 
 #[derive(Debug, Clone)]
 enum Change {
-    Write { offset: u64, data: Vec<u8> },
+    Write { offset: u64, data: Content },
     SetLen(u64),
 }
 
@@ -36,8 +36,8 @@ struct Pending {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inode {
-    durable: Vec<u8>,
-    pub(super) live: Vec<u8>,
+    durable: Content,
+    pub(super) live: Content,
     pending: Vec<Pending>,
 }
 
@@ -272,8 +272,8 @@ impl State {
         self.is_full(inode, end).then_some(Failure::Enospc)
     }
 
-    pub(super) fn write(&mut self, inode: u64, offset: u64, data: &[u8]) {
-        self.change(inode, Change::Write { offset, data: data.to_vec() });
+    pub(super) fn write(&mut self, inode: u64, offset: u64, data: Content) {
+        self.change(inode, Change::Write { offset, data });
     }
 
     pub(super) fn set_len(&mut self, inode: u64, bytes: u64) {
@@ -311,7 +311,7 @@ impl State {
     }
 
     pub(super) fn contents(&self, path: &Path) -> Option<Vec<u8>> {
-        self.live.get(path).map(|inode| self.inode(*inode).live.clone())
+        self.live.get(path).map(|inode| self.inode(*inode).live.to_vec())
     }
 
     pub(super) fn paths(&self) -> Vec<PathBuf> {
@@ -321,8 +321,13 @@ impl State {
     pub(super) fn damage(&mut self, path: &Path, damage: impl Fn(&mut Vec<u8>) -> bool) -> bool {
         let Some(inode) = self.live.get(path).copied() else { return false };
         let inode = self.inode_mut(inode);
-        damage(&mut inode.durable);
-        damage(&mut inode.live)
+        let [_, is_damaged] = [&mut inode.durable, &mut inode.live].map(|content| {
+            let mut bytes = content.to_vec();
+            let is_damaged = damage(&mut bytes);
+            *content = Content::of(&bytes);
+            is_damaged
+        });
+        is_damaged
     }
 
     pub(super) fn copy(&self) -> Self {
@@ -415,7 +420,7 @@ impl Pending {
             return vec![self];
         }
         let part = |from: u64, to: u64| {
-            let data = data[(from - offset) as usize..(to - offset) as usize].to_vec();
+            let data = data.part((from - offset) as usize, (to - offset) as usize);
             Self { change: Change::Write { offset: from, data }, ..self }
         };
         let mut left = Vec::new();
@@ -437,18 +442,18 @@ impl Change {
         }
     }
 
-    fn apply(&self, bytes: &mut Vec<u8>) {
+    fn apply(&self, bytes: &mut Content) {
         match self {
-            Self::Write { offset, data } => put(bytes, *offset, data),
-            Self::SetLen(len) => bytes.resize(*len as usize, 0),
+            Self::Write { offset, data } => bytes.put(*offset as usize, data),
+            Self::SetLen(len) => bytes.resize(*len as usize),
         }
     }
 
-    fn apply_first(&self, budget: &mut u64, bytes: &mut Vec<u8>) {
+    fn apply_first(&self, budget: &mut u64, bytes: &mut Content) {
         match self {
             Self::Write { offset, data } => {
                 let kept = (data.len() as u64).min(*budget);
-                put(bytes, *offset, &data[..kept as usize]);
+                bytes.put(*offset as usize, &data.part(0, kept as usize));
                 *budget -= kept;
             }
             Self::SetLen(_) if *budget == 0 => {}
@@ -457,7 +462,7 @@ impl Change {
     }
 
     /// Cuts the write where sectors meet and keeps each piece or not; one piece in eight is itself cut at some byte.
-    fn tear(&self, draw: &mut Draw, bytes: &mut Vec<u8>) {
+    fn tear(&self, draw: &mut Draw, bytes: &mut Content) {
         let Self::Write { offset, data } = self else {
             if draw.one_in(2) {
                 self.apply(bytes);
@@ -470,32 +475,18 @@ impl Change {
         while at < data.len() {
             let start = offset + at as u64;
             let end = data.len().min(at + (SECTOR_BYTES - start % SECTOR_BYTES) as usize);
-            let mut piece = &data[at..end];
-            if draw.one_in(8) {
-                piece = &piece[..draw.below(piece.len() as u64 + 1) as usize];
-            }
+            let cut = if draw.one_in(8) { at + draw.below((end - at) as u64 + 1) as usize } else { end };
             let kept = match lean {
                 0 => true,
                 1 => draw.one_in(8),
                 _ => draw.one_in(2),
             };
             if kept {
-                put(bytes, start, piece);
+                bytes.put(start as usize, &data.part(at, cut));
             }
             at = end;
         }
     }
-}
-
-fn put(bytes: &mut Vec<u8>, offset: u64, data: &[u8]) {
-    if data.is_empty() {
-        return;
-    }
-    let (from, to) = (offset as usize, offset as usize + data.len());
-    if bytes.len() < to {
-        bytes.resize(to, 0);
-    }
-    bytes[from..to].copy_from_slice(data);
 }
 
 /// SplitMix64 (Steele, Lea, Flood 2014): enough to choose what a crash keeps.
