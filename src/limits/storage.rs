@@ -30,6 +30,8 @@ pub const WAL_QUEUE_CALLS_MAX: usize = 1 << 16;
 pub const WAL_QUEUE_BYTES_MAX: u64 = 32 << 20;
 /// Bytes that one write takes before it's synced; one larger frame is written alone.
 pub const WAL_BATCH_BYTES_MAX: usize = 4 << 20;
+/// A batch below so many bytes takes along what comes while it is encoded.
+pub const WAL_GATHERED_BYTES_MAX: usize = 256 << 10;
 /// Looks of the log's writer for the next call after a batch, before it falls asleep: about 20 µs on an idle processor.
 pub const WAL_LOOKS_BEFORE_SLEEP: u32 = 50;
 /// Time without new calls after which the writer seals what it acknowledged last. Half of what the format promises:
@@ -115,8 +117,10 @@ pub const OVERLAY_FLUSH_MS: u64 = 1000;
 pub const OVERLAY_BYTES_MAX: usize = 48 << 20;
 /// Heads that the overlay holds encoded lie in chunks of so many bytes.
 pub const OVERLAY_CHUNK_BYTES: usize = 64 << 10;
-/// Records that are remembered to stand nowhere, so that a claim is looked for once.
-pub const OVERLAY_ABSENT_MAX: usize = 16_384;
+/// Records of which the overlay remembers what a look found.
+pub const OVERLAY_LOOKED_MAX: usize = 4096;
+/// A head that counts for more is not remembered, bytes.
+pub const OVERLAY_LOOKED_BYTES_MAX: u64 = 2 << 10;
 
 // ---- Snapshot files ----
 

@@ -1,10 +1,11 @@
 //! The replicated state over an engine: an overlay in memory that takes all writes, and the engine behind it. Reads look
 //! in the active layer, in the one that is being flushed, then in the engine.
 
+mod looked;
 mod ordered;
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::BTreeMap,
     fmt::Display,
     sync::{
         Arc,
@@ -13,9 +14,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
+use self::looked::Looked;
 use super::{
     engine::{Engine, EngineError, KeyRange},
     layer::{Changes, ENTRY_BYTES, Layer, SincePlace, Slot},
@@ -23,7 +24,6 @@ use super::{
 use crate::{
     fatal,
     id::{KeyedHash, Position, Tenant, Time},
-    limits,
     records::{
         answer::Applied,
         codec::{self, CodecError},
@@ -55,11 +55,8 @@ pub struct Overlay {
     engine_due_from: AtomicU64,
     /// The first record there could be in an ordered index.
     lowest: RecordRef,
-    /// Records whose heads were looked for and stand nowhere: a claim is looked at before it is proposed, and need not
-    /// be looked for in the engine again when it is applied. Only a flush brings heads into the engine, only of records
-    /// that stand in a layer, and whoever enters a layer leaves this set.
-    absent: Mutex<HashSet<RecordRef, RandomState>>,
-    /// Whether an entry is being applied: what is found absent then is not looked for again.
+    looked: Mutex<Looked>,
+    /// Whether an entry is being applied: what is found then is about to change, and not remembered.
     is_applying: bool,
     /// Up to where the heads of a closed tenant were removed: nothing comes before it any more.
     emptied_to: Option<RecordRef>,
@@ -157,7 +154,7 @@ impl Overlay {
                 operation: KeyedHash([0; 16]),
                 record: KeyedHash([0; 16]),
             },
-            absent: Mutex::default(),
+            looked: Mutex::default(),
             is_applying: false,
             emptied_to: None,
             touched: Vec::new(),
@@ -282,25 +279,19 @@ impl State for Overlay {
     }
 
     fn head(&self, record: &RecordRef) -> Option<Arc<Head>> {
-        match self.layers().find_map(|layer| layer.heads.get(record)) {
-            Some(head) => head,
-            None if self.absent.lock().contains(record) => None,
-            None => {
-                let head = self.stored(&StoreKey::Head(record.clone())).map(Arc::new);
-                if head.is_none() && !self.is_applying {
-                    let mut absent = self.absent.lock();
-                    if absent.len() >= limits::OVERLAY_ABSENT_MAX {
-                        absent.clear();
-                    }
-                    absent.insert(record.clone());
-                }
-                head
-            }
+        if let Some(head) = self.looked.lock().get(record) {
+            return head;
         }
+        let changed = self.layers().find_map(|layer| layer.heads.get(record));
+        let head = changed.unwrap_or_else(|| self.stored(&StoreKey::Head(record.clone())).map(Arc::new));
+        if !self.is_applying {
+            self.looked.lock().remember(record, &head);
+        }
+        head
     }
 
     fn put_head(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
-        self.absent.get_mut().remove(record);
+        self.looked.get_mut().forget(record);
         self.active.heads.put(record, head, &mut self.active.bytes);
         self.touch(record);
     }

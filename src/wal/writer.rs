@@ -18,7 +18,7 @@ use super::reserve::Spare;
 use super::segment::{HEADER_BYTES, Header, Identity, Segment, footer_bytes};
 use super::{Measured, Purged, WalEntry};
 use crate::id::{DiskId, NodeId};
-use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_POINT_BYTES, WAL_ROOM_AGAIN, WAL_SEAL_AFTER};
+use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_GATHERED_BYTES_MAX, WAL_POINT_BYTES, WAL_ROOM_AGAIN, WAL_SEAL_AFTER};
 use crate::work;
 
 /// What to wait for before the next [`Writer::step`].
@@ -223,6 +223,10 @@ impl Writer {
                 return Ok(false);
             }
             self.finished.extend(self.current.take());
+            // What has come meanwhile shares the sync.
+            if self.waiting.is_empty() && self.frames.len() < WAL_GATHERED_BYTES_MAX {
+                self.shared.take(WAL_GATHERED_BYTES_MAX as u64, &mut self.waiting);
+            }
         }
         self.flush()?;
         Ok(true)
