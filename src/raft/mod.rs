@@ -322,11 +322,7 @@ impl Consensus {
     async fn queue(&self, commands: Vec<Arc<Command>>) -> Result<(Vec<Ticket>, Duration), Refusal> {
         let running = self.running()?;
         running.judge_level(&commands)?;
-        // Boxed: who leads is known but for moments, and every command's future would be as large as that wait.
-        match running.lead().now_or_never() {
-            Some(lead) => lead?,
-            None => Box::pin(running.lead()).await?,
-        };
+        has_leader(&running).await?;
         Ok((running.queue.push(commands)?, running.propose_timeout))
     }
 
@@ -336,7 +332,7 @@ impl Consensus {
     /// `unavailable` where this node can't make sure of it.
     pub async fn read_barrier(&self) -> Result<(), Refusal> {
         let running = self.running()?;
-        running.lead().await?;
+        has_leader(&running).await?;
         running.barrier.pass().await.map(|_| ())
     }
 
@@ -484,4 +480,14 @@ impl Consensus {
             _ => unavailable("the cluster is not formed yet"),
         })
     }
+}
+
+/// Waits until somebody leads.
+async fn has_leader(running: &Running) -> Result<(), Refusal> {
+    // Boxed: who leads is known but for moments, and every call's future would be as large as that wait.
+    match running.lead().now_or_never() {
+        Some(lead) => lead?,
+        None => Box::pin(running.lead()).await?,
+    };
+    Ok(())
 }

@@ -1,6 +1,8 @@
 //! The way to other members as the consensus core uses it: over [`peer::member`](super::peer::member), one client for each
 //! member and purpose.
 
+mod heartbeats;
+
 use std::{
     sync::{
         Arc,
@@ -53,7 +55,7 @@ impl Network {
         let to = End { node_id: node, disk_id: member.disk_id };
         let client = self.peers.book.member(self.identity.cluster_id, from, to, &member.peer_addr);
         let (peers, election_max) = (Arc::clone(&self.peers), self.election_max);
-        NetworkClient { client, peers, traffic, election_max, log: self.log.clone() }
+        NetworkClient { client, peers, traffic, election_max, log: self.log.clone(), heartbeats: None }
     }
 }
 
@@ -80,6 +82,7 @@ pub(super) struct NetworkClient {
     traffic: Traffic,
     election_max: Duration,
     log: LogStore,
+    heartbeats: Option<heartbeats::Heartbeats>,
 }
 
 fn unreachable(error: &LinkError) -> RPCError<Types> {
@@ -124,28 +127,32 @@ impl NetworkClient {
     }
 
     async fn appended(
-        &self,
+        &mut self,
         input: impl Stream<Item = Append> + Send + Unpin + 'static,
         option: RPCOption,
     ) -> Result<BoxStream<'_, Result<AppendAnswer, RPCError<Types>>>, RPCError<Types>> {
-        let mut input = input;
+        if self.traffic == Traffic::Control {
+            // A heartbeat has to be answered within its interval; entries wait for a disk.
+            let at_most = option.hard_ttl();
+            let answers = stream::unfold((self, input), move |(this, mut input)| async move {
+                let answer = this.heartbeat(input.next().await?, at_most).await;
+                Some((answer, (this, input)))
+            });
+            return Ok(answers.boxed());
+        }
+        let (this, mut input) = (&*self, input);
         // The core's pause after a failure lies in its stream: whoever fails to connect without having asked for an item
         // is called again at once, without end.
         let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
-        // A heartbeat has to be answered within its interval; entries wait for a disk.
-        let at_most = match self.traffic {
-            Traffic::Control => option.hard_ttl(),
-            _ => self.election_max,
-        };
         let vote = first.vote;
         let last = first.entries.last().map(|entry| entry.log_id).or(first.prev_log_id);
         let bodies = stream::once(std::future::ready(first)).chain(input).map(|append| encode_append(&append));
-        let answers = self.client.append(self.traffic, bodies, at_most).await;
+        let answers = self.client.append(self.traffic, bodies, self.election_max).await;
         if planted!(AnswerBeforeQuorum) && answers.is_err() {
             return Ok(stream::once(std::future::ready(Ok(Ok(last)))).boxed());
         }
         let answers = answers.map_err(|error| unreachable(&error))?;
-        let unfolded = stream::unfold(Some(answers), move |answers| self.next_answer(answers, vote));
+        let unfolded = stream::unfold(Some(answers), move |answers| this.next_answer(answers, vote));
         Ok(unfolded.boxed())
     }
 
@@ -236,8 +243,8 @@ impl RaftNetworkV2<Types> for NetworkClient {
         append: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let mut answers = self.appended(stream::iter([append]), option).await?;
-        let answer = answers.next().await.unwrap_or_else(|| Err(unreachable(&self.client.silent())))?;
+        let answer = self.appended(stream::iter([append]), option).await?.next().await;
+        let answer = answer.unwrap_or_else(|| Err(unreachable(&self.client.silent())))?;
         Ok(match answer {
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
             Err(error) => Err(error).into(),

@@ -55,6 +55,7 @@ pub(in crate::raft) async fn serve(listener: Box<dyn Listener>, door: Door, mut 
             .timer(TokioTimer::new())
             .keep_alive_interval(Duration::from_millis(limits::PEER_PING_MS))
             .keep_alive_timeout(Duration::from_millis(limits::PEER_PING_TIMEOUT_MS))
+            .max_frame_size(limits::PEER_FRAME_BYTES_MAX)
             .max_concurrent_streams(limits::PEER_STREAMS_MAX)
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
