@@ -73,13 +73,11 @@ impl Compaction {
 
     /// What the next snapshot takes, by what the last one took and what has been written since.
     fn least_bytes(&self) -> u64 {
-        let last = self.state.snapshots.newest_verified().ok().flatten();
-        self.state.progress.since_snapshot().max(last.map_or(0, |snapshot| snapshot.bytes))
+        self.state.progress.since_snapshot().max(self.state.snapshots.newest_bytes())
     }
 
     fn threshold(&self) -> u64 {
-        let last = self.state.snapshots.newest_verified().ok().flatten();
-        self.log_bytes_max.max(last.map_or(0, |snapshot| snapshot.bytes))
+        self.log_bytes_max.max(self.state.snapshots.newest_bytes())
     }
 
     /// Takes a snapshot of what is applied now, at least, and purges as the rule allows. Answers how far it reaches.

@@ -305,7 +305,7 @@ impl Options {
         }
         progress.set_applied_time(records.read().globals().time);
         records.follow(log.durable());
-        progress.found(self.log_bytes_above(&snapshots, &log)?);
+        progress.found(self.log_bytes_above(snapshots.newest_presumed(progress.applied())?, &log)?);
         let space = Space::new(Arc::clone(&self.disk), &self.dir, self.limits.disk_reserve_bytes());
         space.look();
         let state = StateMachine {
@@ -355,8 +355,8 @@ impl Options {
                 if formed.is_some_and(|formed| formed.lineage_id != identity.lineage_id) {
                     return Err(StartError::ForeignStore);
                 }
-                let saved = snapshots.newest_verified()?.map(|snapshot| snapshot.meta.index);
-                if applied > log.last() && applied.map(|id| id.index) > saved {
+                let saved = || snapshots.newest_verified().map(|newest| newest.map(|file| file.meta.index));
+                if applied > log.last() && applied.map(|id| id.index) > saved()? {
                     let (applied, last) = (applied.map_or(0, |id| id.index), log.last().map_or(0, |id| id.index));
                     return Err(StartError::LogLost { applied, last });
                 }
@@ -402,10 +402,10 @@ impl Options {
     }
 
     /// Bytes of the log above the newest snapshot, about: its files' bytes, by the share of its entries.
-    fn log_bytes_above(&self, snapshots: &SnapshotStore, log: &LogStore) -> Result<u64, StartError> {
+    fn log_bytes_above(&self, newest: Option<Snapshot>, log: &LogStore) -> Result<u64, StartError> {
         let (dir, first) = (self.wal_dir(), log.purged().map_or(0, |id| id.index + 1));
         let entries = log.last().map_or(0, |id| id.index + 1).saturating_sub(first);
-        let snapshot = snapshots.newest_verified()?.map_or(0, |Snapshot { meta, .. }| meta.index + 1);
+        let snapshot = newest.map_or(0, |Snapshot { meta, .. }| meta.index + 1);
         let above = entries.saturating_sub(snapshot.saturating_sub(first));
         let files = self.disk.list(&dir).map_err(WalError::from)?.len() as u64;
         // Of the files, one at least is ahead of use and one is being filled.

@@ -38,7 +38,7 @@ use crate::{
     work,
 };
 
-/// A snapshot file that was verified, and the directory in which it lies.
+/// A snapshot file, and the directory in which it lies.
 #[derive(Clone)]
 pub(super) struct SnapshotFile {
     file: snapshot::store::Snapshot,
@@ -153,9 +153,10 @@ impl StateMachine {
     /// The snapshot that the core knows of. It takes one for granted whose log was purged: where all were found bad, one is
     /// written anew.
     fn current_snapshot(&self) -> io::Result<Option<CoreSnapshot>> {
-        let newest = self.newest_snapshot()?;
-        if newest.is_some() || !self.snapshots.is_one_lost() || applied(&self.records.mark()).is_none() {
-            return Ok(newest);
+        let applied = applied(&self.records.mark()).map(|id| id.index);
+        let newest = self.snapshots.newest_presumed(applied).map_err(io::Error::other)?;
+        if newest.is_some() || !self.snapshots.is_one_lost() || applied.is_none() {
+            return newest.map(|file| self.core_snapshot(file)).transpose();
         }
         match self.write_snapshot() {
             Err(error) if self.records.is_for_room(&error) => Ok(None),

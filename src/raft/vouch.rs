@@ -179,11 +179,11 @@ impl Opened {
             from = last + 1;
         }
         // An installed snapshot may reach farther than the log: the log's purge is written behind it, lazily.
-        let snapshots = Arc::clone(&self.state.snapshots);
-        let newest = blocking(move || snapshots.newest_verified()).await?;
+        let (snapshots, applied) = (Arc::clone(&self.state.snapshots), super::state_machine::applied(&mark));
+        let newest = blocking(move || snapshots.newest_presumed(applied.map(|id| id.index))).await?;
         let newest =
             newest.map(|file| super::state_machine::core_meta(&file.meta)).transpose().map_err(StartError::Kept)?;
-        let reached = newest.and_then(|meta| meta.last_log_id).max(super::state_machine::applied(&mark));
+        let reached = newest.and_then(|meta| meta.last_log_id).max(applied);
         let own = Acknowledged { vote: self.log.vote(), log: self.log.highest_held().max(reached) };
         let named = promise.filter(|promise| promise.cluster_id == identity.cluster_id).map(Promise::named);
         Ok(Unvouched { identity, own, membership, named: named.unwrap_or_default() })

@@ -105,6 +105,7 @@ struct Files {
     next_sequence: u64,
     /// A file was found bad, and none was written since.
     is_one_lost: bool,
+    newest_bytes: u64,
 }
 
 impl Files {
@@ -147,7 +148,7 @@ impl SnapshotStore {
             owner,
             local_keys: local_keys.into_iter().collect(),
             checking: Mutex::new(()),
-            files: Mutex::new(Files { known, next_sequence, is_one_lost: false }),
+            files: Mutex::new(Files { known, next_sequence, is_one_lost: false, newest_bytes: 0 }),
         })
     }
 
@@ -171,12 +172,44 @@ impl SnapshotStore {
         for name in names {
             self.check(name, &checking)?;
             let newest = self.files.lock().good().next().map(|(_, snapshot)| snapshot.clone());
-            if newest.is_some() {
+            if let Some(newest) = newest {
+                self.files.lock().newest_bytes = newest.bytes;
                 self.prune();
-                return Ok(newest);
+                return Ok(Some(newest));
             }
         }
         Ok(None)
+    }
+
+    /// The same for a state that is `applied` so far. A file that reaches no farther gives that state nothing, and is taken at its
+    /// header's word until the scrub has read it: else a start would take as long as reading all records does. The log is not purged
+    /// on its account, and whoever is sent it verifies it.
+    ///
+    /// # Errors
+    /// Those of [`SnapshotStore::newest_verified`].
+    pub fn newest_presumed(&self, applied: Option<u64>) -> Result<Option<Snapshot>, SnapshotError> {
+        let newest = self.files.lock().known.last_key_value().map(|(name, condition)| (*name, condition.clone()));
+        if let Some((name, Condition::Unchecked)) = newest
+            && Some(name.index) <= applied
+        {
+            let path = self.path(name);
+            let header = SnapshotRows::open(&*self.disk, &path);
+            match header
+                .and_then(|rows| admitted(self.owner, &path, Some(name.index), rows.meta().clone(), rows.bytes()))
+            {
+                Ok(presumed) => {
+                    self.files.lock().newest_bytes = presumed.bytes;
+                    return Ok(Some(presumed));
+                }
+                bad => self.judge(name, bad)?,
+            }
+        }
+        self.newest_verified()
+    }
+
+    /// The length of the file that was last written or told as the newest; 0 before. Reads nothing.
+    pub fn newest_bytes(&self) -> u64 {
+        self.files.lock().newest_bytes
     }
 
     /// Reads every file that was not read yet. Then [`SnapshotStore::older_verified_index`] counts all that is good.
@@ -228,13 +261,13 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Reads a good file again, because a reader could not use it, and notes what it is worth.
+    /// Reads a file again, because a reader could not use it, and notes what it is worth.
     ///
     /// # Errors
     /// Those of [`SnapshotStore::verify_all`]; of a file that is damaged or can't be read none: it is passed over from now on.
     pub fn doubt(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
         let _checking = self.checking.lock();
-        let name = self.files.lock().good().find(|(_, good)| *good == snapshot).map(|(name, _)| name);
+        let name = self.files.lock().known.keys().copied().find(|name| self.path(*name) == snapshot.path);
         let Some(name) = name else { return Ok(()) };
         let found = self.verified(&self.path(name), Some(name.index));
         self.judge(name, found)
@@ -356,7 +389,7 @@ impl SnapshotStore {
         self.disk.sync_dir(&self.dir)?;
         let mut files = self.files.lock();
         files.known.insert(name, Condition::Good(snapshot.clone()));
-        files.is_one_lost = false;
+        (files.is_one_lost, files.newest_bytes) = (false, snapshot.bytes);
         drop(files);
         self.prune();
         Ok(snapshot)

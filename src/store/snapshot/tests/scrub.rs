@@ -43,6 +43,25 @@ fn a_file_that_rots_is_found_deleted_and_missed() {
 }
 
 #[test]
+fn a_start_reads_only_the_file_that_it_may_need() {
+    let disk = FaultDisk::new();
+    let store = open(&disk).expect("opened");
+    let [older, newest] = [10, 20].map(|index| build(&store, index).expect("built"));
+    assert!(disk.flip_bit(&newest.path, newest.bytes - 1, 0));
+    for applied in [None, Some(19)] {
+        let behind = open(&disk.copy()).expect("opened");
+        assert_eq!(behind.newest_presumed(applied).expect("read"), Some(older.clone()));
+    }
+    let store = open(&disk).expect("opened");
+    assert_eq!(store.newest_presumed(Some(20)).expect("read"), Some(newest.clone()));
+    assert_eq!((store.newest_bytes(), store.older_verified_index()), (newest.bytes, None));
+    // A member to which it was sent could not use it.
+    store.doubt(&newest).expect("read");
+    assert!(store.is_one_lost());
+    assert_eq!(store.newest_presumed(Some(20)).expect("read"), Some(older));
+}
+
+#[test]
 fn a_large_file_is_read_in_steps_also_beside_a_prune() {
     let disk = FaultDisk::new();
     let wide: Vec<_> =
