@@ -224,6 +224,17 @@ fn feed(name: &str, input: &[u8], takes: &mut impl FnMut(&[u8]) -> bool) -> bool
     taken
 }
 
+/// What a reader comes to that works in steps and waits for nothing.
+#[cfg(feature = "server")]
+pub(crate) fn finished<T>(reader: impl Future<Output = T>) -> T {
+    let mut reader = std::pin::pin!(reader);
+    loop {
+        if let Some(read) = futures_util::FutureExt::now_or_never(reader.as_mut()) {
+            return read;
+        }
+    }
+}
+
 #[test]
 fn the_same_seed_makes_the_same_inputs_and_what_breaks_is_found() {
     let run = || {

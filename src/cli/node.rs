@@ -20,11 +20,11 @@ use crate::{
 use super::failure::Failure;
 
 /// What `serve` says by default.
-const SERVE_LOG: &str = "warn,semel=info,openraft=error";
+const SERVE_LOG: &str = "warn,semel=info,openraft=error,lsm_tree::compaction=off";
 /// Says which logs there are, before anything else does.
 const LOG_VARIABLE: &str = "SEMEL_LOG";
 /// What `dev` says by default.
-pub(super) const DEV_LOG: &str = "warn,openraft=error";
+pub(super) const DEV_LOG: &str = "warn,openraft=error,lsm_tree::compaction=off";
 
 /// What both commands can be told.
 #[derive(Debug, Args)]

@@ -124,7 +124,7 @@ table! {
         /// The engine of the index that can be rebuilt from the log: "fjall" or "sled".
         store: String = "fjall".to_owned(), "";
         /// Which logs are written, as tracing's directives; SEMEL_LOG goes before it. Read again on SIGHUP.
-        log: Option<String> = None, "\"warn,semel=info,openraft=error\"";
+        log: Option<String> = None, "\"warn,semel=info,openraft=error,lsm_tree::compaction=off\"";
     }
     /// Timing of consensus.
     [raft]: RaftSettings;
@@ -202,7 +202,7 @@ table! {
         /// The same of all callers of a tenant. Default: none.
         tenant_requests_per_s: Option<u64> = None, "10000";
         /// Calls a second that a tenant is slowed to while another one calls less than that, for the sake of the other's
-        /// latency; 16777216 slows nobody. Default: 1500 for each processor.
+        /// latency; 16777216 slows nobody. Default: 1000 for each processor.
         flood_requests_per_s: Option<u64> = None, "16000";
     }
 }

@@ -209,9 +209,11 @@ impl<C: Calls> Clients<C> {
             }
             Method::Batch => {
                 let turn = turn::of(body.len()).await;
-                let request = crate::rpc::request::batch(read::batch(body)?)?;
-                drop(turn);
-                answer::<v1::BatchAnswer>(kept, calls.batch(caller, request).await?).await
+                // Others run between its steps: without a turn, nothing else bounds how many are half read.
+                let held = turn.is_none().then(|| kept.keep(body.len() * limits::BATCH_READ_TIMES));
+                let request = crate::rpc::request::batch(read::batch(body).await?).await?;
+                drop((turn, held));
+                batch_answer(kept, calls.batch(caller, request).await?.into()).await
             }
             Method::List => {
                 let request = request::<v1::ListRequest, ListRequest>(body).await?;
@@ -303,8 +305,22 @@ async fn answer<V: ToJson>(kept: &Arc<Account>, answer: impl Into<V>) -> Result<
     };
     let text = answer.to_json().to_text();
     drop(turn);
+    Ok(json_response(text))
+}
+
+/// Item by item: hundreds of them take a millisecond.
+async fn batch_answer(kept: &Arc<Account>, batch: v1::BatchAnswer) -> Result<Response<Body>, Refusal> {
+    if batch.outcome_bytes() > limits::WRITTEN_FREELY_BYTES_MAX {
+        return answer::<v1::BatchAnswer>(kept, batch).await;
+    }
+    let _held = kept.keep(size_of_val(&*batch.items) + batch.outcome_bytes());
+    let items = heavy::in_steps(batch.items.into_iter().map(|item| Ok(item.to_json().to_text()))).await?;
+    Ok(json_response(format!(r#"{{"items":[{}],"index":"{}"}}"#, items.join(","), batch.index)))
+}
+
+fn json_response(text: String) -> Response<Body> {
     let response = Response::builder().header(header::CONTENT_TYPE, JSON).body(Body::from(text));
-    Ok(response.expect("one constant field is valid"))
+    response.expect("one constant field is valid")
 }
 
 fn is_grpc<B>(request: &Request<B>) -> bool {

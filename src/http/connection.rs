@@ -245,17 +245,39 @@ pub(super) struct Watched<S> {
     doing: Arc<Doing>,
     /// What was sent, as far as it matters where a frame of ours could stand: until a good credential is shown.
     sent: Option<Frames>,
+    has_written: bool,
+    /// Whether others have had their turn since the last write.
+    has_gathered: bool,
 }
 
 impl<S> Watched<S> {
     pub(super) fn new(socket: S, doing: &Arc<Doing>) -> Self {
         let is_counted = doing.state.lock().counted.is_some();
-        Self { socket, doing: Arc::clone(doing), sent: is_counted.then(Frames::sent) }
+        Self {
+            socket,
+            doing: Arc::clone(doing),
+            sent: is_counted.then(Frames::sent),
+            has_written: false,
+            has_gathered: false,
+        }
+    }
+
+    /// Lets the tasks that are ready run once before a write, where many requests share the connection. An entry of the log
+    /// answers them all at once, but the first of them wakes the connection, which would make a system call for each.
+    fn poll_gathered(&mut self, context: &Context<'_>) -> Poll<()> {
+        if std::mem::replace(&mut self.has_gathered, true)
+            || self.doing.state.lock().answering < limits::ANSWERS_GATHERED_FROM
+        {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Takes note of what went out: so many of these bytes.
     fn note(&mut self, slices: &[io::IoSlice<'_>], written: &io::Result<usize>) {
         self.doing.sent();
+        (self.has_written, self.has_gathered) = (true, false);
         if self.sent.is_some() && self.doing.proven.is_proven() {
             self.sent = None;
         }
@@ -292,6 +314,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Watched<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_gathered(context));
         let written = ready!(Pin::new(&mut self.socket).poll_write(context, bytes));
         self.note(&[io::IoSlice::new(bytes)], &written);
         Poll::Ready(written)
@@ -302,13 +325,16 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_gathered(context));
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(context, slices));
         self.note(slices, &written);
         Poll::Ready(written)
     }
 
+    /// `h2` asks before its first write what it should copy together: up to 1 KiB where this says no, else up to 256 bytes, and
+    /// each replay would be a write of its own.
     fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
+        self.socket.is_write_vectored() && (self.has_written || !self.doing.is_http2())
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

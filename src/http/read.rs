@@ -10,6 +10,7 @@ use crate::{
     proto::v1,
     refusal::Refusal,
     rpc::request::{POLICY_FIELDS, no_command, page_size, tenant},
+    service::heavy::in_steps,
     service::request::AuditRequest,
 };
 
@@ -327,11 +328,11 @@ const KINDS: &[(&str, ReadCommand)] = &[
 ///
 /// # Errors
 /// `invalid_argument` for the whole batch, where an item isn't exactly one known kind.
-pub(super) fn batch(body: &[u8]) -> Result<Vec<Result<v1::Item, Refusal>>, Refusal> {
+pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<v1::Item, Refusal>>, Refusal> {
     let mut fields = fields(body)?;
     let items = fields.opt_objects("items")?.unwrap_or_default();
     fields.finish()?;
-    items.into_iter().enumerate().map(|(index, fields)| item(index, fields)).collect()
+    in_steps(items.into_iter().enumerate().map(|(index, fields)| item(index, fields))).await
 }
 
 fn item(index: usize, mut fields: Fields) -> Result<Result<v1::Item, Refusal>, Refusal> {

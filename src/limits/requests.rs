@@ -38,17 +38,38 @@ pub const PIECE_KEPT_BYTES: usize = 1 << 10;
 pub const WRITTEN_FREELY_BYTES_MAX: usize = 64 << 10;
 /// Records of a list that are examined in one step: nothing is applied and nobody else's list goes on meanwhile.
 pub const PAGE_STEP_RECORDS: usize = 64;
+/// Items of a batch that are read, judged or written in one step.
+pub const BATCH_STEP_ITEMS: usize = 16;
+/// While it is read, a batch of the shortest items takes about so many times its text in memory.
+pub const BATCH_READ_TIMES: usize = 40;
+/// Long work that waits for its turn looks whether that is free after so long, even where nobody has said so, ms.
+pub const TURN_LOOK_MS: u64 = 50;
+/// From so many requests at once on a connection of HTTP/2, their answers are gathered before they are sent.
+pub const ANSWERS_GATHERED_FROM: usize = 8;
 /// Room in which a message of gRPC is read or written to begin with, bytes: every call has its own, also one that waits.
 pub const MESSAGE_BYTES_USUAL: usize = 512;
 /// Messages of a stream that are ready together are sent together, up to about so many bytes.
 pub const MESSAGES_JOINED_BYTES: usize = 32 << 10;
 
+// Overload.
+
+/// Claims that came as calls of their own and are worked on at once; further ones wait in line.
+pub const ADMITTED_MAX: usize = 1024;
+/// Longest wait in that line, ms: a burst, or a change of leader, is sat out.
+pub const LINE_WAIT_MS_MAX: u64 = 3000;
+/// A line that was never empty for so long is no burst, but overload, ms.
+pub const LINE_STANDING_MS: u64 = 2000;
+/// Longest wait in it then, ms.
+pub const LINE_STANDING_WAIT_MS_MAX: u64 = 250;
+/// When a claim that was shed should come back, ms: to refuse it takes half as long as to grant it.
+pub const SHED_RETRY_AFTER_MS: u64 = 2000;
+
 // Floods.
 
 /// Calls a second, for each processor, that a tenant's flood is slowed to by default while another tenant calls.
-pub const FLOOD_PER_S_PER_PROCESSOR: u32 = 1500;
+pub const FLOOD_PER_S_PER_PROCESSOR: u32 = 1000;
 /// So many bytes of an outcome or a checkpoint count as one call more.
-pub const FLOOD_CALL_BYTES: usize = 2 << 10;
+pub const FLOOD_CALL_BYTES: usize = 1 << 10;
 /// What that rate allows in so long may come at once, and is no flood, ms.
 pub const FLOOD_BURST_MS: u64 = 250;
 /// How long after a modest tenant's last call floods are slowed for it, ms.

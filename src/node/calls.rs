@@ -199,6 +199,13 @@ impl Calls for NodeCalls {
         answer
     }
 
+    async fn claim_in_line(&self, caller: &Caller, mut request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+        let began = Instant::now();
+        let shed = |refusal: &Refusal| self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
+        let _admitted = self.service.admit(caller, &mut request).await.inspect_err(shed)?;
+        self.claim(caller, request).await
+    }
+
     async fn owner(&self, caller: &Caller, request: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
         let (began, method) = (Instant::now(), request.action.kind().method());
         self.rated.note(caller);

@@ -20,7 +20,10 @@ pub mod generated {
     include!(concat!(env!("OUT_DIR"), "/server/semel.v1.rs"));
 }
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use futures_util::{Stream, StreamExt, stream};
 use tokio::{
@@ -75,9 +78,9 @@ impl<C: Calls> Door<C> {
     /// A claim whose waiting ends with the caller's credential, of whichever kind: the service knows tokens of the log alone.
     pub(crate) async fn judged_claim(&self, caller: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
         if request.wait_ms == 0 || caller.token_id().is_some() {
-            return self.calls.claim(caller, request).await;
+            return self.calls.claim_in_line(caller, request).await;
         }
-        let mut claim = std::pin::pin!(self.calls.claim(caller, request));
+        let mut claim = std::pin::pin!(self.calls.claim_in_line(caller, request));
         loop {
             if let Ok(answer) = timeout(Duration::from_millis(limits::STREAM_JUDGED_MS), claim.as_mut()).await {
                 return answer;
@@ -117,23 +120,22 @@ impl<C: Calls> Door<C> {
             .max_encoding_message_size(usize::MAX);
         let policies = PoliciesServer::new(self.clone()).max_decoding_message_size(limits::REQUEST_BYTES_MAX);
         let tokens = TokensServer::new(self.clone()).max_decoding_message_size(limits::REQUEST_BYTES_MAX);
-        let described = || {
-            tonic_reflection::server::Builder::configure()
-                .register_encoded_file_descriptor_set(DESCRIPTOR)
-                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        };
-        let reflection = described().build_v1().expect("the build made the descriptors");
-        let reflection_alpha = described().build_v1alpha().expect("the build made the descriptors");
         let health = HealthServer::new(NodeHealth(self.clone()));
-        Routes::new(records)
-            .add_service(policies)
-            .add_service(tokens)
-            .add_service(health)
-            .add_service(reflection)
-            .add_service(reflection_alpha)
-            .prepare()
+        REFLECTION.clone().add_service(records).add_service(policies).add_service(tokens).add_service(health).prepare()
     }
 }
+
+/// The same for every node of a process, and milliseconds to make.
+static REFLECTION: LazyLock<Routes> = LazyLock::new(|| {
+    let described = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(DESCRIPTOR)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let reflection = described().build_v1().expect("the build made the descriptors");
+    let reflection_alpha = described().build_v1alpha().expect("the build made the descriptors");
+    Routes::new(reflection).add_service(reflection_alpha)
+});
 
 /// A watch that is open.
 struct Open<C> {

@@ -13,7 +13,7 @@ use crate::{
     proto::v1,
     records::{command::LapseRule, record::StateWord},
     refusal::Refusal,
-    service::request::*,
+    service::{heavy::in_steps, request::*},
 };
 
 mod policy;
@@ -290,23 +290,20 @@ pub(crate) fn no_command() -> Refusal {
 ///
 /// # Errors
 /// `invalid_argument` where there are too many.
-pub(crate) fn batch(items: Vec<Checked<v1::Item>>) -> Checked<BatchRequest> {
+pub(crate) async fn batch(items: Vec<Checked<v1::Item>>) -> Checked<BatchRequest> {
     if items.len() > limits::BATCH_ITEMS_MAX {
         let max = limits::BATCH_ITEMS_MAX;
         return Err(Refusal::invalid(format!("items: {} are given; at most {max} are allowed", items.len())));
     }
-    Ok(BatchRequest { items: items.into_iter().map(|item| item.and_then(Command::try_from)).collect() })
+    Ok(BatchRequest { items: in_steps(items.into_iter().map(|item| Ok(item.and_then(Command::try_from)))).await? })
 }
 
-impl TryFrom<v1::BatchRequest> for BatchRequest {
-    type Error = Refusal;
-
-    fn try_from(m: v1::BatchRequest) -> Checked<Self> {
-        if m.items.iter().any(|item| item.command.is_none()) {
-            return Err(no_command());
-        }
-        batch(m.items.into_iter().map(Ok).collect())
+/// A batch that came as one message.
+pub(super) async fn whole_batch(m: v1::BatchRequest) -> Checked<BatchRequest> {
+    if m.items.iter().any(|item| item.command.is_none()) {
+        return Err(no_command());
     }
+    batch(m.items.into_iter().map(Ok).collect()).await
 }
 
 /// Rows a page: as many as are asked for, within bounds.

@@ -76,7 +76,7 @@ impl<L: Log> Service<L> {
         let received = Instant::now();
         let until = |ms_max: u32| received + Duration::from_millis(u64::from(request.wait_ms.min(ms_max)));
         let (target, claim) = loop {
-            match self.prepare_claim(caller, request).await {
+            match Box::pin(self.prepare_claim(caller, request)).await {
                 // Whoever waits, waits for a leader too.
                 Err(refusal) if is_leaderless(&refusal) && self.may_be_led(caller, until(limits::WAIT_MS_LIMIT)) => {
                     self.pause(until(limits::WAIT_MS_LIMIT)).await;
@@ -228,7 +228,7 @@ impl<L: Log> Service<L> {
             Some(Some(turn)) => Some(turn),
             Some(None) => return Ok(None),
         };
-        let decided = self.claim_in_log(caller, Box::new(claim.clone())).await;
+        let decided = Box::pin(self.claim_in_log(caller, Box::new(claim.clone()))).await;
         drop(turn);
         decided.map(Some)
     }

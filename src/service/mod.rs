@@ -14,6 +14,7 @@ mod cursor;
 mod events;
 mod floods;
 pub mod heavy;
+mod line;
 mod list;
 mod log;
 mod names;
@@ -37,6 +38,7 @@ mod watch;
 #[cfg(test)]
 pub(crate) use audit::plain_event as audit_event;
 pub(crate) use audit::sealed_as;
+pub use line::Admitted;
 pub use log::Log;
 pub use node::Service;
 pub use seen::{Conflict, Seen};
@@ -65,6 +67,14 @@ pub trait Calls: Send + Sync + 'static {
         caller: &Caller,
         request: ClaimRequest,
     ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send;
+    /// The same for a claim that came as a call of its own: under overload it waits in line, or is shed.
+    fn claim_in_line(
+        &self,
+        caller: &Caller,
+        request: ClaimRequest,
+    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send {
+        self.claim(caller, request)
+    }
     /// A command of an owner.
     fn owner(
         &self,

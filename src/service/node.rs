@@ -10,8 +10,8 @@ use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::Mutex;
 
 use super::{
-    Log, Streams, events::Events, floods::Floods, names::Names, request::RecordName, seen::Seen, tenants::Tenants,
-    waiters::Waiters,
+    Log, Streams, events::Events, floods::Floods, line::Line, names::Names, request::RecordName, seen::Seen,
+    tenants::Tenants, waiters::Waiters,
 };
 use crate::{
     auth::{Caller, Method},
@@ -45,6 +45,7 @@ pub struct Service<L> {
     pub(super) tenants: Arc<Tenants>,
     pub(super) streams: Arc<Streams>,
     pub(super) floods: Arc<Floods>,
+    pub(super) line: Line,
     rates: Mutex<HashMap<(Tenant, Option<KeyedHash>), Rate>>,
 }
 
@@ -125,7 +126,8 @@ impl<L: Log> Service<L> {
             floods: Arc::clone(&floods),
         };
         records.listen(Arc::new(hearing));
-        Self { log, records, waiters, events, seen, tenants, floods, streams: Arc::default(), rates: Mutex::default() }
+        let (streams, rates) = Default::default();
+        Self { log, records, waiters, events, seen, tenants, floods, streams, line: Line::new(), rates }
     }
 
     /// How many claims wait now.

@@ -136,3 +136,15 @@ async fn too_many_resets_without_a_credential_end_the_connection_with_a_word() {
         assert_eq!(sent.ends_with(&CALM), !is_proven, "{sent:?}");
     }
 }
+
+#[tokio::test]
+async fn only_a_connection_of_many_requests_lets_others_run_before_it_writes() {
+    let (_client, mut server, doing) = pair();
+    let mut answering = Vec::new();
+    for requests in 1..=limits::ANSWERS_GATHERED_FROM + 1 {
+        answering.push(doing.answering());
+        let is_written = server.write(b"x").now_or_never().is_some();
+        assert_eq!(is_written, requests < limits::ANSWERS_GATHERED_FROM);
+        assert!(is_written || server.write(b"x").now_or_never().is_some(), "once is enough");
+    }
+}

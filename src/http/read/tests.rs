@@ -59,7 +59,7 @@ fn fuzz_http_json() {
                 is_asked::<v1::CreateTokenRequest, CreateTokenRequest>(body),
                 is_asked::<v1::RevokeTokenRequest, RevokeTokenRequest>(body),
                 audit(body).is_ok(),
-                batch(body).and_then(crate::rpc::request::batch).is_ok(),
+                crate::fuzz::finished(async { crate::rpc::request::batch(batch(body).await?).await }).is_ok(),
             ];
             all.contains(&true)
         },

@@ -86,7 +86,7 @@ fn fuzz_grpc_messages() {
                 is_asked::<v1::ReleaseRequest, OwnerRequest>(bytes),
                 is_asked::<v1::SuspendRequest, OwnerRequest>(bytes),
                 is_asked::<v1::GetRequest, GetRequest>(bytes),
-                is_asked::<v1::BatchRequest, BatchRequest>(bytes),
+                crate::fuzz::finished(async { whole_batch(crate::rpc::codec::decode(&mut &bytes[..])?).await }).is_ok(),
                 is_asked::<v1::ListRequest, ListRequest>(bytes),
                 is_asked::<v1::InvestigateRequest, InvestigateRequest>(bytes),
                 is_asked::<v1::ResolveRequest, ResolveRequest>(bytes),
