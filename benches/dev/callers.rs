@@ -74,6 +74,11 @@ pub fn claim_of(key: &str) -> v1::ClaimRequest {
     }
 }
 
+pub fn completion_of(key: &str, fence: u64) -> v1::CompleteRequest {
+    let outcome = v1::Outcome { status: Some(201), body: Some(body(key)), ..v1::Outcome::default() };
+    v1::CompleteRequest { record: record(key), fence: Some(fence), outcome: Some(outcome) }
+}
+
 /// Claims and completes until the run ends.
 pub async fn call(client: Client, run: Arc<Run>) -> Seen {
     let mut seen = Seen::default();
@@ -92,8 +97,7 @@ pub async fn call(client: Client, run: Arc<Run>) -> Seen {
         assert_eq!(granted.answer(), Answer::New, "a fresh key is new");
         assert!(granted.attempt == Some(1) && granted.repeated != Some(true), "it is granted once: {granted:?}");
         let fence = granted.fence.expect("a grant has a fence");
-        let outcome = v1::Outcome { status: Some(201), body: Some(body(&key)), ..v1::Outcome::default() };
-        let complete = v1::CompleteRequest { record: record(&key), fence: Some(fence), outcome: Some(outcome) };
+        let complete = completion_of(&key, fence);
         let began = Instant::now();
         let changed = client.complete(complete).await.expect("the completion is answered");
         let completed = began.elapsed();

@@ -19,20 +19,27 @@ use super::{
 /// Callers that complete them.
 const CONCURRENT: usize = 256;
 const PARTS: u64 = 10;
+/// Records of the node that it is compared with, and for how long that is driven.
+const SMALL: u64 = 10_000;
+const SMALL_TIME: Duration = Duration::from_secs(3);
 
 /// Completes so many records, and tells the memory that they leave the node with.
 pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     let dev = Dev::start(dir, asked);
     let clients = dev.clients(asked.sessions).await;
     println!("resident with no record: {} MiB", resident_mib(&dev.pid()).0);
+    println!("a line for each tenth, and below it one of a node that begins with {SMALL} records");
     heading();
     let mut sampled: Vec<(String, Bytes)> = Vec::new();
-    // A line for each tenth: how the rate holds as the store grows.
     for _ in 0..PARTS {
         let (seen, figures) = drive(&dev, &clients, CONCURRENT, Arc::new(Run::of(records.div_ceil(PARTS))), None).await;
         print(CONCURRENT, &seen, &figures, &dev.pid());
         unique(&seen);
         sampled.extend(seen.into_iter().flat_map(|one| one.sampled));
+        // Else it would catch up with its merging meanwhile, and at the other one's cost.
+        dev.signal("-STOP");
+        small(asked, &dir.join("small")).await;
+        dev.signal("-CONT");
     }
     tell(&dev, "after the last completion");
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -52,6 +59,18 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     println!("p99 then is {:.2} times the usual", during / usual);
     tell(&dev, "after the snapshot");
     dev.stop();
+}
+
+/// What a node with next to nothing stored does in the same minute.
+async fn small(asked: &Asked, dir: &Path) {
+    let dev = Dev::start(dir, asked);
+    let clients = dev.clients(asked.sessions).await;
+    drive(&dev, &clients, CONCURRENT, Arc::new(Run::of(SMALL)), None).await;
+    let run = Run { counts: false.into(), ..Run::of(u64::MAX) };
+    let (seen, figures) = drive(&dev, &clients, CONCURRENT, Arc::new(run), Some(SMALL_TIME)).await;
+    print(CONCURRENT, &seen, &figures, &dev.pid());
+    dev.stop();
+    std::fs::remove_dir_all(dir).expect("the bench removes what it made");
 }
 
 /// Completes so many records in a service that runs already.

@@ -50,12 +50,13 @@ const FLOODS: [(Flood, usize); 5] = [
 ];
 
 pub async fn flood(asked: &Asked, dir: &Path) {
-    let dev = Dev::start(dir, asked);
-    let (at, client) = (dev.addresses().0, dev.clients(1).await.remove(0));
     println!(
         "flood           callers  its calls/s    the other's claims, ms: p50 and p99 alone, beside it    p99 : p99"
     );
     for (flood, callers) in FLOODS {
+        // A node for each: what the flood before has stored would be merged in this one's turns, or between them.
+        let dev = Dev::start(&dir.join(format!("{flood:?}")), asked);
+        let (at, client) = (dev.addresses().0, dev.clients(1).await.remove(0));
         let (mut alone, mut beside, mut calls, mut flooded) = (Vec::new(), Vec::new(), 0, Duration::ZERO);
         for _ in 0..asked.seconds.ceil() as u32 {
             alone.extend(modest(at).await);
@@ -76,8 +77,8 @@ pub async fn flood(asked: &Asked, dir: &Path) {
             "",
             beside[1] / alone[1]
         );
+        dev.stop();
     }
-    dev.stop();
 }
 
 fn record(tenant: &str, key: &str) -> String {

@@ -1,7 +1,7 @@
 //! The whole product from outside: `semel dev` as a process of its own, driven over one session of the client library.
 //!
 //! `cargo bench --bench dev -- [SECONDS] [at=1,16,64,256,1024] [records=N] [due=N] [overload=CLIENTS] [waiters=N] [flood]
-//! [endpoints=URL,...] [store=fjall|sled] [dir=DIR] [sessions=N] [bin=SEMEL]`
+//! [replays] [endpoints=URL,...] [store=fjall|sled] [dir=DIR] [sessions=N] [bin=SEMEL]`
 //!
 //! Each of so many concurrent callers claims a random key (begun) and completes it with an outcome of 300 B, again and
 //! again. Every answer is checked: each grant is new, no fence comes twice, and of a sample of the keys the outcome is
@@ -11,8 +11,9 @@
 //! `records=N` completes so many records instead, and then tells the node's resident memory: at once, after a rest, and
 //! after a restart; with `endpoints` in a service that runs already, and no more. `due=N` completes so many whose windows end
 //! within one minute, and tells what callers notice of it. `overload=CLIENTS` offers twice what the node can do.
-//! `waiters=N` has so many wait for one record. `flood` has one tenant flood beside another. The directory must not be in
-//! memory. Without `--bench` (as a test runner calls it) it is short.
+//! `waiters=N` has so many wait for one record. `flood` has one tenant flood beside another. `replays` compares their rate with
+//! that of writes, also at `endpoints`. The directory must not be in memory.
+//! Without `--bench` (as a test runner calls it) it is short.
 
 mod callers;
 mod due;
@@ -22,6 +23,7 @@ mod flood;
 mod measure;
 mod node;
 mod overload;
+mod replays;
 mod waiters;
 
 use std::{
@@ -50,6 +52,7 @@ struct Asked {
     overload: Option<u64>,
     waiters: Option<u64>,
     floods: bool,
+    replays: bool,
     /// Where a service runs already.
     endpoints: Option<String>,
     store: String,
@@ -77,6 +80,7 @@ impl Asked {
             overload: named("overload=").map(number),
             waiters: named("waiters=").map(number),
             floods: named("flood").is_some(),
+            replays: named("replays").is_some(),
             endpoints: named("endpoints=").map(str::to_owned),
             store: named("store=").unwrap_or("fjall").to_owned(),
             dir: named("dir=").map(PathBuf::from),
@@ -105,6 +109,10 @@ fn main() {
     }
     if let Some(count) = asked.waiters {
         runtime.block_on(waiters::waiters(&asked, dir.path(), count as usize));
+        return;
+    }
+    if asked.replays {
+        runtime.block_on(replays::replays(&asked, dir.path()));
         return;
     }
     if asked.floods {

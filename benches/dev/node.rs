@@ -82,9 +82,13 @@ impl Dev {
         assert_eq!(answer.status, 200, "{}", answer.body);
     }
 
+    /// Sends a signal, named as `kill` wants it.
+    pub fn signal(&self, signal: &str) {
+        assert!(Command::new("kill").args([signal, &self.pid()]).status().expect("there is a kill").success());
+    }
+
     pub fn stop(mut self) {
-        let asked = Command::new("kill").args(["-TERM", &self.pid()]).status().expect("there is a kill");
-        assert!(asked.success());
+        self.signal("-TERM");
         assert!(self.child.wait().expect("it ends").success(), "the node ends well");
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! First a few connections of HTTP/1.1 claim and complete as fast as they are answered: the peak. Then so many clients, each
 //! with a connection of its own, begin cycles at twice that rate, whether the ones before are answered or not. What is refused
-//! must be so as the contract has it (`rate_limited` or `unavailable`, with Retry-After); a granted claim is completed
-//! as often as it takes. Beside them one thread asks the operators' port for its health and its status.
+//! must be so as the contract has it (`rate_limited` or `unavailable`, with Retry-After, which clients keep to); a granted claim is
+//! completed as often as it takes. Beside them one thread asks the operators' port for its health and its status.
 
 use std::{
     collections::BTreeMap,
@@ -23,6 +23,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
     sync::Semaphore,
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
@@ -34,7 +35,8 @@ use super::{
 
 /// Connections that find the peak.
 const PEAK_CALLERS: usize = 256;
-const WARM_UP: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_secs(4);
+const ROUNDS: usize = 3;
 /// How much more than the peak is offered.
 const TIMES: f64 = 2.0;
 /// How often new cycles are let in.
@@ -117,6 +119,7 @@ async fn client(load: Arc<Load>, from: SocketAddr) {
         let began = Instant::now();
         let Some(granted) = ask(&load, from, &mut stream, "/v1/claim", &claim).await else { continue };
         if granted.status != 200 {
+            sleep(Duration::from_secs(granted.retry_after_s.unwrap_or(1))).await;
             continue;
         }
         let fence = granted.body.split_once("\"fence\":\"").expect("a fresh key is granted").1;
@@ -256,21 +259,33 @@ fn open_files() {
 pub async fn overload(asked: &Asked, dir: &Path, clients: usize) {
     open_files();
     let time = Duration::from_secs_f64(asked.seconds);
-    let dev = Dev::start(dir, asked);
-    let (at, operators) = dev.addresses();
-    let load = Load::new(at, None);
-    let from = |n: usize| SocketAddr::from(([127, 0, 0, 1 + (n % usize::from(ADDRESSES)) as u8], 0));
-    for n in 0..PEAK_CALLERS {
-        tokio::spawn(client(load.clone(), from(n)));
+    // A fresh node for each: the second would have the first one's records to merge.
+    for round in 0..ROUNDS {
+        let fresh = |name: &str| Dev::start(&dir.join(format!("{name}-{round}")), asked);
+        let peak = peak(fresh("peak"), time).await;
+        beyond(peak, fresh("beyond"), time, clients).await;
     }
+}
+
+/// So many clients, until they are dropped.
+fn begin(load: &Arc<Load>, clients: usize) -> JoinSet<()> {
+    let from = |n: usize| SocketAddr::from(([127, 0, 0, 1 + (n % usize::from(ADDRESSES)) as u8], 0));
+    (0..clients).map(|n| client(load.clone(), from(n))).collect()
+}
+
+async fn peak(dev: Dev, time: Duration) -> f64 {
+    let load = Load::new(dev.addresses().0, None);
+    let _clients = begin(&load, PEAK_CALLERS);
     let peak = load.rate(time).await;
-    load.ends.store(true, Ordering::Relaxed);
     println!("{PEAK_CALLERS} connections: {peak:.0} cycles/s");
     tell(&dev, "then");
+    peak
+}
+
+async fn beyond(peak: f64, dev: Dev, time: Duration, clients: usize) {
+    let (at, operators) = dev.addresses();
     let load = Load::new(at, Some(Semaphore::new(0)));
-    for n in 0..clients {
-        tokio::spawn(client(load.clone(), from(n)));
-    }
+    let _clients = begin(&load, clients);
     tokio::spawn(pace(load.clone(), peak * TIMES, clients));
     let operator = {
         let load = load.clone();

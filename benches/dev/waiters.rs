@@ -1,58 +1,93 @@
 //! Thousands who wait for one record, and how soon all of them have its outcome.
 
 use std::{
+    net::SocketAddr,
     path::Path,
     time::{Duration, Instant},
 };
 
+use futures_util::stream;
 use semel::{
     limits::CLIENT_WAITS_MAX,
-    proto::v1::{self, Answer},
+    proto::v1::{self, Answer, records_client::RecordsClient},
 };
+use tokio::task::JoinSet;
+use tonic::transport::Endpoint;
 
 use super::{
     Asked,
-    callers::{claim_of, record},
+    callers::{claim_of, completion_of},
     measure::{body, percentile_ms},
     node::{Dev, resident_mib},
 };
 
 const KEY: &str = "waited-for";
 const WAIT: Duration = Duration::from_secs(60);
+/// Waiters of one session.
+const OF_A_SESSION: usize = 500;
+
+/// Answers, and when each came.
+type Told = Vec<(Instant, v1::ClaimAnswer)>;
+
+pub async fn waiters(asked: &Asked, dir: &Path, count: usize) {
+    println!("in sessions, {OF_A_SESSION} in each:");
+    let dev = Dev::start(&dir.join("sessions"), asked);
+    let at = dev.addresses().0;
+    let counts = (0..count).step_by(OF_A_SESSION).map(|before| OF_A_SESSION.min(count - before));
+    complete(dev, count, counts.map(|count| in_session(at, count))).await;
+
+    println!("each in a call of its own, as the client library waits:");
+    let dev = Dev::start(&dir.join("calls"), asked);
+    let clients = dev.clients(count.div_ceil(CLIENT_WAITS_MAX)).await;
+    let alone = async |client: semel::Client| {
+        let answer = client.claim(waiting_claim()).await.expect("the claim is answered");
+        vec![(Instant::now(), answer)]
+    };
+    complete(dev, count, clients.iter().cycle().take(count).cloned().map(alone)).await;
+}
+
+fn waiting_claim() -> v1::ClaimRequest {
+    v1::ClaimRequest { wait_ms: Some(WAIT.as_millis() as u32), ..claim_of(KEY) }
+}
+
+async fn in_session(at: SocketAddr, count: usize) -> Told {
+    let channel = Endpoint::from_shared(format!("http://{at}")).expect("an address").connect_lazy();
+    let frames = stream::iter((0..count as u64).map(|id| {
+        let item = Some(v1::Item { command: Some(v1::item::Command::Claim(waiting_claim())) });
+        v1::SessionRequest { items: vec![v1::SessionItem { id, item, traceparent: None }] }
+    }));
+    let mut answers = RecordsClient::new(channel).session(frames).await.expect("the session opens").into_inner();
+    let mut told = Vec::with_capacity(count);
+    while let Some(frame) = answers.message().await.expect("the session lasts") {
+        told.extend(frame.items.into_iter().map(|item| match item.answer.and_then(|item| item.answer) {
+            Some(v1::item_answer::Answer::Claim(answer)) => (Instant::now(), answer),
+            other => panic!("{other:?}"),
+        }));
+    }
+    told
+}
 
 /// Owns a record, lets so many wait for it, completes it, and checks what each is told.
-pub async fn waiters(asked: &Asked, dir: &Path, count: usize) {
-    let dev = Dev::start(dir, asked);
-    // A client has so many claims that wait at most.
-    let clients = dev.clients(count.div_ceil(CLIENT_WAITS_MAX)).await;
-    let granted = clients[0].claim(claim_of(KEY)).await.expect("the claim is answered");
+async fn complete(dev: Dev, count: usize, waiting: impl Iterator<Item: Future<Output = Told> + Send + 'static>) {
+    let owner = dev.clients(1).await.remove(0);
+    let granted = owner.claim(claim_of(KEY)).await.expect("the claim is answered");
     let before = resident_mib(&dev.pid()).0;
-    let waiting: Vec<_> = (0..count)
-        .map(|n| {
-            let client = clients[n % clients.len()].clone();
-            tokio::spawn(async move {
-                let claim = v1::ClaimRequest { wait_ms: Some(WAIT.as_millis() as u32), ..claim_of(KEY) };
-                let answer = client.claim(claim).await.expect("the claim is answered");
-                (Instant::now(), answer)
-            })
-        })
-        .collect();
+    let waiting: JoinSet<_> = waiting.collect();
     while waiting_at(&dev).await < count {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let during = resident_mib(&dev.pid()).0;
-    let outcome = v1::Outcome { status: Some(201), body: Some(body(KEY)), ..v1::Outcome::default() };
-    let complete = v1::CompleteRequest { record: record(KEY), fence: granted.fence, outcome: Some(outcome) };
+    let complete = completion_of(KEY, granted.fence());
     let began = Instant::now();
-    clients[0].complete(complete).await.expect("the completion is answered");
+    owner.complete(complete).await.expect("the completion is answered");
     let completed = began.elapsed();
     let mut latencies = Vec::with_capacity(count);
-    for one in waiting {
-        let (at, answer) = one.await.expect("it ends");
+    for (at, answer) in waiting.join_all().await.into_iter().flatten() {
         assert_eq!(answer.answer(), Answer::Completed, "{answer:?}");
         assert_eq!(answer.outcome.and_then(|outcome| outcome.body), Some(body(KEY)), "byte by byte");
         latencies.push(at.duration_since(began).as_micros() as u32);
     }
+    assert_eq!(latencies.len(), count);
     latencies.sort_unstable();
     println!(
         "{count} waited: completed in {:.1} ms, half of them had the outcome after {:.1} ms, all after {:.1} ms",
