@@ -3,13 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use openraft::ReadPolicy;
+use openraft::{ReadPolicy, async_runtime::WatchReceiver};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
 };
 
-use super::{codec::message::Asked, forward::Forward, leadership::Lead, propose::unavailable, types::Raft};
+use super::{codec::message::Asked, confirmed::Sent, forward::Forward, leadership::Lead, propose::unavailable};
 use crate::{limits, refusal::Refusal};
 
 type Reader = oneshot::Sender<Result<u64, Refusal>>;
@@ -57,7 +57,7 @@ async fn pass(forward: &Forward) -> Result<u64, Refusal> {
     loop {
         let left = until.saturating_duration_since(Instant::now());
         let passed = match forward.lead(left.min(Duration::from_millis(limits::LEADER_WAIT_MS))).await? {
-            Lead::Here => pass_here(&forward.raft, left).await,
+            Lead::Here => pass_here(forward, left).await,
             Lead::There(_) => pass_there(forward, left).await,
         };
         match passed {
@@ -69,10 +69,16 @@ async fn pass(forward: &Forward) -> Result<u64, Refusal> {
     }
 }
 
-async fn pass_here(raft: &Raft, at_most: Duration) -> Result<u64, Refusal> {
+async fn pass_here(forward: &Forward, at_most: Duration) -> Result<u64, Refusal> {
     let not_sure = "this node can't make sure that it leads";
+    let (raft, confirmed) = (&forward.raft, &forward.peers.confirmed);
+    let round = confirmed.next_round();
     let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|_| unavailable(not_sure))?;
     let index = linearizer.read_log_id().index();
+    let from = Sent { term: linearizer.read_log_id().committed_leader_id().term, round };
+    let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
+    let quorum = confirmed.by_quorum(forward.identity.node_id, &membership, from);
+    tokio::time::timeout(at_most.min(forward.election_max), quorum).await.map_err(|_| unavailable(not_sure))?;
     let ready = linearizer.try_await_ready(raft, Some(at_most)).await.map_err(|_| unavailable(not_sure))?;
     ready.map(|_| index).map_err(|_| unavailable("the state is behind what was decided"))
 }

@@ -6,7 +6,7 @@
 //!
 //! In reading order: `types` what the core is built over · `codec` its bytes (FORMAT.md) · `log_store` the log as the core
 //! sees it · `state_machine` the records as the core sees them · `cluster_time`, `leadership` who leads, and what time it
-//! is · `propose` many callers' commands as one entry · `barrier` in front of linearizable reads · `compaction` snapshots
+//! is · `propose` many callers' commands as one entry · `barrier`, `confirmed` in front of linearizable reads · `compaction` snapshots
 //! and purging · `scrub` reading every byte now and then · `start` opening and rebuilding · `running` the core and its tasks · `peer` what nodes say to each other ·
 //! `network` that, as the core uses it · `roster`, `hello` what is known of the others · `forward` asking the leader ·
 //! `promise`, `forming` how a cluster comes to be · `restore` how it does from a backup · `membership` how it changes · `vouch`
@@ -20,11 +20,13 @@
 //! - C3. The log is purged only up to the older of two verified snapshots, and never within
 //!   [`PURGE_MARGIN_ENTRIES`](crate::limits::PURGE_MARGIN_ENTRIES) of what is applied.
 //! - C4. A fatal error of the core, of the log or of the store ends the process.
+//! - C5. A read is answered only after a quorum has followed its leader in something that was sent after the read came.
 
 mod barrier;
 mod cluster_time;
 mod codec;
 mod compaction;
+mod confirmed;
 mod erasing;
 mod features;
 mod forming;

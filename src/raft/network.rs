@@ -4,6 +4,7 @@
 mod heartbeats;
 
 use std::{
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -16,7 +17,7 @@ use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream, stre
 use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderResponse},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderResponse},
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -27,6 +28,7 @@ use super::{
         Append, AppendAnswer, AskVote, End, SnapshotPart, Transfer, VoteAnswer, decode_append_answer, decode_bare_vote,
         decode_vote_answer, encode_append, encode_ask_vote, encode_transfer,
     },
+    confirmed::Sent,
     log_store::LogStore,
     peer::{
         Frame,
@@ -104,6 +106,13 @@ impl NetworkClient {
         self.peers.roster.acknowledged(self.client.to, vote, log);
     }
 
+    /// Notes whether the member has followed this leader in what was sent then. So has one whose log doesn't match.
+    fn confirmed(&self, sent: Option<Sent>, answer: &Result<AppendAnswer, RPCError<Types>>) {
+        if let (Some(sent), Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) = (sent, answer) {
+            self.peers.confirmed.answered(self.client.to.node_id, sent);
+        }
+    }
+
     async fn asked_for_vote(
         &self,
         ask: &AskVote,
@@ -146,14 +155,20 @@ impl NetworkClient {
         let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
         let vote = first.vote;
         let last = first.entries.last().map(|entry| entry.log_id).or(first.prev_log_id);
-        let bodies = stream::once(std::future::ready(first)).chain(input).map(|append| encode_append(&append));
+        // Each is answered, in their order. The stream's window bounds how many are not yet.
+        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let (sent, peers) = (Arc::clone(&unanswered), Arc::clone(&self.peers));
+        let bodies = stream::once(std::future::ready(first)).chain(input).map(move |append| {
+            sent.lock().push_back(peers.confirmed.sending(append.vote.leader_id.term));
+            encode_append(&append)
+        });
         let answers = self.client.append(self.traffic, bodies, self.election_max).await;
         if planted!(AnswerBeforeQuorum) && answers.is_err() {
             return Ok(stream::once(std::future::ready(Ok(Ok(last)))).boxed());
         }
         let answers = answers.map_err(|error| unreachable(&error))?;
         let unfolded = stream::unfold(Some(answers), move |answers| this.next_answer(answers, vote));
-        Ok(unfolded.boxed())
+        Ok(unfolded.inspect(move |answer| this.confirmed(unanswered.lock().pop_front(), answer)).boxed())
     }
 
     /// The next answer of a stream. It may be long in coming: an idle stream has nothing to say, and a dead connection is

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use super::{
     codec::message::{Acknowledged, End, Envelope, Hello, NodeState},
+    confirmed::Confirmed,
     log_store::stop_if_failed,
     peer::member::Book,
     types::{LogId, StoredMembership, Vote},
@@ -35,6 +36,7 @@ pub(super) struct Peers {
     pub book: Book,
     pub roster: Roster,
     pub holds: Arc<Holds>,
+    pub confirmed: Confirmed,
     /// The highest feature level that this node understands.
     pub understands: AtomicU32,
     /// What was found to be damaged, and not dealt with yet.
@@ -45,7 +47,15 @@ pub(super) struct Peers {
 impl Peers {
     pub fn new(book: Book, roster: Roster, feature_level: u32) -> Self {
         let understands = AtomicU32::new(feature_level);
-        Self { book, roster, holds: Arc::default(), understands, damage: Mutex::default(), found: Notify::new() }
+        Self {
+            book,
+            roster,
+            holds: Arc::default(),
+            confirmed: Confirmed::default(),
+            understands,
+            damage: Mutex::default(),
+            found: Notify::new(),
+        }
     }
 
     /// What this node keeps is damaged: it must not go on with it.

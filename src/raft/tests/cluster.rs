@@ -3,6 +3,7 @@
 mod disks;
 mod net;
 mod operating;
+mod reads;
 mod replaced;
 mod restored;
 mod snapshots;

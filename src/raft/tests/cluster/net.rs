@@ -1,6 +1,7 @@
-//! A network that can be cut off from one node, both ways.
+//! A network that can be cut off from one node, both ways or one way, and can hold up what that node is answered.
 
 use std::{
+    collections::BTreeMap,
     io,
     net::SocketAddr,
     pin::Pin,
@@ -8,10 +9,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpListener,
@@ -21,19 +23,42 @@ use crate::net::{Listener, Net, Stream, TcpNet};
 
 /// Whether a node can be heard.
 #[derive(Default)]
-pub(super) struct Cuttable(AtomicBool);
+pub(super) struct Cuttable {
+    is_cut: AtomicBool,
+    is_mute: AtomicBool,
+    has_swallowed: AtomicBool,
+    /// Addresses whose answers are held up, and who waits for them.
+    held: Mutex<BTreeMap<String, Vec<Waker>>>,
+}
 
 impl Cuttable {
     pub fn cut(&self) {
-        self.0.store(true, Ordering::SeqCst);
+        self.is_cut.store(true, Ordering::SeqCst);
     }
 
     pub fn heal(&self) {
-        self.0.store(false, Ordering::SeqCst);
+        self.is_cut.store(false, Ordering::SeqCst);
     }
 
     pub fn is_cut(&self) -> bool {
-        self.0.load(Ordering::SeqCst)
+        self.is_cut.load(Ordering::SeqCst)
+    }
+
+    /// What it writes is lost from now on, and it isn't told.
+    pub fn mute(&self) {
+        self.is_mute.store(true, Ordering::SeqCst);
+    }
+
+    pub fn has_swallowed(&self) -> bool {
+        self.has_swallowed.load(Ordering::SeqCst)
+    }
+
+    pub fn hold(&self, address: &str) {
+        self.held.lock().entry(address.to_owned()).or_default();
+    }
+
+    pub fn release(&self, address: &str) {
+        self.held.lock().remove(address).into_iter().flatten().for_each(Waker::wake);
     }
 
     fn judge(&self) -> io::Result<()> {
@@ -48,7 +73,7 @@ impl Net for CutNet {
         Box::pin(async move {
             self.0.judge()?;
             let inner = TcpNet::default().connect(address).await?;
-            Ok(Box::new(CutStream { inner, cut: Arc::clone(&self.0) }) as Stream)
+            Ok(Box::new(CutStream { inner, address: address.to_owned(), cut: Arc::clone(&self.0) }) as Stream)
         })
     }
 
@@ -70,7 +95,7 @@ impl Listener for CutListener {
         Box::pin(async move {
             let (inner, from) = Listener::accept(&self.listener).await?;
             self.cut.judge()?;
-            Ok((Box::new(CutStream { inner, cut: Arc::clone(&self.cut) }) as Stream, from))
+            Ok((Box::new(CutStream { inner, address: from.to_string(), cut: Arc::clone(&self.cut) }) as Stream, from))
         })
     }
 
@@ -82,12 +107,18 @@ impl Listener for CutListener {
 /// Breaks at the first use after the cut.
 struct CutStream {
     inner: Stream,
+    /// Of the other end.
+    address: String,
     cut: Arc<Cuttable>,
 }
 
 impl AsyncRead for CutStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.cut.judge()?;
+        if let Some(waiting) = self.cut.held.lock().get_mut(&self.address) {
+            waiting.push(cx.waker().clone());
+            return Poll::Pending;
+        }
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
@@ -95,6 +126,10 @@ impl AsyncRead for CutStream {
 impl AsyncWrite for CutStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.cut.judge()?;
+        if self.cut.is_mute.load(Ordering::SeqCst) {
+            self.cut.has_swallowed.store(true, Ordering::SeqCst);
+            return Poll::Ready(Ok(bytes.len()));
+        }
         Pin::new(&mut self.inner).poll_write(cx, bytes)
     }
 

@@ -1,0 +1,29 @@
+//! A read is made sure of by what is asked after it came, and by nothing else.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_answers_to_earlier_appends_confirm_no_read() {
+    let mut cluster = Cluster::new(3).await;
+    cluster.agree().await;
+    let leader = cluster.leader().await.clone();
+    let Status { node_id, last_log, .. } = leader.status();
+    let net = Arc::clone(&cluster.member(node_id).cut);
+    let followers: Vec<_> = cluster.live().filter(|member| member.id != node_id).collect();
+
+    // Both take an entry, and their answers are held up. Nothing that the leader says after that reaches anybody.
+    followers.iter().for_each(|follower| net.hold(&follower.addresses.peer));
+    let proposing = leader.clone();
+    let proposed = tokio::spawn(async move { proposing.propose(claim(1)).await });
+    let is_taken = || followers.iter().all(|follower| follower.consensus().status().last_log > last_log);
+    wait_long(|| (is_taken() || proposed.is_finished()).then_some(())).await;
+    net.mute();
+    let read = tokio::spawn(async move { leader.read_barrier().await });
+    wait_long(|| net.has_swallowed().then_some(())).await;
+
+    // The first answer commits the entry, of which the other follower is told; then its own answer comes.
+    net.release(&followers[0].addresses.peer);
+    let _ = proposed.await.unwrap();
+    net.release(&followers[1].addresses.peer);
+    assert_eq!(read.await.unwrap().map_err(|refusal| refusal.code).err(), Some(Code::Unavailable));
+}
