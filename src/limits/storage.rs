@@ -7,10 +7,18 @@ use super::{CHECKPOINT_BYTES_MAX, OUTCOME_BYTES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
 /// How long the allocator keeps what was freed before it goes back to the system, ms.
 pub const FREED_KEPT_MS: std::ffi::c_long = 50;
 
+// Long work.
+
+/// Bytes that long work gets through between two looks at the clock.
+pub const GIVE_WAY_BYTES: usize = 8 << 10;
+/// For how long it keeps its processor at least, before it offers that to other threads.
+pub const GIVE_WAY_AFTER: std::time::Duration = std::time::Duration::from_micros(100);
+
 // Disk.
 
-/// Zeros written at a time when a file is filled ahead of use, bytes.
-pub const DISK_ZERO_CHUNK_BYTES: usize = 1 << 20;
+/// Zeros written at a time when a file is filled ahead of use, bytes. Linux caches the file in pieces of this size, and goes
+/// through a whole one at every write and sync.
+pub const DISK_ZERO_CHUNK_BYTES: usize = 64 << 10;
 /// Bytes of a large file that are written before it is synced: the log's syncs wait behind them.
 pub const DISK_UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 
@@ -34,6 +42,8 @@ pub const WAL_BATCH_BYTES_MAX: usize = 4 << 20;
 pub const WAL_GATHERED_BYTES_MAX: usize = 256 << 10;
 /// Looks of the log's writer for the next call after a batch, before it falls asleep: about 20 µs on an idle processor.
 pub const WAL_LOOKS_BEFORE_SLEEP: u32 = 50;
+/// It looks only where the last call came within this time: one that has to cross a network first never does.
+pub const WAL_CALL_SOON: std::time::Duration = std::time::Duration::from_micros(100);
 /// Time without new calls after which the writer seals what it acknowledged last. Half of what the format promises:
 /// the sync needs the rest.
 pub const WAL_SEAL_AFTER: std::time::Duration = std::time::Duration::from_millis(5);
@@ -45,6 +55,8 @@ pub const SCRUB_STEP_BYTES: u64 = 1 << 20;
 pub const SCRUB_BYTES_PER_S: u64 = 32 << 20;
 /// Bytes read from a segment at a time.
 pub const WAL_READ_CHUNK_BYTES: usize = 1 << 20;
+/// Bytes of it that are searched for a frame at a time: the zeros at their end are passed over again for each frame in front.
+pub const WAL_SEARCHED_BYTES: usize = 8 << 10;
 /// Between two looks for room for the next segment, while there is none.
 pub const WAL_ROOM_AGAIN: std::time::Duration = std::time::Duration::from_millis(250);
 /// This part of a segment is kept for votes and memberships while there is no room for the next one.
@@ -83,6 +95,11 @@ pub const FJALL_TABLE_BYTES: u64 = 16 << 20;
 pub const FJALL_FILTER_BITS: f32 = 12.0;
 /// fjall: the same in batches and in the first level, which are many and small: one in 2,000.
 pub const FJALL_FILTER_BITS_YOUNG: f32 = 16.0;
+/// fjall: while batches bring fewer bytes a second, it has time to spare.
+pub const FJALL_CALM_BYTES_PER_S: u64 = 2 << 20;
+/// fjall: bytes of a table that are written before it is synced then. A sync of the log waits a quarter as long behind them, and
+/// the engine takes a fifth more processor time.
+pub const FJALL_CALM_UNSYNCED_BYTES_MAX: u64 = 256 << 10;
 /// fjall: files held open.
 pub const FJALL_OPEN_FILES: usize = 256;
 /// sled: pages kept in memory.

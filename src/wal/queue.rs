@@ -163,16 +163,20 @@ impl Shared {
         self.queue.lock().closed
     }
 
-    /// Waits as long as a batch may stay unsealed; true where nothing came.
-    pub(super) fn wait_before_seal(&self) -> bool {
-        // Whoever was just told asks again at once. Looking out for that costs less than to fall asleep and be woken, which
-        // takes as long as a good part of a sync; and each look leaves the processor to whoever has more to do.
+    /// Looks out for a call for a moment: whether one came. Where it does, that costs less than to fall asleep and be woken, which
+    /// takes as long as a good part of a sync; and each look leaves the processor to whoever has more to do.
+    pub(super) fn look_out(&self) -> bool {
         for _ in 0..WAL_LOOKS_BEFORE_SLEEP {
             if self.has_requests.load(Ordering::Acquire) {
-                return false;
+                return true;
             }
             std::thread::yield_now();
         }
+        false
+    }
+
+    /// Waits as long as a batch may stay unsealed; true where nothing came.
+    pub(super) fn wait_before_seal(&self) -> bool {
         let mut queue = self.queue.lock();
         if !queue.requests.is_empty() || queue.closed {
             return queue.requests.is_empty();

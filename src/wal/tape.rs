@@ -2,7 +2,7 @@
 
 use super::frame::{ALIGN, Frame, HEAD_BYTES, NoFrame, SALT_AT, announced_bytes, decode, frame_bytes, u32_at};
 use crate::disk::{DiskError, File, set_bytes};
-use crate::limits::WAL_READ_CHUNK_BYTES;
+use crate::limits::{WAL_READ_CHUNK_BYTES, WAL_SEARCHED_BYTES};
 
 /// A window on a file that slides forward. Frames are borrowed from it.
 pub(super) struct Tape<'f> {
@@ -80,6 +80,7 @@ impl<'f> Tape<'f> {
         while at < self.limit {
             // A stretch that is looked through for the salt before any frame is tried.
             let stretch = self.view(at, HEAD_BYTES)?;
+            let stretch = &stretch[..stretch.len().min(WAL_SEARCHED_BYTES)];
             let places = stretch.len().saturating_sub(HEAD_BYTES) / ALIGN as usize + 1;
             let looked = if stretch.len() < HEAD_BYTES { stretch.len() } else { places * ALIGN as usize };
             if looked == 0 {
@@ -116,5 +117,30 @@ impl<'f> Tape<'f> {
             }
         }
         Ok(behind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{
+        disk::{Disk, Mode, fault::FaultDisk},
+        wal::frame::Kind,
+    };
+
+    #[test]
+    fn a_frame_behind_a_hole_is_found_wherever_a_stretch_ends() {
+        let (mut frame, salt, length) = (Vec::new(), 7, 3 * WAL_SEARCHED_BYTES as u64);
+        Frame { kind: Kind::Entry, index: 1, term: 1, durable_upto: 99, payload: b"8 bytes." }.encode(salt, &mut frame);
+        for at in (WAL_SEARCHED_BYTES - 2 * HEAD_BYTES..WAL_SEARCHED_BYTES + HEAD_BYTES).step_by(ALIGN as usize) {
+            let disk = FaultDisk::new();
+            disk.create_dir_all(Path::new("/log")).unwrap();
+            let file = disk.open(Path::new("/log/segment"), Mode::CreateNew).unwrap();
+            file.zero_fill(0, length).and_then(|()| file.write_at(&frame, at as u64)).unwrap();
+            let found = Behind { durable_upto: 99, frames: 1, salted: true, data_end: (at + frame.len()) as u64 };
+            assert_eq!(Tape::new(&*file, length).behind(0, salt).unwrap(), found, "at {at}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The one who writes. It takes all that waits, writes it once, syncs it once and tells everyone, in order.
 //!
-//! It has no thread, and no clock but to be measured: [`Writer::step`] does what there is to do and says what to wait for, so that a thread
+//! Its steps need no thread, and no clock but to be measured: [`Writer::step`] does what there is to do and says what to wait for, so that a thread
 //! drives it in production and a task in the simulation.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,9 @@ use super::reserve::Spare;
 use super::segment::{HEADER_BYTES, Header, Identity, Segment, footer_bytes};
 use super::{Measured, Purged, WalEntry};
 use crate::id::{DiskId, NodeId};
-use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_GATHERED_BYTES_MAX, WAL_POINT_BYTES, WAL_ROOM_AGAIN, WAL_SEAL_AFTER};
+use crate::limits::{
+    WAL_BATCH_BYTES_MAX, WAL_CALL_SOON, WAL_GATHERED_BYTES_MAX, WAL_POINT_BYTES, WAL_ROOM_AGAIN, WAL_SEAL_AFTER,
+};
 use crate::work;
 
 /// What to wait for before the next [`Writer::step`].
@@ -157,15 +159,19 @@ impl Writer {
 
     /// Runs until the log is closed or poisoned: the thread's body.
     pub(super) fn run(mut self) {
+        let mut come_soon = true;
         loop {
             match self.step() {
                 Step::Again => {}
                 Step::Idle => self.shared.wait(),
                 Step::NoRoom => self.shared.wait_for_room(),
                 Step::SealDue => {
-                    if self.shared.wait_before_seal() {
+                    let began = Instant::now();
+                    let has_come = come_soon && self.shared.look_out();
+                    if !has_come && self.shared.wait_before_seal() {
                         self.seal();
                     }
+                    come_soon = began.elapsed() < WAL_CALL_SOON;
                 }
                 Step::Stopped => return,
             }
