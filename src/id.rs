@@ -342,8 +342,15 @@ pub type NodeId = u64;
 macro_rules! drawn_id {
     ($(#[$doc:meta])* $Name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+        #[derive(Clone, Copy, Default, PartialEq, Eq)]
         pub struct $Name(pub [u8; 16]);
+
+        // As one number: bytes would have their length hashed first.
+        impl Hash for $Name {
+            fn hash<H: Hasher>(&self, state: &mut H) {
+                state.write_u128(u128::from_le_bytes(self.0));
+            }
+        }
 
         // As the bytes are ordered, in one comparison.
         impl Ord for $Name {

@@ -22,13 +22,13 @@ const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("records", &["id", "limits", "refusal"]),
     ("clock", &["id"]),
     ("entropy", &[]),
-    ("disk", &["limits", "fatal"]),
+    ("disk", &["limits", "fatal", "work"]),
     ("fatal", &[]),
     ("net", &["id", "limits"]),
     ("kept", &[]),
     ("traces", &["id"]),
     ("unidle", &[]),
-    ("work", &[]),
+    ("work", &["limits"]),
     ("planted", &[]),
 ];
 

@@ -1,7 +1,7 @@
 //! Large files that are written beside the log.
 
 use super::{DiskError, File};
-use crate::limits;
+use crate::{limits, work};
 
 /// Has a large file synced as it grows. Else all of it would wait in the page cache for one sync at its end, and the log's
 /// syncs, on which answers wait, would wait behind it for seconds.
@@ -16,6 +16,7 @@ impl Pace {
     /// # Errors
     /// [`File::sync_data`]'s.
     pub fn written(&mut self, file: &dyn File, bytes: usize) -> Result<(), DiskError> {
+        work::give_way(bytes);
         self.unsynced += bytes as u64;
         if self.unsynced >= limits::DISK_UNSYNCED_BYTES_MAX {
             self.unsynced = 0;

@@ -68,8 +68,8 @@ pub const SHED_RETRY_AFTER_MS: u64 = 2000;
 
 /// Calls a second, for each processor, that a tenant's flood is slowed to by default while another tenant calls.
 pub const FLOOD_PER_S_PER_PROCESSOR: u32 = 1000;
-/// So many bytes of an outcome or a checkpoint count as one call more.
-pub const FLOOD_CALL_BYTES: usize = 1 << 10;
+/// So many bytes of an outcome or a checkpoint count as one call more: about what a claim gives the disk to write.
+pub const FLOOD_CALL_BYTES: usize = 512;
 /// What that rate allows in so long may come at once, and is no flood, ms.
 pub const FLOOD_BURST_MS: u64 = 250;
 /// How long after a modest tenant's last call floods are slowed for it, ms.

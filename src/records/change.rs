@@ -161,9 +161,7 @@ pub(super) fn count(state: &mut impl State, record: &RecordRef, more: Counters, 
     if more == less || planted!(QuotaNotReturned) && more.records < less.records {
         return;
     }
-    for level in [None, Some(record.operation)] {
-        state.count(&record.tenant, level, more, less);
-    }
+    state.count(record, more, less);
     let total = &mut state.globals_mut().total;
     *total = total.changed(more, less);
 }

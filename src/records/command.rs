@@ -71,7 +71,7 @@ impl PartialEq for RecordRef {
 
 impl std::hash::Hash for RecordRef {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        state.write_u128(u128::from_le_bytes(self.record.0));
+        self.record.hash(state);
     }
 }
 

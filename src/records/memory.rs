@@ -200,16 +200,15 @@ impl State for MemoryState {
     fn counters(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> Counters {
         self.counters.get(&(tenant.clone(), operation)).copied().unwrap_or_default()
     }
-    fn count(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, more: Counters, less: Counters) {
-        match self.counters.entry((tenant.clone(), operation)) {
-            Entry::Vacant(place) => drop(place.insert(Counters::default().changed(more, less))),
-            Entry::Occupied(mut place) => {
-                let counters = place.get().changed(more, less);
-                if counters == Counters::default() {
-                    place.remove();
-                } else {
-                    place.insert(counters);
-                }
+    fn count(&mut self, record: &RecordRef, more: Counters, less: Counters) {
+        for level in [None, Some(record.operation)] {
+            let mut place = match self.counters.entry((record.tenant.clone(), level)) {
+                Entry::Occupied(place) => place,
+                Entry::Vacant(place) => place.insert_entry(Counters::default()),
+            };
+            place.insert(place.get().changed(more, less));
+            if *place.get() == Counters::default() {
+                place.remove();
             }
         }
     }

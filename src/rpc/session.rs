@@ -250,14 +250,13 @@ impl<C: Calls> Session<C> {
 
     /// A record's turn passes to the next command behind, if there is one.
     fn pass(&mut self, turn: RecordName) {
-        match self.turns.get_mut(&turn).and_then(VecDeque::pop_front) {
+        let Entry::Occupied(mut behind) = self.turns.entry(turn) else { return };
+        match behind.get_mut().pop_front() {
             Some(next) => {
                 self.queued -= 1;
                 self.start(next);
             }
-            None => {
-                self.turns.remove(&turn);
-            }
+            None => drop(behind.remove()),
         }
     }
 

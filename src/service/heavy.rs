@@ -13,6 +13,7 @@ use crate::{
     limits,
     records::{command::RecordRef, state::State},
     refusal::Refusal,
+    work,
 };
 
 static IS_TAKEN: AtomicBool = AtomicBool::new(false);
@@ -50,6 +51,7 @@ pub async fn in_steps<T>(items: impl Iterator<Item = Result<T, Refusal>>) -> Res
     for item in items {
         made.push(item?);
         if made.len().is_multiple_of(limits::BATCH_STEP_ITEMS) {
+            work::give_way(limits::GIVE_WAY_BYTES);
             yield_now().await;
         }
     }

@@ -8,7 +8,13 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::{fs, io, path::Path, sync::Arc, thread, time::Duration};
+use std::{
+    fs, io,
+    path::Path,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use lsm_tree::{
@@ -158,6 +164,7 @@ impl Engine for FjallEngine {
     }
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
+        self.files.pacing.fed(batch.bytes(), Instant::now());
         if batch.is_empty() { Ok(()) } else { self.files.ingest(batch.into_iter().map(Ok)) }
     }
 

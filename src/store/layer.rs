@@ -1,14 +1,16 @@
 //! A layer of the write-behind overlay: what changed since the last flush. Only the last value of each key is written.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap, HashMap, hash_map::Entry},
+    hash::Hash,
     sync::Arc,
 };
 
 use bytes::{Bytes, BytesMut};
 use foldhash::fast::RandomState;
 
-use super::{engine::Batch, heads::Heads};
+use super::{deadlines::Deadlines, engine::Batch, heads::Heads};
 use crate::{
     id::{KeyedHash, Position, Tenant, Time},
     limits,
@@ -17,11 +19,12 @@ use crate::{
         command::{RecordRef, Sealed, Token},
         keys::StoreKey,
         record::Row,
-        state::{Counters, Deadline, SinceList},
+        state::{Counters, SinceList},
     },
+    work,
 };
 
-type Map<K, V> = HashMap<K, V, RandomState>;
+pub(super) type Map<K, V> = HashMap<K, V, RandomState>;
 
 /// An entry of an ordered index: its value, or none where it was removed; and whether the layers below hold none, so that
 /// removing it again leaves nothing to write.
@@ -60,7 +63,7 @@ pub(super) struct Layer {
     pub bodies: Map<RecordRef, Option<Sealed>>,
     pub rows: Map<(RecordRef, u8), Option<Arc<Row>>>,
     pub counters: Map<Tenant, Map<Option<KeyedHash>, Counters>>,
-    pub deadlines: BTreeMap<(Time, RecordRef), Slot<Deadline>>,
+    pub deadlines: Deadlines,
     /// In no order: nearly all of them are removed again before anybody lists them.
     pub since: Map<Tenant, Map<SincePlace, Slot<Position>>>,
     pub audit: Map<(Option<Tenant>, u64), Option<Bytes>>,
@@ -78,23 +81,32 @@ pub(super) struct Layer {
 /// Memory of an entry beside its value, bytes: key, map and pointers, rounded up.
 pub(super) const ENTRY_BYTES: usize = 160;
 
-/// Puts a slot at this entry of a map, ordered or not, and keeps count of the memory that it takes.
-macro_rules! put_slot {
-    ($map:ident, $entry:expr, $slot:expr, $bytes:expr) => {{
-        use std::collections::$map::Entry;
-        let Slot { value, is_new } = $slot;
-        match $entry {
-            Entry::Vacant(place) => {
-                place.insert(Slot { is_new: is_new && value.is_some(), value });
-                $bytes += ENTRY_BYTES;
-            }
-            Entry::Occupied(place) if value.is_none() && place.get().is_new => {
-                place.remove();
-                $bytes -= ENTRY_BYTES;
-            }
-            Entry::Occupied(mut place) => place.get_mut().value = value,
+/// Puts a slot at this place, and keeps count of the memory that it takes.
+pub(super) fn put_slot<K: Eq + Hash, V>(slots: &mut Map<K, Slot<V>>, place: K, slot: Slot<V>, bytes: &mut usize) {
+    let Slot { value, is_new } = slot;
+    match slots.entry(place) {
+        Entry::Vacant(place) => {
+            place.insert(Slot { is_new: is_new && value.is_some(), value });
+            *bytes += ENTRY_BYTES;
         }
-    }};
+        Entry::Occupied(place) if value.is_none() && place.get().is_new => {
+            place.remove();
+            *bytes -= ENTRY_BYTES;
+        }
+        Entry::Occupied(mut place) => place.get_mut().value = value,
+    }
+}
+
+/// Each once, in order. By a heap: a page takes only the first few of tens of thousands.
+pub(super) fn ascending<T: Ord>(all: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let mut left: BinaryHeap<_> = all.map(Reverse).collect();
+    std::iter::from_fn(move || {
+        let first = left.pop()?;
+        while left.peek() == Some(&first) {
+            left.pop();
+        }
+        Some(first.0)
+    })
 }
 
 fn of_all<K, V>(tenants: &Map<Tenant, Map<K, V>>) -> impl Iterator<Item = (&Tenant, &K, &V)> {
@@ -121,6 +133,7 @@ impl Packing {
 
     fn add_encoded(&mut self, key: StoreKey, value: Option<Bytes>) {
         let key = self.packed(|bytes| key.encode_onto(bytes));
+        work::give_way(key.len() + value.as_ref().map_or(0, Bytes::len));
         self.changes.push((key, value));
     }
 
@@ -135,21 +148,17 @@ impl Layer {
         self.bytes == 0
     }
 
-    pub fn put_deadline(&mut self, at: Time, record: &RecordRef, slot: Slot<Deadline>) {
-        put_slot!(btree_map, self.deadlines.entry((at, record.clone())), slot, self.bytes);
-    }
-
     pub fn put_since(&mut self, tenant: &Tenant, place: SincePlace, swept: Option<Position>) {
         let own = match self.since.get_mut(tenant) {
             Some(own) => own,
             None => self.since.entry(tenant.clone()).or_default(),
         };
-        put_slot!(hash_map, own.entry(place), Slot { value: swept, is_new: true }, self.bytes);
+        put_slot(own, place, Slot { value: swept, is_new: true }, &mut self.bytes);
     }
 
     /// The last value of every key that changed, with those of `others`.
     pub fn batch(&self, others: &Changes) -> Batch {
-        let most = self.heads.records().len() + self.deadlines.len() + others.len() + 1024;
+        let most = 2 * self.heads.records().len() + others.len() + 1024;
         let mut all = Packing { changes: Vec::with_capacity(most), chunk: BytesMut::new(), scratch: Vec::new() };
         for (record, head) in self.heads.encoded() {
             all.add_encoded(StoreKey::Head(record.clone()), head);
@@ -157,8 +166,8 @@ impl Layer {
         for (record, body) in &self.bodies {
             all.add_encoded(StoreKey::Body(record.clone()), body.as_ref().map(codec::encode));
         }
-        for ((at, record), slot) in &self.deadlines {
-            all.add(StoreKey::Deadline(*at, record.clone()), slot.value.as_ref());
+        for (at, record, deadline) in self.deadlines.between(Time(0), Time(u64::MAX)) {
+            all.add(StoreKey::Deadline(at, record.clone()), deadline.as_ref());
         }
         for (tenant, place, slot) in of_all(&self.since) {
             all.add(StoreKey::Since(place.list, place.at, place.of(tenant)), slot.value.as_ref());

@@ -7,6 +7,7 @@
 //! Above them, [`overlay`] is the replicated state that apply works on, and [`records`] what the node does with it.
 //! [`snapshot`] is the other half: files that hold a whole state. [`dump`] tells a state as text, the same on every replica; [`describe`] is what it says of each row.
 
+mod deadlines;
 pub mod describe;
 pub mod directory;
 pub mod dump;

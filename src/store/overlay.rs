@@ -53,8 +53,6 @@ pub struct Overlay {
     due_from: AtomicU64,
     /// No entry of the engine's part of the deadline index stands before this time.
     engine_due_from: AtomicU64,
-    /// The first record there could be in an ordered index.
-    lowest: RecordRef,
     looked: Mutex<Looked>,
     /// Whether an entry is being applied: what is found then is about to change, and not remembered.
     is_applying: bool,
@@ -149,11 +147,6 @@ impl Overlay {
             keys,
             due_from: AtomicU64::new(0),
             engine_due_from: AtomicU64::new(0),
-            lowest: RecordRef {
-                tenant: Tenant::parse("-").expect("a hyphen is the first name of a tenant there is"),
-                operation: KeyedHash([0; 16]),
-                record: KeyedHash([0; 16]),
-            },
             looked: Mutex::default(),
             is_applying: false,
             emptied_to: None,
@@ -196,8 +189,7 @@ impl Overlay {
     /// The engine holds the flushed layer now. Whoever takes it drops it where nobody waits: it takes milliseconds.
     pub(super) fn end_flush(&mut self) -> Option<Arc<Layer>> {
         let layer = self.flushing.take()?;
-        let first = layer.deadlines.iter().find(|(_, slot)| slot.value.is_some()).map(|((at, _), _)| at.0);
-        self.engine_due_from.fetch_min(first.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.engine_due_from.fetch_min(layer.deadlines.first().map_or(u64::MAX, |at| at.0), Ordering::Relaxed);
         Some(layer)
     }
 
@@ -341,21 +333,24 @@ impl State for Overlay {
         }
     }
 
-    fn count(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, more: Counters, less: Counters) {
-        if let Some(counters) = self.active.counters.get_mut(tenant).and_then(|own| own.get_mut(&operation)) {
-            *counters = counters.changed(more, less);
+    fn count(&mut self, record: &RecordRef, more: Counters, less: Counters) {
+        let (tenant, levels) = (&record.tenant, [None, Some(record.operation)]);
+        let own = self.active.counters.get_mut(tenant);
+        if let Some([Some(all), Some(of_operation)]) = own.map(|own| own.get_disjoint_mut(levels.each_ref())) {
+            (*all, *of_operation) = (all.changed(more, less), of_operation.changed(more, less));
             return;
         }
-        let counters = self.counters(tenant, operation).changed(more, less);
-        self.active.counters.entry(tenant.clone()).or_default().insert(operation, counters);
-        self.active.bytes += ENTRY_BYTES;
+        for level in levels {
+            let counters = self.counters(tenant, level).changed(more, less);
+            self.active.counters.entry(tenant.clone()).or_default().insert(level, counters);
+            self.active.bytes += ENTRY_BYTES;
+        }
     }
 
     fn has_deadline(&self, at: Time, record: &RecordRef) -> bool {
-        let place = (at, record.clone());
-        match self.layers().find_map(|layer| layer.deadlines.get(&place)) {
-            Some(slot) => slot.value.is_some(),
-            None => read(self.engine.get(&StoreKey::Deadline(at, place.1).encode())).is_some(),
+        match self.layers().find_map(|layer| layer.deadlines.get(at, record)) {
+            Some(deadline) => deadline.is_some(),
+            None => read(self.engine.get(&StoreKey::Deadline(at, record.clone()).encode())).is_some(),
         }
     }
 
@@ -364,7 +359,7 @@ impl State for Overlay {
             let from = self.due_from.get_mut();
             *from = at.0.min(*from);
         }
-        self.active.put_deadline(at, record, Slot { value: deadline, is_new });
+        self.active.deadlines.put(at, record, Slot { value: deadline, is_new }, &mut self.active.bytes);
     }
 
     fn due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {

@@ -5,9 +5,10 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
+    time::Instant,
 };
 
 use lsm_tree::{
@@ -15,7 +16,7 @@ use lsm_tree::{
     compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict},
 };
 
-use crate::limits;
+use crate::{limits, work};
 
 /// Tables that are written at once: a batch's and a merge's.
 const WRITTEN_AT_ONCE: u64 = 2;
@@ -28,6 +29,9 @@ struct Shared {
     dir: PathBuf,
     next_table: OnceLock<SequenceNumberCounter>,
     is_broken_off: AtomicBool,
+    /// When the last batch came, and whether it was small for the time since the one before.
+    fed_at: Mutex<Instant>,
+    is_calm: AtomicBool,
 }
 
 /// One batch or one merge.
@@ -40,7 +44,8 @@ impl Pacing {
     /// Of the tree that will be opened at `path`.
     pub fn new(path: &Path) -> Self {
         let dir = path.join(lsm_tree::file::TABLES_FOLDER);
-        Self(Arc::new(Shared { dir, next_table: OnceLock::new(), is_broken_off: AtomicBool::new(false) }))
+        let (next_table, is_broken_off, is_calm) = Default::default();
+        Self(Arc::new(Shared { dir, next_table, is_broken_off, fed_at: Mutex::new(Instant::now()), is_calm }))
     }
 
     /// The tree is open.
@@ -55,6 +60,13 @@ impl Pacing {
         self.0.is_broken_off.store(true, Ordering::Relaxed);
     }
 
+    /// A batch of so many bytes has come.
+    pub fn fed(&self, bytes: usize, now: Instant) {
+        let since = now - std::mem::replace(&mut *self.0.fed_at.lock().unwrap_or_else(PoisonError::into_inner), now);
+        let is_calm = (bytes as f64) < since.as_secs_f64() * limits::FJALL_CALM_BYTES_PER_S as f64;
+        self.0.is_calm.store(is_calm, Ordering::Relaxed);
+    }
+
     pub fn pace(&self) -> TablePace {
         TablePace { of: Arc::clone(&self.0), unsynced: 0 }
     }
@@ -63,8 +75,13 @@ impl Pacing {
 impl TablePace {
     /// So many bytes more were written.
     pub fn written(&mut self, bytes: usize) -> lsm_tree::Result<()> {
+        work::give_way(bytes);
         self.unsynced += bytes as u64;
-        if self.unsynced < limits::DISK_UNSYNCED_BYTES_MAX {
+        let unsynced_max = match self.of.is_calm.load(Ordering::Relaxed) {
+            true => limits::FJALL_CALM_UNSYNCED_BYTES_MAX,
+            false => limits::DISK_UNSYNCED_BYTES_MAX,
+        };
+        if self.unsynced < unsynced_max {
             return Ok(());
         }
         self.unsynced = 0;
@@ -96,5 +113,24 @@ impl Factory for Pacing {
 impl CompactionFilter for TablePace {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         self.written(item.key().len() + item.value()?.len()).map(|()| Verdict::Keep)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn tables_are_synced_in_small_pieces_only_while_little_comes() {
+        let (pacing, mut now) = (Pacing::new(Path::new("nowhere")), Instant::now());
+        for (seconds, is_synced) in [(10, true), (1, false), (10, true)] {
+            now += Duration::from_secs(seconds);
+            pacing.fed(2 * limits::FJALL_CALM_BYTES_PER_S as usize, now);
+            let mut pace = pacing.pace();
+            pace.written(limits::FJALL_CALM_UNSYNCED_BYTES_MAX as usize).unwrap();
+            assert_eq!(pace.unsynced == 0, is_synced);
+        }
     }
 }

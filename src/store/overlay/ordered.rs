@@ -1,8 +1,6 @@
 //! What is read in order: the layers and the engine are merged, and the newest decides.
 
 use std::{
-    cmp::Reverse,
-    collections::BinaryHeap,
     iter::Peekable,
     sync::{Arc, atomic::Ordering},
 };
@@ -16,23 +14,14 @@ use crate::{
         record::Head,
         state::{Deadline, SinceList, State},
     },
-    store::{engine::KeyRange, layer::SincePlace},
+    store::{
+        engine::KeyRange,
+        layer::{SincePlace, ascending},
+    },
 };
 
 /// A part of the deadline index, in its order: none where an entry was removed.
 type Source<'a> = Box<dyn Iterator<Item = ((Time, RecordRef), Option<Deadline>)> + 'a>;
-
-/// Each once, in order. By a heap: a page takes only the first few of tens of thousands.
-fn ascending<T: Ord>(all: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
-    let mut left: BinaryHeap<_> = all.map(Reverse).collect();
-    std::iter::from_fn(move || {
-        let first = left.pop()?;
-        while left.peek() == Some(&first) {
-            left.pop();
-        }
-        Some(first.0)
-    })
-}
 
 impl Overlay {
     /// The first time at which something is due, if anything ever is.
@@ -45,9 +34,9 @@ impl Overlay {
         let from = self.due_from.load(Ordering::Relaxed);
         let mut sources: Vec<Peekable<Source<'_>>> = Vec::new();
         for layer in self.layers() {
-            let mut entries = layer.deadlines.range((Time(from), self.lowest.clone())..).peekable();
-            if entries.peek().is_some_and(|((at, _), _)| *at <= now) {
-                let entries: Source<'_> = Box::new(entries.map(|(key, slot)| (key.clone(), slot.value)));
+            let mut entries = layer.deadlines.between(Time(from), now).peekable();
+            if entries.peek().is_some() {
+                let entries: Source<'_> = Box::new(entries.map(|(at, record, value)| ((at, record.clone()), value)));
                 sources.push(entries.peekable());
             }
         }

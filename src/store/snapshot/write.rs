@@ -96,6 +96,7 @@ impl RowsWriter {
             format::begin_frame(&mut self.chunk, FrameKind::Rows);
         }
         format::put_row(&mut self.chunk, key, value);
+        crate::work::give_way(key.len() + value.len());
         self.totals.rows += 1;
         self.totals.row_bytes += (key.len() + value.len()) as u64;
         if self.chunk.len() >= self.chunk_bytes {
