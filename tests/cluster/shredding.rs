@@ -33,7 +33,8 @@ fn keys_of(backup: &Path, ring: &Path) -> Keys {
     let root = &after(&ring, b"\x00\x00\x00\x04acme\x01")[8..];
     assert_eq!(root[..4], [0, 0, 0, 76]);
     let part = fs::read(backup.join("part-000000")).unwrap();
-    let wrapped = |row: &[u8], value: &[u8]| after(after(&part, row), value)[..72].to_vec();
+    // Key and value as one: the key alone also stands in that of a deadline whose time ends in its first byte.
+    let wrapped = |row: &[u8], value: &[u8]| after(&part, &[row, value].concat())[..72].to_vec();
     Keys {
         root: root[8..80].to_vec(),
         data: wrapped(b"\x0d\x04acme", &[1, 1, 1, 1, 1, 72]),
