@@ -1,7 +1,10 @@
 //! R6: an indeterminate record becomes claimable only by a `no_effect` verdict, or the owner's own release (records.md,
 //! Invariants). Once anybody was told, or the log says, that a record is indeterminate, no grant comes before one of these.
+//!
+//! A record that was in progress in a backup is indeterminate only while the restore's doubt is on, unless it was marked meanwhile
+//! (records.md, Restore).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use semel::{
     proto::v1,
@@ -12,7 +15,7 @@ use semel::{
     },
 };
 
-use super::{Broken, Checked, Evidence, Names, changed, granted};
+use super::{Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_doubt};
 use crate::history::{Answered, Name};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
@@ -29,19 +32,36 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         }
     }
     let mut doubtful: BTreeMap<&Name, u64> = BTreeMap::new();
+    // What the log has in progress, and of that what the last restore has brought.
+    let (mut owned, mut restored) = (BTreeSet::new(), BTreeSet::new());
     for (command, applied, _) in evidence.commands() {
         let index = applied.index.0;
         if let Command::Restored(_) = command {
             // What was told before is of a cluster that is lost.
             told = told.split_off(&index);
             doubtful.clear();
+            restored.clone_from(&owned);
         }
         // What was told of positions before this one.
         while let Some(entry) = told.first_entry().filter(|entry| *entry.key() < index) {
             let (at, names) = entry.remove_entry();
             doubtful.extend(names.into_iter().map(|name| (name, at)));
         }
+        if let Command::DoubtEnded(_) = command {
+            doubtful.retain(|name, _| !restored.contains(name));
+            restored.clear();
+        }
         let Some(name) = crate::spec::record_of(command).and_then(|record| names.name(record)) else { continue };
+        let is_marked = is_recorded_doubt(applied) || matches!(applied.answer, Ok(Answer::Investigated(_)));
+        let has_ended = is_marked || changed(applied).is_some_and(|left| left.state != StateWord::InProgress);
+        if has_ended || granted(applied).is_some() {
+            restored.remove(name);
+            match (evidence.is_lost(index), has_ended) {
+                (true, _) => {}
+                (false, true) => drop(owned.remove(name)),
+                (false, false) => drop(owned.insert(name)),
+            }
+        }
         if granted(applied).is_some() {
             if let Some(since) = doubtful.get(name) {
                 let detail =
@@ -69,7 +89,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel::records::command::Verdict;
+    use semel::records::command::{Claim, DoubtEnded, Verdict};
 
     use super::*;
     use crate::made::{self, Made};
@@ -90,6 +110,28 @@ mod tests {
         assert_eq!(checked(&evidence), Ok(()));
         evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
         assert!(checked(&evidence).is_err());
+    }
+
+    #[test]
+    fn the_end_of_a_doubt_frees_what_was_only_in_progress() {
+        let run = |is_marked| {
+            let (mut made, name) = (Made::new(), made::name("a"));
+            made.claim(Claim { staged: true, ..made::claim(&name, 1, 1) }, &name).expect("it is new");
+            made.restore(&made.evidence().dumps[0].2);
+            assert_eq!(made.wait_ms(600_000).claim(made::claim(&name, 2, 1), &name), None);
+            if is_marked {
+                made.investigate(&name);
+            }
+            made.run(Command::DoubtEnded(DoubtEnded { actor: made::sealed("ops") }));
+            made.claim(made::claim(&name, 3, 1), &name);
+            made.evidence()
+        };
+        let (mut untouched, mut marked) = (run(false), run(true));
+        assert_eq!((checked(&untouched), checked(&marked)), (Ok(()), Ok(())));
+        marked.steps.extend(untouched.steps.last().cloned());
+        assert!(checked(&marked).is_err(), "what is marked stays");
+        untouched.steps.remove(untouched.steps.len() - 2);
+        assert!(checked(&untouched).is_err(), "while the doubt is on");
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     Ok(())
 }
 
-fn is_recorded_doubt(applied: &semel::records::answer::Applied) -> bool {
+pub(super) fn is_recorded_doubt(applied: &semel::records::answer::Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { since, reason, .. }))
         if *since == applied.now && reason.tag == semel::records::record::ReasonTag::Restored)
 }
