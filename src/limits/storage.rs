@@ -77,7 +77,7 @@ pub const STORE_SCAN_PAGE_ROWS: usize = 256;
 
 /// Bytes after which such a page ends, however few its rows.
 pub const STORE_SCAN_PAGE_BYTES: usize = 1 << 20;
-/// fjall: blocks kept in memory, filters among them: those of ten million records take 15 MiB.
+/// fjall: blocks kept in memory. Filters come on top, about 3 bytes for a record.
 pub const FJALL_CACHE_BYTES: u64 = 32 << 20;
 /// fjall: size of the overlay's active layer at which it becomes a table, bytes.
 pub const FJALL_FLUSH_BYTES: usize = 16 << 20;
@@ -85,15 +85,17 @@ pub const FJALL_FLUSH_BYTES: usize = 16 << 20;
 pub const FJALL_BYTES_PER_FLUSH_MS: u64 = 4 << 10;
 /// fjall: how long at most, ms.
 pub const FJALL_FLUSH_MS_MAX: u64 = 15_000;
-/// fjall: batches that are merged into the first level together.
-pub const FJALL_RUNS_MERGED: u8 = 8;
+/// fjall: runs of a tier that are merged into one of the next.
+pub const FJALL_RUNS_MERGED: usize = 8;
 /// fjall: batches that are not merged yet, at which the next one waits: a read looks into the filter of each.
 pub const FJALL_RUNS_MAX: usize = 24;
-/// fjall: size of a table that others were merged into.
-pub const FJALL_TABLE_BYTES: u64 = 16 << 20;
+/// fjall: a store up to this size is written anew as a whole by every merge.
+pub const FJALL_SMALL_BYTES: u64 = 64 << 20;
+/// fjall: a tier is merged early where it has a tombstone for so many rows of the store.
+pub const FJALL_ROWS_PER_TOMBSTONE: u64 = 5;
 /// fjall: bits of filter for a key. One absent key in 300 passes.
 pub const FJALL_FILTER_BITS: f32 = 12.0;
-/// fjall: the same in batches and in the first level, which are many and small: one in 2,000.
+/// fjall: the same in batches and in the runs that they are merged into, which are many and small: one in 2,000.
 pub const FJALL_FILTER_BITS_YOUNG: f32 = 16.0;
 /// fjall: while batches bring fewer bytes a second, it has time to spare.
 pub const FJALL_CALM_BYTES_PER_S: u64 = 2 << 20;
@@ -121,7 +123,7 @@ pub const SLED_ROOM_BYTES: u64 = 4 << 20;
 /// sled: the pause between two such tries.
 pub const SLED_LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
 
-const _: () = assert!(2 * FJALL_FLUSH_BYTES < OVERLAY_BYTES_MAX && 2 * (FJALL_RUNS_MERGED as usize) < FJALL_RUNS_MAX);
+const _: () = assert!(2 * FJALL_FLUSH_BYTES < OVERLAY_BYTES_MAX && 2 * FJALL_RUNS_MERGED < FJALL_RUNS_MAX);
 const _: () = assert!(SLED_CACHE_BYTES + SLED_VIEW_BYTES as u64 <= 64 << 20);
 
 // ---- The overlay over the engine ----

@@ -7,6 +7,7 @@ mod pacing;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod tiers;
 
 use std::{
     fs, io,
@@ -35,6 +36,7 @@ use crate::{
 use merging::Merging;
 use pacing::Pacing;
 use tables::Tables;
+use tiers::{LAST, Step, TIERS};
 
 /// The engine's name in errors, options and directory names.
 pub(super) const NAME: &str = "fjall";
@@ -44,10 +46,10 @@ const LOCK: &str = "lock";
 /// The engine on fjall's tree.
 pub struct FjallEngine {
     files: Arc<Files>,
-    merger: Option<thread::JoinHandle<()>>,
+    mergers: Vec<thread::JoinHandle<()>>,
 }
 
-/// What the engine, its merger and its views share. The fields are dropped in this order: the directory goes when nothing
+/// What the engine, its mergers and its views share. The fields are dropped in this order: the directory goes when nothing
 /// uses it.
 struct Files {
     /// What readers see.
@@ -79,16 +81,16 @@ impl FjallEngine {
         let (batches, pacing) = (SequenceNumberCounter::default(), Pacing::new(path));
         let filter = |bits| FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(bits));
         let (young, old) = (filter(limits::FJALL_FILTER_BITS_YOUNG), filter(limits::FJALL_FILTER_BITS));
-        let (plain, packed) = (CompressionType::None, CompressionType::Lz4);
         let tree = Config::new(path, batches.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(limits::FJALL_CACHE_BYTES)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(limits::FJALL_OPEN_FILES))))
             // Filters stay on at every level, the last one too: most look-ups of a new claim are for a key that is absent.
             .filter_policy(FilterPolicy::new([young, young, old]))
-            .filter_block_pinning_policy(PinningPolicy::new([true, true, false]))
-            // Tables are small: a filter in parts would cost a search and save nothing.
+            // And they stay in memory, whole: a claim looks into one of each run, and to find parts in the cache takes several
+            // times as long as the look itself.
+            .filter_block_pinning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(false))
-            .data_block_compression_policy(CompressionPolicy::new([plain, plain, plain, packed]))
+            .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
             .with_compaction_filter_factory(Some(Arc::new(pacing.clone())))
             .open()
             .map_err(not_opened)?;
@@ -104,9 +106,12 @@ impl FjallEngine {
             _lock: lock,
             place: Place::new(path),
         });
-        let merged = Arc::clone(&files);
-        let merger = thread::Builder::new().name("store-merge".to_owned()).spawn(move || merged.merge_until_ended());
-        Ok(Self { files, merger: Some(merger.map_err(not_opened)?) })
+        let mut engine = Self { files, mergers: Vec::new() };
+        for merger in 0..TIERS.len() {
+            let (files, thread) = (Arc::clone(&engine.files), thread::Builder::new().name("store-merge".to_owned()));
+            engine.mergers.push(thread.spawn(move || files.merge_until_ended(merger)).map_err(not_opened)?);
+        }
+        Ok(engine)
     }
 }
 
@@ -114,8 +119,8 @@ impl Drop for FjallEngine {
     fn drop(&mut self) {
         self.files.merging.end();
         self.files.pacing.break_off();
-        // It catches its own panics.
-        let _ = self.merger.take().map(thread::JoinHandle::join);
+        // They catch their own panics.
+        self.mergers.drain(..).for_each(|merger| drop(merger.join()));
     }
 }
 
@@ -177,6 +182,7 @@ impl Engine for FjallEngine {
         if self.scan(&KeyRange::all())?.next().transpose()?.is_some() {
             return Err(EngineError::NotEmpty);
         }
+        let is_fresh = self.files.tree.table_count() == 0;
         let mut order = Ascending::new();
         let mut loaded = 0;
         self.files.ingest(rows.map(|row| {
@@ -186,7 +192,9 @@ impl Engine for FjallEngine {
             Ok((key, Some(value)))
         }))?;
         // While they are alone, the tables are moved to the last level as they are; else all of them would be written again.
-        self.files.merging.room(|| false)?;
+        if is_fresh {
+            self.files.take(Step::Move(0, LAST)).map_err(|error| self.files.merging.fail(error))?;
+        }
         self.write(finish)?;
         Ok(loaded)
     }
@@ -195,7 +203,7 @@ impl Engine for FjallEngine {
         Ok(self.files.tables.read().bytes)
     }
 
-    /// Every few tables, however small, have the first level written again: the larger that is, the fewer there should be.
+    /// Every few tables, however small, have a small store written again: the larger it is, the fewer there should be.
     fn flush_at(&self) -> FlushAt {
         let age_ms = self.files.tables.read().bytes / limits::FJALL_BYTES_PER_FLUSH_MS;
         let age = Duration::from_millis(age_ms.clamp(limits::OVERLAY_FLUSH_MS, limits::FJALL_FLUSH_MS_MAX));
@@ -224,7 +232,7 @@ impl EngineSnapshot for FjallSnapshot {
     fn into_scan(self: Box<Self>) -> Result<Scan<'static>, EngineError> {
         // The rows keep their tables, and the directory must outlive both.
         let files = self.files;
-        Ok(Box::new(self.tables.scan(&KeyRange::all()).inspect(move |_| {
+        Ok(Box::new(self.tables.rows().inspect(move |_| {
             let _held = &files;
         })))
     }

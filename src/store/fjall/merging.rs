@@ -1,17 +1,24 @@
-//! The thread that merges tables, so that a read looks into few; and the writer, who waits where it is too far behind.
+//! The threads that merge tables, so that a read looks into few; and the writer, who waits where they are too far behind. Each tier has
+//! one: batches go on being merged during the minutes that the last level takes.
 
 use std::sync::Arc;
 
-use lsm_tree::{AbstractTree, SeqNo, compaction::Leveled};
+use lsm_tree::{
+    AbstractTree, SeqNo,
+    compaction::{CompactionStrategy, MoveDown, PullDown},
+};
 use parking_lot::{Condvar, Mutex};
 
-use super::{Files, NAME, not_written};
+use super::{
+    Files, NAME, not_written,
+    tiers::{self, Level, Step, TIERS},
+};
 use crate::{
-    limits,
+    disk::{Disk, OsDisk},
     store::{engine::EngineError, watched::caught},
 };
 
-/// What merger and writer know of each other.
+/// What mergers and writer know of each other.
 #[derive(Default)]
 pub(super) struct Merging {
     state: Mutex<State>,
@@ -20,9 +27,10 @@ pub(super) struct Merging {
 
 #[derive(Default)]
 struct State {
-    /// There may be something to merge.
-    is_wanted: bool,
-    is_merging: bool,
+    /// For each merger: there may be something to merge.
+    is_wanted: [bool; TIERS.len()],
+    /// How many are at it.
+    merging: usize,
     has_ended: bool,
     /// The first error of either: nothing is written after it (E4).
     failed: Option<EngineError>,
@@ -36,7 +44,7 @@ impl Merging {
 
     /// There is a new table.
     pub fn want(&self) {
-        self.tell(|state| state.is_wanted = true);
+        self.tell(|state| state.is_wanted.fill(true));
     }
 
     /// No further merge begins.
@@ -53,46 +61,67 @@ impl Merging {
     /// Waits until there is room, or merging makes no more. Fails where anything has failed before.
     pub fn room(&self, has_room: impl Fn() -> bool) -> Result<(), EngineError> {
         let mut state = self.state.lock();
-        while state.failed.is_none() && (state.is_wanted || state.is_merging) && !has_room() {
+        while state.failed.is_none() && (state.is_wanted.contains(&true) || state.merging > 0) && !has_room() {
             self.changed.wait(&mut state);
         }
         state.failed.clone().map_or(Ok(()), Err)
     }
 
     /// Waits until a merge is to begin; false once none ever is.
-    fn begin(&self) -> bool {
+    fn begin(&self, merger: usize) -> bool {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| !state.is_wanted && !state.has_ended);
-        (state.is_wanted, state.is_merging) = (false, !state.has_ended && state.failed.is_none());
-        state.is_merging
+        self.changed.wait_while(&mut state, |state| !state.is_wanted[merger] && !state.has_ended);
+        let begins = !state.has_ended && state.failed.is_none();
+        state.is_wanted[merger] = false;
+        state.merging += usize::from(begins);
+        begins
     }
 }
 
 impl Files {
-    /// The body of the merger's thread.
-    pub(super) fn merge_until_ended(&self) {
-        while self.merging.begin() {
-            let has_merged = caught(NAME, || self.merge()).map_err(|error| self.merging.fail(error));
-            self.merging.tell(|state| {
-                // One level that has grown makes the next one grow.
-                state.is_wanted |= has_merged.unwrap_or(false);
-                state.is_merging = false;
-            });
+    /// The body of the thread for one of [`TIERS`].
+    pub(super) fn merge_until_ended(&self, merger: usize) {
+        while self.merging.begin(merger) {
+            if let Err(error) = caught(NAME, || self.merge(TIERS[merger])) {
+                self.merging.fail(error);
+            }
+            self.merging.tell(|state| state.merging -= 1);
         }
     }
 
-    /// Merges what is most due. Whether the tables are others now.
-    fn merge(&self) -> Result<bool, EngineError> {
-        let levels = Leveled::default()
-            .with_table_target_size(limits::FJALL_TABLE_BYTES)
-            .with_l0_threshold(limits::FJALL_RUNS_MERGED);
-        let before = self.tree.current_version().id();
-        // Views hold their own tables: no older value has to be kept for them.
-        self.tree.compact(Arc::new(levels), SeqNo::MAX).map_err(not_written)?;
-        let has_changed = self.tree.current_version().id() != before;
-        if has_changed {
-            self.publish();
+    fn merge(&self, tier: usize) -> Result<(), EngineError> {
+        // Where nobody knows, the merge finds out.
+        let free = OsDisk.free_bytes(&self.tree.tree_config().path).unwrap_or(u64::MAX);
+        if let Some(step) = tiers::due(&self.levels(), tier, free) {
+            self.take(step)?;
+            // One tier that has grown makes the next one grow.
+            self.merging.want();
         }
-        Ok(has_changed)
+        Ok(())
+    }
+
+    pub(super) fn levels(&self) -> Vec<Level> {
+        let version = self.tree.current_version();
+        let levels = version.iter_levels().map(|level| {
+            let tables = || level.iter().flat_map(|run| run.iter());
+            Level {
+                runs: level.run_count(),
+                bytes: level.size(),
+                rows: tables().map(|table| table.metadata.item_count).sum(),
+                tombstones: tables().map(|table| table.metadata.tombstone_count).sum(),
+            }
+        });
+        levels.collect()
+    }
+
+    pub(super) fn take(&self, step: Step) -> Result<(), EngineError> {
+        let strategy: Arc<dyn CompactionStrategy> = match step {
+            Step::Merge(from, to) => Arc::new(PullDown(from as u8, to as u8)),
+            Step::Move(from, to) => Arc::new(MoveDown(from as u8, to as u8)),
+        };
+        // Views hold their own tables: no older value has to be kept for them.
+        self.tree.compact(strategy, SeqNo::MAX).map_err(not_written)?;
+        self.publish();
+        Ok(())
     }
 }

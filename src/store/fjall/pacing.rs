@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -18,8 +18,8 @@ use lsm_tree::{
 
 use crate::{limits, work};
 
-/// Tables that are written at once: a batch's and a merge's.
-const WRITTEN_AT_ONCE: u64 = 2;
+/// Those that are being written, a batch's and one of each merge, are among so many of the newest tables.
+const NEWEST: usize = 8;
 
 /// The tables of one tree. Clones share it.
 #[derive(Clone)]
@@ -32,6 +32,8 @@ struct Shared {
     /// When the last batch came, and whether it was small for the time since the one before.
     fed_at: Mutex<Instant>,
     is_calm: AtomicBool,
+    /// Their lengths when they were synced last.
+    synced: [AtomicU64; NEWEST],
 }
 
 /// One batch or one merge.
@@ -44,8 +46,8 @@ impl Pacing {
     /// Of the tree that will be opened at `path`.
     pub fn new(path: &Path) -> Self {
         let dir = path.join(lsm_tree::file::TABLES_FOLDER);
-        let (next_table, is_broken_off, is_calm) = Default::default();
-        Self(Arc::new(Shared { dir, next_table, is_broken_off, fed_at: Mutex::new(Instant::now()), is_calm }))
+        let (next_table, is_broken_off, is_calm, synced) = Default::default();
+        Self(Arc::new(Shared { dir, next_table, is_broken_off, fed_at: Mutex::new(Instant::now()), is_calm, synced }))
     }
 
     /// The tree is open.
@@ -89,9 +91,13 @@ impl TablePace {
             return Err(io::Error::other("the engine is closed").into());
         }
         let next = self.of.next_table.get().map_or(0, SequenceNumberCounter::get);
-        for table in next.saturating_sub(WRITTEN_AT_ONCE)..next {
+        for table in next.saturating_sub(NEWEST as u64)..next {
+            let (path, synced) = (self.of.dir.join(table.to_string()), &self.of.synced[table as usize % NEWEST]);
+            let has_grown = |file: fs::Metadata| synced.swap(file.len(), Ordering::Relaxed) != file.len();
             // One that can't be opened is not there yet, or no more: only the pace hangs on it.
-            if let Ok(file) = fs::File::open(self.of.dir.join(table.to_string())) {
+            if fs::metadata(&path).is_ok_and(has_grown)
+                && let Ok(file) = fs::File::open(&path)
+            {
                 file.sync_data()?;
             }
         }

@@ -36,7 +36,7 @@ fn table_bytes(dir: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn a_read_looks_into_few_tables_and_merged_ones_are_small() {
+fn a_read_looks_into_few_tables_and_merged_ones_are_gone() {
     let dir = tempfile::tempdir().unwrap();
     let engine = FjallEngine::open(dir.path()).unwrap();
     // The first ones take long to merge; the others come meanwhile.
@@ -47,7 +47,48 @@ fn a_read_looks_into_few_tables_and_merged_ones_are_small() {
     engine.files.merging.room(|| false).unwrap();
     let tables = table_bytes(dir.path());
     assert_eq!(tables.len(), engine.files.tree.table_count(), "what was merged is gone");
-    assert!(tables.iter().all(|bytes| *bytes < limits::FJALL_TABLE_BYTES + (1 << 20)), "{tables:?}");
+}
+
+#[test]
+fn the_newest_of_a_key_is_found_through_all_tiers_while_they_merge_and_after_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = FjallEngine::open(dir.path()).unwrap();
+    let mut model = std::collections::BTreeMap::new();
+    let mut most_runs = [0; LAST + 1];
+    for number in 0..300_u64 {
+        let mut batch = Batch::new();
+        // The first has every key, and the last ones only remove.
+        for (row, key) in (number * 7 % 200..5000).step_by(if number == 0 { 1 } else { 199 }).enumerate() {
+            let key = Bytes::from(format!("{key:04}"));
+            if number > 0 && (row % 8 == 0 || number > 200) {
+                batch.delete(key.clone());
+                model.remove(&key);
+            } else {
+                batch.put(key.clone(), number.to_string());
+                model.insert(key, Bytes::from(number.to_string()));
+            }
+        }
+        engine.write(batch).unwrap();
+        // A run in the last level, and in those between tiers: as a crash leaves them, or the levelling of earlier releases.
+        if let Some(level) = [LAST, 5, 3, 1].get(number as usize) {
+            engine.files.merging.room(|| false).unwrap();
+            engine.files.take(Step::Move(0, *level)).unwrap();
+        }
+        for (most, level) in most_runs.iter_mut().zip(engine.files.levels()) {
+            *most = level.runs.max(*most);
+        }
+        if number % 23 == 0 {
+            drop(engine);
+            engine = FjallEngine::open(dir.path()).unwrap();
+            for rows in [engine.scan(&KeyRange::all()), engine.snapshot().unwrap().into_scan()] {
+                assert!(rows.unwrap().map(Result::unwrap).eq(model.clone()), "after {number}");
+            }
+        }
+        for key in (number % 97..5000).step_by(97).map(|key| Bytes::from(format!("{key:04}"))) {
+            assert_eq!(engine.get(&key).unwrap().as_ref(), model.get(&key), "after {number}");
+        }
+    }
+    assert!(most_runs.iter().step_by(2).all(|runs| *runs > 1), "{most_runs:?}");
 }
 
 #[test]
@@ -92,11 +133,17 @@ fn a_wrong_bit_in_any_byte_of_any_file_is_damage_or_changes_nothing() {
     let read = || {
         crate::store::watched::caught(NAME, || {
             let engine = FjallEngine::open(dir.path())?;
+            let viewed = engine.snapshot()?.into_scan()?.collect::<Result<Vec<_>, _>>()?;
+            // By itself: the reads below would cover for it by failing.
+            if viewed != [("a".into(), "1".into())] {
+                return Ok((None, None, viewed));
+            }
             let rows = engine.scan(&KeyRange::all())?.collect::<Result<Vec<_>, _>>()?;
             Ok((engine.get(b"a")?, engine.get(b"b")?, rows))
         })
     };
     let whole = read().unwrap();
+    assert!(whole.0.is_some());
     let paths = ["", "tables"].into_iter().flat_map(|below| fs::read_dir(dir.path().join(below)).unwrap());
     for path in paths.map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect::<Vec<_>>() {
         let file = fs::File::options().write(true).open(&path).unwrap();
