@@ -1,6 +1,7 @@
 //! The way to other members as the consensus core uses it: over [`peer::member`](super::peer::member), one client for each
 //! member and purpose.
 
+pub(super) mod commits;
 mod heartbeats;
 
 use std::{
@@ -158,7 +159,9 @@ impl NetworkClient {
         // Each is answered, in their order. The stream's window bounds how many are not yet.
         let unanswered = Arc::new(Mutex::new(VecDeque::new()));
         let (sent, peers) = (Arc::clone(&unanswered), Arc::clone(&self.peers));
-        let bodies = stream::once(std::future::ready(first)).chain(input).map(move |append| {
+        let (asked, to) = (Arc::clone(&self.peers), self.client.to.node_id);
+        let rest = commits::folded(input, move || asked.awaiting.includes(to));
+        let bodies = stream::once(std::future::ready(first)).chain(rest).map(move |append| {
             sent.lock().push_back(peers.confirmed.sending(append.vote.leader_id.term));
             encode_append(&append)
         });

@@ -21,6 +21,7 @@ use super::{
     codec::message::{Acknowledged, End, Envelope, Hello, NodeState},
     confirmed::Confirmed,
     log_store::stop_if_failed,
+    network::commits::Awaiting,
     peer::member::Book,
     types::{LogId, StoredMembership, Vote},
 };
@@ -37,6 +38,7 @@ pub(super) struct Peers {
     pub roster: Roster,
     pub holds: Arc<Holds>,
     pub confirmed: Confirmed,
+    pub awaiting: Awaiting,
     /// The highest feature level that this node understands.
     pub understands: AtomicU32,
     /// What was found to be damaged, and not dealt with yet.
@@ -52,6 +54,7 @@ impl Peers {
             roster,
             holds: Arc::default(),
             confirmed: Confirmed::default(),
+            awaiting: Awaiting::default(),
             understands,
             damage: Mutex::default(),
             found: Notify::new(),

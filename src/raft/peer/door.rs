@@ -269,6 +269,7 @@ impl Peer for Door {
     async fn propose(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (running, asked, body) = self.admit(request).await?;
         let (left, commands) = decode_propose(&body).map_err(|error| unreadable(&error))?;
+        running.forward.peers.awaiting.asks(asked.from.node_id);
         let proposing = Arc::clone(&running);
         let told = apart(async move { proposing.propose_for(left, commands).await }).await?;
         Ok(Response::new(answer(&running, &asked, told)))
@@ -311,6 +312,7 @@ impl Door {
         left: Duration,
         asked: Asked,
     ) -> Result<Response<Frame>, Status> {
+        running.forward.peers.awaiting.asks(envelope.from.node_id);
         let (shared, answering) = (Arc::clone(&self.0), Arc::clone(&running));
         let told = apart(async move { shared.answer(&answering, left, asked).await }).await?;
         Ok(Response::new(answer(&running, &envelope, Told::<Reached>::encode(&told))))
