@@ -61,8 +61,10 @@ pub const LINE_WAIT_MS_MAX: u64 = 3000;
 pub const LINE_STANDING_MS: u64 = 2000;
 /// Longest wait in it then, ms.
 pub const LINE_STANDING_WAIT_MS_MAX: u64 = 250;
-/// When a claim that was shed should come back, ms: to refuse it takes half as long as to grant it.
-pub const SHED_RETRY_AFTER_MS: u64 = 2000;
+/// When a claim that was shed should come back, ms.
+pub const SHED_RETRY_AFTER_MS: RangeInclusive<u64> = 1000..=10_000;
+/// Within that, so long after the one that was shed before it, ms.
+pub const SHED_APART_MS: u64 = 3;
 
 // Floods.
 

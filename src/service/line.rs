@@ -35,6 +35,8 @@ struct Present {
     tenants: HashMap<Tenant, usize, RandomState>,
     /// Since when no claim has found a free place.
     full_since: Option<Instant>,
+    /// When the claim that was shed last is to come back.
+    called_for: Option<Instant>,
 }
 
 /// A claim that is in line or worked on, until this is dropped.
@@ -68,9 +70,21 @@ impl Line {
         let (mut joined, wait_ms) = self.join(tenant);
         if let Some(wait_ms) = wait_ms {
             let place = timeout(Duration::from_millis(wait_ms), self.places.acquire()).await;
-            joined.place = Some(place.map_err(|_| shed())?.expect("it is never closed"));
+            joined.place = Some(place.map_err(|_| self.shed(Instant::now()))?.expect("it is never closed"));
         }
         Ok(joined)
+    }
+
+    /// Each is told to come back a little after the one before. The larger a crowd, the longer it stays away: to refuse a claim takes
+    /// half as long as to grant it.
+    fn shed(&self, now: Instant) -> Refusal {
+        let (soonest, latest) = limits::SHED_RETRY_AFTER_MS.into_inner();
+        let called_for = &mut self.present.lock().called_for;
+        let after = called_for.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        let after_ms = (after.as_millis() as u64 + limits::SHED_APART_MS).clamp(soonest, latest);
+        *called_for = Some(now + Duration::from_millis(after_ms));
+        let detail = "more claims come than the node can decide; nothing was claimed: send it again later";
+        Refusal::new(Code::RateLimited, detail).retry_after_ms(after_ms)
     }
 }
 
@@ -82,11 +96,6 @@ impl Drop for Admitted<'_> {
             _ => drop(present.tenants.remove(&self.tenant)),
         }
     }
-}
-
-fn shed() -> Refusal {
-    let detail = "more claims come than the node can decide; nothing was claimed: send it again later";
-    Refusal::new(Code::RateLimited, detail).retry_after_ms(limits::SHED_RETRY_AFTER_MS)
 }
 
 impl<L: Log> Service<L> {
@@ -135,13 +144,25 @@ mod tests {
         assert!(line.present.lock().tenants.is_empty());
     }
 
+    #[test]
+    fn a_crowd_is_called_back_one_by_one_within_a_bound_and_forgotten() {
+        let (line, now) = (Line::new(), Instant::now());
+        let (soonest, latest) = limits::SHED_RETRY_AFTER_MS.into_inner();
+        let told: Vec<u64> = (0..10_000).filter_map(|_| line.shed(now).retry_after_ms).collect();
+        assert_eq!([told[0], told[100], told[9_999]], [soonest, soonest + 100 * limits::SHED_APART_MS, latest]);
+        assert_eq!(line.shed(now + Duration::from_millis(latest)).retry_after_ms, Some(soonest));
+    }
+
     #[tokio::test]
     async fn a_line_that_stands_sheds_soon_until_it_has_been_empty() {
         let line = Line::new();
         let wait_ms = || line.join(tenant("loud")).1;
         let held = crowd(&line, "loud");
         let refusal = line.enter(tenant("loud")).await.err().unwrap();
-        assert_eq!((refusal.code, refusal.retry_after_ms), (Code::RateLimited, Some(limits::SHED_RETRY_AFTER_MS)));
+        assert_eq!(
+            (refusal.code, refusal.retry_after_ms),
+            (Code::RateLimited, Some(*limits::SHED_RETRY_AFTER_MS.start()))
+        );
         assert_eq!(wait_ms(), Some(limits::LINE_STANDING_WAIT_MS_MAX));
         drop(held);
         let _held = crowd(&line, "loud");
