@@ -13,6 +13,7 @@
 //!   it back, and only out of the queue, and only a line that is long enough turns it away.
 
 mod fair;
+mod window;
 
 use std::{
     pin::pin,
@@ -28,6 +29,7 @@ use openraft::{errors::ClientWriteError, raft::ClientWriteResult};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use fair::{Bounds, Fair, Shares};
+use window::Window;
 
 use super::{
     forward::Forward,
@@ -199,13 +201,12 @@ where
     mpsc::error::TrySendError::Full(T::default())
 }
 
-/// The callers of one entry, and the entry's place among those in flight.
+/// The callers of one entry.
 struct InFlight {
     answers: Vec<oneshot::Sender<Result<Applied, Refusal>>>,
     ticks: Vec<oneshot::Sender<Result<(), Refusal>>>,
     /// When it was proposed, and where its time counts.
     measured: Option<(Instant, Arc<Metrics>)>,
-    _place: Option<OwnedSemaphorePermit>,
     /// What each tenant has in flight with it.
     _shares: Shares,
 }
@@ -249,8 +250,7 @@ struct Batch {
 
 impl Batch {
     fn new() -> Self {
-        let callers =
-            InFlight { answers: Vec::new(), ticks: Vec::new(), measured: None, _place: None, _shares: Shares::new() };
+        let callers = InFlight { answers: Vec::new(), ticks: Vec::new(), measured: None, _shares: Shares::new() };
         Self { commands: Vec::new(), bytes: Vec::new(), total: 0, callers }
     }
 
@@ -272,8 +272,8 @@ impl Batch {
 
     /// What is left of it where commands of a kind are refused.
     fn without(self, is_refused: impl Fn(&Command) -> bool, refusal: &Refusal) -> Self {
-        let Self { commands, bytes, callers: InFlight { answers, ticks, measured, _place, _shares }, .. } = self;
-        let callers = InFlight { answers: Vec::new(), ticks, measured, _place, _shares };
+        let Self { commands, bytes, callers: InFlight { answers, ticks, measured, _shares }, .. } = self;
+        let callers = InFlight { answers: Vec::new(), ticks, measured, _shares };
         let mut left = Self { callers, ..Self::new() };
         for ((command, bytes), answer) in commands.into_iter().zip(bytes).zip(answers) {
             if is_refused(&command) {
@@ -309,7 +309,7 @@ pub(super) struct Proposer {
     /// What was taken in and waits for its turn.
     fair: Fair<Queued>,
     ticks: Vec<oneshot::Sender<Result<(), Refusal>>>,
-    places: Arc<Semaphore>,
+    window: Arc<Window>,
     /// For what is sent to another leader.
     forwards: Arc<Semaphore>,
     propose_timeout: Duration,
@@ -328,7 +328,6 @@ impl Proposer {
     ) -> (Self, Queue) {
         let (sender, items) = mpsc::channel(limits::PROPOSE_INTAKE_MAX);
         let waiting: Arc<Waiting> = Arc::default();
-        let places = Arc::new(Semaphore::new(limits::PROPOSALS_IN_FLIGHT_MAX));
         let queue = Queue { items: sender, waiting: Arc::clone(&waiting) };
         let forwards = Arc::new(Semaphore::new(limits::FORWARDS_IN_FLIGHT_MAX));
         let (raft, leadership) = (forward.raft.clone(), Arc::clone(&forward.leadership));
@@ -341,7 +340,7 @@ impl Proposer {
             waiting,
             fair: Fair::new(Bounds::NODE),
             ticks: Vec::new(),
-            places,
+            window: Arc::default(),
             forwards,
             propose_timeout,
             metrics: Arc::clone(metrics),
@@ -354,27 +353,30 @@ impl Proposer {
     pub async fn run(mut self) {
         while self.has_more().await {
             let leads = self.leadership.role().leading.is_some();
-            let places = Arc::clone(if leads { &self.places } else { &self.forwards });
-            let place = self.taking_in(places.acquire_owned()).await.expect("the semaphore is never closed");
-            if leads {
+            let (window, room, forwards) =
+                (Arc::clone(&self.window), Arc::clone(&self.room), Arc::clone(&self.forwards));
+            let forward = if leads {
+                self.taking_in(window.has_room()).await;
                 // Back pressure stands here, in front of the log: nothing may slow applying.
-                let room = Arc::clone(&self.room);
                 self.taking_in(wait_for_memory(room)).await;
-            }
+                None
+            } else {
+                Some(self.taking_in(forwards.acquire_owned()).await.expect("the semaphore is never closed"))
+            };
             if leads != self.leadership.role().leading.is_some() {
                 continue;
             }
             self.take_in(None);
             let batch = self.collect(!leads);
-            match (batch.is_empty(), leads) {
-                (true, _) => {}
-                (false, true) => self.propose(batch, place).await,
-                (false, false) => self.send(batch, place),
+            match forward {
+                _ if batch.is_empty() => {}
+                None => self.propose(batch).await,
+                Some(place) => self.send(batch, place),
             }
         }
-        let all = |count: usize| u32::try_from(count).expect("a small number");
-        let _ = self.places.acquire_many(all(limits::PROPOSALS_IN_FLIGHT_MAX)).await;
-        let _ = self.forwards.acquire_many(all(limits::FORWARDS_IN_FLIGHT_MAX)).await;
+        self.window.is_empty().await;
+        let _ =
+            self.forwards.acquire_many(u32::try_from(limits::FORWARDS_IN_FLIGHT_MAX).expect("a small number")).await;
     }
 
     /// Waits until there is something to propose. False once there never will be.
@@ -452,20 +454,9 @@ impl Proposer {
         batch
     }
 
-    /// A command that is larger than an entry should be takes the places of several, as far as they are free: whoever comes next waits
-    /// for the bytes in front, not for entries.
-    fn widened(&self, mut place: OwnedSemaphorePermit, bytes: usize) -> OwnedSemaphorePermit {
-        let more = bytes.div_ceil(limits::ENTRY_BYTES_MAX).saturating_sub(1).min(self.places.available_permits());
-        let more = u32::try_from(more).expect("a small number");
-        if let Ok(more) = Arc::clone(&self.places).try_acquire_many_owned(more) {
-            place.merge(more);
-        }
-        place
-    }
-
-    async fn propose(&self, batch: Batch, place: OwnedSemaphorePermit) {
+    async fn propose(&self, batch: Batch) {
         if self.leadership.role().leading.is_none() {
-            return self.send_instead(batch, place).await;
+            return self.send_instead(batch).await;
         }
         let batch = match self.room.refusal() {
             Some(refusal) => batch.without(|command| self.room.refuses(command), &refusal),
@@ -479,28 +470,26 @@ impl Proposer {
         }
         let (leader, time) = match self.leadership.stamp(&self.raft).await {
             Ok(stamp) => stamp,
-            Err(_) if self.leadership.role().leading.is_none() => return self.send_instead(batch, place).await,
+            Err(_) if self.leadership.role().leading.is_none() => return self.send_instead(batch).await,
             Err(refusal) => return batch.callers.refuse(&refusal),
         };
         let Batch { commands, bytes, total, callers } = batch;
-        let (commands_count, place) = (commands.len() as u64, self.widened(place, total));
-        let proposal = Batch::proposal(commands, &bytes, total, time);
         self.metrics.proposals.inc();
-        self.metrics.proposed_commands.inc_by(commands_count);
-        let measured = Some((Instant::now(), Arc::clone(&self.metrics)));
-        let callers = InFlight { _place: Some(place), measured, ..callers };
-        let done = OnDone(Box::new(move |outcome| callers.finish(outcome)));
+        self.metrics.proposed_commands.inc_by(commands.len() as u64);
+        let (proposal, places) = (Batch::proposal(commands, &bytes, total, time), self.window.take(total));
+        let callers = InFlight { measured: Some((Instant::now(), Arc::clone(&self.metrics))), ..callers };
+        let done = OnDone(Box::new(move |outcome| {
+            callers.finish(outcome);
+            drop(places);
+        }));
         // An error here is the end of the core. The callers went with it, and learn that the result is not known.
         if let Err(error) = self.raft.write(proposal).with_leader(leader).responder(done).await {
             tracing::error!(%error, "an entry could not be proposed");
         }
     }
-}
 
-impl Proposer {
     /// Sends a batch for which this node led a moment ago.
-    async fn send_instead(&self, batch: Batch, place: OwnedSemaphorePermit) {
-        drop(place);
+    async fn send_instead(&self, batch: Batch) {
         let place = Arc::clone(&self.forwards).acquire_owned().await.expect("the semaphore is never closed");
         self.send(batch, place);
     }
@@ -516,7 +505,7 @@ impl Proposer {
         }
         // It ends when its time is over; the node's end waits for its place.
         tokio::spawn(async move {
-            let callers = InFlight { _place: Some(place), ..callers };
+            let (_place, callers) = (place, callers);
             match forward.propose(&bytes, at_most).await {
                 Ok(answers) => {
                     for (answer, caller) in answers.into_iter().zip(callers.answers) {

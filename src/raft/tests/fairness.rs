@@ -1,5 +1,9 @@
 //! Tenants that propose beside each other. Judged by positions and counts: how fast this machine is tells nothing.
 
+use std::pin::pin;
+
+use futures_util::{FutureExt, future::maybe_done};
+
 use super::*;
 
 /// Commands of the flood in one call.
@@ -32,13 +36,17 @@ async fn patient() -> Consensus {
     consensus
 }
 
-/// How many commands come before each of a few of the quiet tenant, in order.
+/// How many positions pass while each of a few commands of the quiet tenant waits, in order.
 async fn overtaken_by(consensus: &Consensus) -> [u64; 5] {
     let mut overtaken_by = [0; 5];
     for (key, commands) in (0..).zip(&mut overtaken_by) {
+        // Queued first: what passes while this thread is kept from its processor has overtaken nobody.
+        let mut proposed = pin!(maybe_done(tokio::task::unconstrained(consensus.propose(elsewhere("quiet", key)))));
+        proposed.as_mut().now_or_never();
         let before = consensus.records().read().globals().position;
-        let applied = consensus.propose(elsewhere("quiet", key)).await.expect("it is never refused");
-        *commands = applied.index.0 - before.0;
+        proposed.as_mut().await;
+        let applied = proposed.take_output().unwrap().expect("it is never refused");
+        *commands = applied.index.0.saturating_sub(before.0);
     }
     overtaken_by.sort_unstable();
     overtaken_by
@@ -59,7 +67,8 @@ async fn large_commands_of_one_tenant_are_few_in_flight() {
         .collect();
     wait_for(|| (consensus.queued().0 > limits::PROPOSALS_IN_FLIGHT_MAX).then_some(())).await;
     let before = overtaken_by(&consensus).await;
-    assert!(before[2] <= limits::PROPOSALS_IN_FLIGHT_MAX as u64, "so many came before: {before:?}");
+    // A large one and its own, each behind the sweep of its entry.
+    assert!(before[4] <= 4, "so many came before: {before:?}");
     flood.iter().for_each(tokio::task::JoinHandle::abort);
 }
 

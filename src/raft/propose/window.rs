@@ -1,0 +1,76 @@
+//! How much may be proposed and not applied yet. Whoever comes next waits for the bytes in front, not for entries: so a command that
+//! is larger than an entry should be takes the places of several, also more than are free. Nothing follows it before they are.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use tokio::sync::Notify;
+
+use crate::limits;
+
+/// The places of entries in flight. One task alone waits for them and takes them.
+#[derive(Default)]
+pub(super) struct Window {
+    taken: AtomicUsize,
+    freed: Notify,
+}
+
+/// Those of one entry, until it is dropped.
+pub(super) struct Places {
+    window: Arc<Window>,
+    count: usize,
+}
+
+impl Window {
+    /// Returns when a place is free.
+    pub async fn has_room(&self) {
+        self.has_fewer_than(limits::PROPOSALS_IN_FLIGHT_MAX).await;
+    }
+
+    /// Returns when nothing is in flight.
+    pub async fn is_empty(&self) {
+        self.has_fewer_than(1).await;
+    }
+
+    /// Takes the places of an entry with so many bytes of commands.
+    pub fn take(self: &Arc<Self>, bytes: usize) -> Places {
+        let count = bytes.div_ceil(limits::ENTRY_BYTES_MAX).max(1);
+        self.taken.fetch_add(count, Ordering::AcqRel);
+        Places { window: Arc::clone(self), count }
+    }
+
+    async fn has_fewer_than(&self, places: usize) {
+        while self.taken.load(Ordering::Acquire) >= places {
+            self.freed.notified().await;
+        }
+    }
+}
+
+impl Drop for Places {
+    fn drop(&mut self) {
+        self.window.taken.fetch_sub(self.count, Ordering::AcqRel);
+        self.window.freed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_large_entry_behind_a_small_one_keeps_all_its_places() {
+        let window = Arc::new(Window::default());
+        let has_room = || window.has_room().now_or_never().is_some();
+        let small = window.take(0);
+        assert!(has_room() && window.is_empty().now_or_never().is_none());
+        let large = window.take(limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_BYTES_MAX);
+        drop(small);
+        assert!(!has_room(), "the place of the small one would let a second large one in");
+        drop(large);
+        assert!(has_room() && window.is_empty().now_or_never().is_some());
+    }
+}
