@@ -7,11 +7,13 @@
 
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
+    hash::BuildHasher,
     pin::Pin,
     sync::Arc,
     time::Duration,
 };
 
+use foldhash::quality::RandomState;
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use prost::Message;
 use tokio::{
@@ -44,6 +46,11 @@ use crate::{
 
 type Frame = Result<v1::SessionAnswer, Status>;
 
+/// A record as far as the order of commands goes: a hash of its name. Two records with the same only wait for each other. The tenant
+/// is left out, because a command may name it or leave it to the credential.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Turn(u64);
+
 /// A command that was sent.
 struct Sent {
     id: u64,
@@ -57,9 +64,9 @@ struct Sent {
 /// What a command has come to.
 enum Step {
     /// It is answered. The record whose turn it held, if it still did.
-    Answered { id: u64, turn: Option<RecordName>, answer: Result<ItemAnswer, Refusal> },
+    Answered { id: u64, turn: Option<Turn>, answer: Result<ItemAnswer, Refusal> },
     /// A claim goes on waiting without its turn.
-    Waits { id: u64, turn: RecordName, claim: Box<ClaimRequest> },
+    Waits { id: u64, turn: Turn, claim: Box<ClaimRequest> },
 }
 
 /// Opens a session. It ends when the client has ended its side and everything is answered, when the client is gone, or
@@ -77,7 +84,7 @@ pub(super) fn open<C: Calls>(
     let place = door.calls.stream(&caller)?;
     let (out, answers) = mpsc::channel(limits::SESSION_FRAMES_MAX);
     door.calls.sessions(1);
-    let (running, waiting, turns) = (FuturesUnordered::new(), JoinSet::new(), HashMap::new());
+    let (running, waiting, turns) = (FuturesUnordered::new(), JoinSet::new(), HashMap::default());
     let session =
         Session { door, caller, forwards, retires, account, running, waiting, turns, queued: 0, _place: place };
     // Ends by itself once `answers` is dropped, which is when the stream to the client is.
@@ -101,7 +108,7 @@ struct Session<C: Calls> {
     /// with it also while a client that reads no answers holds up its session. They end with the session.
     waiting: JoinSet<Step>,
     /// Records with a command that holds their turn, and what stands behind it.
-    turns: HashMap<RecordName, VecDeque<Sent>>,
+    turns: HashMap<Turn, VecDeque<Sent>, RandomState>,
     /// How many stand behind one, over all records.
     queued: usize,
     /// Among the streams of its tenant.
@@ -190,22 +197,23 @@ impl<C: Calls> Session<C> {
 
     /// Starts a command, or puts it behind the one that has its record's turn.
     fn enter(&mut self, sent: Sent) {
-        match self.turns.entry(sent.command.record().clone()) {
+        let RecordName { tenant: _, principal, operation, key } = sent.command.record();
+        let turn = Turn(self.turns.hasher().hash_one((principal, operation, key)));
+        match self.turns.entry(turn) {
             Entry::Occupied(mut behind) => {
                 behind.get_mut().push_back(sent);
                 self.queued += 1;
             }
             Entry::Vacant(free) => {
                 free.insert(VecDeque::new());
-                self.start(sent);
+                self.start(turn, sent);
             }
         }
     }
 
-    fn start(&mut self, Sent { id, command, parent, share }: Sent) {
+    fn start(&mut self, turn: Turn, Sent { id, command, parent, share }: Sent) {
         let method = command.method().as_str();
         let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
-        let turn = command.record().clone();
         let answered = move |turn, answer| {
             drop(share);
             Step::Answered { id, turn: Some(turn), answer }
@@ -249,12 +257,12 @@ impl<C: Calls> Session<C> {
     }
 
     /// A record's turn passes to the next command behind, if there is one.
-    fn pass(&mut self, turn: RecordName) {
+    fn pass(&mut self, turn: Turn) {
         let Entry::Occupied(mut behind) = self.turns.entry(turn) else { return };
         match behind.get_mut().pop_front() {
             Some(next) => {
                 self.queued -= 1;
-                self.start(next);
+                self.start(turn, next);
             }
             None => drop(behind.remove()),
         }

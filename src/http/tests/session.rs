@@ -27,8 +27,10 @@ fn begin(key: &str) -> Command {
     Command::Begin(v1::BeginRequest { record: id(key), fence: Some(1), lease_ms: None })
 }
 
+/// Names the tenant that the others leave to the credential: it is the same record.
 fn renew(key: &str) -> Command {
-    Command::Renew(v1::RenewRequest { record: id(key), fence: Some(1), lease_ms: None })
+    let record = id(key).map(|id| v1::RecordId { tenant: Some("default".into()), ..id });
+    Command::Renew(v1::RenewRequest { record, fence: Some(1), lease_ms: None })
 }
 
 fn complete(key: &str) -> Command {
