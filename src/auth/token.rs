@@ -52,7 +52,7 @@ impl TokenText {
 
     /// What is kept of it, under the cluster's key of tokens.
     pub fn hash(&self, key: &TokenKey) -> [u8; 32] {
-        mac(&key.0, &[b"tk", &self.id, &self.secret])
+        digest(key.0.clone(), &[b"tk", &self.id, &self.secret])
     }
 
     /// The text, for its holder alone.
@@ -62,17 +62,21 @@ impl TokenText {
 }
 
 /// The key under which tokens are hashed: drawn from what init has drawn, the same on every node and in every restore.
-pub struct TokenKey([u8; 32]);
+#[derive(Clone)]
+pub struct TokenKey(Hmac<Sha256>);
 
 impl TokenKey {
     /// The key of a cluster with this secret.
     pub fn of(downstream_secret: &[u8]) -> Self {
-        Self(mac(downstream_secret, &[b"semel-token-key-v1"]))
+        Self(mac(&digest(mac(downstream_secret), &[b"semel-token-key-v1"])))
     }
 }
 
-fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+fn mac(key: &[u8]) -> Hmac<Sha256> {
+    Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
+}
+
+fn digest(mut mac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
     parts.iter().for_each(|part| mac.update(part));
     mac.finalize().into_bytes().into()
 }
@@ -164,7 +168,7 @@ mod tests {
         assert_ne!(hash, TokenText { id: [3; 10], ..token.clone() }.hash(&key));
         assert_ne!(hash, TokenText { secret: [3; 32], ..token.clone() }.hash(&key));
         assert_ne!(hash, token.hash(&TokenKey::of(&[8; 32])));
-        let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex.len(), 64);
+        // It stands in logs and backups. Made with Python's `hmac`.
+        assert_eq!(crate::id::hex(&hash), "092840282dfe4e98e07b3cc8ff8accdeb37d05665c7b0472a2b9d12aee22130a");
     }
 }

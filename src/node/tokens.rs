@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use arc_swap::ArcSwapOption;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::touch::Touch;
@@ -15,7 +16,7 @@ use crate::{
     raft::Consensus,
     records::{
         closing::is_closed,
-        command::{Command, Token, TokensDropped},
+        command::{Command, Token, TokensDropped, Wrapped},
         state::State,
     },
     seal::Cipher,
@@ -26,11 +27,13 @@ use crate::{
 pub(super) struct StateTokens {
     consensus: Consensus,
     touch: Arc<Touch>,
+    /// With the secret that it was made of. To make it takes three times as long as to hash a token.
+    key: ArcSwapOption<(Wrapped, TokenKey)>,
 }
 
 impl StateTokens {
     pub fn new(consensus: Consensus, touch: Arc<Touch>) -> Self {
-        Self { consensus, touch }
+        Self { consensus, touch, key: ArcSwapOption::empty() }
     }
 
     /// Drops tokens that ended long ago, now and then, for as long as it is polled: whoever leads does.
@@ -60,7 +63,15 @@ impl StateTokens {
 
 impl LogTokens for StateTokens {
     fn key(&self) -> Option<TokenKey> {
-        token_key(self.consensus.keys(), &*self.consensus.records().read())
+        let records = self.consensus.records();
+        let state = records.read();
+        let secret = &state.globals().formed.as_ref()?.downstream_secret;
+        if let Some((_, key)) = self.key.load().as_deref().filter(|(of, _)| of == secret) {
+            return Some(key.clone());
+        }
+        let key = token_key(self.consensus.keys(), &*state)?;
+        self.key.store(Some(Arc::new((secret.clone(), key.clone()))));
+        Some(key)
     }
 
     fn cipher(&self, tenant: Option<&Tenant>) -> Option<Arc<Cipher>> {
