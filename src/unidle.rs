@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Sleep, sleep};
 
 /// Why a body broke off.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -33,13 +33,14 @@ pub struct Unidle<B> {
     body: B,
     broken: Arc<OnceLock<Broken>>,
     idle: Duration,
-    timer: Pin<Box<Sleep>>,
+    /// Runs while the next piece is waited for: most bodies are there at once, and need none.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> Unidle<B> {
     /// This body, which fails after so long without a piece.
     pub fn new(body: B, idle: Duration) -> Self {
-        Self { body, broken: Arc::default(), idle, timer: Box::pin(sleep(idle)) }
+        Self { body, broken: Arc::default(), idle, timer: None }
     }
 
     /// Is set once the body has failed.
@@ -58,14 +59,14 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
-            let next = Instant::now() + self.idle;
-            self.timer.as_mut().reset(next);
+            self.timer = None;
             if let Some(Err(_)) = &frame {
                 self.broken.get_or_init(|| Broken::Off);
             }
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
         }
-        ready!(self.timer.as_mut().poll(context));
+        let idle = self.idle;
+        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(idle))).as_mut().poll(context));
         self.broken.get_or_init(|| Broken::Idle);
         Poll::Ready(Some(Err(Idle.into())))
     }

@@ -55,17 +55,6 @@ pub struct Clients<C> {
     body_idle: Duration,
 }
 
-impl<C> Clone for Clients<C> {
-    fn clone(&self) -> Self {
-        Self {
-            door: self.door.clone(),
-            grpc: self.grpc.clone(),
-            guard_origin: self.guard_origin,
-            body_idle: self.body_idle,
-        }
-    }
-}
-
 impl<C: Calls> Clients<C> {
     /// Both doors. An open node that listens on loopback guards the origin of requests: its credential is that the
     /// request comes from this machine, and a web page can send one from here too.
@@ -80,15 +69,20 @@ impl<C: Calls> Clients<C> {
     }
 
     /// Answers one request.
-    pub async fn answer(self, request: Request<Incoming>) -> Response<Body> {
+    pub fn answer(self: Arc<Self>, request: Request<Incoming>) -> impl Future<Output = Response<Body>> + Send {
         let is_grpc = is_grpc(&request);
-        let http_1 = request.version() < Version::HTTP_2;
         let path = request.uri().path();
         let method = if is_grpc { Method::of_grpc(path) } else { Method::of_route(request.method().as_str(), path) };
         let (name, parent) = (method.map_or("unknown", Method::as_str), traces::parent(request.headers()));
         // Boxed: a future is as large as the largest that it may await, and this one is moved several times before it runs.
-        let answered = if is_grpc { self.grpc(request).boxed() } else { self.json(request, http_1).boxed() };
-        let mut response = traces::within(name, parent, answered).await;
+        let answered = match is_grpc {
+            true => async move { self.named(self.grpc(request, method).await) }.boxed(),
+            false => async move { self.named(self.json(request, method).await) }.boxed(),
+        };
+        traces::within(name, parent, answered)
+    }
+
+    fn named(&self, mut response: Response<Body>) -> Response<Body> {
         name_cluster(&mut response, self.door.calls.cluster_id());
         response
     }
@@ -96,8 +90,8 @@ impl<C: Calls> Clients<C> {
     /// Whether the request is to be answered by the leader or by nobody. Nothing is forwarded of what concerns this node
     /// alone.
     fn stays_here(head: &Parts, method: Option<Method>) -> bool {
-        let is_call = method.is_some_and(|method| served(method) || method == Method::Session);
-        is_call && head.headers.get(NO_FORWARD).is_some_and(|value| value == "1")
+        head.headers.get(NO_FORWARD).is_some_and(|value| value == "1")
+            && method.is_some_and(|method| served(method) || method == Method::Session)
     }
 
     /// Judges the head: origin, then credential, then permission, then whether this node may answer.
@@ -118,9 +112,8 @@ impl<C: Calls> Clients<C> {
         Ok(Some(Arc::new(caller)))
     }
 
-    async fn grpc(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn grpc(&self, request: Request<Incoming>, method: Option<Method>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        let method = Method::of_grpc(head.uri.path());
         match self.admit(&head, method) {
             Ok(caller) => {
                 if let Some(caller) = caller {
@@ -155,10 +148,10 @@ impl<C: Calls> Clients<C> {
         }
     }
 
-    async fn json(&self, request: Request<Incoming>, http_1: bool) -> Response<Body> {
+    async fn json(&self, request: Request<Incoming>, method: Option<Method>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let waits = head.headers.contains_key(header::EXPECT);
-        let method = Method::of_route(head.method.as_str(), head.uri.path()).filter(|method| served(*method));
+        let (http_1, waits) = (head.version < Version::HTTP_2, head.headers.contains_key(header::EXPECT));
+        let method = method.filter(|method| served(*method));
         let caller = match self.admit(&head, method) {
             Ok(caller) => caller,
             Err(refusal) => return refused_unread(&refusal, body, http_1, waits),
@@ -288,7 +281,8 @@ fn broken(error: BoxError) -> BoxError {
 
 /// Whether the JSON door of this port serves the method.
 fn served(method: Method) -> bool {
-    method.route().contains(" /v1/") && !method.route().contains(" /v1/admin/") && method != Method::Status
+    let path = method.route().split_once(' ').map_or("", |(_, path)| path);
+    path.starts_with("/v1/") && !path.starts_with("/v1/admin/") && method != Method::Status
 }
 
 async fn request<M: Message, R: TryFrom<M, Error = Refusal>>(body: &[u8]) -> Result<R, Refusal> {
@@ -303,7 +297,7 @@ async fn answer<V: ToJson>(kept: &Arc<Account>, answer: impl Into<V>) -> Result<
         bytes if bytes > limits::WRITTEN_FREELY_BYTES_MAX => Some((kept.keep(bytes), heavy::turn().await)),
         _ => None,
     };
-    let text = answer.to_json().to_text();
+    let text = answer.to_json().to_text_in(String::with_capacity(limits::JSON_BYTES_USUAL));
     drop(turn);
     Ok(json_response(text))
 }

@@ -3,7 +3,10 @@
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use futures_util::future::{self, Either, FutureExt};
+use futures_util::{
+    future::{self, Either, FutureExt},
+    stream::{FuturesUnordered, StreamExt},
+};
 use http::{HeaderValue, Request, Response, Version, header};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -192,29 +195,42 @@ async fn connection<A, F>(
         })
     });
     let mut served = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
-    let mut overstays = pin!(doing.overstays(spans));
-    let mut ending = pin!(async {
+    let cut = async {
+        tokio::select! {
+            why = doing.overstays(spans) => place.refused(why),
+            () = account.is_over() => place.refused("kept_bytes_max"),
+            // Counted already, by whoever took its place.
+            () = place.is_taken() => {}
+        }
+        End::AtOnce
+    };
+    let ending = async {
         tokio::select! {
             () = stopped(&mut ends) => {}
             // Without a word that it takes no more, a connection of HTTP/1 would end under the next request.
             () = retirement(retires, &doing) => {}
         }
-    });
-    let mut is_ending = false;
+        End::InOrder
+    };
+    // In this set they are looked at when they were woken, and not with every request.
+    let mut endings = FuturesUnordered::from_iter([cut.left_future(), ending.right_future()]);
     loop {
         tokio::select! {
             // How a connection ends is its client's affair, but for what came too often on it.
             _ = served.as_mut() => return doing.too_much().into_iter().for_each(|why| place.refused(why)),
-            why = overstays.as_mut() => return place.refused(why),
-            () = account.is_over() => return place.refused("kept_bytes_max"),
-            // Counted already, by whoever took its place.
-            () = place.is_taken() => return,
-            () = ending.as_mut(), if !is_ending => {
-                is_ending = true;
-                served.as_mut().graceful_shutdown();
-            }
+            Some(end) = endings.next() => match end {
+                End::AtOnce => return,
+                End::InOrder => served.as_mut().graceful_shutdown(),
+            },
         }
     }
+}
+
+/// How this node ends a connection.
+enum End {
+    AtOnce,
+    /// Once what runs on it is answered.
+    InOrder,
 }
 
 /// Returns when a connection of HTTP/2 is to be told that it takes no more. One of HTTP/1 is told with its next answer.

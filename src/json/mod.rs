@@ -66,7 +66,11 @@ impl Json {
     /// The value as compact JSON text: no white space, members in the order held, numbers as written, strings with the
     /// fewest escapes. Parsing it gives an equal value. Recursion is as deep as the value.
     pub fn to_text(&self) -> String {
-        let mut out = String::new();
+        self.to_text_in(String::new())
+    }
+
+    /// The same behind what `out` holds, in the room that it has.
+    pub fn to_text_in(&self, mut out: String) -> String {
         write::write_value(&mut out, self);
         out
     }

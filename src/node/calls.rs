@@ -45,6 +45,12 @@ impl ConsensusLog {
         Self { consensus, metrics, heard: Mutex::new(None), scheme, touch }
     }
 
+    fn count_forwarded(&self, commands: usize) {
+        if !self.consensus.leads() {
+            self.metrics.forwarded_commands.inc_by(commands as u64);
+        }
+    }
+
     /// The leader's time, gone on by this node's clock from when it was heard; none where that is too long ago.
     fn heard(&self) -> Option<Time> {
         let (time, at) = (*self.heard.lock())?;
@@ -56,10 +62,13 @@ impl ConsensusLog {
 
 impl Log for ConsensusLog {
     async fn propose(&self, commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
-        if !self.consensus.leads() {
-            self.metrics.forwarded_commands.inc_by(commands.len() as u64);
-        }
+        self.count_forwarded(commands.len());
         self.consensus.propose_many(commands).await
+    }
+
+    fn propose_one(&self, command: Arc<Command>) -> impl Future<Output = Result<Applied, Refusal>> + Send {
+        self.count_forwarded(1);
+        self.consensus.propose(command)
     }
 
     async fn barrier(&self) -> Result<Time, Refusal> {

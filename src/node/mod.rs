@@ -272,10 +272,10 @@ impl Node {
         let (ended, _) = watch::channel(false);
         let door = Door { calls: Arc::clone(&calls), auth: Arc::clone(&auth), stopping: stopping.subscribe() };
         let requests = config.limits.requests;
-        let served = Clients::new(door, listen.ip().is_loopback()).with_body_idle(requests.body_idle);
+        let served = Arc::new(Clients::new(door, listen.ip().is_loopback()).with_body_idle(requests.body_idle));
         let answer = move |mut request: ::http::Request<_>, peer| {
             request.extensions_mut().insert(peer);
-            served.clone().answer(request)
+            Arc::clone(&served).answer(request)
         };
         let files = (Arc::clone(&auth), Arc::clone(&secure));
         let observing =

@@ -299,8 +299,10 @@ impl Consensus {
     /// `unavailable` and `rate_limited`: it was not proposed; `result_unknown`: it may have been, or may yet be, applied. What
     /// the records refuse is in the answer.
     pub async fn propose(&self, command: Arc<Command>) -> Result<Applied, Refusal> {
-        let (mut tickets, at_most) = self.queue(vec![command]).await?;
-        tickets.pop().expect("one command has one ticket").answer(at_most).await
+        let running = self.led_for(std::slice::from_ref(&command)).await?;
+        let (ticket, at_most) = (running.queue.push_one(command)?, running.propose_timeout);
+        drop(running);
+        ticket.answer(at_most).await
     }
 
     /// Has commands decided in this order, others perhaps between them. All or none are queued; each has its own answer,
@@ -322,10 +324,16 @@ impl Consensus {
     }
 
     async fn queue(&self, commands: Vec<Arc<Command>>) -> Result<(Vec<Ticket>, Duration), Refusal> {
-        let running = self.running()?;
-        running.judge_level(&commands)?;
-        has_leader(&running).await?;
+        let running = self.led_for(&commands).await?;
         Ok((running.queue.push(commands)?, running.propose_timeout))
+    }
+
+    /// What runs, once somebody leads to whom these commands can be proposed.
+    async fn led_for(&self, commands: &[Arc<Command>]) -> Result<Arc<Running>, Refusal> {
+        let running = self.running()?;
+        running.judge_level(commands)?;
+        has_leader(&running).await?;
+        Ok(running)
     }
 
     /// Returns once the state applied here holds everything that was answered, anywhere, before this call.

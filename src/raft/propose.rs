@@ -26,7 +26,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use openraft::{errors::ClientWriteError, raft::ClientWriteResult};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, mpsc::error::TrySendError, oneshot, watch};
 
 use fair::{Bounds, Fair, Shares};
 use window::Window;
@@ -128,8 +128,25 @@ impl Queue {
         self.push_encoded(commands, encoded)
     }
 
+    /// The same for one.
+    pub fn push_one(&self, command: Arc<Command>) -> Result<Ticket, Refusal> {
+        let bytes = encoded(&command);
+        let place = self.reserve(std::slice::from_ref(&bytes))?.next().expect("there is a place for each");
+        let ticket = enqueue(place, command, bytes);
+        self.press();
+        Ok(ticket)
+    }
+
     /// Queues commands with their encodings, which have no version byte.
     pub fn push_encoded(&self, commands: Vec<Arc<Command>>, encoded: Vec<Bytes>) -> Result<Vec<Ticket>, Refusal> {
+        let placed = self.reserve(&encoded)?.zip(commands).zip(encoded);
+        let tickets = placed.map(|((place, command), bytes)| enqueue(place, command, bytes)).collect();
+        self.press();
+        Ok(tickets)
+    }
+
+    /// A place for each of these, or none.
+    fn reserve(&self, encoded: &[Bytes]) -> Result<mpsc::PermitIterator<'_, Item>, Refusal> {
         let bytes = encoded.iter().map(Bytes::len).sum::<usize>();
         if encoded.iter().any(|bytes| bytes.len() > limits::COMMAND_BYTES_MAX) {
             return Err(Refusal::new(Code::RequestTooLarge, "the command is larger than a log entry may be"));
@@ -137,27 +154,23 @@ impl Queue {
         // A single command passes an empty queue however large it is.
         let coming = self.waiting.coming_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = coming == 0 || coming + bytes <= limits::PROPOSE_INTAKE_BYTES_MAX;
-        let room = if fits { self.items.try_reserve_many(commands.len()) } else { Err(full()) };
-        let room = room.map_err(|error| {
+        let room = if fits { self.items.try_reserve_many(encoded.len()) } else { Err(TrySendError::Full(())) };
+        room.map_err(|error| {
             self.waiting.coming_bytes.fetch_sub(bytes, Ordering::Relaxed);
             match error {
-                mpsc::error::TrySendError::Full(()) => too_much(),
-                mpsc::error::TrySendError::Closed(()) => unavailable("the node is stopping"),
+                TrySendError::Full(()) => too_much(),
+                TrySendError::Closed(()) => unavailable("the node is stopping"),
             }
-        })?;
-        let queue = |((command, bytes), room): ((Arc<Command>, Bytes), mpsc::Permit<'_, Item>)| {
-            let (sender, answer) = oneshot::channel();
-            let state = Arc::new(AtomicU8::new(QUEUED));
-            room.send(Item::Command(Queued { command, bytes, state: Arc::clone(&state), answer: sender }));
-            Ticket { state, answer }
-        };
-        let tickets = commands.into_iter().zip(encoded).zip(room).map(queue).collect();
-        if coming + bytes > limits::PROPOSE_INTAKE_BYTES_MAX / 2
+        })
+    }
+
+    /// Has what is coming taken in at once, where that is much.
+    fn press(&self) {
+        if self.waiting.coming_bytes.load(Ordering::Relaxed) > limits::PROPOSE_INTAKE_BYTES_MAX / 2
             || self.items.capacity() < limits::PROPOSE_INTAKE_MAX / 2
         {
             self.waiting.pressed.notify_one();
         }
-        Ok(tickets)
     }
 
     /// What waits: commands and ticks, and their bytes.
@@ -179,6 +192,13 @@ impl Queue {
     }
 }
 
+fn enqueue(place: mpsc::Permit<'_, Item>, command: Arc<Command>, bytes: Bytes) -> Ticket {
+    let (sender, answer) = oneshot::channel();
+    let state = Arc::new(AtomicU8::new(QUEUED));
+    place.send(Item::Command(Queued { command, bytes, state: Arc::clone(&state), answer: sender }));
+    Ticket { state, answer }
+}
+
 /// A command without its version byte.
 fn encoded(command: &Command) -> Bytes {
     let mut bytes = Vec::with_capacity(limits::COMMAND_BYTES_USUAL);
@@ -192,13 +212,6 @@ fn encoded(command: &Command) -> Bytes {
 fn too_much() -> Refusal {
     Refusal::new(Code::RateLimited, "too much waits to be proposed; the command was not")
         .retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS)
-}
-
-fn full<T>() -> mpsc::error::TrySendError<T>
-where
-    T: Default,
-{
-    mpsc::error::TrySendError::Full(T::default())
 }
 
 /// The callers of one entry.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     id::Time,
     records::{answer::Applied, command::Command},
-    refusal::Refusal,
+    refusal::{Code, Refusal},
 };
 
 /// The replicated log, as the service uses it. What is proposed outlives its caller: dropping a future stops the waiting
@@ -13,6 +13,14 @@ use crate::{
 pub trait Log: Send + Sync + 'static {
     /// Proposes commands in this order and waits until each is applied.
     fn propose(&self, commands: Vec<Arc<Command>>) -> impl Future<Output = Vec<Result<Applied, Refusal>>> + Send;
+
+    /// The same for one command, which is what nearly every call has.
+    fn propose_one(&self, command: Arc<Command>) -> impl Future<Output = Result<Applied, Refusal>> + Send {
+        async {
+            let answer = self.propose(vec![command]).await.pop();
+            answer.unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the log gave no answer")))
+        }
+    }
 
     /// Waits until the local state shows every command that was acknowledged before this call. Answers the cluster time
     /// then.

@@ -1,16 +1,19 @@
 //! From names to what is proposed: keyed hashes and digests under a tenant's index key, downstream keys, sealed fields.
 //! Nothing is hashed under a key whose entry isn't applied.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 use hmac::{Hmac, KeyInit, Mac};
+use parking_lot::Mutex;
 use sha2::Sha256;
 
 use super::request::{self, Headers, Labels};
 use crate::{
     fingerprint::Fingerprint,
     id::{self, Fence, KeyedHash, Operation, RecordId, Tenant, Time},
+    limits,
     records::{
         codec::{self, Blob},
         command::{Fingerprints, KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
@@ -30,6 +33,8 @@ pub(super) struct Names {
     /// Under the cluster's secret behind downstream keys.
     downstream: KeyedMac,
     cipher: Arc<Cipher>,
+    /// Hashes of the operations that were named lately: a tenant has few, and every call names one.
+    operations: Mutex<HashMap<Operation, KeyedHash, RandomState>>,
 }
 
 fn mac(secret: &[u8]) -> KeyedMac {
@@ -47,7 +52,7 @@ fn subject(record: &RecordRef) -> Subject {
 impl Names {
     pub fn of(tenant: Tenant, index_key: &[u8], downstream_secret: &[u8], cipher: Arc<Cipher>) -> Self {
         let index_key = if planted!(TenantLeftOut) { b"of all tenants" } else { index_key };
-        Self { tenant, mac: mac(index_key), downstream: mac(downstream_secret), cipher }
+        Self { tenant, mac: mac(index_key), downstream: mac(downstream_secret), cipher, operations: Mutex::default() }
     }
 
     /// What seals what stands in no record.
@@ -69,9 +74,18 @@ impl Names {
 
     /// Keyed hash of an operation.
     pub fn operation(&self, operation: &Operation) -> KeyedHash {
+        if let Some(hash) = self.operations.lock().get(operation) {
+            return *hash;
+        }
         let mut joined = Vec::with_capacity(operation.as_str().len() + 4);
         id::join(&mut joined, operation.as_str().as_bytes());
-        self.hash(b"op", &joined)
+        let hash = self.hash(b"op", &joined);
+        let mut known = self.operations.lock();
+        if known.len() >= limits::OPERATION_HASHES_KEPT_MAX {
+            known.clear();
+        }
+        known.insert(operation.clone(), hash);
+        hash
     }
 
     /// Where a record stands, and its joined identity.
@@ -265,6 +279,18 @@ mod tests {
     fn base32_is_that_of_rfc_4648() {
         assert_eq!(base32(b"fooba"), "mzxw6ytb");
         assert_eq!(base32(&[0xff; 25]), "7".repeat(40));
+    }
+
+    #[test]
+    fn hashes_of_operations_are_remembered_within_a_bound_and_never_mixed_up() {
+        let names = || Names::of(Tenant::parse("acme").unwrap(), &[3; 32], &[7; 32], Arc::new(Cipher::null()));
+        let used = names();
+        for number in 0..3 * limits::OPERATION_HASHES_KEPT_MAX {
+            for operation in [number, number / 2].map(|number| Operation::parse(&format!("op-{number}")).unwrap()) {
+                assert_eq!(used.operation(&operation), names().operation(&operation));
+            }
+            assert!(used.operations.lock().len() <= limits::OPERATION_HASHES_KEPT_MAX);
+        }
     }
 
     #[test]

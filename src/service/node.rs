@@ -193,9 +193,8 @@ impl<L: Log> Service<L> {
     }
 
     /// Proposes one command.
-    pub(super) async fn propose(&self, command: Command) -> Result<Applied, Refusal> {
-        let mut answers = self.log.propose(vec![Arc::new(command)]).await;
-        answers.pop().unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the log gave no answer")))
+    pub(super) fn propose(&self, command: Command) -> impl Future<Output = Result<Applied, Refusal>> + Send {
+        self.log.propose_one(Arc::new(command))
     }
 
     /// Proposes one command in the name of a caller: it counts only if the caller's token does, where it is applied.

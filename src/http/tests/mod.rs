@@ -114,7 +114,7 @@ impl Server {
         let (stop, stopping) = watch::channel(false);
         let calls = Arc::new(Scripted::default());
         let door = Door { calls: calls.clone(), auth: Arc::new(auth), stopping: stopping.clone() };
-        let clients = Clients::new(door, true).with_body_idle(body_idle);
+        let clients = Arc::new(Clients::new(door, true).with_body_idle(body_idle));
         let answer = move |request, _| clients.clone().answer(request);
         let served = tokio::spawn(serve(Box::new(listener), bounds, None, answer, stopping));
         let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect_lazy();
