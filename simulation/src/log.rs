@@ -15,7 +15,10 @@ use semel::{
     store::records::Observer,
 };
 
-use crate::history::{Micros, Watch};
+use crate::{
+    history::{Micros, Watch},
+    world::trace,
+};
 
 /// An entry, as it was applied first.
 #[derive(Clone, Debug)]
@@ -62,6 +65,7 @@ struct OfNode {
 
 impl Observer for OfNode {
     fn applied(&self, entry: &Entry, answers: &[Applied], position: Position) {
+        trace::note(self.node, "apply", position.0, &entry.time.0.to_le_bytes());
         self.log.applied(self.node, entry, answers, position.0);
     }
 }

@@ -12,7 +12,7 @@ mod operator;
 mod plain;
 mod releases;
 mod restores;
-mod trace;
+pub mod trace;
 mod watched;
 mod wounds;
 
@@ -447,6 +447,7 @@ impl<'a> Run<'a> {
         let mut seen: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (id, records) in self.applied() {
             let (index, digest) = digest(&records);
+            trace::note(id, "state", index, &digest.to_le_bytes());
             let (other, twin) = *seen.entry(index).or_insert((id, digest));
             if twin != digest {
                 return Err(("replicas", format!("n{id} and n{other} differ at entry {index}")));

@@ -1,5 +1,5 @@
-//! What happened, in order, as one hash: every delivered message, every disk operation, every fault. Two runs of one seed
-//! must agree in it.
+//! What happened, in order, as one hash: every delivered message, every disk operation, every entry applied, the states that
+//! are compared, every fault. Two runs of one seed must agree in it.
 
 use std::cell::RefCell;
 
