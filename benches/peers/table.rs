@@ -19,9 +19,11 @@ pub struct Table {
     rows: Vec<Row>,
 }
 
+/// The median: of an even number the mean of the two in the middle, or two rounds would tell only the one that flatters.
 fn middle(mut values: Vec<f64>) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+    let at = |place: usize| values.get(place).copied().unwrap_or(f64::NAN);
+    at(values.len().saturating_sub(1) / 2).midpoint(at(values.len() / 2))
 }
 
 impl Row {
