@@ -263,7 +263,7 @@ impl LogStore {
     pub async fn keep_purged(&self) -> io::Result<()> {
         let Some(purged) = self.purged() else { return Ok(()) };
         let (told, kept) = oneshot::channel();
-        self.wal.room().await.map_err(io::Error::other)?;
+        self.wal.room().await.map_err(stop)?;
         // Whoever has given up waiting needs no word.
         self.wal.purge(purged_frame(&purged), move |written| drop(told.send(written)));
         kept.await.map_err(io::Error::other)?.map_err(stop)
@@ -406,7 +406,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.wal.room().await.map_err(io::Error::other)?;
+        self.wal.room().await.map_err(stop)?;
         if planted!(VoteNotSynced) {
             self.wal.save_vote_then(codec::encode_vote(vote), stop_if_failed);
             self.tail.lock().vote = Some(*vote);
@@ -423,7 +423,7 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: Send,
     {
         let entries = entries.into_iter().collect::<Vec<_>>();
-        self.wal.room().await.map_err(io::Error::other)?;
+        self.wal.room().await.map_err(stop)?;
         let frames: Vec<WalEntry> = entries.iter().map(frame).collect();
         let bytes: usize = frames.iter().map(|frame| frame.payload.len()).sum();
         let (epoch, next, last) = {
@@ -453,19 +453,19 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        self.wal.room().await.map_err(io::Error::other)?;
+        self.wal.room().await.map_err(stop)?;
         let truncated = self.tail.lock().truncate(last_log_id);
         if truncated.is_some() {
             let own = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
             self.wal.note_peer(roster::mark(own, Acknowledged { vote: None, log: truncated }), stop_if_failed);
-            self.wal.room().await.map_err(io::Error::other)?;
+            self.wal.room().await.map_err(stop)?;
         }
         self.wal.truncate_after(last_log_id.map(|id| id.index), stop_if_failed);
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.wal.room().await.map_err(io::Error::other)?;
+        self.wal.room().await.map_err(stop)?;
         let far = if planted!(PurgePastSnapshot) { self.progress.applied() } else { None };
         let log_id = LogId { index: far.unwrap_or(log_id.index), ..log_id };
         self.tail.lock().purge(log_id);

@@ -12,10 +12,12 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 
 use super::{
     Shared,
+    log_store::stop_if_failed,
     propose::unavailable,
     roster::{Peers, Roster},
     running::{Running, blocking},
@@ -225,6 +227,10 @@ pub(super) async fn watch(shared: Weak<Shared>) {
         tokio::time::sleep(Duration::from_millis(limits::SPACE_LOOK_MS)).await;
         let Some(shared) = shared.upgrade() else { return };
         let Some(running) = shared.running.load_full() else { continue };
+        // The log also writes by itself, seals and segments ahead of use: where that fails, no caller is there to be told.
+        if let Some(room) = running.wal.room().now_or_never() {
+            stop_if_failed(room);
+        }
         let room = &running.room;
         room.look().await;
         let is_full = room.is_full();

@@ -250,9 +250,7 @@ async fn a_log_that_was_begun_and_could_not_be_opened_is_gone_on_with_after_a_re
     let (disk, engines) = (FaultDisk::new(), Arc::new(MemoryEngines::default()));
     let consensus = start(&disk, &engines).await.unwrap();
     let node = Node { disk, engines, consensus };
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&said);
-    fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
+    let said = last_words();
     // The first look is whether a log lies there, the second is at the one that was just begun.
     node.disk.fail_on(Call::List, "wal", 1, Failure::Eio);
     assert!(node.form().await.is_err());
@@ -443,13 +441,19 @@ async fn another_nodes_directory_is_refused() {
     assert!(matches!(refused, StartError::Node { found: 1, expected: 2 }), "{refused}");
 }
 
+/// What nodes would have ended the process with, from now on.
+fn last_words() -> Arc<Mutex<Vec<String>>> {
+    let said = Arc::new(Mutex::new(Vec::new()));
+    let heard = Arc::clone(&said);
+    fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
+    said
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_sync_of_the_log_ends_the_node() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&said);
-    fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
+    let said = last_words();
     node.disk.fail_on(Call::Sync, "wal", 0, Failure::Eio);
     let refused = node.consensus.propose(claim(1)).await.unwrap_err();
     assert_eq!(refused.code, Code::ResultUnknown, "what was written may be found after a restart");
@@ -457,11 +461,19 @@ async fn a_failed_sync_of_the_log_ends_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_sync_of_a_seal_ends_the_node_although_nobody_waits_for_it() {
+    let node = Node::new().await;
+    let said = last_words();
+    // The entry's sync passes, and the seal behind it fails. Where an earlier seal comes between, the entry's does.
+    node.disk.fail_on(Call::Sync, "wal", 1, Failure::Eio);
+    let _ = node.consensus.propose(open_tenant()).await;
+    wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
     let node = Node::new().await;
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&said);
-    fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
+    let said = last_words();
     let shared = &node.consensus.shared;
     let roster = roster::Roster::new(Arc::clone(&shared.options.clock));
     let peer = codec::message::End { node_id: 2, disk_id: crate::id::DiskId([2; 16]) };
@@ -474,9 +486,7 @@ async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
 /// Whoever embeds a node may drop the runtime around it: that is no failure of the core, whichever of its tasks goes first.
 #[test]
 fn a_runtime_that_ends_around_a_node_ends_nothing_else() {
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&said);
-    fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
+    let said = last_words();
     for _ in 0..40 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         // A node that something still holds, as a call that is being answered does.
