@@ -353,6 +353,8 @@ pub const REPLACE_SEEN_MS: u64 = 10_000;
 pub const TRANSFER_AGAIN_MS: u64 = 400;
 /// Between two rounds in which a restarted node asks who vouches for it, ms.
 pub const VOUCH_MS: u64 = 200;
+/// How often such a node asks a member in one round, where their connection breaks.
+pub const VOUCH_TRIES_MAX: u32 = 4;
 /// How often a node that nobody vouches for says so, ms.
 pub const VOUCH_SAY_MS: u64 = 10_000;
 /// How many directories that were put aside are kept, the newest.

@@ -19,6 +19,7 @@ use super::{
         self,
         message::{Acknowledged, End, Founder, Hello, NodeState, Promise},
     },
+    peer::link::LinkError,
     restore,
     running::{Running, blocking, damaged},
     start::{Opened, StartError},
@@ -286,7 +287,7 @@ impl Shared {
             let to = End { node_id: node, disk_id: member.disk_id };
             let client = self.peers.book.member(cluster_id, End { node_id, disk_id }, to, &member.peer_addr);
             let (_, _, hello) = self.hello(node);
-            let (envelope, body) = client.hello(hello.encode()).await.ok()?;
+            let (envelope, body) = insisting(|| client.hello(hello.encode())).await?;
             let hello = Hello::decode(&body).ok()?;
             (envelope.from.node_id == node)
                 .then_some((node, Said { cluster_id: envelope.cluster_id, disk_id: envelope.from.disk_id, hello }))
@@ -315,6 +316,20 @@ impl Shared {
             _ => Ok(()),
         }
     }
+}
+
+/// Asks again at once where the member is there and its connection broke. It may be the only one that remembers what this disk has
+/// lost, and those that were away meanwhile would vouch without it. One that is down or silent holds nothing up any longer.
+async fn insisting<T, F: Future<Output = Result<T, LinkError>>>(ask: impl Fn() -> F) -> Option<T> {
+    let until = Instant::now() + Duration::from_millis(limits::PEER_ANSWER_MS);
+    for _ in 0..limits::VOUCH_TRIES_MAX {
+        match ask().await {
+            Ok(answer) => return Some(answer),
+            Err(LinkError::Broken { .. } | LinkError::Unsent { .. }) if Instant::now() < until => {}
+            Err(_) => break,
+        }
+    }
+    None
 }
 
 /// A member whose disk is not known.

@@ -175,3 +175,23 @@ fn who_has_only_promised_itself_vouches_for_a_restore_that_broke_off() {
     assert_eq!(with_log(1, 3).judge(&promised()), Verdict::Wait);
     assert_eq!(with_log(2, 2).judge(&promised()), Verdict::Wait);
 }
+
+#[tokio::test]
+async fn a_member_whose_answer_was_lost_is_asked_again_and_one_that_is_down_is_not() {
+    let lost = || LinkError::Broken { address: String::new(), reason: String::new() };
+    let source = || Arc::new(std::io::ErrorKind::ConnectionRefused.into());
+    let down = || LinkError::Unconnected { address: String::new(), source: source() };
+    let is_heard_after = async |failures: u32, failure: &dyn Fn() -> LinkError| {
+        let left = std::cell::Cell::new(failures);
+        let ask = || {
+            std::future::ready(left.get().checked_sub(1).map_or(Ok(()), |rest| {
+                left.set(rest);
+                Err(failure())
+            }))
+        };
+        insisting(ask).await.is_some()
+    };
+    assert!(is_heard_after(limits::VOUCH_TRIES_MAX - 1, &lost).await);
+    assert!(!is_heard_after(limits::VOUCH_TRIES_MAX, &lost).await);
+    assert!(!is_heard_after(1, &down).await);
+}
