@@ -19,8 +19,8 @@ impl Model {
     }
 
     pub(super) fn policy(&mut self, line: &Line) -> String {
-        let before = self.evidence_now(line);
         let level = (line.tenant().to_owned(), line.value("op").map(str::to_owned));
+        let (_, before) = self.windows_at(&level);
         let mut fields = self.overrides.get(&level).cloned().unwrap_or_default();
         for (name, value) in
             line.values.iter().filter(|(name, _)| !["tenant", "op", "at", "by"].contains(&name.as_str()))
@@ -31,16 +31,25 @@ impl Model {
             }
         }
         let old = self.overrides.insert(level.clone(), fields);
-        let (replay, evidence) =
-            (self.length(line, "replay_s", 86_400_000), self.length(line, "evidence_s", 2_592_000_000));
+        let (replay, evidence) = self.windows_at(&level);
         if evidence < replay {
             self.overrides.insert(level, old.unwrap_or_default());
             return "invalid_argument".into();
         }
-        if self.evidence_now(line) > before {
+        if evidence > before {
             self.raises.entry(level).or_default().push((self.now, before));
         }
         "ok".into()
+    }
+
+    /// The replay and the evidence window at a level: what an operation overrides does not count for its tenant.
+    fn windows_at(&self, level: &(String, Option<String>)) -> (i64, i64) {
+        let length = |name: &str, default| {
+            let levels = [level.clone(), (level.0.clone(), None)];
+            let text = levels.iter().find_map(|level| self.overrides.get(level)?.get(name));
+            text.map_or(default, |text| parse_ms(text).expect("a length"))
+        };
+        (length("replay_s", 86_400_000), length("evidence_s", 2_592_000_000))
     }
 
     pub(super) fn evidence_now(&self, line: &Line) -> i64 {
@@ -62,8 +71,8 @@ impl Model {
     pub(super) fn is_too_old(&self, line: &Line) -> bool {
         let Some(first_sent) = line.ms("first_sent") else { return false };
         let mut evidence = self.evidence_now(line);
-        let raises = self.raises.get(&(line.tenant().to_owned(), None)).into_iter().flatten();
-        for (at, before) in raises {
+        let levels = [None, Some(line.operation().to_owned())].map(|level| (line.tenant().to_owned(), level));
+        for (at, before) in levels.iter().filter_map(|level| self.raises.get(level)).flatten() {
             if first_sent < *at {
                 evidence = evidence.min(*before);
             }
