@@ -297,9 +297,8 @@ pub trait File: Send + Sync {
 }
 
 /// How many bytes there are before the zeros at the end. Those are most of what is looked through: a sector at a time.
-pub(crate) fn set_bytes(mut bytes: &[u8]) -> usize {
-    while let Some(before) = bytes.strip_suffix(&[0; 512]) {
-        bytes = before;
-    }
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+pub(crate) fn set_bytes(bytes: &[u8]) -> usize {
+    static ZEROS: [u8; 512] = [0; 512];
+    let zeros: usize = bytes.rchunks(ZEROS.len()).take_while(|sector| ZEROS.starts_with(sector)).map(<[u8]>::len).sum();
+    bytes[..bytes.len() - zeros].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }

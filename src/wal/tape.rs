@@ -44,18 +44,21 @@ impl<'f> Tape<'f> {
         let window_end = self.window_at + self.window.len() as u64;
         if offset < self.window_at || wanted_end > window_end {
             let length = (self.limit.saturating_sub(offset) as usize).min(bytes.max(self.chunk_bytes));
-            self.window.clear();
-            self.window.resize(length, 0);
-            self.window_at = offset;
+            // Where a read fails, the window is empty.
+            let mut window = std::mem::take(&mut self.window);
+            if window.len() < length {
+                window = vec![0; length];
+            }
             let mut done = 0;
             while done < length {
-                let read = self.file.read_at(&mut self.window[done..], offset + done as u64)?;
+                let read = self.file.read_at(&mut window[done..length], offset + done as u64)?;
                 if read == 0 {
                     break;
                 }
                 done += read;
             }
-            self.window.truncate(done);
+            window.truncate(done);
+            (self.window, self.window_at) = (window, offset);
         }
         let from = (offset - self.window_at) as usize;
         Ok(self.window.get(from..).unwrap_or_default())
