@@ -16,8 +16,9 @@ use http::{Request, Response};
 use hyper::{
     body::Incoming,
     client::conn::{TrySendError, http2},
+    rt::Executor,
 };
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::{
     sync::MutexGuard,
@@ -35,6 +36,26 @@ pub(super) fn is_untaken(error: &hyper::Error) -> bool {
     cause.is_some_and(|cause| {
         cause.is_remote() && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
     })
+}
+
+/// Runs the tasks of one connection so that no two are polled at once, on which [`is_untaken`] rests. Hyper asks whether the
+/// connection is ready right after it has queued a request: were a GOAWAY read between the two, the request would get its error
+/// although the other end may take it.
+#[derive(Clone, Default)]
+struct InTurn(Arc<Mutex<()>>);
+
+impl<F: Future + Send + 'static> Executor<F> for InTurn {
+    fn execute(&self, task: F) {
+        let turn = Arc::clone(&self.0);
+        tokio::spawn(async move {
+            let mut task = std::pin::pin!(task);
+            std::future::poll_fn(|context| {
+                let _turn = turn.lock();
+                task.as_mut().poll(context).map(drop)
+            })
+            .await;
+        });
+    }
 }
 
 /// The connections to one upstream.
@@ -79,7 +100,8 @@ impl Shared {
 
     /// Begins HTTP/2 on this stream, and returns with the first place once the other end has, too.
     pub async fn begin(&self, stream: Stream) -> Result<Place, String> {
-        let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
+        let tasks = InTurn::default();
+        let (sender, mut connection) = http2::Builder::new(tasks.clone())
             .timer(TokioTimer::new())
             .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::DOOR_HTTP2_CONNECTION_WINDOW_BYTES)
@@ -101,7 +123,7 @@ impl Shared {
         let allowed = Arc::new(AtomicUsize::new(connection.current_max_send_streams()));
         let heard = Arc::clone(&allowed);
         // Ends with its connection, which ends with its senders and their requests.
-        tokio::spawn(async move {
+        tasks.execute(async move {
             let polled = std::future::poll_fn(|context| {
                 let polled = std::pin::Pin::new(&mut connection).poll(context);
                 heard.store(connection.current_max_send_streams(), Ordering::Release);
