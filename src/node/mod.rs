@@ -170,8 +170,8 @@ pub struct Node {
     _lock: Box<dyn Lock>,
 }
 
-/// Tells the store when its node is dropped, stopped or not: a program that embeds a node outlives its directory.
-struct Kept(Arc<Records>);
+/// Tells consensus when its node is dropped, stopped or not: a program that embeds a node outlives its directory.
+struct Kept(Consensus);
 
 impl Drop for Kept {
     fn drop(&mut self) {
@@ -354,7 +354,7 @@ impl Node {
         ];
         others.extend(forming);
         Ok(Self {
-            _kept: Kept(consensus.records()),
+            _kept: Kept(consensus.clone()),
             consensus,
             stopping,
             ended,

@@ -482,6 +482,16 @@ impl Consensus {
         }
     }
 
+    /// Nobody looks after this node any more: it takes nothing on, and what fails from now on ends no process. Does not wait.
+    pub fn abandon(&self) {
+        self.shared.tasks.lock().iter().for_each(JoinHandle::abort);
+        self.shared.stopped.send_replace(true);
+        self.shared.records.abandon();
+        if let Some(running) = &*self.shared.running.load() {
+            running.abandon();
+        }
+    }
+
     fn running(&self) -> Result<Arc<Running>, Refusal> {
         self.shared.running.load_full().ok_or_else(|| match self.shared.state() {
             NodeState::Unvouched => unavailable("this node has started again, and waits for others to vouch for it"),

@@ -333,6 +333,13 @@ impl Running {
         }
         self.wal.closed().await;
     }
+
+    /// Ends what looks at the disk or writes to it by itself, without waiting for anything.
+    pub fn abandon(&self) {
+        self.stopping.store(true, Ordering::Release);
+        self.tasks.iter().for_each(JoinHandle::abort);
+        self.wal.abandon();
+    }
 }
 
 impl Drop for Running {

@@ -470,6 +470,19 @@ async fn a_failed_sync_of_a_seal_ends_the_node_although_nobody_waits_for_it() {
     wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
 }
 
+/// Whoever embeds a node may drop it, and remove its directory while what it began is still at work there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_abandoned_writes_nothing_and_ends_nothing() {
+    let node = Node::new().await;
+    node.consensus.propose(open_tenant()).await.unwrap();
+    let said = last_words();
+    node.consensus.abandon();
+    node.disk.fail_on(Call::Write, "wal", 0, Failure::Eio);
+    node.consensus.propose(claim(1)).await.unwrap_err();
+    node.consensus.shutdown().await;
+    assert_eq!(*said.lock(), [""; 0]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
     let node = Node::new().await;

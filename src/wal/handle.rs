@@ -359,6 +359,11 @@ impl Wal {
         }
     }
 
+    /// Ends the log without writing what was queued, and without waiting. Whatever fails later, calls get [`WalError::Closed`].
+    pub fn abandon(&self) {
+        self.owner.shared.fail(WalError::Closed);
+    }
+
     fn begin_end(&self) -> Vec<Worker> {
         self.owner.shared.close();
         std::mem::take(&mut *self.owner.workers.lock())
