@@ -238,8 +238,7 @@ impl Shared {
         let disk_id = self.promised(running, node_id, &addresses, Joins::AsNew).await?;
         running.add_learner(node_id, disk_id, addresses).await?;
         // Whoever asks next how it stands is to be told.
-        self.peers.roster.wanted.notify_one();
-        self.listen_for(node_id).await;
+        self.listen_for(node_id, disk_id).await;
         Ok(true)
     }
 
@@ -264,8 +263,8 @@ impl Shared {
         let Some(addresses) = addresses.or(known) else {
             return Err(wrong_state("no member has this id; add it, or say where it is"));
         };
-        if member.is_some() && !force {
-            self.listen_for(node_id).await;
+        if let Some(member) = member.as_ref().filter(|_| !force) {
+            self.listen_for(node_id, member.disk_id).await;
         }
         let seen = self
             .peers
@@ -306,11 +305,16 @@ impl Shared {
         running.is_told(node_id, changed)
     }
 
-    /// Waits for a word of a node, for as long as one in reach may take to say it. Who was cut off or started again a moment ago
-    /// has not heard the others yet: that says nothing of their disks.
-    async fn listen_for(&self, node_id: NodeId) {
-        let until = Instant::now() + REACHABLE_MIN;
-        while !self.peers.roster.is_reachable(node_id, REACHABLE_MIN) && Instant::now() < until {
+    /// Waits for a word of a node's disk, for as long as one in reach may take to say it. Who was cut off or started again a
+    /// moment ago has not heard the others yet, and nobody has heard a disk that came a moment ago: that doesn't make it a lost one.
+    async fn listen_for(&self, node_id: NodeId, disk_id: DiskId) {
+        let (roster, until) = (&self.peers.roster, Instant::now() + REACHABLE_MIN);
+        let is_heard = || {
+            roster.is_reachable(node_id, REACHABLE_MIN)
+                && roster.heard(node_id).is_some_and(|heard| heard.disk_id == disk_id)
+        };
+        roster.wanted.notify_one();
+        while !is_heard() && Instant::now() < until {
             sleep(Duration::from_millis(limits::FORM_AGAIN_MS)).await;
         }
     }

@@ -34,8 +34,6 @@ pub(super) struct Standing {
     pub unvouched: Option<Unvouched>,
     /// Old quarantines were cleared away, since this node takes part.
     pub is_tidy: bool,
-    /// The disk whose place the present one has taken, by an operator's word to this process.
-    pub replaced: Option<DiskId>,
 }
 
 impl Options {
@@ -121,11 +119,7 @@ impl Shared {
             AskPromise::Grant { lineage_id, cluster_id, founders, replaces } => {
                 // An operator has said that whatever is here is put aside for the cluster's sake.
                 let aside = if replaces { self.put_aside_for(cluster_id, known).await } else { Ok(()) };
-                let granted = aside.and_then(|()| self.grant(lineage_id, cluster_id, founders, replaces));
-                if replaces && granted.is_ok() && known != DiskId::default() {
-                    self.standing.lock().replaced = Some(known);
-                }
-                granted
+                aside.and_then(|()| self.grant(lineage_id, cluster_id, founders, replaces))
             }
             AskPromise::Withdraw { cluster_id, disk_id } => self.withdraw(cluster_id, disk_id),
         };

@@ -6,6 +6,8 @@
 //! - Q1. Nothing is deleted: what was there lies in `quarantine-MS/`.
 //! - Q2. The new disk's promise is durable only after the old log is out of the way: a crash in between leaves a node that is
 //!   in no cluster, and waits for an operator.
+//! - Q3. A log of the cluster is put aside on another's word only where that names its disk. Who says it may lead no longer,
+//!   or have said it long ago: the disk that has come since may vote.
 
 use std::{
     path::{Path, PathBuf},
@@ -195,15 +197,20 @@ impl Shared {
         self.quarantine(identity, &membership).await;
     }
 
-    /// An operator has this node's contents put aside for a cluster that has known it by this disk.
+    /// An operator has this node's contents put aside for a cluster that has known it by this disk, or by none (Q3).
     pub(super) async fn put_aside_for(&self, cluster_id: ClusterId, known: DiskId) -> Result<(), String> {
         let _alone = self.forming.lock().await;
-        {
-            // What is asked twice may arrive late: by then the new disk has a log, and may vote.
-            let standing = self.standing.lock();
-            if !standing.is_waiting && standing.replaced == Some(known) {
-                return Ok(());
-            }
+        let (own_cluster, End { node_id, disk_id }) = self.ends();
+        let stands = matches!(self.state(), NodeState::Taking | NodeState::Unvouched) && own_cluster == cluster_id;
+        if stands && known == DiskId::default() {
+            // Who asks has seen the disk before leave, and not this one come.
+            return Ok(());
+        }
+        if stands && known != disk_id {
+            return Err(format!(
+                "node {node_id} has disk {disk_id}, not {known}: it was replaced meanwhile; \
+                 if that disk is one of a time before, start the node again and ask once more"
+            ));
         }
         if let Some(running) = self.running.load_full() {
             if running.identity.cluster_id == cluster_id && running.leadership.role().leading.is_some() {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     id::DiskId,
-    raft::codec::message::{AskPromise, Founder, NodeState, Promise, PromiseAnswer},
+    raft::codec::message::{AskPromise, End, Envelope, Founder, NodeState, PEER_VERSION, Promise, PromiseAnswer},
 };
 
 /// It may be on its way back into a cluster of several: that waits for nobody's word but theirs, and takes no part in this one.
@@ -128,7 +128,8 @@ async fn who_was_away_while_a_disk_was_replaced_follows_it_as_its_leader() {
     assert_eq!(cluster.node(away).status().leader_id, Some(replaced));
 }
 
-/// A leader that gave up on its question may still be heard, when the new disk votes already.
+/// A leader that gave up on its question, or leads no more, may still be heard when the new disk votes already: one that knew the
+/// disk before, or one that has seen that leave.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_word_of_a_replacement_does_not_take_the_new_disk() {
     let mut cluster = Cluster::new(3).await;
@@ -149,10 +150,35 @@ async fn a_late_word_of_a_replacement_does_not_take_the_new_disk() {
         founders: Vec::new(),
         replaces: true,
     };
-    let answer = cluster.node(id).shared.promise(late, lost).await;
-    assert_eq!(answer, PromiseAnswer::Granted { disk_id: new, is_new: false });
-    // It votes already, and may not have heard so.
-    wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+    for is_started_again in [false, true] {
+        if is_started_again {
+            cluster.member(id).kill(true).await;
+            cluster.member(id).start().await;
+        }
+        let answer = cluster.node(id).shared.promise(late.clone(), DiskId::default()).await;
+        assert_eq!(answer, PromiseAnswer::Granted { disk_id: new, is_new: false });
+        let answer = cluster.node(id).shared.promise(late.clone(), lost).await;
+        assert!(matches!(answer, PromiseAnswer::Refused { .. }), "{answer:?}");
+        // It votes already, and may not have heard so.
+        wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+        assert_eq!(cluster.node(id).status().disk_id, Some(new));
+    }
+}
+
+/// What the leader has heard last of the node may be the word of the disk before.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_came_a_moment_ago_is_not_taken_for_a_lost_one() {
+    let cluster = Cluster::new(3).await;
+    cluster.claim(1).await;
+    let (leader, id) = (cluster.leader().await.clone(), cluster.follower().await.status().node_id);
+    let (shared, disk) = (&leader.shared, cluster.node(id).status().disk_id);
+    let (cluster_id, from, hello) = cluster.node(id).shared.hello(leader.status().node_id);
+    let from = End { disk_id: DiskId([0xd1; 16]), ..from };
+    let envelope = Envelope { version: PEER_VERSION, cluster_id, from, to: shared.ends().1 };
+    shared.peers.roster.note(shared.options.clock.monotonic(), &envelope, hello);
+    let refused = leader.replace(id, None, false, BY, AT_MOST).await.unwrap_err();
+    assert!(refused.detail.contains("seen within the last 10 s"), "{refused}");
+    assert_eq!(cluster.node(id).status().disk_id, disk);
 }
 
 /// It asks whoever it knows. The one who leads may have been no member when it noted them.
