@@ -68,6 +68,12 @@ enum Child {
         #[arg(long, value_parser = planted::named)]
         bug: Option<Bug>,
     },
+    /// Runs seeds with three nodes, one after the other, and tells how much faster than real time that is.
+    Speed {
+        /// How many seeds.
+        #[arg(long, value_name = "N", default_value_t = 48)]
+        seeds: u64,
+    },
     /// Plants bugs in the product, one after the other, and runs seeds until a check catches each: prints the table.
     #[cfg(feature = "planted")]
     Planted {
@@ -118,6 +124,7 @@ fn run(arguments: Arguments) -> Result<bool, NoOptions> {
             let plan = planted::Plan { from, seeds_max: seeds, only: bug, story, shrinks: shrink };
             return Ok(planted::run(&children(jobs.or(arguments.jobs)), plan));
         }
+        Some(Child::Speed { seeds }) => return Ok(parent::speed(&children(Some(1)), seeds)),
         None => {}
     }
     let children = children(arguments.jobs);

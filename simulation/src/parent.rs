@@ -227,6 +227,19 @@ pub fn run(children: &Children, plan: Plan, known: &[Options]) -> bool {
     total.failed.is_empty() && never.is_empty()
 }
 
+/// Runs the first so many seeds with three nodes, and tells simulated time by real time: faults, starts and checks included. True if
+/// all held.
+pub fn speed(children: &Children, seeds: u64) -> bool {
+    let (mut total, started) = (Total::default(), Instant::now());
+    each(children, (1..=seeds).map(|seed| Options { nodes: 3, ..Options::draw(seed) }), |options, report| {
+        total.add(options, &report);
+        show_failure(options, &report);
+        true
+    });
+    progress(&total, started.elapsed());
+    total.failed.is_empty()
+}
+
 /// The check that comes before all others: the same seed, twice, in two processes, is the same run.
 fn same_twice(children: &Children, from: u64, sample: u64) -> bool {
     let drawn = || (0..sample).map(|at| Options::draw(from.saturating_add(at * TWICE_ONE_IN)));

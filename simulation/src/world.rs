@@ -25,6 +25,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use rand::{Rng, seq::IndexedRandom};
 use semel::{
     client::Client,
@@ -62,20 +63,23 @@ const FORM_MS: u64 = 30_000;
 const LIVENESS_MS: u64 = 30_000;
 /// How many nodes may still join.
 const SPARE_NODES: u64 = 2;
-/// On how many hosts the clients with the library run.
+/// On how many hosts the clients with the library run: [`OUTSIDE`] and [`CALLERS`].
 const CALLER_HOSTS: u16 = 2;
 /// One in so many of them can't follow the leader.
 const GATED_EVERY: u16 = 4;
-/// The host of the operator and of the clients without a library.
+/// The host of the operator, of the clients without a library, and of half of those with it.
 const OUTSIDE: &str = "outside";
+/// The host of the other half, which may be paused.
+const CALLERS: &str = "callers";
 /// How many clients without a library there are.
 const PLAIN_CLIENTS: u64 = 2;
 /// How long clients go on after the heal, ms.
 const HEALED_MS: u64 = 3_000;
 /// How often the replicas are compared, ms.
 const COMPARE_MS: u64 = 2_000;
-/// In steps of how many ms time may go on: messages arrive between two of them, timers whenever they are due.
-const TICKS_MS: [u64; 4] = [1, 2, 2, 5];
+/// In steps of how many ms time may go on: messages arrive between two of them, timers whenever they are due. A run in the finest
+/// takes three times as long as one in steps of 5 ms. Each divides the periods at which the harness looks.
+const TICKS_MS: [u64; 8] = [1, 2, 2, 5, 5, 5, 5, 10];
 
 /// What a task panicked with first.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
@@ -221,6 +225,11 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
     Ok(())
 }
 
+/// Runs it as a task of its own.
+async fn apart(work: impl Future<Output = turmoil::Result> + 'static) -> turmoil::Result {
+    tokio::task::spawn_local(work).await?
+}
+
 /// What the clients without a library have in common.
 #[derive(Clone, Default)]
 struct Clients {
@@ -293,7 +302,6 @@ impl<'a> Run<'a> {
         let founding = slots[..founders as usize].to_vec();
         let operator = operate(net, founding, Rc::clone(&phase), Rc::clone(&asked), Rc::clone(&shelf));
         let plain = Clients::default();
-        let mut others = vec![OUTSIDE.to_owned()];
         let mut scripts = Vec::new();
         for number in 0..PLAIN_CLIENTS {
             let client = Plain {
@@ -307,25 +315,18 @@ impl<'a> Run<'a> {
             };
             scripts.push(run_plain(client, Rc::clone(&phase), plain.clone()));
         }
-        sim.client(OUTSIDE, async move {
-            let scripts: Vec<_> = scripts.into_iter().map(tokio::task::spawn_local).collect();
-            operator.await?;
-            for script in scripts {
-                script.await??;
-            }
-            Ok(())
-        });
         let callers = Callers {
             setting: Rc::new(setting(options, &fired, watch, &links, &phase)),
             running: Rc::new(Cell::new(CALLER_HOSTS)),
             shelf: Rc::clone(&shelf),
         };
-        for host in 0..CALLER_HOSTS {
-            let name = format!("callers{host}");
-            sim.client(name.as_str(), run_callers(callers.clone(), host, Rc::clone(&phase)));
-            others.push(name);
-        }
-        let faults = Faults::new(options, &slots, others, links, (fired, Rc::clone(&shelf), log.clone()));
+        sim.client(CALLERS, run_callers(callers.clone(), 0, Rc::clone(&phase)));
+        let beside = run_callers(callers.clone(), 1, Rc::clone(&phase));
+        sim.client(OUTSIDE, async move {
+            let scripts = try_join_all(scripts.into_iter().map(apart));
+            tokio::try_join!(apart(operator), apart(beside), scripts).map(drop)
+        });
+        let faults = Faults::new(options, &slots, links, (fired, Rc::clone(&shelf), log.clone()));
         let watched = Watched::default();
         Self { options, sim, slots, faults, phase, asked, plain, callers, log, watched, shelf }
     }

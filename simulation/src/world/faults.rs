@@ -14,6 +14,7 @@ use semel::disk::{
 use turmoil::Sim;
 
 use super::{
+    CALLERS, OUTSIDE,
     disk::{SimDisk, Trap},
     host::{Slot, name},
     members::{Duty, Members},
@@ -45,7 +46,7 @@ pub(super) enum Undo {
     /// A node goes on that has stood still since then.
     Resume(u64, u64),
     /// Clients go on.
-    ResumeClients(String),
+    ResumeClients,
     /// A host's tasks get enough time.
     Feed(u64),
     /// A node starts again.
@@ -91,8 +92,6 @@ pub struct Faults {
     due: Vec<Due>,
     pub(super) undo: BinaryHeap<Reverse<(u64, Undo)>>,
     latency_max: Duration,
-    /// Clients' hosts, which partitions also cut off.
-    others: Vec<String>,
     /// Nodes that are down, to be started again.
     pub(super) down: Vec<u64>,
     /// Crashes that wait for an answer, and until when at most.
@@ -112,7 +111,6 @@ impl Faults {
     pub fn new(
         options: &Options,
         slots: &[Rc<Slot>],
-        others: Vec<String>,
         links: Arc<Links>,
         (fired, shelf, log): (Fired, Rc<Shelf>, Log),
     ) -> Self {
@@ -124,7 +122,6 @@ impl Faults {
             due: Vec::new(),
             undo: BinaryHeap::new(),
             latency_max: Duration::from_millis(options.latency_max_ms.max(1)),
-            others,
             down: Vec::new(),
             lurking: Vec::new(),
             answered: 0,
@@ -295,15 +292,10 @@ impl Faults {
             FaultKind::NodePause => self.pause(sim, now),
             FaultKind::ClientPause => {
                 // What its clients say is held, and what they would hear.
-                let Some(host) =
-                    self.others.iter().filter(|host| host.starts_with("callers")).choose(&mut self.rng).cloned()
-                else {
-                    return false;
-                };
                 for node in self.members.ids() {
-                    sim.hold(host.as_str(), name(node));
+                    sim.hold(CALLERS, name(node));
                 }
-                self.later(now, 500..=PAUSE_MS_MAX, Undo::ResumeClients(host));
+                self.later(now, 500..=PAUSE_MS_MAX, Undo::ResumeClients);
                 true
             }
             FaultKind::StarvedScheduler => {
@@ -403,9 +395,9 @@ impl Faults {
                     }
                 }
             }
-            Undo::ResumeClients(host) => {
+            Undo::ResumeClients => {
                 for slot in &self.slots {
-                    sim.release(host.as_str(), name(slot.id));
+                    sim.release(CALLERS, name(slot.id));
                 }
             }
             Undo::Feed(node) => self.links.starve(node, false),
@@ -561,7 +553,7 @@ impl Faults {
     }
 
     fn hosts(&self) -> Vec<String> {
-        self.slots.iter().map(|slot| name(slot.id)).chain(self.others.iter().cloned()).collect()
+        self.slots.iter().map(|slot| name(slot.id)).chain([OUTSIDE, CALLERS].map(str::to_owned)).collect()
     }
 }
 
