@@ -194,21 +194,25 @@ impl Shared {
         Ok((running.applied().unwrap_or(0), running.applied_time()))
     }
 
-    /// Has a node promise itself to this cluster. Answers its disk. One that takes the place of a voter's disk is told the
-    /// members, whom it asks until it votes itself: this leader may not be there to see to it.
+    /// Has a node promise itself to this cluster. Answers its disk. It gives up no disk but the one that `to` names, which was
+    /// judged to be lost. One that takes the place of a voter's disk is told the members, whom it asks until it votes itself: this
+    /// leader may not be there to see to it.
     async fn promised(
         &self,
         running: &Running,
-        node_id: NodeId,
+        to: End,
         addresses: &Addresses,
         joins: Joins,
     ) -> Result<DiskId, Refusal> {
-        let identity = running.identity;
+        // It has waited for its turn, and listened: the next leader may have done all of it meanwhile.
+        if running.leadership.role().leading.is_none() {
+            return Err(unavailable("this node does not lead any more"));
+        }
+        let (identity, node_id) = (running.identity, to.node_id);
         let from = End { node_id: identity.node_id, disk_id: identity.disk_id };
-        let to = End { node_id, disk_id: DiskId::default() };
-        let mut client = self.peers.book.member(identity.cluster_id, from, to, &addresses.peer);
-        // Whose place it is to take: what arrives late must not take the place of another.
-        client.to.disk_id = running.member(node_id).map(|member| member.disk_id).unwrap_or_default();
+        let unknown = End { node_id, ..End::default() };
+        let mut client = self.peers.book.member(identity.cluster_id, from, unknown, &addresses.peer);
+        client.to = to;
         let (lineage_id, cluster_id) = (identity.lineage_id, identity.cluster_id);
         let founders = if joins == Joins::ForVoter { known(&running.membership()) } else { Vec::new() };
         let ask = AskPromise::Grant { lineage_id, cluster_id, founders, replaces: joins != Joins::AsNew };
@@ -235,7 +239,7 @@ impl Shared {
         if running.members().len() >= limits::MEMBERS_MAX {
             return Err(wrong_state("the cluster has as many members as it may"));
         }
-        let disk_id = self.promised(running, node_id, &addresses, Joins::AsNew).await?;
+        let disk_id = self.promised(running, End { node_id, ..End::default() }, &addresses, Joins::AsNew).await?;
         running.add_learner(node_id, disk_id, addresses).await?;
         // Whoever asks next how it stands is to be told.
         self.listen_for(node_id, disk_id).await;
@@ -295,9 +299,10 @@ impl Shared {
             self.peers.roster.heard(node_id).is_some_and(|heard| heard.hello.healing == Some(DiskId::default()));
         let votes = member.is_none() || was_to_vote || running.voters().contains(&node_id);
         let joins = if votes { Joins::ForVoter } else { Joins::ForLearner };
-        let new = self.promised(running, node_id, &addresses, joins).await?;
+        let old = member.map(|member| member.disk_id);
+        let new = self.promised(running, End { node_id, disk_id: old.unwrap_or_default() }, &addresses, joins).await?;
         running.replaced.lock().insert(node_id, new);
-        let changed = running.heal(node_id, member.map(|member| member.disk_id), new, addresses, until).await;
+        let changed = running.heal(node_id, old, new, addresses, until).await;
         let changed = match changed {
             Ok(_) if votes => running.promote(node_id, until).await.map(|_| true),
             changed => changed,

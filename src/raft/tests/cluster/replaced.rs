@@ -3,7 +3,9 @@
 use super::*;
 use crate::{
     id::DiskId,
-    raft::codec::message::{AskPromise, End, Envelope, Founder, NodeState, PEER_VERSION, Promise, PromiseAnswer},
+    raft::codec::message::{
+        AskPromise, Change, End, Envelope, Founder, NodeState, PEER_VERSION, Promise, PromiseAnswer,
+    },
 };
 
 /// It may be on its way back into a cluster of several: that waits for nobody's word but theirs, and takes no part in this one.
@@ -163,6 +165,20 @@ async fn a_late_word_of_a_replacement_does_not_take_the_new_disk() {
         wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
         assert_eq!(cluster.node(id).status().disk_id, Some(new));
     }
+}
+
+/// A change waits for its turn at the leader, which may lead no more by then.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_does_not_lead_takes_no_disk_away() {
+    let cluster = Cluster::new(3).await;
+    cluster.claim(1).await;
+    let (leader, deposed) = (cluster.leader().await.status().node_id, cluster.follower().await.clone());
+    let node_id = cluster.live().map(|member| member.id).find(|id| ![leader, deposed.status().node_id].contains(id));
+    let node_id = node_id.unwrap();
+    let (disk, running) = (cluster.node(node_id).status().disk_id, deposed.shared.running.load_full().unwrap());
+    let change = Change::Replace { node_id, addresses: None, force: true };
+    let refused = deposed.shared.change_here(&running, change, BY, AT_MOST).await.unwrap_err();
+    assert_eq!((refused.code, cluster.node(node_id).status().disk_id), (Code::Unavailable, disk));
 }
 
 /// What the leader has heard last of the node may be the word of the disk before.
