@@ -445,11 +445,13 @@ impl<'a> Run<'a> {
             let detail = "has put its directory aside, although its disk has kept all that was synced";
             return Err(("aside", format!("n{} {detail}", slot.id)));
         }
-        let mut seen: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+        let mut seen: BTreeMap<Option<u64>, (u64, u64)> = BTreeMap::new();
         for (id, records) in self.applied() {
             let (index, digest) = digest(&records);
             trace::note(id, "state", index, &digest.to_le_bytes());
-            let (other, twin) = *seen.entry(index).or_insert((id, digest));
+            // Who has applied nothing stands at 0 too: the first entry brings the members.
+            let applied = (!records.mark().membership.is_empty()).then_some(index);
+            let (other, twin) = *seen.entry(applied).or_insert((id, digest));
             if twin != digest {
                 return Err(("replicas", format!("n{id} and n{other} differ at entry {index}")));
             }

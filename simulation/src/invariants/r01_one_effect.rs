@@ -42,12 +42,12 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
                     Some(first) => moment.kind != Kind::Granted && first <= moment.position,
                     None => moment.kind != Kind::Settled,
                 };
-                counts && pair[0].fence < moment.position && moment.position <= pair[1].fence
+                counts && pair[0].fence <= moment.of && moment.position <= pair[1].fence
             });
             // A statement that was false: the effect of the owner before it came after it.
-            let was_false = moments.iter().any(|moment| {
-                moment.kind != Kind::Settled && pair[0].fence < moment.position && moment.seen < pair[0].at
-            });
+            let was_false = moments
+                .iter()
+                .any(|moment| moment.kind != Kind::Settled && pair[0].fence <= moment.of && moment.seen < pair[0].at);
             if !may_repeat && (!cleared || was_false) && !evidence.doubt_was_ended() {
                 let detail = format!(
                     "two effects, under fence {} at {} µs and under fence {} at {} µs, and nobody stated truly in \
@@ -69,6 +69,8 @@ type Clear = BTreeMap<Name, Vec<Moment>>;
 /// From this position on an effect is permitted anew.
 struct Moment {
     position: u64,
+    /// The last fence that it speaks of. A statement that is sent again is answered again, and says nothing of who has come since.
+    of: u64,
     /// The simulated time.
     seen: Micros,
     kind: Kind,
@@ -107,7 +109,15 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
             _ => None,
         };
         if let Some(kind) = kind {
-            clear.entry(name.clone()).or_default().push(Moment { position: applied.index.0, seen: step.seen, kind });
+            let position = applied.index.0;
+            let of = match command {
+                Command::Owner(owner) => owner.fence.0,
+                Command::Resolve(resolve) => resolve.version.0,
+                _ => position - 1,
+            };
+            // Of a record from a backup, it speaks of all that was lost as well.
+            let of = evidence.restores.range(..position).next_back().map_or(of, |(first, _)| of.max(*first));
+            clear.entry(name.clone()).or_default().push(Moment { position, of, seen: step.seen, kind });
         }
     }
     (grants, clear)
@@ -184,6 +194,24 @@ mod tests {
         assert!(checked(&made).is_err());
         made.run(Command::DoubtEnded(semel::records::command::DoubtEnded { actor: made::sealed("ops") }));
         assert_eq!(checked(&made), Ok(()), "somebody knew better");
+    }
+
+    #[test]
+    fn a_verdict_that_is_sent_again_says_nothing_of_the_next_owner() {
+        let mut made = Made::new();
+        let name = made::name("a");
+        made.claim(made::claim(&name, 1, 1), &name).expect("it is new");
+        made.wait_ms(100_000);
+        made.resolve(&name, Verdict::NoEffect(()), 1);
+        let verdict = made.evidence.steps.last().expect("it was logged").commands[0].0.clone();
+        let second = made.claim(made::claim(&name, 2, 1), &name).expect("it is new again");
+        assert!(changed(&made.run((*verdict).clone())).is_some(), "it is answered as before");
+        made.wait_ms(1);
+        made.effect(&name, second);
+        made.release(&name, second);
+        let third = made.claim(made::claim(&name, 3, 1), &name).expect("it was released");
+        made.effect(&name, third);
+        assert_eq!(checked(&made), Ok(()));
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub(super) enum Undo {
 
 /// How often it is looked what a wound has come to, ms.
 const LOOK_MS: u64 = 500;
+/// One that was down counts as down until it has heard what the others acknowledged meanwhile, and has noted it, ms.
+const NOTED_MS: u64 = 2_000;
 
 /// What an operator asks of a node.
 #[derive(Clone, Debug)]
@@ -352,7 +354,9 @@ impl Faults {
         let node = if kind == FaultKind::OldDisk { self.wounds.old_of(now) } else { Some(self.node()) };
         let Some(node) = node.filter(|node| self.members.has(*node)) else { return false };
         // One that has forgotten and one that is down are two of those that the model has fail: of three it has one.
-        let failed = self.down.len() + 1;
+        let is_away = |slot: &&Rc<Slot>| self.down.contains(&slot.id) || now < slot.started_ms.get() + NOTED_MS;
+        let failed =
+            1 + self.slots.iter().filter(|slot| slot.id != node && slot.is_member.get()).filter(is_away).count();
         if kind == FaultKind::OldDisk && failed > self.members.ids().count() / 2 {
             return false;
         }

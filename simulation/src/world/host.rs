@@ -29,6 +29,7 @@ use tokio::{runtime, sync::Notify};
 use super::{
     clock::SimClock,
     disk::{SimDisk, Trap},
+    interpose,
     net::{Links, SimNet},
     trace,
 };
@@ -125,6 +126,8 @@ pub struct Slot {
     pub is_member: Cell<bool>,
     /// How often it has started.
     pub lives: Cell<u64>,
+    /// When it has started last, ms.
+    pub started_ms: Cell<u64>,
     /// The highest feature level that its release understands.
     pub release: Cell<u32>,
     /// How long it stood still, once it goes on.
@@ -191,6 +194,7 @@ impl Slot {
             is_old: Cell::default(),
             is_member: Cell::default(),
             lives: Cell::default(),
+            started_ms: Cell::default(),
             release: Cell::new(FEATURE_LEVEL),
             missed: Cell::default(),
             goes_on: Notify::new(),
@@ -312,6 +316,7 @@ impl Slot {
             feature_level: self.release.get(),
         };
         self.lives.set(self.lives.get() + 1);
+        self.started_ms.set(interpose::now() / 1_000_000);
         self.engines.begin_life(self.disk.borrow().clone());
         trace::tell(|| format!("n{} starts", self.id));
         tokio::task::spawn_local(Rc::clone(&self).miss());
