@@ -49,7 +49,9 @@ fn counted(name: &str, times: u64) -> Result<u64, String> {
 
 /// Instructions of one more run of a path: what starting takes is in both counts.
 fn each(name: &str) -> Result<u64, String> {
-    let (few, many) = (paths::TIMES, 3 * paths::TIMES);
+    // Making a log takes some ten thousand instructions more or fewer from one time to the next, and an append takes few.
+    let few = if name == "wal" { 32 * paths::TIMES } else { paths::TIMES };
+    let many = 3 * few;
     Ok(counted(name, many)?.saturating_sub(counted(name, few)?) / (many - few))
 }
 
