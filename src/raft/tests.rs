@@ -477,7 +477,8 @@ async fn a_node_that_was_abandoned_writes_nothing_and_ends_nothing() {
     node.consensus.propose(open_tenant()).await.unwrap();
     let said = last_words();
     node.consensus.abandon();
-    node.disk.fail_on(Call::Write, "wal", 0, Failure::Eio);
+    let wal = node.consensus.shared.running.load_full().unwrap().wal.clone();
+    assert!(matches!(wal.room().await, Err(crate::wal::WalError::Closed)), "no failure that comes later is told");
     node.consensus.propose(claim(1)).await.unwrap_err();
     node.consensus.shutdown().await;
     assert_eq!(*said.lock(), [""; 0]);
