@@ -77,8 +77,8 @@ const PLAIN_CLIENTS: u64 = 2;
 const HEALED_MS: u64 = 3_000;
 /// How often the replicas are compared, ms.
 const COMPARE_MS: u64 = 2_000;
-/// In steps of how many ms time may go on: messages arrive between two of them, timers whenever they are due. A run in the finest
-/// takes three times as long as one in steps of 5 ms. Each divides the periods at which the harness looks.
+/// In steps of how many ms time may go on: messages arrive between two of them, timers whenever they are due. Every step costs time
+/// on every host, so few runs take the finest. Each divides the periods at which the harness looks.
 const TICKS_MS: [u64; 8] = [1, 2, 2, 5, 5, 5, 5, 10];
 
 /// What a task panicked with first.

@@ -6,8 +6,8 @@
 //! - Q1. Nothing is deleted: what was there lies in `quarantine-MS/`.
 //! - Q2. The new disk's promise is durable only after the old log is out of the way: a crash in between leaves a node that is
 //!   in no cluster, and waits for an operator.
-//! - Q3. A log of the cluster is put aside on another's word only where that names its disk. Who says it may lead no longer,
-//!   or have said it long ago: the disk that has come since may vote.
+//! - Q3. A node that takes part, or waits to be vouched for, puts its log aside on its cluster's word only where that names its
+//!   disk. Who says it may lead no longer, or have said it long ago: the disk that has come since may vote.
 
 use std::{
     path::{Path, PathBuf},
