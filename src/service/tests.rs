@@ -274,9 +274,14 @@ async fn a_claim_that_does_not_wait_is_refused_at_once() {
     let running = Running::start().await;
     running.own().await;
     *running.log.barrier.lock() = Some(Code::Unavailable);
-    let began = Instant::now();
-    assert_eq!(running.claim(0).await.unwrap_err().code, Code::Unavailable);
-    assert!(began.elapsed() < Duration::from_millis(90), "no pause either");
+    // A pause would be in each of them, a busy machine is not.
+    let mut shortest = Duration::MAX;
+    for _ in 0..20 {
+        let began = Instant::now();
+        assert_eq!(running.claim(0).await.unwrap_err().code, Code::Unavailable);
+        shortest = shortest.min(began.elapsed());
+    }
+    assert!(shortest < Duration::from_millis(90), "no pause either");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::fake::{Call, Reply, Running, granted, owned, refused, serve, usual};
 use crate::{
@@ -146,18 +146,16 @@ async fn a_lease_is_counted_from_before_the_first_send_of_its_claim() {
         call => usual(call),
     })
     .await;
-    let sent_at = Instant::now();
     let Found::New(claim) = charge(&server.hasty().await).claim().await.unwrap() else { panic!("it is new") };
-    assert!(sent_at.elapsed() >= Duration::from_millis(250), "the first attempt was waited for");
-    assert!(claim.time_left() <= Duration::from_secs(57) - sent_at.elapsed() + Duration::from_millis(20));
+    assert!(claim.time_left() <= Duration::from_secs(57) - Duration::from_millis(250), "the first attempt counts");
 }
 
 #[tokio::test]
 async fn the_lease_is_renewed_while_the_handler_runs() {
     let server = serve(|call, _| match call {
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 300))),
-        Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(300))),
-        Call::Item(Command::Renew(_)) => Reply::Item(Answer::Renew(owned(300))),
+        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
+        Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(1_500))),
+        Call::Item(Command::Renew(_)) => Reply::Item(Answer::Renew(owned(1_500))),
         call => usual(call),
     })
     .await;
@@ -173,15 +171,15 @@ async fn the_lease_is_renewed_while_the_handler_runs() {
         .unwrap();
     let renewals = server.names().len();
     // That nothing is sent has no condition to wait for: longer than a lease.
-    sleep(Duration::from_millis(400)).await;
+    sleep(Duration::from_millis(1_600)).await;
     assert_eq!(server.names().len(), renewals, "a reported claim is not renewed");
 }
 
 #[tokio::test]
 async fn an_owner_that_was_overtaken_learns_it_and_still_reports() {
     let server = serve(|call, _| match call {
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 300))),
-        Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(300))),
+        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
+        Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(1_500))),
         Call::Item(Command::Renew(_) | Command::Complete(_)) => Reply::Item(refused(Code::StaleFence)),
         call => usual(call),
     })

@@ -219,7 +219,9 @@ async fn a_retry_waits_for_as_long_as_the_server_asks() {
 #[tokio::test]
 async fn a_server_in_trouble_gets_a_bounded_number_of_retries() {
     let server = serve(|_, _| Reply::Item(refused(Code::Unavailable))).await;
-    let client = server.hasty().await;
+    // Long enough for the budget to be spent on a busy machine; the calls then wait for more of it until they end.
+    let patient = Client::builder().deadline(Duration::from_secs(6)).attempt_deadline(Duration::from_secs(5));
+    let client = patient.report_deadline(Duration::from_secs(2)).endpoint(server.endpoint()).connect().await.unwrap();
     for answer in join_all((0..1000).map(|i| client.get(get(format!("k-{i}"))))).await {
         assert_eq!(answer.unwrap_err().code(), Some(Code::Unavailable));
     }

@@ -62,10 +62,9 @@ async fn a_log_without_room_keeps_a_part_for_what_must_be_written() {
     let disk = node.disk.clone();
     disk.set_capacity(None);
     wait_until("it goes on", || !node.consensus.disk_room().unwrap().is_full).await;
-    for key in [0, granted - 1] {
-        if granted > 0 {
-            assert!(is_in_progress(&node.claim(key).await), "{key}");
-        }
+    // None was, where the node found the disk full before the first claim.
+    for key in granted.checked_sub(1).into_iter().flat_map(|last| [0, last]) {
+        assert!(is_in_progress(&node.claim(key).await), "{key}");
     }
     fence(&node.claim(granted).await);
 }

@@ -18,7 +18,8 @@ fn a_disk_that_hangs_keeps_everyone_waiting_and_acknowledges_nothing() {
     append(0);
     assert_eq!(told.recv().unwrap(), (0, true));
     for call in [Call::Write, Call::Sync] {
-        disk.fail(call, 0, Failure::Hang);
+        // Of the segment in use: another thread may still be making the next one.
+        disk.fail_on(call, &path_of(1), 0, Failure::Hang);
         let next = wal.bounds().end;
         append(next);
         disk.wait_until_hanging();
