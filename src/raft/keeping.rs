@@ -54,7 +54,7 @@ impl Running {
                 Some(hello) => Keeping {
                     node_id,
                     is_reachable: roster.is_reachable(node_id, within),
-                    keys: hello.keys,
+                    keys: hello.keys.clone(),
                     position: hello.position,
                     erased: hello.erased,
                 },

@@ -85,7 +85,7 @@ pub(super) struct Heard {
     /// When, on this node's clock.
     pub at: Monotonic,
     pub disk_id: DiskId,
-    pub hello: Hello,
+    pub hello: Arc<Hello>,
 }
 
 #[derive(Default)]
@@ -134,7 +134,7 @@ impl Roster {
 
     /// Notes what a member has told, and when.
     pub fn note(&self, at: Monotonic, envelope: &Envelope, hello: Hello) {
-        let heard = Heard { at, disk_id: envelope.from.disk_id, hello };
+        let heard = Heard { at, disk_id: envelope.from.disk_id, hello: Arc::new(hello) };
         self.known.lock().heard.insert(envelope.from.node_id, heard);
     }
 

@@ -351,39 +351,37 @@ impl Drop for Running {
 
 /// Follows the core: who leads, and whether it still runs (C4).
 async fn watch_core(raft: Raft, wal: Wal, peers: Arc<Peers>, leadership: Arc<Leadership>, stopping: Arc<AtomicBool>) {
-    let mut metrics = raft.metrics();
+    // These change with roles and members; the core's other metrics with every message.
+    let mut roles = raft.server_metrics();
     loop {
-        let failed;
-        {
-            let seen = metrics.borrow_watched();
-            failed = seen.running_state.as_ref().err().map(ToString::to_string);
+        leadership.set_role({
+            let seen = roles.borrow_watched();
             let vote = &seen.vote;
             let leads = seen.state == ServerState::Leader && vote.committed && vote.leader_id.node_id == seen.id;
-            leadership.set_role(Role { leading: leads.then_some(vote.leader_id), leader: seen.current_leader });
+            Role { leading: leads.then_some(vote.leader_id), leader: seen.current_leader }
+        });
+        if roles.changed().await.is_err() {
+            break;
         }
-        if let Some(error) = failed
-            && !stopping.load(Ordering::Acquire)
-        {
-            // Where the log is damaged, a node of a cluster need not end: it heals.
-            match damaged(&wal).await {
-                Some(damage) => peers.report(damage),
-                None => fatal::end(format!("consensus has stopped: {error}")),
-            }
-            return leadership.set_role(Role::default());
-        }
-        if metrics.changed().await.is_err() {
-            leadership.set_role(Role::default());
-            if !stopping.load(Ordering::Acquire) {
-                // Only a panic ends the core's task without a word; or it was dropped, because the runtime around it ends:
-                // then this task is the next.
-                match raft.with_raft_state(|_| ()).await {
-                    Err(Fatal::Stopped) => tracing::warn!("the runtime ended around a node that was not shut down"),
-                    Err(error) => fatal::end(format!("consensus has stopped: {error}")),
-                    Ok(()) => fatal::end("consensus has stopped: it tells nothing any more"),
-                }
-            }
-            return;
-        }
+    }
+    leadership.set_role(Role::default());
+    if stopping.load(Ordering::Acquire) {
+        return;
+    }
+    let last_word = raft.metrics().borrow_watched().running_state.clone();
+    match last_word {
+        // Where the log is damaged, a node of a cluster need not end: it heals.
+        Err(error) => match damaged(&wal).await {
+            Some(damage) => peers.report(damage),
+            None => fatal::end(format!("consensus has stopped: {error}")),
+        },
+        // Only a panic ends the core's task without a word; or it was dropped, because the runtime around it ends: then this task
+        // is the next.
+        Ok(()) => match raft.with_raft_state(|_| ()).await {
+            Err(Fatal::Stopped) => tracing::warn!("the runtime ended around a node that was not shut down"),
+            Err(error) => fatal::end(format!("consensus has stopped: {error}")),
+            Ok(()) => fatal::end("consensus has stopped: it tells nothing any more"),
+        },
     }
 }
 

@@ -264,7 +264,7 @@ impl Running {
             disk_free_bytes: Some(hello.disk_free_bytes).filter(|bytes| *bytes != 0 || hello.disk_is_full),
             disk_is_full: hello.disk_is_full,
             records: hello.records,
-            admin: hello.admin_addr,
+            admin: hello.admin_addr.clone(),
         })
     }
 }
