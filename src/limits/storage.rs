@@ -53,8 +53,8 @@ pub const WAL_POINT_BYTES: u64 = 64 << 10;
 pub const SCRUB_STEP_BYTES: u64 = 1 << 20;
 /// Bytes that the scrub reads a second, about: little beside what a disk can do, and 100 GiB in under an hour.
 pub const SCRUB_BYTES_PER_S: u64 = 32 << 20;
-/// Bytes read from a segment at a time.
-pub const WAL_READ_CHUNK_BYTES: usize = 1 << 20;
+/// Bytes read from a segment at a time: they are still in the processor's cache when they are looked at.
+pub const WAL_READ_CHUNK_BYTES: usize = 128 << 10;
 /// Bytes of it that are searched for a frame at a time: the zeros at their end are passed over again for each frame in front.
 pub const WAL_SEARCHED_BYTES: usize = 8 << 10;
 /// Between two looks for room for the next segment, while there is none.

@@ -1,20 +1,24 @@
-//! The bytes of a file in memory. Most of a log's segment is zeros, and every crash copies a disk: so zeros at the end take no
-//! room, and copies share what neither has changed.
+//! The bytes of a file in memory. Most of a log's segment is zeros, what is written is both live and durable, and every crash copies
+//! a disk: so zeros take no room, and what was written is held once, by all who have it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use bytes::Bytes;
 
 use crate::disk::set_bytes;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Content {
-    /// Its beginning; zeros follow.
-    held: Arc<Vec<u8>>,
+    /// By where they begin. None is empty, and none overlaps another; between them are zeros.
+    pieces: Arc<BTreeMap<usize, Bytes>>,
     len: usize,
 }
 
 impl Content {
     pub fn of(bytes: &[u8]) -> Self {
-        Self { held: Arc::new(bytes[..set_bytes(bytes)].to_vec()), len: bytes.len() }
+        let set = Some(&bytes[..set_bytes(bytes)]).filter(|set| !set.is_empty());
+        let pieces = set.map(|set| (0, Bytes::copy_from_slice(set))).into_iter().collect();
+        Self { pieces: Arc::new(pieces), len: bytes.len() }
     }
 
     pub fn zeros(len: usize) -> Self {
@@ -27,28 +31,26 @@ impl Content {
 
     /// Cuts it, or adds zeros.
     pub fn resize(&mut self, len: usize) {
-        if len < self.held.len() {
-            Arc::make_mut(&mut self.held).truncate(len);
-        }
+        self.clear(len, len.max(self.len));
         self.len = len;
-    }
-
-    /// What is held of `from..to`.
-    fn held(&self, from: usize, to: usize) -> &[u8] {
-        self.held.get(from..to.min(self.held.len())).unwrap_or_default()
     }
 
     /// The bytes `from..to`, which it has.
     pub fn part(&self, from: usize, to: usize) -> Self {
-        Self { len: to - from, ..Self::of(self.held(from, to)) }
+        let pieces = self.within(from, to).map(|(at, piece, range)| (at, piece.slice(range))).collect();
+        Self { pieces: Arc::new(pieces), len: to - from }
     }
 
     /// Fills `buf` from `offset` on, as far as there are bytes: how many.
     pub fn read(&self, buf: &mut [u8], offset: usize) -> usize {
         let count = buf.len().min(self.len.saturating_sub(offset));
-        let held = self.held(offset, offset + count);
-        buf[..held.len()].copy_from_slice(held);
-        buf[held.len()..count].fill(0);
+        let mut filled = 0;
+        for (at, piece, range) in self.within(offset, offset + count) {
+            buf[filled..at].fill(0);
+            filled = at + range.len();
+            buf[at..filled].copy_from_slice(&piece[range]);
+        }
+        buf[filled..count].fill(0);
         count
     }
 
@@ -58,17 +60,37 @@ impl Content {
             return;
         }
         self.len = self.len.max(offset + data.len);
-        let held = Arc::make_mut(&mut self.held);
-        if !data.held.is_empty() {
-            held.resize(held.len().max(offset + data.held.len()), 0);
-        }
-        data.read(held.get_mut(offset..).unwrap_or_default(), 0);
+        self.clear(offset, offset + data.len);
+        Arc::make_mut(&mut self.pieces).extend(data.pieces.iter().map(|(at, piece)| (offset + at, piece.clone())));
     }
 
     pub fn to_vec(&self) -> Vec<u8> {
-        let mut bytes = self.held.to_vec();
-        bytes.resize(self.len, 0);
+        let mut bytes = vec![0; self.len];
+        self.read(&mut bytes, 0);
         bytes
+    }
+
+    /// The pieces that reach into `from..to`: how far behind `from`, and with which of their bytes.
+    fn within(&self, from: usize, to: usize) -> impl Iterator<Item = (usize, &Bytes, Range<usize>)> {
+        let first = self.pieces.range(..from).next_back().map_or(from, |(at, _)| *at);
+        self.pieces.range(first..to).filter_map(move |(at, piece)| {
+            let (start, end) = (from.max(*at), to.min(at + piece.len()));
+            (start < end).then(|| (start - from, piece, start - at..end - at))
+        })
+    }
+
+    /// Zeros in `from..to`.
+    fn clear(&mut self, from: usize, to: usize) {
+        let pieces = Arc::make_mut(&mut self.pieces);
+        for edge in [from, to] {
+            if let Some((at, piece)) = pieces.range_mut(..edge).next_back()
+                && at + piece.len() > edge
+            {
+                let behind = piece.split_off(edge - at);
+                pieces.insert(edge, behind);
+            }
+        }
+        pieces.extract_if(from..to, |_, _| true).for_each(drop);
     }
 }
 
