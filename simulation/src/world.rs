@@ -447,10 +447,9 @@ impl<'a> Run<'a> {
         }
         let mut seen: BTreeMap<Option<u64>, (u64, u64)> = BTreeMap::new();
         for (id, records) in self.applied() {
-            let (index, digest) = digest(&records);
+            let (applied, digest) = digest(&records);
+            let index = applied.unwrap_or(0);
             trace::note(id, "state", index, &digest.to_le_bytes());
-            // Who has applied nothing stands at 0 too: the first entry brings the members.
-            let applied = (!records.mark().membership.is_empty()).then_some(index);
             let (other, twin) = *seen.entry(applied).or_insert((id, digest));
             if twin != digest {
                 return Err(("replicas", format!("n{id} and n{other} differ at entry {index}")));
@@ -489,11 +488,12 @@ impl<'a> Run<'a> {
 }
 
 /// All that a replica has applied and holds durably, with the last entry and the position that it is of.
-fn view(records: &Records) -> (u64, u64, impl Iterator<Item = (Vec<u8>, Bytes)>) {
+fn view(records: &Records) -> (Option<u64>, u64, impl Iterator<Item = (Vec<u8>, Bytes)>) {
     let view = records.snapshot().expect("a state in memory can be read");
     let rows = view.rows.into_scan().expect("a state in memory can be read");
     let rows = rows.map(|row| row.expect("a state in memory can be read")).map(|(key, value)| (key.to_vec(), value));
-    (view.mark.index, view.globals.position.0, rows)
+    // Who has applied nothing stands at 0 too: the first entry brings the members.
+    ((!view.mark.membership.is_empty()).then_some(view.mark.index), view.globals.position.0, rows)
 }
 
 /// Whether all that this release knows may be asked of the cluster.
@@ -502,7 +502,7 @@ fn is_upgraded(records: &Records) -> bool {
 }
 
 /// A hash of all that a replica has applied, row by row, with the entry that it is of.
-fn digest(records: &Records) -> (u64, u64) {
+fn digest(records: &Records) -> (Option<u64>, u64) {
     let (index, _, rows) = view(records);
     (index, rows.fold(0, |hash, (key, value)| trace::fold(trace::fold(hash, &key), &value)))
 }
