@@ -49,8 +49,7 @@ fn counted(name: &str, times: u64) -> Result<u64, String> {
 
 /// Instructions of one more run of a path: what starting takes is in both counts.
 fn each(name: &str) -> Result<u64, String> {
-    // Making a log takes some ten thousand instructions more or fewer from one time to the next, and an append takes few.
-    let few = if name == "wal" { 32 * paths::TIMES } else { paths::TIMES };
+    let few = paths::times(name);
     let many = 3 * few;
     Ok(counted(name, many)?.saturating_sub(counted(name, few)?) / (many - few))
 }
@@ -58,7 +57,7 @@ fn each(name: &str) -> Result<u64, String> {
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     if let Some(name) = arguments.iter().find_map(|argument| argument.strip_prefix("run=")) {
-        let times = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(paths::TIMES);
+        let times = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or_else(|| paths::times(name));
         paths::run(name, times);
         return ExitCode::SUCCESS;
     }

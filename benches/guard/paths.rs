@@ -32,7 +32,16 @@ use semel::{
 use crate::cycle::{Bench, COMMANDS_PER_ENTRY, Node, Target};
 
 /// How often a path is run at least.
-pub const TIMES: u64 = 640;
+const TIMES: u64 = 640;
+
+/// How often the path of this name is run at least.
+pub fn times(name: &str) -> u64 {
+    match name {
+        // Making a log takes some ten thousand instructions more or fewer from one time to the next, and an append takes few.
+        "wal" => 32 * TIMES,
+        _ => TIMES,
+    }
+}
 
 const REQUEST: &str = r#"{"amount": 1999, "currency": "EUR", "customer": {"id": "cus_9s6XKzkNRiz8i3", "name": "Zoë Müller"},
     "lines": [{"sku": "A-1", "count": 2}, {"sku": "B-7", "count": 1}], "note": "second floor, left", "capture": true}"#;
