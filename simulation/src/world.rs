@@ -342,7 +342,7 @@ impl<'a> Run<'a> {
         let mark = StoreKey::Meta(META_MARK.into()).encode();
         let dump = |id: u64, records: &Records| {
             let (_, position, rows) = view(records);
-            (id, position, rows.filter(|(key, _)| *key != mark[..]).collect())
+            (id, position, rows.filter(|(key, _)| *key != mark[..]).map(|(key, value)| (key.to_vec(), value)).collect())
         };
         let setting = &self.callers.setting;
         Evidence {
@@ -488,10 +488,10 @@ impl<'a> Run<'a> {
 }
 
 /// All that a replica has applied and holds durably, with the last entry and the position that it is of.
-fn view(records: &Records) -> (Option<u64>, u64, impl Iterator<Item = (Vec<u8>, Bytes)>) {
+fn view(records: &Records) -> (Option<u64>, u64, impl Iterator<Item = (Bytes, Bytes)>) {
     let view = records.snapshot().expect("a state in memory can be read");
     let rows = view.rows.into_scan().expect("a state in memory can be read");
-    let rows = rows.map(|row| row.expect("a state in memory can be read")).map(|(key, value)| (key.to_vec(), value));
+    let rows = rows.map(|row| row.expect("a state in memory can be read"));
     // Who has applied nothing stands at 0 too: the first entry brings the members.
     ((!view.mark.membership.is_empty()).then_some(view.mark.index), view.globals.position.0, rows)
 }
@@ -504,7 +504,7 @@ fn is_upgraded(records: &Records) -> bool {
 /// A hash of all that a replica has applied, row by row, with the entry that it is of.
 fn digest(records: &Records) -> (Option<u64>, u64) {
     let (index, _, rows) = view(records);
-    (index, rows.fold(0, |hash, (key, value)| trace::fold(trace::fold(hash, &key), &value)))
+    (index, rows.fold(0, trace::fold))
 }
 
 /// The operator's host: forms the cluster, then does what it is asked.

@@ -1,7 +1,12 @@
 //! What happened, in order, as one hash: every delivered message, every disk operation, every entry applied, the states that
 //! are compared, every fault. Two runs of one seed must agree in it.
 
-use std::cell::RefCell;
+use std::{
+    cell::RefCell,
+    hash::{BuildHasher, Hash},
+};
+
+use foldhash::quality::FixedState;
 
 use super::interpose;
 
@@ -18,18 +23,14 @@ thread_local! {
 
 /// Begins anew; what is noted also goes to standard error where it `is_shown`.
 pub fn begin(is_shown: bool) {
-    TRACE.with_borrow_mut(|trace| *trace = Trace { hash: 0xcbf2_9ce4_8422_2325, steps: 0, is_shown });
+    TRACE.with_borrow_mut(|trace| *trace = Trace { is_shown, ..Trace::default() });
 }
 
 /// Something happened to `who`, and moved these bytes.
 pub fn note(who: u64, what: &'static str, detail: u64, bytes: &[u8]) {
     TRACE.with_borrow_mut(|trace| {
         let now = interpose::now();
-        let mut hash = trace.hash;
-        for part in [&now.to_le_bytes(), &who.to_le_bytes(), &detail.to_le_bytes(), what.as_bytes()] {
-            hash = fold(hash, part);
-        }
-        trace.hash = fold(hash, bytes);
+        trace.hash = fold(trace.hash, (now, who, detail, what, bytes));
         trace.steps += 1;
         if trace.is_shown {
             let (hash, length) = (trace.hash, bytes.len());
@@ -50,15 +51,7 @@ pub fn end() -> (u64, u64) {
     TRACE.with_borrow(|trace| (trace.hash, trace.steps))
 }
 
-/// FNV-1a, eight bytes at a time: nobody is to be withstood here, only compared.
-pub fn fold(mut hash: u64, bytes: &[u8]) -> u64 {
-    const PRIME: u64 = 0x0100_0000_01b3;
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
-        hash = (hash ^ u64::from_le_bytes(word.try_into().expect("eight bytes"))).wrapping_mul(PRIME).rotate_left(29);
-    }
-    for byte in words.remainder() {
-        hash = (hash ^ u64::from(*byte)).wrapping_mul(PRIME);
-    }
-    hash ^ bytes.len() as u64
+/// The hash of what `hash` is of, followed by `more`: nobody is to be withstood here, only compared.
+pub fn fold(hash: u64, more: impl Hash) -> u64 {
+    FixedState::default().hash_one((hash, more))
 }
