@@ -39,7 +39,7 @@ impl Engine for MemoryEngine {
     }
 
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError> {
-        Ok(Box::new(Pages { engine: self, rest: range.clone(), page: Vec::new().into_iter() }))
+        Ok(pages(range.clone(), |rest, most| rows(&self.map.read(), rest, most)))
     }
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
@@ -93,38 +93,26 @@ impl Engine for MemoryEngine {
     fn put_aside(&self, _: &std::path::Path) {}
 }
 
-/// A scan that takes a page at a time: held over the whole scan, a reference to the map would make the next write copy it.
-struct Pages<'a> {
-    engine: &'a MemoryEngine,
-    rest: KeyRange,
-    page: std::vec::IntoIter<Row>,
+/// A scan that takes a page at a time: held over the whole scan, a reference to the map would make the next write copy it. Pages grow
+/// from one row, which is all that most scans want.
+fn pages<'a>(mut rest: KeyRange, read: impl Fn(&KeyRange, usize) -> Vec<Row> + Send + 'a) -> Scan<'a> {
+    let mut most = 1;
+    let page = move || {
+        let page = read(&rest, most);
+        (rest, most) = (rest.after(&page.last()?.0), STORE_SCAN_PAGE_ROWS.min(2 * most));
+        Some(page)
+    };
+    Box::new(std::iter::from_fn(page).flatten().map(Ok))
 }
 
-impl Iterator for Pages<'_> {
-    type Item = Result<Row, EngineError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.page.len() == 0 {
-            let page = rows(&self.engine.map.read(), &self.rest);
-            if let Some((last, _)) = page.last() {
-                self.rest = self.rest.after(last);
-            }
-            self.page = page.into_iter();
-        }
-        self.page.next().map(Ok)
-    }
-}
-
-/// The first page of `range`.
-fn rows(map: &Map, range: &KeyRange) -> Vec<Row> {
+/// The first rows of `range`.
+fn rows(map: &Map, range: &KeyRange, most: usize) -> Vec<Row> {
     if range.is_empty() {
         return Vec::new();
     }
     let end = range.end().map_or(Bound::Unbounded, |end| Bound::Excluded(end.clone()));
-    map.range((Bound::Included(range.start().clone()), end))
-        .take(STORE_SCAN_PAGE_ROWS)
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect()
+    let rows = map.range((Bound::Included(range.start().clone()), end)).take(most);
+    rows.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 struct MemorySnapshot {
@@ -137,17 +125,6 @@ impl EngineSnapshot for MemorySnapshot {
     }
 
     fn into_scan(self: Box<Self>) -> Result<Scan<'static>, EngineError> {
-        let mut rest = KeyRange::all();
-        let mut page = Vec::new().into_iter();
-        Ok(Box::new(std::iter::from_fn(move || {
-            if page.len() == 0 {
-                let next = rows(&self.map, &rest);
-                if let Some((last, _)) = next.last() {
-                    rest = rest.after(last);
-                }
-                page = next.into_iter();
-            }
-            page.next().map(Ok)
-        })))
+        Ok(pages(KeyRange::all(), move |rest, most| rows(&self.map, rest, most)))
     }
 }
