@@ -248,7 +248,14 @@ pub fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
         for name in listed(disk, &dir)? {
             disk.remove(&dir.join(name))?;
         }
+        // Also where it is empty: a process that died here may have removed what a loss of power would bring back, without the marker.
+        match disk.sync_dir(&dir) {
+            Err(error) if error.is_not_found() => {}
+            synced => synced?,
+        }
     }
+    // Nor may a log go again that such a process has moved into its place.
+    disk.sync_dir(dir)?;
     // The marker last: until then all of it is known to be left over.
     for name in listed(disk, &places.staging())?.iter().filter(|name| !marker.ends_with(name)) {
         disk.remove(&places.staging().join(name))?;

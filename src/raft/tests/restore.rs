@@ -172,9 +172,12 @@ async fn a_broken_off_restore_can_be_repeated() {
         disk.heal();
         let disk = disk.crashed(Crash::LoseUnsynced);
         clear(&disk, dir).unwrap();
+        // What was cleared away stays away.
+        let disk = disk.crashed(Crash::LoseUnsynced);
+        let has_log = wal::Wal::identity(&disk, &dir.join("wal")).is_ok_and(|log| log.is_some());
         match attempt(&disk) {
             Ok(()) => broken += 1,
-            Err(RestoreError::Occupied) => whole += 1,
+            Err(RestoreError::Occupied) if has_log => whole += 1,
             Err(error) => panic!("call {nth}: {error}"),
         }
         assert!(matches!(attempt(&disk), Err(RestoreError::Occupied)));
