@@ -29,6 +29,7 @@ use crate::{
     entropy, fatal,
     id::{ClusterId, DiskId},
     limits,
+    refusal::Code,
     wal::Identity,
 };
 
@@ -292,8 +293,13 @@ impl Shared {
             let at_most = Duration::from_millis(limits::HEAL_MS);
             let asked = Asked::Change { change: change.clone(), actor: format!("node:{}", promise.node_id) };
             let told = leader.change(asked.encode(at_most), at_most).await;
+            let own = hello.membership.membership().get_node(&promise.node_id);
+            let is_replaced = own.is_some_and(|own| ![old, promise.disk_id].contains(&own.disk_id));
             match told.map(|told| Told::<Reached>::decode(&told)) {
                 Ok(Ok(Told::Done(_))) => return self.healed(promise).await,
+                Ok(Ok(Told::Refused(refusal))) if is_replaced && refusal.code == Code::WrongState => {
+                    return self.give_up_healing(promise).await;
+                }
                 Ok(Ok(Told::Refused(refusal))) => tracing::warn!(%refusal, "this node can't be healed yet"),
                 Ok(told) => tracing::debug!(?told, "this node can't be healed yet"),
                 Err(error) => tracing::debug!(%error, "the leader can't be asked to heal this node"),
@@ -303,6 +309,15 @@ impl Shared {
 }
 
 impl Shared {
+    /// What was put aside was of a disk that the cluster had replaced before. Whether the present one is lost, only an operator knows.
+    async fn give_up_healing(&self, promise: &Promise) {
+        let _alone = self.promising.lock().await;
+        if self.state() == NodeState::Quarantined && self.ends().1.disk_id == promise.disk_id {
+            tracing::error!("the cluster goes on with another disk of this node: `semel cluster replace` it");
+            self.standing.lock().is_waiting = true;
+        }
+    }
+
     /// The leader has said that it is done.
     async fn healed(&self, promise: &Promise) {
         tracing::info!("this node was healed: it goes on under its new disk");

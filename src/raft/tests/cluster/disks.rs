@@ -415,3 +415,35 @@ async fn old_quarantines_go_once_the_node_is_healed() {
     wait_long(|| (kept(&cluster) == [3, newest]).then_some(())).await;
     cluster.agree().await;
 }
+
+/// Nobody heals a disk that the cluster has replaced before: the node must not look as if that were under way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_copy_of_a_replaced_disk_waits_for_an_operator() {
+    let mut cluster = Cluster::new(3).await;
+    cluster.claim(1).await;
+    cluster.agree().await;
+    let id = cluster.follower().await.status().node_id;
+    let noted = || cluster.node(id).shared.options.read_promise().unwrap().filter(|p| p.known.len() == 3);
+    let old = wait_long(noted).await.disk_id;
+    let member = cluster.member(id);
+    member.kill(true).await;
+    member.disk.remove_dir_all(&Path::new(DIR).join("wal")).unwrap();
+    let copy = member.disk.copy();
+    member.start().await;
+    let is_healed = |cluster: &Cluster| {
+        let promise = cluster.node(id).shared.options.read_promise().ok()??;
+        (promise.disk_id != old && promise.healing.is_none()).then_some(())
+    };
+    wait_long(|| is_healed(&cluster)).await;
+    cluster.agree().await;
+
+    let member = cluster.member(id);
+    member.kill(true).await;
+    member.disk = copy;
+    member.start().await;
+    wait_long(|| (cluster.node(id).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    let leader = cluster.leader_among(&[id]).await;
+    done(|| leader.replace(id, None, true, BY, AT_MOST)).await;
+    cluster.claim(2).await;
+    cluster.agree().await;
+}
