@@ -69,7 +69,7 @@ const CALLER_HOSTS: u16 = 2;
 const GATED_EVERY: u16 = 4;
 /// The host of the operator, of the clients without a library, and of half of those with it.
 const OUTSIDE: &str = "outside";
-/// The host of the other half, which may be paused.
+/// The host of the other half, which may be paused. It is there only in runs with a fault that tells the two apart.
 const CALLERS: &str = "callers";
 /// How many clients without a library there are.
 const PLAIN_CLIENTS: u64 = 2;
@@ -78,7 +78,8 @@ const HEALED_MS: u64 = 3_000;
 /// How often the replicas are compared, ms.
 const COMPARE_MS: u64 = 2_000;
 /// In steps of how many ms time may go on: messages arrive between two of them, timers whenever they are due. Every step costs time
-/// on every host, so few runs take the finest. Each divides the periods at which the harness looks.
+/// on every host, so few runs take the finest, and none takes one that is shorter than its quickest message. Each divides the periods
+/// at which the harness looks.
 const TICKS_MS: [u64; 8] = [1, 2, 2, 5, 5, 5, 5, 10];
 
 /// What a task panicked with first.
@@ -196,6 +197,12 @@ fn setting(options: &Options, fired: &Fired, watch: Watch, links: &Arc<Links>, p
     }
 }
 
+/// The hosts on which clients run. Each costs time in every step, and only a partition or a pause can treat two of them differently.
+fn client_hosts(options: &Options) -> &'static [&'static str] {
+    let are_told_apart = options.has(FaultKind::Partition) || options.has(FaultKind::ClientPause);
+    if are_told_apart { &[OUTSIDE, CALLERS] } else { &[OUTSIDE] }
+}
+
 /// A host with every other client and reconciler on it.
 async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> turmoil::Result {
     while phase.get() == Phase::Forming {
@@ -266,11 +273,13 @@ impl<'a> Run<'a> {
             snapshot_log_bytes: 1 << rng.random_range(12..=17),
             scrub: Duration::from_secs(rng.random_range(5..=60)),
             write: Duration::from_millis(*[0, 0, 1, 2, 5, 10, 30].choose(&mut rng).expect("not empty")),
+            times: *host::TIMES.choose(&mut options.rng("times")).expect("not empty"),
         };
         let founders = u64::from(options.nodes);
-        let tick = *TICKS_MS.choose(&mut rng).expect("not empty");
+        let quickest = TICKS_MS.into_iter().rfind(|tick| *tick <= options.latency_min_ms);
+        let tick = quickest.unwrap_or(0).max(*TICKS_MS.choose(&mut rng).expect("not empty"));
         // A host costs time in every step, whether it is used or not.
-        let spare = if options.rate(FaultKind::MembershipChange) > 0 { SPARE_NODES } else { 0 };
+        let spare = if options.has(FaultKind::MembershipChange) { SPARE_NODES } else { 0 };
         let slots: Vec<Rc<Slot>> =
             (1..=founders + spare).map(|id| Slot::new(id, shape, Arc::clone(&links), log.clone())).collect();
         host::register(&slots);
@@ -288,7 +297,7 @@ impl<'a> Run<'a> {
             let id = slot.id;
             sim.host(host::name(id), move || Rc::clone(&slot).live());
             slots[id as usize - 1].is_member.set(id <= founders);
-            if id <= founders && options.rate(FaultKind::Upgrade) > 0 {
+            if id <= founders && options.has(FaultKind::Upgrade) {
                 slots[id as usize - 1].release.set(releases::OLDER);
             }
             if id > founders {
@@ -320,11 +329,14 @@ impl<'a> Run<'a> {
             running: Rc::new(Cell::new(CALLER_HOSTS)),
             shelf: Rc::clone(&shelf),
         };
-        sim.client(CALLERS, run_callers(callers.clone(), 0, Rc::clone(&phase)));
-        let beside = run_callers(callers.clone(), 1, Rc::clone(&phase));
+        let mut beside = Vec::from([0, 1].map(|host| run_callers(callers.clone(), host, Rc::clone(&phase))));
+        if client_hosts(options).contains(&CALLERS) {
+            sim.client(CALLERS, beside.remove(0));
+        }
         sim.client(OUTSIDE, async move {
+            let beside = try_join_all(beside.into_iter().map(apart));
             let scripts = try_join_all(scripts.into_iter().map(apart));
-            tokio::try_join!(apart(operator), apart(beside), scripts).map(drop)
+            tokio::try_join!(apart(operator), beside, scripts).map(drop)
         });
         let faults = Faults::new(options, &slots, links, (fired, Rc::clone(&shelf), log.clone()));
         let watched = Watched::default();

@@ -14,7 +14,7 @@ use semel::disk::{
 use turmoil::Sim;
 
 use super::{
-    CALLERS, OUTSIDE,
+    CALLERS, client_hosts,
     disk::{SimDisk, Trap},
     host::{Slot, name},
     members::{Duty, Members},
@@ -88,6 +88,7 @@ struct Due {
 /// The faults of a run.
 pub struct Faults {
     pub(super) slots: Vec<Rc<Slot>>,
+    client_hosts: &'static [&'static str],
     links: Arc<Links>,
     pub(super) fired: Fired,
     pub(super) rng: SmallRng,
@@ -118,6 +119,7 @@ impl Faults {
     ) -> Self {
         Self {
             slots: slots.to_vec(),
+            client_hosts: client_hosts(options),
             links,
             fired,
             rng: options.rng("faults"),
@@ -129,7 +131,7 @@ impl Faults {
             answered: 0,
             asked: Vec::new(),
             members: Members::new(u64::from(options.nodes), slots.len() as u64 - u64::from(options.nodes)),
-            wounds: Wounds::default(),
+            wounds: Wounds::new(options),
             restores: Restores::new(options, shelf, log),
         }
     }
@@ -557,7 +559,11 @@ impl Faults {
     }
 
     fn hosts(&self) -> Vec<String> {
-        self.slots.iter().map(|slot| name(slot.id)).chain([OUTSIDE, CALLERS].map(str::to_owned)).collect()
+        self.slots
+            .iter()
+            .map(|slot| name(slot.id))
+            .chain(self.client_hosts.iter().map(|&host| host.to_owned()))
+            .collect()
     }
 }
 

@@ -13,7 +13,7 @@ use semel::{
     auth::RequestRates,
     config::{Access, Config, Forming, NodeLimits, RaftTimes, Requests, StoreKind, Tls},
     disk::fault::FaultDisk,
-    fatal,
+    fatal, limits,
     node::{Node, World},
     raft::Status,
     records::command::FEATURE_LEVEL,
@@ -41,6 +41,20 @@ pub const CLIENT_PORT: u16 = 7171;
 pub const PEER_PORT: u16 = 7172;
 /// Where operators connect.
 pub const ADMIN_PORT: u16 = 7173;
+
+/// Heartbeats and elections: as a node has them where nothing is configured, and quick, for more elections in a run.
+pub const TIMES: [RaftTimes; 2] = [
+    times(limits::HEARTBEAT_MS_DEFAULT, limits::ELECTION_MS_MIN_DEFAULT, limits::ELECTION_MS_MAX_DEFAULT),
+    times(100, 500, 1000),
+];
+
+const fn times(heartbeat_ms: u64, election_ms_min: u64, election_ms_max: u64) -> RaftTimes {
+    RaftTimes {
+        heartbeat: Duration::from_millis(heartbeat_ms),
+        election_min: Duration::from_millis(election_ms_min),
+        election_max: Duration::from_millis(election_ms_max),
+    }
+}
 
 /// Why a node ends that its cluster has removed.
 pub const REMOVED: &str = "the cluster has removed it";
@@ -150,6 +164,8 @@ pub struct Shape {
     pub scrub: Duration,
     /// How long the log takes for a write on a good day: what happens meanwhile happens before it.
     pub write: Duration,
+    /// Heartbeats and elections.
+    pub times: RaftTimes,
 }
 
 thread_local! {
@@ -250,11 +266,7 @@ impl Slot {
             advertise: Some(self.client_address()),
             peer_advertise: Some(self.peer_address()),
             store: StoreKind::Memory,
-            raft: RaftTimes {
-                heartbeat: Duration::from_millis(100),
-                election_min: Duration::from_millis(500),
-                election_max: Duration::from_millis(1000),
-            },
+            raft: self.shape.times,
             limits: NodeLimits {
                 wal_segment_bytes: self.shape.segment_bytes,
                 snapshot_log_bytes: self.shape.snapshot_log_bytes,

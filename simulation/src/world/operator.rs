@@ -3,9 +3,11 @@
 use std::{io, time::Duration};
 
 use semel::{
+    backup::manifest::parse_digest,
     json::{Fields, Json},
     net::Net,
 };
+use sha2::{Digest, Sha256};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -78,7 +80,10 @@ pub async fn take_backup(net: &SimNet, address: &str) -> io::Result<Backup> {
         let (sha256, length) = (text("sha256")?, text("bytes")?);
         let fetch = format!("{{\"id\":\"{id}\",\"offset\":\"0\"}}");
         let (status, bytes) = ask_bytes(net, address, BACK_UP, fetch.as_bytes(), AT_MOST).await?;
-        let is_whole = status == 200 && length == bytes.len().to_string();
+        // As `semel backup` does: the node's file may have rotted since it was written.
+        let is_whole = status == 200
+            && length == bytes.len().to_string()
+            && parse_digest(&sha256) == Some(Sha256::digest(&bytes).into());
         // Nobody has to know that it isn't wanted any more.
         let _ = ask(net, address, BACK_UP, &format!("{{\"id\":\"{id}\",\"release\":true}}")).await;
         return if is_whole { Ok(Backup { position, sha256, bytes }) } else { Err(wrong()) };

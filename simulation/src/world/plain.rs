@@ -98,8 +98,10 @@ impl Plain {
             self.break_with(format!("{key} is nobody else's, and its claim is answered {}", claimed.to_text()));
             return None;
         }
-        let bytes = self.rng.random_range(1..OUTCOME_BYTES / 3) * 4;
-        let outcome: String = (0..bytes).map(|_| char::from(self.rng.random_range(b'A'..=b'Z'))).collect();
+        let mut letters = vec![0_u8; self.rng.random_range(1..OUTCOME_BYTES / 3) * 4];
+        self.rng.fill(&mut letters[..]);
+        letters.iter_mut().for_each(|letter| *letter = b'A' + *letter % 26);
+        let outcome = String::from_utf8(letters).expect("they are letters");
         let body = format!(
             "{{\"record\":{},\"fence\":\"{}\",\"outcome\":{{\"status\":200,\"body\":\"{outcome}\"}}}}",
             record(key),

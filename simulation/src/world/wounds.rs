@@ -18,7 +18,7 @@ use super::{
     host::{Slot, name},
     members,
 };
-use crate::fault::FaultKind;
+use crate::{fault::FaultKind, options::Options};
 
 /// How many bytes are looked at to find one that was written.
 const LOOKS: usize = 200;
@@ -41,13 +41,19 @@ enum Wound {
 }
 
 /// The wound that there is, if any, and copies of disks as they were.
-#[derive(Default)]
 pub struct Wounds {
     wound: Option<Wound>,
+    /// Whether an old disk may come back in this run.
+    keeps_copies: bool,
     old: Option<(u64, u64, FaultDisk)>,
 }
 
 impl Wounds {
+    /// None yet.
+    pub fn new(options: &Options) -> Self {
+        Self { wound: None, keeps_copies: options.has(FaultKind::OldDisk), old: None }
+    }
+
     /// Whether a node can be wounded: none is.
     pub fn is_open(&self) -> bool {
         self.wound.is_none()
@@ -55,7 +61,7 @@ impl Wounds {
 
     /// No disk is left of which there was a copy.
     pub fn forget(&mut self) {
-        *self = Self::default();
+        (self.wound, self.old) = (None, None);
     }
 
     /// The node of whose disk there is a copy that is old enough.
@@ -126,7 +132,8 @@ impl Wounds {
     /// Looks whether the wounded node is healed, and says what an operator should do for it. Keeps a copy of a disk now and
     /// then.
     pub fn look(&mut self, slots: &[Rc<Slot>], now: u64) -> Option<Asked> {
-        if self.old.as_ref().is_none_or(|(_, at, _)| now > at + 5 * OLD_MS)
+        if self.keeps_copies
+            && self.old.as_ref().is_none_or(|(_, at, _)| now > at + 5 * OLD_MS)
             && let Some(slot) = slots.get((now / 500) as usize % slots.len())
             && slot.status().is_some_and(|status| votes(status.role))
         {
