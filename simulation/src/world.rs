@@ -63,7 +63,7 @@ const FORM_MS: u64 = 30_000;
 const LIVENESS_MS: u64 = 30_000;
 /// How many nodes may still join.
 const SPARE_NODES: u64 = 2;
-/// On how many hosts the clients with the library run: [`OUTSIDE`] and [`CALLERS`].
+/// On how many hosts the clients with the library run at most: [`OUTSIDE`] and [`CALLERS`]. Without the second, both halves share the first.
 const CALLER_HOSTS: u16 = 2;
 /// One in so many of them can't follow the leader.
 const GATED_EVERY: u16 = 4;
@@ -203,7 +203,7 @@ fn client_hosts(options: &Options) -> &'static [&'static str] {
     if are_told_apart { &[OUTSIDE, CALLERS] } else { &[OUTSIDE] }
 }
 
-/// A host with every other client and reconciler on it.
+/// Every other client and reconciler: the half of this host.
 async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> turmoil::Result {
     while phase.get() == Phase::Forming {
         tokio::time::sleep(Duration::from_millis(50)).await;
