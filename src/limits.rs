@@ -235,6 +235,10 @@ pub const ENTRY_COMMANDS_MAX: usize = 4096;
 /// Bytes of one log entry's commands, one larger command apart. As many as are in flight are synced at once, and whoever comes next
 /// waits for that: a disk gains little from more.
 pub const ENTRY_BYTES_MAX: usize = 256 << 10;
+/// With fewer commands than these the proposer lets tasks that are ready add theirs.
+pub const ENTRY_COMMANDS_FEW: usize = 64;
+/// Commands of so many bytes are proposed although more are in flight: a larger entry saves next to nothing.
+pub const ENTRY_BYTES_ENOUGH: usize = ENTRY_BYTES_MAX / 2;
 /// Bytes of one command: what still fits the log's largest payload.
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;
 /// Room in which a command is encoded to begin with, bytes.

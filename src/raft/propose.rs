@@ -2,8 +2,8 @@
 //! consensus core.
 //!
 //! A tenant's order is the log's order; tenants take turns ([`fair`]). An idle proposer sends at once; while entries are in
-//! flight, what arrives is collected for the next one, so that batches grow with the load and a single caller never waits for
-//! company.
+//! flight, what arrives is collected until it is as much as they are, so that batches grow with the load and a single caller never
+//! waits for company.
 //!
 //! # Invariants
 //!
@@ -26,7 +26,10 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use openraft::{errors::ClientWriteError, raft::ClientWriteResult};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, mpsc::error::TrySendError, oneshot, watch};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, mpsc::error::TrySendError, oneshot, watch},
+    task::yield_now,
+};
 
 use fair::{Bounds, Fair, Shares};
 use window::Window;
@@ -370,6 +373,7 @@ impl Proposer {
                 (Arc::clone(&self.window), Arc::clone(&self.room), Arc::clone(&self.forwards));
             let forward = if leads {
                 self.taking_in(window.has_room()).await;
+                self.gather().await;
                 // Back pressure stands here, in front of the log: nothing may slow applying.
                 self.taking_in(wait_for_memory(room)).await;
                 None
@@ -412,6 +416,33 @@ impl Proposer {
         let Some(item) = item else { return false };
         self.take_in(Some(item));
         true
+    }
+
+    /// Waits for as long as the next entry would be small beside those in flight ([`Fair::is_worth_a_batch`]), and for no clock.
+    async fn gather(&mut self) {
+        let mut roles = self.leadership.roles();
+        loop {
+            self.take_in(None);
+            // A task that is woken runs next, before the others that were about to queue their commands. It lets them, but no flood:
+            // that would fill the way in meanwhile, for every tenant.
+            if self.fair.waiting().0 < limits::ENTRY_COMMANDS_FEW {
+                self.taking_in(yield_now()).await;
+                self.take_in(None);
+            }
+            if !self.ticks.is_empty() || self.window.is_unused() || self.fair.is_worth_a_batch() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                // What is in flight may stay there for long now, and what waits is for another node.
+                _ = roles.changed() => return,
+                () = self.window.freed() => {}
+                item = self.items.recv() => match item {
+                    Some(item) => self.take_in(Some(item)),
+                    None => return,
+                },
+            }
+        }
     }
 
     /// Waits, and meanwhile takes in what comes, once that is much.

@@ -363,6 +363,8 @@ async fn a_snapshot_and_the_log_behind_it_rebuild_the_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_and_purges_under_load_never_stop_the_node() {
+    // All callers may share every entry.
+    const EACH: u64 = 2 * limits::PURGE_MARGIN_ENTRIES;
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     let done = Arc::new(AtomicU64::new(0));
@@ -370,7 +372,7 @@ async fn snapshots_and_purges_under_load_never_stop_the_node() {
         .map(|caller| {
             let (consensus, done) = (node.consensus.clone(), Arc::clone(&done));
             tokio::spawn(async move {
-                for key in 0..100 {
+                for key in 0..EACH {
                     consensus.propose(claim((caller << 32) + key)).await.unwrap();
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -378,7 +380,7 @@ async fn snapshots_and_purges_under_load_never_stop_the_node() {
         })
         .collect();
     let mut taken = 0;
-    while done.load(Ordering::Relaxed) < 8 * 100 {
+    while done.load(Ordering::Relaxed) < 8 * EACH {
         node.consensus.snapshot_now().await.unwrap();
         taken += 1;
     }

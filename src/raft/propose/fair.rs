@@ -29,6 +29,8 @@ pub(super) struct Bounds {
     pub bytes: usize,
     /// What one turn is worth, bytes.
     pub turn_bytes: usize,
+    /// Bytes that are worth a batch whatever is in flight.
+    pub enough_bytes: usize,
     /// Commands in flight.
     pub flying_commands: usize,
     /// Bytes in flight.
@@ -43,6 +45,7 @@ impl Bounds {
         commands: limits::PROPOSE_QUEUE_MAX,
         bytes: limits::PROPOSE_QUEUE_BYTES_MAX,
         turn_bytes: limits::PROPOSE_TURN_BYTES,
+        enough_bytes: limits::ENTRY_BYTES_ENOUGH,
         flying_commands: limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_COMMANDS_MAX,
         flying_bytes: limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_BYTES_MAX,
         flying_batches: limits::FORWARDS_IN_FLIGHT_MAX,
@@ -144,6 +147,14 @@ impl<T> Fair<T> {
 
     pub fn is_empty(&self) -> bool {
         self.commands == 0
+    }
+
+    /// Whether a batch should follow those in flight now: a line has as many commands waiting as in flight, or there are enough
+    /// bytes. An entry costs the members as much as a dozen commands do, however few it has. As in Nagle's
+    /// algorithm (RFC 896), whoever has nothing in flight doesn't wait.
+    pub fn is_worth_a_batch(&self) -> bool {
+        let has_doubled = |line: &Line<T>| line.waits.len() >= line.flying.commands.load(Ordering::Relaxed);
+        self.bytes >= self.bounds.enough_bytes || self.turns.iter().any(|at| has_doubled(&self.lines[*at]))
     }
 
     /// Puts a command at the end of its tenant's line; gives it back where that is long enough (Q2).

@@ -34,6 +34,16 @@ impl Window {
         self.has_fewer_than(1).await;
     }
 
+    /// Whether nothing is in flight.
+    pub fn is_unused(&self) -> bool {
+        self.taken.load(Ordering::Acquire) == 0
+    }
+
+    /// Returns when places have become free since it last did.
+    pub async fn freed(&self) {
+        self.freed.notified().await;
+    }
+
     /// Takes the places of an entry with so many bytes of commands.
     pub fn take(self: &Arc<Self>, bytes: usize) -> Places {
         let count = bytes.div_ceil(limits::ENTRY_BYTES_MAX).max(1);

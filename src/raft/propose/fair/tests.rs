@@ -6,6 +6,7 @@ const BOUNDS: Bounds = Bounds {
     commands: 1000,
     bytes: 100_000,
     turn_bytes: 100,
+    enough_bytes: 1000,
     flying_commands: 80,
     flying_bytes: 8000,
     flying_batches: 100,
@@ -232,4 +233,20 @@ fn lines_that_nobody_needs_are_dropped_and_turns_kept() {
     }
     let first: Vec<_> = seen.iter().take(3).map(String::as_str).collect();
     assert_eq!(first, ["here-0", "here-1", "here-2"], "who came first is served first");
+}
+
+#[test]
+fn few_commands_wait_for_many_in_flight_but_never_for_another_tenants() {
+    // What joins behind ten commands of `busy`: whose, how many, of which size.
+    for (name, count, bytes, is_worth) in
+        [("busy", 9, 10, false), ("busy", 10, 10, true), ("busy", 1, BOUNDS.enough_bytes, true), ("quiet", 1, 10, true)]
+    {
+        let mut lines = Lines::new();
+        lines.join("busy", 10, 10);
+        let (_, in_flight) = lines.take(BATCH);
+        lines.join(name, count, bytes);
+        assert_eq!(lines.fair.is_worth_a_batch(), is_worth, "{count} of {name}, {bytes} bytes each");
+        drop(in_flight);
+        assert!(lines.fair.is_worth_a_batch());
+    }
 }
