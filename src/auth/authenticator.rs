@@ -14,6 +14,7 @@ use arc_swap::ArcSwap;
 use http::{Extensions, HeaderMap, header::AUTHORIZATION};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
+use tokio::time::Instant;
 
 use super::{
     caller::{self, Caller, Credential, Scope},
@@ -23,6 +24,7 @@ use super::{
     jwt::{self, JwtCallers, Rules},
     origin,
     refused::{Lately, Reason, Refusals, Why},
+    remembered::Remembered,
     token::{ID_BYTES, TokenKey, TokenText},
     token_file::{TokenFile, TokenFileError},
 };
@@ -180,12 +182,18 @@ impl Authenticator {
     }
 
     /// The caller of a request: its head, and what is known of its connection (the other end's address, the certificate
-    /// that was shown, and whether a good credential ever was).
+    /// that was shown, whether a good credential ever was, and the last good token).
     ///
     /// # Errors
     /// `unauthenticated`, with one text whatever the reason; `rate_limited` where too much of that came from the address. A
     /// good credential always passes; `forbidden` where its tenant is closed.
     pub fn admit(&self, head: &HeaderMap, known: &Extensions) -> Result<Caller, Refusal> {
+        let (remembered, now) = (known.get::<Arc<Remembered>>().zip(bearer(head)), Instant::now());
+        let before = remembered.and_then(|(remembered, token)| remembered.caller(token, now));
+        // What holds no more is judged in full: that tells the audit why.
+        if let Some(caller) = before.and_then(|before| self.judged_again(&before).ok()) {
+            return self.with_tenant(caller);
+        }
         let shown = known.get::<Arc<Shown>>().map(|shown| &**shown);
         let caller = self.judge(head, shown).map_err(|why| {
             self.refused.add(why);
@@ -195,6 +203,7 @@ impl Authenticator {
         if let Some(proven) = known.get::<Arc<Proven>>() {
             proven.prove();
         }
+        remembered.into_iter().for_each(|(remembered, token)| remembered.remember(token, &caller, now));
         self.with_tenant(caller)
     }
 
@@ -449,6 +458,27 @@ mod tests {
             head.append(AUTHORIZATION, field.parse().unwrap());
         }
         head
+    }
+
+    #[test]
+    fn a_connection_gains_nothing_by_the_token_that_it_showed_before() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("tokens.toml");
+        write(&path, ONE, "claim");
+        let (auth, mut known) = (Authenticator::token_file(&path).unwrap(), Extensions::new());
+        known.insert(Arc::<Remembered>::default());
+        let claims = |fields: &[&str]| {
+            let caller = auth.admit(&head(fields), &known);
+            caller.and_then(|caller| caller.permit(Method::Claim)).err().map(|refusal| refusal.code)
+        };
+        let [one, two] = [ONE, TWO].map(|token| format!("Bearer {token}"));
+        assert_eq!([claims(&[&one]), claims(&[&one])], [None; 2]);
+        assert_eq!([claims(&[&two]), claims(&[]), claims(&[&one, &one])], [Some(Code::Unauthenticated); 3]);
+        for (token, refused) in [(ONE, Code::Forbidden), (TWO, Code::Unauthenticated)] {
+            write(&path, token, "reconcile");
+            auth.reload_if(|_, _| true).unwrap();
+            assert_eq!(claims(&[&one]), Some(refused));
+        }
     }
 
     #[test]

@@ -24,6 +24,7 @@ use super::{
     gate::{Gate, Place},
 };
 use crate::{
+    auth::Remembered,
     kept::{Account, Kept},
     limits,
     metrics::Metrics,
@@ -102,8 +103,8 @@ impl Strangers {
 
 /// Answers requests on this listener, within these bounds, until `stopping` is true; then lets what runs finish, for
 /// `drain` at most. Where there are metrics, its connections are counted in them. What is known of a connection stands
-/// among the extensions of its requests: [`Shown`](crate::net::Shown), [`Proven`](crate::net::Proven), [`Retires`] and its
-/// [`Account`].
+/// among the extensions of its requests: [`Shown`](crate::net::Shown), [`Proven`](crate::net::Proven), [`Retires`], its
+/// [`Account`] and the token that is [`Remembered`].
 pub async fn serve<A, F>(
     listener: Box<dyn Listener>,
     bounds: Bounds,
@@ -170,11 +171,13 @@ async fn connection<A, F>(
     let spans = Spans { head, idle: bounds.idle, unproven: bounds.strangers.end_after() };
     let socket = Watched::new(stream, &doing);
     let (requests, own) = (Arc::clone(&doing), Arc::clone(&account));
+    let remembered = Arc::<Remembered>::default();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let answering = requests.answering();
         let account = Arc::clone(&own);
         request.extensions_mut().insert(Arc::clone(&requests.proven));
         request.extensions_mut().insert(Arc::clone(&own));
+        request.extensions_mut().insert(Arc::clone(&remembered));
         if let Some(shown) = &shown {
             request.extensions_mut().insert(Arc::clone(shown));
         }

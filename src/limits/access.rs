@@ -51,3 +51,5 @@ pub const MESSAGE_FIELDS_MAX: usize = super::SESSION_UNANSWERED_MAX;
 pub const MESSAGE_ALL_FIELDS_MAX: usize = 1 << 16;
 /// Streams of one tenant (sessions and watches) that are open at once on a node.
 pub const TENANT_STREAMS_MAX: usize = 4096;
+/// How long a connection's last good token is not hashed or verified again, ms. Its end counts at once all the same.
+pub const TOKEN_REMEMBERED_MS: u64 = 5000;
