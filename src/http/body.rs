@@ -39,7 +39,9 @@ pub(super) async fn read(
         }
         share.add(data.len());
         if whole.is_empty() && body.is_end_stream() {
-            return Ok(share.with(data));
+            // A small one would keep the whole buffer that it was read into.
+            let is_small = data.len() < limits::BODY_COPIED_BYTES;
+            return Ok(share.with(if is_small { Bytes::copy_from_slice(&data) } else { data }));
         }
         whole.extend_from_slice(&data);
     }

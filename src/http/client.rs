@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version, heade
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tonic::{Status, service::Routes};
-use tower::ServiceExt;
+use tower::Service;
 
 use super::{
     announced::Announced,
@@ -25,7 +25,7 @@ use crate::{
     limits,
     proto::v1,
     refusal::{Code, Refusal},
-    rpc::{Door, NoForward, status, told, turn},
+    rpc::{Door, NoForward, generated::records_server::RecordsServer, status, told, turn},
     service::{Calls, answer::AuditAnswer, heavy, request::*},
     traces,
     unidle::{BoxError, Idle, Unidle},
@@ -35,6 +35,7 @@ use crate::{
 const CLUSTER_ID: HeaderName = HeaderName::from_static("semel-cluster-id");
 /// `1`: a node that doesn't lead refuses and names the leader, instead of forwarding.
 const NO_FORWARD: HeaderName = HeaderName::from_static("semel-no-forward");
+const RECORDS_PATH: &str = "/semel.v1.Records/";
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Says which cluster answers, if the node is in one.
@@ -49,6 +50,8 @@ pub(crate) fn name_cluster(response: &mut Response<Body>, cluster_id: Option<Clu
 pub struct Clients<C> {
     door: Door<C>,
     grpc: Routes,
+    /// Among those too. Nearly all calls are for it, and are spared the router.
+    records: RecordsServer<Door<C>>,
     /// Whether requests must name loopback and come from no other web origin.
     guard_origin: bool,
     /// How long a body may pause.
@@ -60,7 +63,8 @@ impl<C: Calls> Clients<C> {
     /// request comes from this machine, and a web page can send one from here too.
     pub fn new(door: Door<C>, listens_on_loopback: bool) -> Self {
         let guard_origin = door.auth.is_open() && listens_on_loopback;
-        Self { grpc: door.routes(), door, guard_origin, body_idle: Duration::from_millis(limits::BODY_IDLE_MS) }
+        let body_idle = Duration::from_millis(limits::BODY_IDLE_MS);
+        Self { grpc: door.routes(), records: door.records(), door, guard_origin, body_idle }
     }
 
     /// The same, with bodies that may pause for so long.
@@ -136,11 +140,14 @@ impl<C: Calls> Clients<C> {
             share.raise_to(frame.data_ref().map_or(0, |bytes| announced.longest_in(bytes)));
             frame
         }));
+        let is_of_records = head.uri.path().starts_with(RECORDS_PATH);
         let request = Request::from_parts(head, body);
-        let response = match self.grpc.clone().oneshot(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
+        // Both are always ready.
+        let called = match is_of_records {
+            true => self.records.clone().call(request).left_future(),
+            false => self.grpc.clone().call(request).boxed().right_future(),
         };
+        let Ok(response) = called.await;
         // What tonic refuses by itself gets the details that every refusal has.
         match Status::from_header_map(response.headers()).map(|own| (own.code(), told(own))) {
             Some((code, told)) if code != tonic::Code::Ok => told.into_http(),
@@ -166,9 +173,12 @@ impl<C: Calls> Clients<C> {
             return refused_unread(&refusal, body, http_1, waits);
         }
         if method == Method::WatchIndeterminate {
-            return watch::open(&self.door, caller, &head).await.unwrap_or_else(|refusal| problem::problem(&refusal));
+            let watch = Box::pin(watch::open(&self.door, caller, &head));
+            return watch.await.unwrap_or_else(|refusal| problem::problem(&refusal));
         }
         let kept = account(&head);
+        // Its fields lie in the buffer that it was read into, which a call that waits should not keep.
+        drop(head);
         match body::read(body, self.body_idle, &kept).await {
             Ok(body) => {
                 self.call(method, &caller, &body, &kept).await.unwrap_or_else(|refusal| problem::problem(&refusal))
@@ -184,7 +194,6 @@ impl<C: Calls> Clients<C> {
         body: &[u8],
         kept: &Arc<Account>,
     ) -> Result<Response<Body>, Refusal> {
-        let calls = &*self.door.calls;
         match method {
             Method::Claim => {
                 let request = request::<v1::ClaimRequest, ClaimRequest>(body).await?;
@@ -196,6 +205,20 @@ impl<C: Calls> Clients<C> {
             Method::Complete => self.owner::<v1::CompleteRequest>(caller, body, kept).await,
             Method::Release => self.owner::<v1::ReleaseRequest>(caller, body, kept).await,
             Method::Suspend => self.owner::<v1::SuspendRequest>(caller, body, kept).await,
+            // Boxed: their futures would make that of every claim as large.
+            _ => Box::pin(self.other_call(method, caller, body, kept)).await,
+        }
+    }
+
+    async fn other_call(
+        &self,
+        method: Method,
+        caller: &Caller,
+        body: &[u8],
+        kept: &Arc<Account>,
+    ) -> Result<Response<Body>, Refusal> {
+        let calls = &*self.door.calls;
+        match method {
             Method::Get => {
                 let request = request::<v1::GetRequest, GetRequest>(body).await?;
                 answer::<v1::Record>(kept, calls.get(caller, request).await?).await

@@ -50,6 +50,8 @@ pub const ANSWERS_GATHERED_FROM: usize = 8;
 pub const MESSAGE_BYTES_USUAL: usize = 512;
 /// Messages of a stream that are ready together are sent together, up to about so many bytes.
 pub const MESSAGES_JOINED_BYTES: usize = 32 << 10;
+/// The body of a request below so many bytes is copied out of its connection's buffer.
+pub const BODY_COPIED_BYTES: usize = 2 << 10;
 /// Room in which an answer is written as JSON to begin with, bytes.
 pub const JSON_BYTES_USUAL: usize = 512;
 /// Operations of a tenant whose keyed hashes are remembered.

@@ -113,11 +113,16 @@ impl<C: Calls> Door<C> {
         }))
     }
 
+    /// The service of records alone.
+    pub(crate) fn records(&self) -> RecordsServer<Self> {
+        RecordsServer::new(self.clone())
+            .max_decoding_message_size(limits::REQUEST_BYTES_MAX)
+            .max_encoding_message_size(usize::MAX)
+    }
+
     /// The gRPC services: ours, health and reflection.
     pub fn routes(&self) -> Routes {
-        let records = RecordsServer::new(self.clone())
-            .max_decoding_message_size(limits::REQUEST_BYTES_MAX)
-            .max_encoding_message_size(usize::MAX);
+        let records = self.records();
         let policies = PoliciesServer::new(self.clone()).max_decoding_message_size(limits::REQUEST_BYTES_MAX);
         let tokens = TokensServer::new(self.clone()).max_decoding_message_size(limits::REQUEST_BYTES_MAX);
         let health = HealthServer::new(NodeHealth(self.clone()));
