@@ -165,6 +165,23 @@ impl<L: Log> Service<L> {
     /// Decides a claim from the linearizable state, at applied time.
     async fn look(&self, caller: &Caller, claim: &Claim) -> Result<Look, Refusal> {
         let now = self.settle(&claim.record).await?;
+        self.look_here(caller, claim, now).await
+    }
+
+    /// The outcome that a waiter was woken for, if it is here. That takes no barrier: the waiter has passed one since it was received,
+    /// and has `seen` a position behind it; no later one is older than its call. An earlier one can come back, where this node puts
+    /// its directory aside.
+    pub(super) async fn outcome_here(&self, caller: &Caller, claim: &Claim, seen: Position) -> Option<Decided> {
+        let now = self.log.now();
+        if self.next_change(&claim.record).is_some_and(|due| due <= now) {
+            return None;
+        }
+        let Ok(Look::Answer(decided)) = self.look_here(caller, claim, now).await else { return None };
+        (decided.index > seen && matches!(decided.answer, answer::ClaimAnswer::Completed(_))).then_some(decided)
+    }
+
+    /// Decides a claim from the state as it is here.
+    async fn look_here(&self, caller: &Caller, claim: &Claim, now: Time) -> Result<Look, Refusal> {
         self.judge(caller, Some(&claim.record.tenant))?;
         let _turn = self.turn_to_read(&claim.record).await;
         let state = self.records.read();
@@ -181,7 +198,7 @@ impl<L: Log> Service<L> {
     /// Waits for another owner, until then at most. The waiter lives on this node, whoever leads: a change of leader ends
     /// a try, never the waiting. Only a claim whose own proposal was broken off is told that its result is not known.
     async fn claim_waiting(&self, caller: &Caller, claim: &Claim, until: Instant) -> Result<Decided, Refusal> {
-        let mut waiter = None;
+        let (mut waiter, mut seen) = (None, Position(u64::MAX));
         loop {
             if let Some(waiter) = &mut waiter {
                 Waiter::look(waiter);
@@ -192,6 +209,7 @@ impl<L: Log> Service<L> {
                     if !goes_on || !self.may_wait(until) {
                         return Ok(decided);
                     }
+                    seen = decided.index;
                 }
                 Ok(None) => {}
                 // Not by the table of waiters: handing on the turn to propose counts as a change there.
@@ -207,6 +225,9 @@ impl<L: Log> Service<L> {
                 Some(waiter) => {
                     let wake_at = self.lapse_of(claim).map_or(until, |lapse| lapse.min(until));
                     self.changed(caller, waiter, wake_at).await?;
+                    if let Some(decided) = self.outcome_here(caller, claim, seen).await {
+                        return Ok(decided);
+                    }
                 }
             }
         }
@@ -283,11 +304,7 @@ impl<L: Log> Service<L> {
 
     /// When the record changes by itself next, on this node's clock.
     fn lapse_of(&self, claim: &Claim) -> Option<Instant> {
-        let state = self.records.read();
-        let now = state.globals().time;
-        let head = state.head(&claim.record);
-        let due = Standing::of(head.as_deref(), now, state.globals()).next_change(now)?;
-        drop(state);
+        let due = self.next_change(&claim.record)?;
         let left_ms = due.since_ms(self.log.now()).clamp(limits::LAPSE_POLL_MS_MIN, limits::LAPSE_POLL_MS_MAX);
         Some(Instant::now() + Duration::from_millis(left_ms))
     }

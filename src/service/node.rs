@@ -211,19 +211,20 @@ impl<L: Log> Service<L> {
     /// and now: reads are decided at applied time. Answers now.
     pub(super) async fn settle(&self, record: &RecordRef) -> Result<Time, Refusal> {
         let now = self.log.barrier().await?;
-        let due = {
-            let state = self.records.read();
-            let applied = state.globals().time;
-            let head = state.head(record);
-            Standing::of(head.as_deref(), applied, state.globals()).next_change(applied)
-        };
-        match due {
+        match self.next_change(record) {
             // Boxed: what happens seldom must not make the future of every call large.
             Some(due) if due <= now && !planted!(FollowerJudgesLease) => {
                 Box::pin(self.log.tick_to(due)).await.map(|()| now)
             }
             _ => Ok(now),
         }
+    }
+
+    /// When a record, as it stands at the applied time, changes by itself next.
+    pub(super) fn next_change(&self, record: &RecordRef) -> Option<Time> {
+        let state = self.records.read();
+        let applied = state.globals().time;
+        Standing::of(state.head(record).as_deref(), applied, state.globals()).next_change(applied)
     }
 
     /// The policies that hold for an operation.

@@ -27,7 +27,7 @@ use crate::{
     config::{Exposure, Overrides, Purpose, Source},
     disk::OsDisk,
     fingerprint::Fingerprint,
-    id::{ClusterId, Fence, Key, LineageId, Operation, Principal, Time, Uuid},
+    id::{ClusterId, Fence, Key, LineageId, Operation, Position, Principal, Time, Uuid},
     limits,
     raft::{Addresses, Consensus, Options},
     records::{
@@ -185,6 +185,15 @@ impl Running {
         self.service.owner(&Caller::open(), request).await.unwrap();
     }
 
+    /// With a body of so many bytes.
+    async fn complete(&self, fence: Fence, bytes: usize) -> Outcome {
+        let body = Payload(vec![7; bytes].into());
+        let outcome = Outcome { status: 200, headers: Headers::default(), content_type: None, body, valid_until: None };
+        let complete = OwnerRequest { record: name(), fence, action: OwnerAction::Complete(outcome.clone()) };
+        self.service.owner(&Caller::open(), complete).await.unwrap();
+        outcome
+    }
+
     fn is_idle(&self) -> bool {
         self.service.waiting() == 0
     }
@@ -237,6 +246,28 @@ async fn a_wait_goes_on_through_a_time_without_a_leader() {
     *running.log.barrier.lock() = None;
     assert!(is_new(&waiting.await.unwrap()));
     assert!(running.is_idle());
+}
+
+// On one thread: whoever is counted as waiting has been through its second look, or is at its barrier.
+#[tokio::test]
+async fn an_outcome_takes_no_barrier_for_whoever_waited_for_it_and_for_nobody_else() {
+    let running = Running::start().await;
+    let fence = running.own().await;
+    let waiting = running.waiting(10_000);
+    running.until_one_waits().await;
+    // Its own is passed no later than this one.
+    running.log.barrier().await.unwrap();
+    *running.log.barrier.lock() = Some(Code::Unavailable);
+    running.complete(fence, 3).await;
+    assert!(matches!(waiting.await.unwrap().unwrap().found, Found::Completed(_)));
+    for wait_ms in [0, 1] {
+        assert_eq!(running.claim(wait_ms).await.unwrap_err().code, Code::Unavailable);
+    }
+    let (service, caller) = (&running.service, Caller::open());
+    let (_, claim) = service.prepare_claim(&caller, &request(1)).await.unwrap();
+    assert!(service.outcome_here(&caller, &claim, Position(0)).await.is_some());
+    let later = Position(service.position().0 + 1000);
+    assert!(service.outcome_here(&caller, &claim, later).await.is_none(), "the state has gone back since");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -394,10 +425,7 @@ async fn a_long_list_goes_in_steps_and_holds_up_nobody() {
 async fn a_large_outcome_is_read_in_its_turn_and_holds_up_nobody() {
     let running = Running::start().await;
     let fence = running.own().await;
-    let body = Payload(vec![7; limits::WRITTEN_FREELY_BYTES_MAX + 1].into());
-    let outcome = Outcome { status: 200, headers: Headers::default(), content_type: None, body, valid_until: None };
-    let complete = OwnerRequest { record: name(), fence, action: OwnerAction::Complete(outcome.clone()) };
-    running.service.owner(&Caller::open(), complete).await.unwrap();
+    let outcome = running.complete(fence, limits::WRITTEN_FREELY_BYTES_MAX + 1).await;
     let get = |with_outcome| {
         let service = Arc::clone(&running.service);
         tokio::spawn(async move { service.get(&Caller::open(), GetRequest { record: name(), with_outcome }).await })
