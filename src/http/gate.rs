@@ -8,12 +8,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
-use crate::{auth::network, metrics::Metrics, net::Proven};
+use crate::{auth::network, limits, metrics::Metrics, net::Proven};
 
 /// Who gets in.
 pub(super) struct Gate {
@@ -31,6 +32,8 @@ struct Table {
     unproven: BTreeMap<u64, Unproven>,
     /// The next number.
     next: u64,
+    /// Until when those that found no place at all have used up the pace.
+    paced_until: Option<Instant>,
 }
 
 struct Unproven {
@@ -94,6 +97,19 @@ impl Gate {
         }
         let (table, metrics) = (Arc::clone(&self.table), self.metrics.clone());
         Some(Place { number, address, table, metrics, taken })
+    }
+
+    /// Somebody was turned away: how long the next one is left in the system's queue. A crowd that comes back at once would else take
+    /// the processors from those who have a place. Never for the bound of one address, which must hold up no other.
+    pub(super) fn pause(&self, now: Instant) -> Duration {
+        let mut table = self.table.lock();
+        if table.total < self.connections_max {
+            return Duration::ZERO;
+        }
+        let apart = Duration::from_millis(limits::TURNED_AWAY_APART_MS);
+        let until = table.paced_until.unwrap_or(now).max(now) + apart;
+        table.paced_until = Some(until);
+        until.saturating_duration_since(now + apart * limits::TURNED_AWAY_AT_ONCE)
     }
 }
 
@@ -187,6 +203,18 @@ mod tests {
         drop((one, other, third));
         assert_eq!((metrics.connections.get(), gate.table.lock().by_address.len()), (0, 0));
         assert!(admit("10.0.0.1").is_some());
+    }
+
+    #[test]
+    fn a_crowd_is_turned_away_at_a_pace_only_while_all_places_are_taken() {
+        let ((gate, _), now) = (gate(2, 1), Instant::now());
+        let (apart, at_once) = (Duration::from_millis(limits::TURNED_AWAY_APART_MS), limits::TURNED_AWAY_AT_ONCE);
+        let without_pause = |at| (0..2 * at_once).take_while(|_| gate.pause(at).is_zero()).count() as u32;
+        let _first = gate.admit(address("10.0.0.1"), None);
+        assert_eq!(without_pause(now), 2 * at_once, "one address is at its bound");
+        let _second = gate.admit(address("10.0.0.2"), None);
+        assert_eq!((without_pause(now), gate.pause(now + apart)), (at_once, apart));
+        assert_eq!(without_pause(now + Duration::from_secs(3600)), at_once);
     }
 
     #[test]

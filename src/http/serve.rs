@@ -138,7 +138,14 @@ pub async fn serve<A, F>(
         };
         let doing = Doing::new(!bounds.strangers.are_welcome());
         let unproven = (!bounds.strangers.are_welcome()).then(|| Arc::clone(&doing.proven));
-        let Some(place) = gate.admit(accepted.from.ip(), unproven) else { continue };
+        let Some(place) = gate.admit(accepted.from.ip(), unproven) else {
+            drop(accepted);
+            let pause = gate.pause(Instant::now());
+            if !pause.is_zero() {
+                time::sleep(pause).await;
+            }
+            continue;
+        };
         let known = (doing, place, kept.account());
         connections.spawn(connection(server.clone(), accepted, known, bounds, answer.clone(), ends.clone()));
     }

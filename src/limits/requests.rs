@@ -71,6 +71,10 @@ pub const LINE_STANDING_WAIT_MS_MAX: u64 = 250;
 pub const SHED_RETRY_AFTER_MS: RangeInclusive<u64> = 1000..=10_000;
 /// Within that, so long after the one that was shed before it, ms.
 pub const SHED_APART_MS: u64 = 3;
+/// Connections beyond `connections_max` that are ended as fast as they come.
+pub const TURNED_AWAY_AT_ONCE: u32 = 1024;
+/// Further ones are ended so far apart, ms.
+pub const TURNED_AWAY_APART_MS: u64 = 5;
 
 // Floods.
 
