@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.enable_type_names();
     tonic_prost_build::configure()
         .build_server(false)
+        .codec_path("crate::proto::AnswerCodec")
         .bytes(".")
         .btree_map(".")
         .compile_fds_with_config(descriptors.clone(), config)?;

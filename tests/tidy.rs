@@ -13,7 +13,7 @@ const FILE_LINES_MAX: usize = 600;
 /// Tier 0, and the doors' shared parts: these import nothing but what is named.
 const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("limits", &[]),
-    ("proto", &[]),
+    ("proto", &["limits"]),
     ("id", &["limits"]),
     ("json", &["limits"]),
     ("fingerprint", &["id", "json", "limits"]),

@@ -11,7 +11,7 @@ use tonic::{
 use tonic_prost::{ProstCodec, ProstEncoder};
 
 use super::{fields, status::status};
-use crate::{limits, refusal::Refusal};
+use crate::{limits, proto::buffers, refusal::Refusal};
 
 /// Protobuf, with a request that doesn't parse refused as the caller's mistake.
 ///
@@ -59,10 +59,6 @@ impl<U: Message + Name + Default> Decoder for RequestDecoder<U> {
     fn buffer_settings(&self) -> BufferSettings {
         buffers()
     }
-}
-
-fn buffers() -> BufferSettings {
-    BufferSettings::new(limits::MESSAGE_BYTES_USUAL, limits::MESSAGES_JOINED_BYTES)
 }
 
 /// Reads a message. Two bytes are enough for an item of a list that takes hundreds in memory: how many there are is looked at
