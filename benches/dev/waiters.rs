@@ -3,9 +3,11 @@
 use std::{
     net::SocketAddr,
     path::Path,
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use futures_util::stream;
 use semel::{
     limits::CLIENT_WAITS_MAX,
@@ -26,8 +28,8 @@ const WAIT: Duration = Duration::from_secs(60);
 /// Waiters of one session.
 const OF_A_SESSION: usize = 500;
 
-/// Answers, and when each came.
-type Told = Vec<(Instant, v1::ClaimAnswer)>;
+/// When each had the outcome.
+type Told = Vec<Instant>;
 
 pub async fn waiters(asked: &Asked, dir: &Path, count: usize) {
     println!("in sessions, {OF_A_SESSION} in each:");
@@ -41,13 +43,21 @@ pub async fn waiters(asked: &Asked, dir: &Path, count: usize) {
     let clients = dev.clients(count.div_ceil(CLIENT_WAITS_MAX)).await;
     let alone = async |client: semel::Client| {
         let answer = client.claim(waiting_claim()).await.expect("the claim is answered");
-        vec![(Instant::now(), answer)]
+        vec![checked(answer)]
     };
     complete(dev, count, clients.iter().cycle().take(count).cloned().map(alone)).await;
 }
 
 fn waiting_claim() -> v1::ClaimRequest {
     v1::ClaimRequest { wait_ms: Some(WAIT.as_millis() as u32), ..claim_of(KEY) }
+}
+
+/// Now, where this is the outcome. It is not kept: fresh memory for all of them would be measured too.
+fn checked(answer: v1::ClaimAnswer) -> Instant {
+    static BODY: LazyLock<Bytes> = LazyLock::new(|| body(KEY));
+    assert_eq!(answer.answer(), Answer::Completed, "{answer:?}");
+    assert_eq!(answer.outcome.and_then(|outcome| outcome.body).as_ref(), Some(&*BODY), "byte by byte");
+    Instant::now()
 }
 
 async fn in_session(at: SocketAddr, count: usize) -> Told {
@@ -60,7 +70,7 @@ async fn in_session(at: SocketAddr, count: usize) -> Told {
     let mut told = Vec::with_capacity(count);
     while let Some(frame) = answers.message().await.expect("the session lasts") {
         told.extend(frame.items.into_iter().map(|item| match item.answer.and_then(|item| item.answer) {
-            Some(v1::item_answer::Answer::Claim(answer)) => (Instant::now(), answer),
+            Some(v1::item_answer::Answer::Claim(answer)) => checked(answer),
             other => panic!("{other:?}"),
         }));
     }
@@ -82,9 +92,7 @@ async fn complete(dev: Dev, count: usize, waiting: impl Iterator<Item: Future<Ou
     owner.complete(complete).await.expect("the completion is answered");
     let completed = began.elapsed();
     let mut latencies = Vec::with_capacity(count);
-    for (at, answer) in waiting.join_all().await.into_iter().flatten() {
-        assert_eq!(answer.answer(), Answer::Completed, "{answer:?}");
-        assert_eq!(answer.outcome.and_then(|outcome| outcome.body), Some(body(KEY)), "byte by byte");
+    for at in waiting.join_all().await.into_iter().flatten() {
         latencies.push(at.duration_since(began).as_micros() as u32);
     }
     assert_eq!(latencies.len(), count);

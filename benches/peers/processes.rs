@@ -4,8 +4,10 @@ use std::{
     collections::HashMap,
     fs::{self, File},
     net::TcpListener,
+    ops::Range,
     path::Path,
     process::{Child, Command, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
 
@@ -13,10 +15,17 @@ use super::measure::processor_s;
 
 const STOPS_WITHIN: Duration = Duration::from_secs(15);
 
-/// A port of loopback that nobody has at the moment.
+/// Below those that the system gives to connections: one of them could take a port before its server does.
+const PORTS: Range<u32> = 10_000..30_000;
+
+/// A port of loopback that nobody has at the moment, and another one each time.
 pub fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
-    listener.local_addr().expect("it is bound").port()
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    let next = || {
+        let number = std::process::id().wrapping_mul(64).wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
+        (PORTS.start + number % (PORTS.end - PORTS.start)) as u16
+    };
+    PORTS.map(|_| next()).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("loopback has a port")
 }
 
 /// Waits until somebody listens at this port.
