@@ -157,6 +157,9 @@ impl Queue {
         // A single command passes an empty queue however large it is.
         let coming = self.waiting.coming_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = coming == 0 || coming + bytes <= limits::PROPOSE_INTAKE_BYTES_MAX;
+        // The proposer may stand behind a flood's tasks for a moment: their batches must not fill the way in for everybody.
+        let kept = self.items.max_capacity() / limits::PROPOSE_INTAKE_KEPT;
+        let fits = fits && (encoded.len() == 1 || encoded.len() + kept <= self.items.capacity());
         let room = if fits { self.items.try_reserve_many(encoded.len()) } else { Err(TrySendError::Full(())) };
         room.map_err(|error| {
             self.waiting.coming_bytes.fetch_sub(bytes, Ordering::Relaxed);

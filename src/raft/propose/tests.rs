@@ -37,6 +37,13 @@ async fn the_queue_is_bounded_by_count_and_bytes_and_takes_all_or_none() {
     assert_eq!(queue.push(vec![command(1)]).err().unwrap().code, Code::Unavailable);
 }
 
+#[test]
+fn batches_leave_places_to_commands_that_come_alone() {
+    let (queue, _items) = queue(2 * limits::PROPOSE_INTAKE_KEPT);
+    let taken = |count| std::iter::from_fn(|| queue.push(vec![command(1); count]).ok()).count();
+    assert_eq!([taken(2), taken(1)], [limits::PROPOSE_INTAKE_KEPT - 1, 2]);
+}
+
 #[tokio::test]
 async fn what_a_caller_is_told_of_the_effect_is_true() {
     let (queue, mut items) = queue(3);
