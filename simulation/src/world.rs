@@ -31,7 +31,12 @@ use semel::{
     client::Client,
     net::Net,
     raft::RoleWord,
-    records::{check::check, command::FEATURE_LEVEL, keys::StoreKey, state::State as _},
+    records::{
+        check::check,
+        command::FEATURE_LEVEL,
+        keys::{META_GLOBALS, StoreKey},
+        state::State as _,
+    },
     store::records::{META_MARK, Records},
 };
 use turmoil::Sim;
@@ -515,8 +520,11 @@ fn is_upgraded(records: &Records) -> bool {
 
 /// A hash of all that a replica has applied, row by row, with the entry that it is of.
 fn digest(records: &Records) -> (Option<u64>, u64) {
-    let (index, _, rows) = view(records);
-    (index, rows.fold(0, trace::fold))
+    let (index, position, rows) = view(records);
+    // Before its first entry a store has these two only if it was flushed while nothing was applied.
+    let blank = [META_GLOBALS, META_MARK].map(|name| StoreKey::Meta(name.into()).encode());
+    let rows = rows.filter(|(key, _)| index.is_some() || !blank.iter().any(|blank| blank[..] == key[..]));
+    (index, rows.fold(position, trace::fold))
 }
 
 /// The operator's host: forms the cluster, then does what it is asked.
