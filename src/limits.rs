@@ -249,12 +249,8 @@ pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4;
 pub const PROPOSE_QUEUE_MAX: usize = 65_536;
 /// Bytes of the commands that wait to be proposed.
 pub const PROPOSE_QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Commands on their way into those lines: they are taken in between two entries, and from half of this on at once.
-pub const PROPOSE_INTAKE_MAX: usize = 16_384;
-/// This part of those places is for commands that come alone.
-pub const PROPOSE_INTAKE_KEPT: usize = 8;
-/// Bytes of those commands.
-pub const PROPOSE_INTAKE_BYTES_MAX: usize = 16 << 20;
+/// Calls that wait for the next entry only because it moves applied time on.
+pub const PROPOSE_TICKS_MAX: usize = 16_384;
 /// What one turn of a tenant is worth while another waits, bytes: some hundred claims.
 pub const PROPOSE_TURN_BYTES: usize = 64 << 10;
 /// Lines beyond which those of tenants that have nothing to propose are dropped.

@@ -153,8 +153,16 @@ impl<T> Fair<T> {
     /// bytes. An entry costs the members as much as a dozen commands do, however few it has. As in Nagle's
     /// algorithm (RFC 896), whoever has nothing in flight doesn't wait.
     pub fn is_worth_a_batch(&self) -> bool {
-        let has_doubled = |line: &Line<T>| line.waits.len() >= line.flying.commands.load(Ordering::Relaxed);
-        self.bytes >= self.bounds.enough_bytes || self.turns.iter().any(|at| has_doubled(&self.lines[*at]))
+        self.turns.iter().any(|at| self.is_worth(&self.lines[*at]))
+    }
+
+    /// The same as far as the line goes that was joined last, without a look at all others.
+    pub fn last_is_worth_a_batch(&self) -> bool {
+        self.lines.get(self.last).is_some_and(|line| self.is_worth(line))
+    }
+
+    fn is_worth(&self, line: &Line<T>) -> bool {
+        self.bytes >= self.bounds.enough_bytes || line.waits.len() >= line.flying.commands.load(Ordering::Relaxed)
     }
 
     /// Puts a command at the end of its tenant's line; gives it back where that is long enough (Q2).

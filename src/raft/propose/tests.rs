@@ -1,79 +1,108 @@
 //! What the two ends of the queue promise each other.
 
+use futures_util::FutureExt;
+
 use super::*;
 use crate::{
     id::Tenant,
     records::command::{TenantOpened, Wrapped},
 };
 
-fn queue(places: usize) -> (Queue, mpsc::Receiver<Item>) {
-    let (items, receiver) = mpsc::channel(places);
-    (Queue { items, waiting: Arc::default() }, receiver)
+const LONG: Duration = Duration::from_secs(60);
+
+fn queue(commands: usize) -> (Queue, Lines) {
+    queue::queue(Bounds { commands, ..Bounds::NODE })
 }
 
-fn command(bytes: usize) -> Arc<Command> {
+fn command(tenant: &str, bytes: usize) -> Arc<Command> {
     let index_key = Wrapped { wrapping_id: 0, bytes: codec::Blob(vec![7; bytes].into()) };
-    Arc::new(Command::TenantOpened(TenantOpened { tenant: Tenant::parse("acme").unwrap(), index_key }))
+    Arc::new(Command::TenantOpened(TenantOpened { tenant: Tenant::parse(tenant).unwrap(), index_key }))
 }
 
-async fn next(items: &mut mpsc::Receiver<Item>) -> Queued {
-    match items.recv().await {
-        Some(Item::Command(queued)) => queued,
-        Some(Item::Tick(_)) | None => panic!("a command was queued"),
-    }
+fn push(queue: &Queue, tenant: &str) -> Ticket {
+    queue.push_one(command(tenant, 1)).unwrap()
+}
+
+/// All that waits, in flight until it is dropped.
+fn take(lines: &Lines) -> (Vec<Queued>, Shares) {
+    let mut taken = Vec::new();
+    let most = fair::Batch { commands: usize::MAX, bytes: usize::MAX, of_one: false };
+    let (shares, _) = lines.take(most, |queued| taken.push(queued));
+    (taken, shares)
+}
+
+/// What a ticket is refused with at once.
+fn refused(ticket: Ticket) -> Option<Code> {
+    tokio::task::unconstrained(ticket.answer(LONG)).now_or_never()?.err().map(|refusal| refusal.code)
 }
 
 #[tokio::test]
-async fn the_queue_is_bounded_by_count_and_bytes_and_takes_all_or_none() {
-    let (queue, mut items) = queue(3);
-    assert_eq!(queue.push(vec![command(1), command(1)]).unwrap().len(), 2);
-    assert_eq!(queue.push(vec![command(1), command(1)]).err().unwrap().code, Code::RateLimited);
-    let before = queue.waiting.coming_bytes.load(Ordering::Relaxed);
-    let large = limits::COMMAND_BYTES_MAX - 1000;
-    assert_eq!(queue.push(vec![command(large); 5]).err().unwrap().code, Code::RateLimited);
-    assert_eq!(queue.push(vec![command(limits::COMMAND_BYTES_MAX)]).err().unwrap().code, Code::RequestTooLarge);
-    assert_eq!(queue.waiting.coming_bytes.load(Ordering::Relaxed), before);
-    items.close();
-    assert_eq!(queue.push(vec![command(1)]).err().unwrap().code, Code::Unavailable);
+async fn a_flood_takes_no_room_from_another_tenant_while_the_proposer_does_not_run() {
+    let (queue, _lines) = queue(8);
+    let alone: Vec<_> = (0..100).map(|_| refused(push(&queue, "loud"))).collect();
+    assert_eq!((&alone[..4], &alone[4..]), (&[None; 4][..], &[Some(Code::RateLimited); 96][..]));
+    let batch = queue.push(vec![command("loud", 1); 100]).unwrap();
+    assert!(batch.into_iter().all(|ticket| refused(ticket) == Some(Code::RateLimited)));
+    assert_eq!((refused(push(&queue, "quiet")), queue.waiting().0), (None, 5));
 }
 
 #[test]
-fn batches_leave_places_to_commands_that_come_alone() {
-    let (queue, _items) = queue(2 * limits::PROPOSE_INTAKE_KEPT);
-    let taken = |count| std::iter::from_fn(|| queue.push(vec![command(1); count]).ok()).count();
-    assert_eq!([taken(2), taken(1)], [limits::PROPOSE_INTAKE_KEPT - 1, 2]);
+fn nothing_is_queued_beside_a_command_that_no_entry_can_hold() {
+    let (queue, lines) = queue(8);
+    let refusal = queue.push(vec![command("acme", 1), command("acme", limits::COMMAND_BYTES_MAX)]).err().unwrap();
+    assert!(refusal.code == Code::RequestTooLarge && lines.is_empty());
+}
+
+#[tokio::test]
+async fn the_proposer_is_woken_for_the_first_command_and_for_a_batch_that_is_worth_it() {
+    let (queue, lines) = queue(100);
+    let wakes = |tenant| {
+        let _ticket = push(&queue, tenant);
+        lines.came().now_or_never().is_some()
+    };
+    assert_eq!(["acme"; 4].map(wakes), [true; 4], "nothing is in flight");
+    let _in_flight = take(&lines);
+    assert_eq!(["acme", "acme", "acme", "acme"].map(wakes), [true, false, false, true]);
+    let _in_flight = take(&lines);
+    assert_eq!(["acme", "acme"].map(wakes), [true, false]);
+    assert!(!lines.is_worth_a_batch());
+    assert!(queue.tick(LONG).now_or_never().is_none() && lines.came().now_or_never().is_some());
+    assert!(lines.is_worth_a_batch());
+    assert!(wakes("another"));
+}
+
+#[tokio::test]
+async fn what_waits_at_a_stop_is_still_taken_and_nobody_waits_for_a_proposer_that_is_gone() {
+    let (queue, lines) = queue(8);
+    let ticket = push(&queue, "acme");
+    lines.close();
+    assert_eq!(queue.push_one(command("acme", 1)).err().unwrap().code, Code::Unavailable);
+    assert_eq!(queue.tick(LONG).now_or_never().unwrap().unwrap_err().code, Code::Unavailable);
+    assert_eq!(lines.commands(), 1);
+    drop(lines);
+    assert_eq!(refused(ticket), Some(Code::ResultUnknown));
 }
 
 #[tokio::test]
 async fn what_a_caller_is_told_of_the_effect_is_true() {
-    let (queue, mut items) = queue(3);
+    let (queue, lines) = queue(8);
     let short = Duration::from_millis(1);
-    let ticket = queue.push(vec![command(1)]).unwrap().pop().unwrap();
-    assert_eq!(ticket.answer(short).await.unwrap_err().code, Code::Unavailable);
-    let mut batch = Batch::new();
-    batch.add(next(&mut items).await);
-    assert!(batch.is_empty(), "what was withdrawn is not proposed");
+    assert_eq!(push(&queue, "acme").answer(short).await.unwrap_err().code, Code::Unavailable);
+    assert!(take(&lines).0.is_empty(), "what was withdrawn is not proposed");
 
-    let ticket = queue.push(vec![command(1)]).unwrap().pop().unwrap();
-    batch.add(next(&mut items).await);
-    assert_eq!(batch.commands.len(), 1);
+    let (ticket, (in_flight, _)) = (push(&queue, "acme"), take(&lines));
+    assert_eq!(in_flight.len(), 1);
     assert_eq!(ticket.answer(short).await.unwrap_err().code, Code::ResultUnknown);
 
-    let ticket = queue.push(vec![command(1)]).unwrap().pop().unwrap();
-    batch.add(next(&mut items).await);
-    drop(batch);
-    assert_eq!(ticket.answer(Duration::from_secs(60)).await.unwrap_err().code, Code::ResultUnknown);
+    let ticket = push(&queue, "acme");
+    drop(take(&lines));
+    assert_eq!(refused(ticket), Some(Code::ResultUnknown));
 }
 
 #[test]
 fn joined_commands_are_the_encoding_of_the_entry() {
     for count in [0_usize, 1, 3, 300] {
-        let opened = |n: usize| {
-            let index_key = Wrapped { wrapping_id: 0, bytes: codec::Blob(vec![7; n].into()) };
-            let tenant = Tenant::parse(&format!("tenant-{n}")).unwrap();
-            Arc::new(Command::TenantOpened(TenantOpened { tenant, index_key }))
-        };
-        let commands: Vec<_> = (0..count).map(opened).collect();
+        let commands: Vec<_> = (0..count).map(|n| command(&format!("tenant-{n}"), n)).collect();
         let encoded: Vec<Bytes> = commands.iter().map(|c| codec::encode(&**c).slice(1..)).collect();
         let proposal = Batch::proposal(commands, &encoded, 0, Time(1_700_000_000_000));
         assert_eq!(proposal.bytes, codec::encode(&proposal.take_entry()), "{count} commands");

@@ -102,7 +102,7 @@ async fn one_tenants_flood_leaves_the_others_calls_served_in_their_turn() {
     let most = IN_FLIGHT + 3 * limits::ENTRY_COMMANDS_MAX as u64;
     assert!(before[2] <= most, "so many commands came before: {before:?}");
     let (queued, _) = consensus.queued();
-    let most = limits::PROPOSE_QUEUE_MAX / 2 + limits::PROPOSE_INTAKE_MAX + 1;
+    let most = limits::PROPOSE_QUEUE_MAX / 2 + 1;
     assert!(queued <= most, "{queued} commands wait");
     flood.iter().for_each(tokio::task::JoinHandle::abort);
 }
