@@ -470,8 +470,7 @@ impl Consensus {
 
     /// Takes no more commands, waits a while for those in flight, and stops. The store is flushed and the log closed.
     pub async fn shutdown(&self) {
-        self.shared.tasks.lock().iter().for_each(JoinHandle::abort);
-        self.shared.stopped.send_replace(true);
+        self.end_tasks();
         let vouching = self.shared.vouching.lock().take();
         if let Some(vouching) = vouching {
             // It closes the log.
@@ -484,12 +483,16 @@ impl Consensus {
 
     /// Nobody looks after this node any more: it takes nothing on, and what fails from now on ends no process. Does not wait.
     pub fn abandon(&self) {
-        self.shared.tasks.lock().iter().for_each(JoinHandle::abort);
-        self.shared.stopped.send_replace(true);
+        self.end_tasks();
         self.shared.records.abandon();
         if let Some(running) = &*self.shared.running.load() {
             running.abandon();
         }
+    }
+
+    fn end_tasks(&self) {
+        self.shared.tasks.lock().iter().for_each(JoinHandle::abort);
+        self.shared.stopped.send_replace(true);
     }
 
     fn running(&self) -> Result<Arc<Running>, Refusal> {

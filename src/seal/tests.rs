@@ -301,7 +301,7 @@ fn a_key_command_is_bounded_in_everything() {
     assert_eq!(&run(&format!("printf '%s' '{KEYS}'")).ok().unwrap()[..], KEYS.as_bytes());
     assert_eq!(&run("echo $HOME$SECRET; test -n \"$PATH\"").ok().unwrap()[..], b"\n");
     assert!(matches!(run("exit 3"), Err(KeyFileError::Failed { .. })));
-    assert!(matches!(run("sleep 9"), Err(KeyFileError::Late { .. })));
+    assert!(matches!(run("exec sleep 9"), Err(KeyFileError::Late { .. })));
     assert!(matches!(run("cat /dev/zero"), Err(KeyFileError::TooLarge)));
     let nobody = printed(&["/nonexistent".to_owned()], Duration::from_secs(1));
     assert!(matches!(nobody, Err(KeyFileError::Run { .. })));
