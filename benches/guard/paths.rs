@@ -203,7 +203,7 @@ async fn claim(
         evidence_s: None,
         ttl_ms: None,
     };
-    match service.claim(caller, request).await.map(|answer| answer.found) {
+    match service.claim(caller, Box::new(request)).await.map(|answer| answer.found) {
         Ok(Found::New(new)) => new.fence,
         other => panic!("a fresh key is new: {other:?}"),
     }

@@ -81,7 +81,7 @@ fn none<T>() -> Result<T, Refusal> {
 }
 
 impl Calls for Fake {
-    async fn claim(&self, _: &Caller, _: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+    async fn claim(&self, _: &Caller, _: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         none()
     }
     async fn owner(&self, _: &Caller, _: OwnerRequest) -> Result<OwnerAnswer, Refusal> {

@@ -1,10 +1,10 @@
 //! The clients' port: gRPC and JSON side by side. Everything passes one gate first: where the request claims to come
 //! from, whose credential it shows, what that allows. No body is read before.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use futures_util::FutureExt;
+use futures_util::future::{self, BoxFuture, FutureExt};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version, header, request::Parts};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -25,7 +25,7 @@ use crate::{
     limits,
     proto::v1,
     refusal::{Code, Refusal},
-    rpc::{Door, NoForward, generated::records_server::RecordsServer, status, told, turn},
+    rpc::{Door, NoForward, claim, generated::records_server::RecordsServer, status, told, turn},
     service::{Calls, answer::AuditAnswer, heavy, request::*},
     traces,
     unidle::{BoxError, Idle, Unidle},
@@ -37,6 +37,9 @@ const CLUSTER_ID: HeaderName = HeaderName::from_static("semel-cluster-id");
 const NO_FORWARD: HeaderName = HeaderName::from_static("semel-no-forward");
 const RECORDS_PATH: &str = "/semel.v1.Records/";
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// The answer to a call of gRPC, as tonic's services give it.
+type Called = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
 /// Says which cluster answers, if the node is in one.
 pub(crate) fn name_cluster(response: &mut Response<Body>, cluster_id: Option<ClusterId>) {
@@ -80,7 +83,11 @@ impl<C: Calls> Clients<C> {
         let (name, parent) = (method.map_or("unknown", Method::as_str), traces::parent(request.headers()));
         // Boxed: a future is as large as the largest that it may await, and this one is moved several times before it runs.
         let answered = match is_grpc {
-            true => async move { self.named(self.grpc(request, method).await) }.boxed(),
+            true => async move {
+                let Ok(response) = self.grpc(request, method).await;
+                self.named(with_details(response))
+            }
+            .boxed(),
             false => async move { self.named(self.json(request, method).await) }.boxed(),
         };
         traces::within(name, parent, answered)
@@ -116,42 +123,38 @@ impl<C: Calls> Clients<C> {
         Ok(Some(Arc::new(caller)))
     }
 
-    async fn grpc(&self, request: Request<Incoming>, method: Option<Method>) -> Response<Body> {
+    /// No future of its own, which would keep room for the request until the call is answered.
+    fn grpc(&self, request: Request<Incoming>, method: Option<Method>) -> Called {
         let (mut head, body) = request.into_parts();
-        match self.admit(&head, method) {
-            Ok(caller) => {
-                if let Some(caller) = caller {
-                    head.extensions.insert(caller);
-                }
-                if Self::stays_here(&head, method) {
-                    head.extensions.insert(NoForward);
-                }
-            }
-            Err(refusal) => return status::status(refusal).into_http(),
-        }
+        let caller = match self.admit(&head, method) {
+            Ok(caller) => caller,
+            Err(refusal) => return future::ok(status::status(refusal).into_http()).boxed(),
+        };
         // A session may well be silent for longer than a body: whether its other end still lives, pings tell.
         let body = if method == Some(Method::Session) {
             Body::new(body)
         } else {
             Body::new(Unidle::new(body, self.body_idle).map_err(broken))
         };
-        let (mut announced, mut share) = (Announced::new(), account(&head).keep(0));
-        let body = Body::new(body.map_frame(move |frame| {
+        let account = account(&head);
+        let (mut announced, mut share) = (Announced::new(), account.keep(0));
+        let body = tonic::body::Body::new(body.map_frame(move |frame| {
             share.raise_to(frame.data_ref().map_or(0, |bytes| announced.longest_in(bytes)));
             frame
         }));
-        let is_of_records = head.uri.path().starts_with(RECORDS_PATH);
-        let request = Request::from_parts(head, body);
+        if let Some(caller) = caller {
+            if method == Some(Method::Claim) && claim::is_plain(&head.headers) {
+                return self.door.clone().claim_call(caller, account, body).map(Ok).boxed();
+            }
+            head.extensions.insert(caller);
+        }
+        if Self::stays_here(&head, method) {
+            head.extensions.insert(NoForward);
+        }
         // Both are always ready.
-        let called = match is_of_records {
-            true => self.records.clone().call(request).left_future(),
-            false => self.grpc.clone().call(request).boxed().right_future(),
-        };
-        let Ok(response) = called.await;
-        // What tonic refuses by itself gets the details that every refusal has.
-        match Status::from_header_map(response.headers()).map(|own| (own.code(), told(own))) {
-            Some((code, told)) if code != tonic::Code::Ok => told.into_http(),
-            _ => response.map(Body::new),
+        match head.uri.path().starts_with(RECORDS_PATH) {
+            true => self.records.clone().call(Request::from_parts(head, body)),
+            false => self.grpc.clone().call(Request::from_parts(head, body)).boxed(),
         }
     }
 
@@ -196,7 +199,7 @@ impl<C: Calls> Clients<C> {
     ) -> Result<Response<Body>, Refusal> {
         match method {
             Method::Claim => {
-                let request = request::<v1::ClaimRequest, ClaimRequest>(body).await?;
+                let request = Box::new(request::<v1::ClaimRequest, ClaimRequest>(body).await?);
                 answer::<v1::ClaimAnswer>(kept, self.door.judged_claim(caller, request).await?).await
             }
             Method::Begin => self.owner::<v1::BeginRequest>(caller, body, kept).await,
@@ -295,6 +298,14 @@ impl<C: Calls> Clients<C> {
 /// What the connection of a request makes the node keep.
 fn account(head: &Parts) -> Arc<Account> {
     head.extensions.get::<Arc<Account>>().cloned().unwrap_or_else(Account::unbounded)
+}
+
+/// What tonic refuses by itself gets the details that every refusal has.
+fn with_details(response: Response<tonic::body::Body>) -> Response<Body> {
+    match Status::from_header_map(response.headers()).map(|own| (own.code(), told(own))) {
+        Some((code, told)) if code != tonic::Code::Ok => told.into_http(),
+        _ => response.map(Body::new),
+    }
 }
 
 /// Why the body of a message broke off, as gRPC tells it.

@@ -198,7 +198,7 @@ macro_rules! counted {
 }
 
 impl Calls for NodeCalls {
-    async fn claim(&self, caller: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+    async fn claim(&self, caller: &Caller, request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let began = Instant::now();
         let answer = match self.rated.admit(caller) {
             Ok(()) => self.service.claim(caller, request).await,
@@ -208,7 +208,7 @@ impl Calls for NodeCalls {
         answer
     }
 
-    async fn claim_in_line(&self, caller: &Caller, mut request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+    async fn claim_in_line(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let began = Instant::now();
         let shed = |refusal: &Refusal| self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
         let _admitted = self.service.admit(caller, &mut request).await.inspect_err(shed)?;

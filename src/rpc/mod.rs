@@ -3,6 +3,7 @@
 //! A message that came by JSON goes through the same two: the doors differ in spelling alone.
 
 pub mod answer;
+pub(crate) mod claim;
 pub mod codec;
 mod fields;
 mod health;
@@ -76,7 +77,11 @@ impl<C: Calls> Door<C> {
     }
 
     /// A claim whose waiting ends with the caller's credential, of whichever kind: the service knows tokens of the log alone.
-    pub(crate) async fn judged_claim(&self, caller: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+    pub(crate) async fn judged_claim(
+        &self,
+        caller: &Caller,
+        request: Box<ClaimRequest>,
+    ) -> Result<ClaimAnswer, Refusal> {
         if request.wait_ms == 0 || caller.token_id().is_some() {
             return self.calls.claim_in_line(caller, request).await;
         }

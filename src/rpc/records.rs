@@ -1,17 +1,21 @@
 //! The service `semel.v1.Records` over [`Calls`].
 
-use std::{future::ready, pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Door, NoForward, generated::records_server::Records, request::whole_batch, session, status::status, turn::Documents,
+    Door, NoForward, claim,
+    generated::records_server::Records,
+    request::whole_batch,
+    session,
+    status::status,
+    turn::{Documents, in_turn},
 };
 use crate::{
     auth::Caller,
     kept::Account,
-    limits,
     net::Retires,
     proto::v1,
     refusal::Refusal,
@@ -29,24 +33,6 @@ macro_rules! answer {
         let answer = $door.calls.$call(&caller, request).await.map_err(status)?;
         Ok(Response::new(answer.into()))
     }};
-}
-
-/// The caller, and the request that `judge` makes of a message that holds these JSON documents, once it is their turn.
-async fn in_turn<M, R, F>(
-    request: Request<M>,
-    documents: fn(&M) -> Documents,
-    judge: fn(M) -> F,
-) -> Result<(Arc<Caller>, R), Status>
-where
-    F: Future<Output = Result<R, Refusal>>,
-{
-    let account = account(&request);
-    let (caller, message) = parts(request)?;
-    let documents = documents(&message);
-    let _turn = documents.turn(&account).await;
-    // Others may run between the steps of judging it.
-    let _held = (documents.around > limits::REQUEST_KEPT_BYTES).then(|| account.keep(documents.around));
-    Ok((caller, judge(message).await.map_err(status)?))
 }
 
 /// What the connection of a request makes the node keep.
@@ -68,7 +54,8 @@ impl<C: Calls> Records for Door<C> {
     type WatchIndeterminateStream = Messages<v1::WatchAnswer>;
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
-        let (caller, request) = in_turn(request, Documents::of_claim, |claim| ready(claim.try_into())).await?;
+        let (account, (caller, message)) = (account(&request), parts(request)?);
+        let request = claim::judged(message, &account).await?;
         Ok(Response::new(self.judged_claim(&caller, request).await.map_err(status)?.into()))
     }
 
@@ -101,8 +88,9 @@ impl<C: Calls> Records for Door<C> {
     }
 
     async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<v1::BatchAnswer>, Status> {
-        let (caller, request) =
-            in_turn(request, |batch| batch.items.iter().map(Documents::of_item).sum(), whole_batch).await?;
+        let (account, (caller, batch)) = (account(&request), parts(request)?);
+        let documents = batch.items.iter().map(Documents::of_item).sum();
+        let request = in_turn(documents, &account, || whole_batch(batch)).await?;
         Ok(Response::new(self.calls.batch(&caller, request).await.map_err(status)?.into()))
     }
 

@@ -18,7 +18,7 @@ use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::Futu
 use prost::Message;
 use tokio::{
     sync::mpsc,
-    task::{JoinError, JoinSet},
+    task::{JoinError, JoinSet, yield_now},
     time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -130,7 +130,13 @@ impl<C: Calls> Session<C> {
             let room = unanswered < limits::SESSION_UNANSWERED_MAX;
             let answers = tokio::select! {
                 Some(done) = self.running.next(), if !self.running.is_empty() => Some(self.collect(done)),
-                Some(ended) = self.waiting.join_next(), if !self.waiting.is_empty() => Some(self.collect(step(ended))),
+                Some(ended) = self.waiting.join_next(), if !self.waiting.is_empty() => {
+                    // Whoever was woken with it ends first: else each answer would leave in a frame of its own.
+                    if !self.waiting.is_empty() {
+                        yield_now().await;
+                    }
+                    Some(self.collect(step(ended)))
+                }
                 frame = frames.message(), if reading && room => match frame {
                     Ok(Some(frame)) => match self.take(frame).await {
                         // A look at what is ready sets its commands going.
@@ -221,7 +227,7 @@ impl<C: Calls> Session<C> {
         // A future for each kind: one for all would be as large as the largest.
         let running = match command {
             Command::Claim(claim) if claim.wait_ms > 0 => async move {
-                let at_once = ClaimRequest { wait_ms: 0, ..(*claim).clone() };
+                let at_once = Box::new(ClaimRequest { wait_ms: 0, ..(*claim).clone() });
                 match calls.claim(&caller, at_once).await {
                     Ok(answer) if matches!(answer.found, Found::InProgress { .. }) => Step::Waits { id, turn, claim },
                     answer => answered(turn, answer.map(ItemAnswer::Claim)),
@@ -229,7 +235,7 @@ impl<C: Calls> Session<C> {
             }
             .boxed(),
             Command::Claim(claim) => async move {
-                let answer = calls.claim(&caller, *claim).await;
+                let answer = calls.claim(&caller, claim).await;
                 answered(turn, answer.map(ItemAnswer::Claim))
             }
             .boxed(),
@@ -248,7 +254,7 @@ impl<C: Calls> Session<C> {
         self.running.push(traces::part_of(parent, method, running));
     }
 
-    fn wait(&mut self, id: u64, claim: ClaimRequest) {
+    fn wait(&mut self, id: u64, claim: Box<ClaimRequest>) {
         let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
         self.waiting.spawn(async move {
             let answer = calls.claim(&caller, claim).await.map(ItemAnswer::Claim);
@@ -282,7 +288,7 @@ impl<C: Calls> Session<C> {
             match done {
                 Step::Waits { id, turn, claim } => {
                     self.pass(turn);
-                    self.wait(id, *claim);
+                    self.wait(id, claim);
                 }
                 Step::Answered { answer: Err(refusal), .. } if refusal.code == Code::Unauthenticated => {
                     return Err(status(unauthenticated()));

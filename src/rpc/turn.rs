@@ -3,11 +3,14 @@
 use std::{iter::Sum, sync::Arc};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::Status;
 
+use super::status::status;
 use crate::{
     kept::Account,
-    limits::{PARSED_AT_ONCE_BYTES_MAX, PARSED_FREELY_BYTES_MAX},
+    limits::{PARSED_AT_ONCE_BYTES_MAX, PARSED_FREELY_BYTES_MAX, REQUEST_KEPT_BYTES},
     proto::v1::{self, item::Command},
+    refusal::Refusal,
 };
 
 /// Bytes of large documents that may be parsed now, over both doors.
@@ -58,12 +61,23 @@ impl Documents {
     pub fn may_wait(self) -> bool {
         self.json > PARSED_FREELY_BYTES_MAX
     }
+}
 
-    /// Returns when it is their turn, as [`of`] does.
-    pub async fn turn(self, account: &Arc<Account>) -> Option<SemaphorePermit<'static>> {
-        let _held = self.may_wait().then(|| account.keep(self.around));
-        of(self.json).await
-    }
+/// The request that `judge` makes of a message that holds these documents, once it is their turn.
+pub(super) async fn in_turn<R, F>(
+    documents: Documents,
+    account: &Arc<Account>,
+    judge: impl FnOnce() -> F,
+) -> Result<R, Status>
+where
+    F: Future<Output = Result<R, Refusal>>,
+{
+    let waiting = documents.may_wait().then(|| account.keep(documents.around));
+    let _turn = of(documents.json).await;
+    drop(waiting);
+    // Others may run between the steps of judging it.
+    let _held = (documents.around > REQUEST_KEPT_BYTES).then(|| account.keep(documents.around));
+    judge().await.map_err(status)
 }
 
 impl Sum for Documents {

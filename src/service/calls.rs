@@ -4,7 +4,7 @@ use super::{Calls, Changes, Log, Service, StreamPlace, answer::*, request::*};
 use crate::{auth::Caller, id::ClusterId, refusal::Refusal};
 
 impl<L: Log> Calls for Service<L> {
-    async fn claim(&self, caller: &Caller, mut request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
+    async fn claim(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let waited = self.slowed(caller, &request.record).await?;
         request.has_waited(waited);
         self.do_claim(caller, &request).await

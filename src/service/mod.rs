@@ -61,17 +61,17 @@ pub type Changes = Pin<Box<dyn Stream<Item = Result<WatchAnswer, Refusal>> + Sen
 /// What is proposed outlives its caller: a future that is dropped stops waiting for the answer and nothing else. Only a
 /// claim that still waits proposes nothing once it is dropped.
 pub trait Calls: Send + Sync + 'static {
-    /// Asks to own a record.
+    /// Asks to own a record. The request is boxed, or the future of each layer would keep room for it, in thousands that wait.
     fn claim(
         &self,
         caller: &Caller,
-        request: ClaimRequest,
+        request: Box<ClaimRequest>,
     ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send;
     /// The same for a claim that came as a call of its own: under overload it waits in line, or is shed.
     fn claim_in_line(
         &self,
         caller: &Caller,
-        request: ClaimRequest,
+        request: Box<ClaimRequest>,
     ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send {
         self.claim(caller, request)
     }

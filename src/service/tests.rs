@@ -212,8 +212,8 @@ fn name() -> RecordName {
     }
 }
 
-fn request(wait_ms: u32) -> ClaimRequest {
-    ClaimRequest {
+fn request(wait_ms: u32) -> Box<ClaimRequest> {
+    Box::new(ClaimRequest {
         record: name(),
         fingerprints: vec![Fingerprint::json_text("1").unwrap()],
         attempt_id: Some(Uuid(crate::entropy::bytes())),
@@ -226,7 +226,7 @@ fn request(wait_ms: u32) -> ClaimRequest {
         replay_s: None,
         evidence_s: None,
         ttl_ms: None,
-    }
+    })
 }
 
 fn is_new(answer: &Result<ClaimAnswer, Refusal>) -> bool {

@@ -179,9 +179,21 @@ async fn grpc_that_is_none() {
         on_lapse: Some(77),
         ..Default::default()
     };
+    let good = frame(&prost::Message::encode_to_vec(&v1::ClaimRequest { on_lapse: None, ..enums.clone() }));
     let status = server.records.clone().claim(enums).await.unwrap_err();
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "invalid_argument");
+    // Claims have a way of their own. None at all, one that breaks off behind its message, one too large, one compressed.
+    let claim =
+        async |fields: &[(&str, &str)], body| server.send("POST", "/semel.v1.Records/Claim", fields, body).await;
+    assert_eq!(told(&claim(&grpc, vec![]).await).code(), Code::InvalidArgument);
+    assert_ne!(told(&claim(&grpc, [&good[..], &good[..7]].concat()).await).code(), Code::Ok);
+    let too_large = [&[0][..], &(crate::limits::REQUEST_BYTES_MAX as u32 + 1).to_be_bytes()].concat();
+    let status = told(&claim(&grpc, too_large).await);
+    assert_eq!(status.get_error_details().error_info().unwrap().reason, "request_too_large");
+    assert_eq!(told(&claim(&coded, good.clone()).await).code(), Code::Unimplemented);
     assert!(server.calls.asked().is_empty());
+    claim(&[grpc[0], grpc[1], ("grpc-encoding", "identity")], good).await;
+    assert_eq!(server.calls.asked().len(), 1);
 }
 
 #[tokio::test]

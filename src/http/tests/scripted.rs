@@ -182,8 +182,8 @@ pub fn record(whole: bool) -> Record {
 }
 
 impl Calls for Scripted {
-    async fn claim(&self, _: &Caller, request: ClaimRequest) -> Result<ClaimAnswer, Refusal> {
-        self.note(Asked::Claim(request.clone()));
+    async fn claim(&self, _: &Caller, request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
+        self.note(Asked::Claim((*request).clone()));
         refused(&request.record)?;
         let key = request.record.key.as_str();
         if key == "waits" && request.wait_ms > 0 {
@@ -223,7 +223,7 @@ impl Calls for Scripted {
         for item in request.items {
             items.push(match item {
                 Err(refusal) => Err(refusal),
-                Ok(Command::Claim(claim)) => self.claim(caller, *claim).await.map(ItemAnswer::Claim),
+                Ok(Command::Claim(claim)) => self.claim(caller, claim).await.map(ItemAnswer::Claim),
                 Ok(Command::Get(get)) => self.get(caller, get).await.map(|own| ItemAnswer::Get(Box::new(own))),
                 Ok(Command::Owner(owner)) => {
                     let kind = owner.action.kind();
