@@ -1,4 +1,5 @@
-//! What changes nothing against what does: callers complete records, and then claim each of them again.
+//! What changes nothing against what does: callers complete records, and then claim each of them again, which reads the store; then
+//! they claim records that are in progress, which are in memory.
 
 use std::{path::Path, time::Instant};
 
@@ -20,17 +21,33 @@ const ROUNDS: usize = 3;
 pub async fn replays(asked: &Asked, dir: &Path) {
     let dev = asked.endpoints.is_none().then(|| Dev::start(dir, asked));
     let own = dev.iter().map(|dev| format!("http://{}", dev.addresses().0));
-    let endpoints = asked.endpoints.iter().flat_map(|all| all.split(',')).map(str::to_owned).chain(own);
-    let client = Client::builder().endpoints(endpoints).connect().await.expect("the service takes calls");
+    let endpoints: Vec<_> =
+        asked.endpoints.iter().flat_map(|all| all.split(',')).map(str::to_owned).chain(own).collect();
+    let mut clients = Vec::new();
+    for _ in 0..asked.sessions {
+        clients.push(Client::builder().endpoints(endpoints.clone()).connect().await.expect("the service takes calls"));
+    }
+    let callers = || clients.iter().cycle().take(CONCURRENT).cloned();
     for _ in 0..ROUNDS {
-        let began = Instant::now();
-        let keys = (0..CONCURRENT).map(|_| write(client.clone())).collect::<JoinSet<_>>().join_all().await;
-        let (writes, began) = ((2 * CONCURRENT * EACH) as f64 / began.elapsed().as_secs_f64(), Instant::now());
-        keys.into_iter().map(|keys| replay(client.clone(), keys)).collect::<JoinSet<_>>().join_all().await;
-        let replays = (CONCURRENT * EACH) as f64 / began.elapsed().as_secs_f64();
-        println!("{writes:.0} writes/s, {replays:.0} replays/s: {:.2} times as many", replays / writes);
+        let (keys, cycles) = at_once(callers().map(write)).await;
+        let (_, replays) = at_once(callers().zip(keys).map(|(client, keys)| replay(client, keys))).await;
+        let (_, twins) = at_once(callers().map(twin)).await;
+        let writes = 2.0 * cycles;
+        let (of_replays, of_twins) = (replays / writes, twins / writes);
+        println!(
+            "{writes:.0} writes/s; {replays:.0} replays/s, {of_replays:.2} times as many; {twins:.0} twins/s, {of_twins:.2}"
+        );
     }
     dev.into_iter().for_each(Dev::stop);
+}
+
+/// What the callers come to, and for how many keys a second.
+async fn at_once<T: Send + 'static>(
+    callers: impl Iterator<Item: Future<Output = T> + Send + 'static>,
+) -> (Vec<T>, f64) {
+    let began = Instant::now();
+    let done = callers.collect::<JoinSet<_>>().join_all().await;
+    (done, (CONCURRENT * EACH) as f64 / began.elapsed().as_secs_f64())
 }
 
 async fn write(client: Client) -> Vec<String> {
@@ -49,4 +66,14 @@ async fn replay(client: Client, keys: Vec<String>) {
         let again = client.claim(claim_of(&key)).await.expect("the claim is answered");
         assert_eq!(again.outcome.and_then(|outcome| outcome.body), Some(body(&key)), "byte by byte");
     }
+}
+
+async fn twin(client: Client) {
+    let key = Keys::random().next();
+    let granted = client.claim(claim_of(&key)).await.expect("the claim is answered");
+    for _ in 0..EACH {
+        let again = client.claim(claim_of(&key)).await.expect("the claim is answered");
+        assert_eq!(again.answer(), v1::Answer::InProgress);
+    }
+    client.complete(completion_of(&key, granted.fence())).await.expect("the completion is answered");
 }
