@@ -23,7 +23,7 @@ use semel::wal::{Identity, Options, Purged, Wal, WalEntry};
 
 /// As the `semel` binary has it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
 
 const ENTRY_BYTES: usize = 300;
 /// A frame of such an entry: 40 bytes before it, padded to 8.

@@ -9,6 +9,8 @@ mod planted;
 pub mod planted;
 
 #[cfg(feature = "server")]
+pub mod allocator;
+#[cfg(feature = "server")]
 pub mod auth;
 #[cfg(feature = "server")]
 pub mod backup;

@@ -20,6 +20,7 @@ const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("refusal", &["id"]),
     ("problems", &["refusal"]),
     ("records", &["id", "limits", "refusal"]),
+    ("allocator", &["limits"]),
     ("clock", &["id"]),
     ("entropy", &[]),
     ("disk", &["limits", "fatal", "work"]),

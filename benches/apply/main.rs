@@ -17,7 +17,7 @@ use semel::{
 
 /// As the `semel` binary has it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
 
 const CYCLES_DEFAULT: u64 = 100_000;
 

@@ -38,7 +38,7 @@ use node::Dev;
 
 /// As the `semel` binary has it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
 
 const SECONDS: f64 = 10.0;
 const SECONDS_IN_A_TEST: f64 = 0.3;

@@ -15,7 +15,7 @@ use std::{
 
 /// As the `semel` binary has it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
 
 const LIMITS: &str = include_str!("limits.txt");
 /// Libraries and processors differ a little in what they execute for the same bytes.

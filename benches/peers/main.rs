@@ -33,7 +33,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// As the `semel` binary has it.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: ::semel::allocator::Allocator = ::semel::allocator::Allocator;
 
 const SECONDS: f64 = 5.0;
 const SECONDS_IN_A_TEST: f64 = 0.3;
