@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Call, Disk, DiskError, File, Lock, Mode, Pace};
-use crate::limits::DISK_ZERO_CHUNK_BYTES;
+use crate::limits::DISK_PIECE_BYTES;
 
 /// The real disk.
 #[derive(Debug, Clone, Copy, Default)]
@@ -200,11 +200,11 @@ impl File for OsFile {
         }
         // fallocate leaves extents marked unwritten, and the first write into each would be a metadata change that
         // fdatasync waits for: so the zeros are written out.
-        let zeros = vec![0_u8; DISK_ZERO_CHUNK_BYTES];
+        let zeros = vec![0_u8; DISK_PIECE_BYTES];
         let mut pace = Pace::default();
         let mut at = from;
         while at < to {
-            let bytes = (to - at).min(DISK_ZERO_CHUNK_BYTES as u64) as usize;
+            let bytes = (to - at).min(DISK_PIECE_BYTES as u64) as usize;
             self.file.write_all_at(&zeros[..bytes], at).map_err(self.fail(Call::ZeroFill))?;
             at += bytes as u64;
             pace.written(self, bytes)?;

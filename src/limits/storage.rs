@@ -16,11 +16,15 @@ pub const GIVE_WAY_AFTER: std::time::Duration = std::time::Duration::from_micros
 
 // Disk.
 
-/// Zeros written at a time when a file is filled ahead of use, bytes. Linux caches the file in pieces of this size, and goes
-/// through a whole one at every write and sync.
-pub const DISK_ZERO_CHUNK_BYTES: usize = 64 << 10;
-/// Bytes of a large file that are written before it is synced: the log's syncs wait behind them.
+/// Bytes of a large file that are written at a time, also the zeros of one that is filled ahead of use. Linux caches the file in
+/// pieces of this size, and goes through a whole one at every write and sync.
+pub const DISK_PIECE_BYTES: usize = 64 << 10;
+/// Bytes of a large file that are written before it is synced, at most: the log's syncs wait behind them.
 pub const DISK_UNSYNCED_BYTES_MAX: u64 = 1 << 20;
+/// The same, where there is time to spare. A sync of the log waits a quarter as long behind them.
+pub const DISK_UNSYNCED_BYTES_MIN: u64 = 256 << 10;
+/// A disk whose syncs would let such a file grow by fewer bytes a second has none to spare.
+pub const DISK_PACED_BYTES_PER_S: u64 = 100 << 20;
 
 // The log.
 
@@ -97,11 +101,8 @@ pub const FJALL_ROWS_PER_TOMBSTONE: u64 = 5;
 pub const FJALL_FILTER_BITS: f32 = 12.0;
 /// fjall: the same in batches and in the runs that they are merged into, which are many and small: one in 2,000.
 pub const FJALL_FILTER_BITS_YOUNG: f32 = 16.0;
-/// fjall: while batches bring fewer bytes a second, it has time to spare.
+/// fjall: while batches bring fewer bytes a second, it has time to spare: for more syncs, which take a fifth more processor time.
 pub const FJALL_CALM_BYTES_PER_S: u64 = 2 << 20;
-/// fjall: bytes of a table that are written before it is synced then. A sync of the log waits a quarter as long behind them, and
-/// the engine takes a fifth more processor time.
-pub const FJALL_CALM_UNSYNCED_BYTES_MAX: u64 = 256 << 10;
 /// fjall: files held open.
 pub const FJALL_OPEN_FILES: usize = 256;
 /// sled: pages kept in memory.

@@ -80,7 +80,7 @@ impl TablePace {
         work::give_way(bytes);
         self.unsynced += bytes as u64;
         let unsynced_max = match self.of.is_calm.load(Ordering::Relaxed) {
-            true => limits::FJALL_CALM_UNSYNCED_BYTES_MAX,
+            true => limits::DISK_UNSYNCED_BYTES_MIN,
             false => limits::DISK_UNSYNCED_BYTES_MAX,
         };
         if self.unsynced < unsynced_max {
@@ -135,7 +135,7 @@ mod tests {
             now += Duration::from_secs(seconds);
             pacing.fed(2 * limits::FJALL_CALM_BYTES_PER_S as usize, now);
             let mut pace = pacing.pace();
-            pace.written(limits::FJALL_CALM_UNSYNCED_BYTES_MAX as usize).unwrap();
+            pace.written(limits::DISK_UNSYNCED_BYTES_MIN as usize).unwrap();
             assert_eq!(pace.unsynced == 0, is_synced);
         }
     }

@@ -10,8 +10,9 @@ use super::{
 };
 use crate::{
     disk::{Disk, File, Mode},
-    limits::SNAPSHOT_PIECE_BYTES,
+    limits::{DISK_PIECE_BYTES, SNAPSHOT_PIECE_BYTES},
     store::engine::Row,
+    work,
 };
 
 /// The rows of a file in key order. The end of this iterator without an error is the proof that the file is whole: the
@@ -131,7 +132,11 @@ impl SnapshotRows {
             return Err(self.damaged(Damage::Short));
         }
         let mut content = vec![0; parsed.content_bytes()];
-        self.file.read_exact_at(&mut content, self.offset + FRAME_HEAD_BYTES as u64)?;
+        let offsets = (self.offset + FRAME_HEAD_BYTES as u64..).step_by(DISK_PIECE_BYTES);
+        for (piece, offset) in content.chunks_mut(DISK_PIECE_BYTES).zip(offsets) {
+            self.file.read_exact_at(piece, offset)?;
+            work::give_way(piece.len());
+        }
         let content = Bytes::from(content);
         let (kind, _) = parsed.open(content.clone()).map_err(|damage| self.damaged(damage))?;
         self.offset += (FRAME_HEAD_BYTES + content.len()) as u64;
@@ -166,6 +171,7 @@ impl SnapshotRows {
             return Err(self.damaged(Damage::Order));
         }
         self.last_key = Some(key.clone());
+        work::give_way(key.len() + value.len());
         self.counted.rows += 1;
         self.counted.row_bytes += (key.len() + value.len()) as u64;
         Ok(Some((key, value)))

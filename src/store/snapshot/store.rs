@@ -543,9 +543,9 @@ impl SnapshotReceiver {
         if received > self.bytes {
             return Err(SnapshotError::WrongLength { announced: self.bytes, got: received });
         }
-        self.unfinished.file.write_at(piece, offset)?;
+        self.pace.write_at(&*self.unfinished.file, piece, offset)?;
         self.received = received;
-        Ok(self.pace.written(&*self.unfinished.file, piece.len())?)
+        Ok(())
     }
 
     /// Syncs what came, reads it to its end, and counts it among the good files.

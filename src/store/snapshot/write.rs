@@ -79,10 +79,10 @@ impl RowsWriter {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        self.file.write_at(bytes, self.offset)?;
-        self.offset += bytes.len() as u64;
         self.crc.update(bytes);
-        Ok(self.pace.written(&*self.file, bytes.len())?)
+        self.pace.write_at(&*self.file, bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
+        Ok(())
     }
 
     pub(super) fn row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), SnapshotError> {
