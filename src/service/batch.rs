@@ -42,7 +42,8 @@ impl<L: Log> Service<L> {
                         Some(self.do_get(caller, get).await.map(|record| ItemAnswer::Get(Box::new(record))));
                     continue;
                 }
-                Ok(Command::Claim(claim)) => self.prepare_claim(caller, &claim).await.map(|(target, claim)| {
+                Ok(Command::Claim(claim)) => self.prepare_claim(caller, &claim).await.map(|(target, draft)| {
+                    let claim = draft.sealed(&target.names);
                     (Item::Claim(target, claim.attempt_id), records::command::Command::Claim(claim))
                 }),
                 Ok(Command::Owner(owner)) => self.prepare_item(caller, *owner).await,

@@ -7,7 +7,9 @@ use tokio::time::Instant;
 use super::{
     Log,
     answer::{ClaimAnswer, Found, New, Reason, Replay},
-    node::{Service, Target, at, fresh_uuid, mismatch},
+    draft::Draft,
+    names::Names,
+    node::{Service, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
     view,
     waiters::Waiter,
@@ -19,14 +21,12 @@ use crate::{
     records::{
         Decision,
         answer::{self, Answer, Applied},
-        command::{Claim, Command, RecordRef},
-        decide,
+        command::{Command, RecordRef},
         policy::{Effective, LowEntropyKeys},
         record::Standing,
         state::State,
     },
     refusal::{Code, Refusal},
-    seal::Field,
 };
 
 /// What became of a claim: at which position, and when.
@@ -68,8 +68,8 @@ impl<L: Log> Service<L> {
             return Box::pin(self.do_waiting_claim(caller, request)).await;
         }
         let (target, claim) = self.prepare_claim(caller, request).await?;
-        let attempt_id = claim.attempt_id;
-        self.claim_answer(caller, &target, attempt_id, self.claim_at_once(caller, claim).await)
+        let attempt_id = claim.attempt_id();
+        self.claim_answer(caller, &target, attempt_id, self.claim_at_once(caller, &target.names, claim).await)
     }
 
     async fn do_waiting_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
@@ -85,16 +85,16 @@ impl<L: Log> Service<L> {
             }
         };
         let wait_ms_max = self.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
-        let decided = self.claim_waiting(caller, &claim, until(wait_ms_max)).await;
-        self.claim_answer(caller, &target, claim.attempt_id, decided)
+        let decided = self.claim_waiting(caller, &target.names, &claim, until(wait_ms_max)).await;
+        self.claim_answer(caller, &target, claim.attempt_id(), decided)
     }
 
-    /// Judges a claim and makes the command of it.
+    /// Judges a claim and drafts the command of it.
     pub(super) async fn prepare_claim(
         &self,
         caller: &Caller,
         request: &ClaimRequest,
-    ) -> Result<(Target, Box<Claim>), Refusal> {
+    ) -> Result<(Target, Draft), Refusal> {
         let not_after = match request.ttl_ms {
             // Used up in a flood (a request's own 0 is none): the log would still take it within the same millisecond.
             Some(0) => Some(Time(0)),
@@ -110,22 +110,8 @@ impl<L: Log> Service<L> {
             return Err(refusal);
         }
         self.admit_rate(&target.record, &policy)?;
-        let claim = Claim {
-            record: target.record.clone(),
-            id: target.names.seal(Field::Id, &target.record, target.joined.clone()),
-            fingerprints: target.names.fingerprints(&target.record, &request.fingerprints),
-            attempt_id: request.attempt_id.unwrap_or_else(fresh_uuid),
-            lease_ms: request.lease_ms,
-            staged: request.staged,
-            on_lapse: request.on_lapse,
-            first_sent_at: request.first_sent_at,
-            labels: target.names.labels(&target.record, &request.labels),
-            replay_s: request.replay_s,
-            evidence_s: request.evidence_s,
-            not_after,
-            actor: target.names.text(Field::Actor, &target.record, caller.actor(None)),
-        };
-        Ok((target, Box::new(claim)))
+        let claim = Draft::of(caller, &target, request, not_after);
+        Ok((target, claim))
     }
 
     /// Whether there is a record. One that was made under an older policy answers its retries: whoever was told that the
@@ -137,16 +123,15 @@ impl<L: Log> Service<L> {
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
-    async fn claim_at_once(&self, caller: &Caller, claim: Box<Claim>) -> Result<Decided, Refusal> {
+    async fn claim_at_once(&self, caller: &Caller, names: &Names, claim: Draft) -> Result<Decided, Refusal> {
         // A look at the state as it is here spares new claims the barrier: they are decided in the log anyway.
         let is_new = {
             let state = self.records.read();
-            let now = state.globals().time;
-            match decide(&*state, &claim, now) {
+            match claim.decide(&*state) {
                 Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_)))
                     if planted!(ReplayFromStaleFollower) =>
                 {
-                    return Ok(Decided { index: state.globals().position, now, answer });
+                    return Ok(Decided { index: state.globals().position, now: state.globals().time, answer });
                 }
                 decision => matches!(decision, Ok(Decision::Propose)),
             }
@@ -154,26 +139,26 @@ impl<L: Log> Service<L> {
         if !is_new && let Look::Answer(decided) = Box::pin(self.look(caller, &claim)).await? {
             return Ok(decided);
         }
-        self.claim_in_log(caller, claim).await
+        self.claim_in_log(caller, names, claim).await
     }
 
-    async fn claim_in_log(&self, caller: &Caller, claim: Box<Claim>) -> Result<Decided, Refusal> {
-        let applied = self.propose_by(caller, Command::Claim(claim)).await?;
+    async fn claim_in_log(&self, caller: &Caller, names: &Names, claim: Draft) -> Result<Decided, Refusal> {
+        let applied = self.propose_by(caller, Command::Claim(claim.sealed(names))).await?;
         Decided::of(applied)
     }
 
     /// Decides a claim from the linearizable state, at applied time.
-    async fn look(&self, caller: &Caller, claim: &Claim) -> Result<Look, Refusal> {
-        let now = self.settle(&claim.record).await?;
+    async fn look(&self, caller: &Caller, claim: &Draft) -> Result<Look, Refusal> {
+        let now = self.settle(claim.record()).await?;
         self.look_here(caller, claim, now).await
     }
 
     /// The outcome that a waiter was woken for, if it is here. That takes no barrier: the waiter has passed one since it was received,
     /// and has `seen` a position behind it; no later one is older than its call. An earlier one can come back, where this node puts
     /// its directory aside.
-    pub(super) async fn outcome_here(&self, caller: &Caller, claim: &Claim, seen: Position) -> Option<Decided> {
+    pub(super) async fn outcome_here(&self, caller: &Caller, claim: &Draft, seen: Position) -> Option<Decided> {
         let now = self.log.now();
-        if self.next_change(&claim.record).is_some_and(|due| due <= now) {
+        if self.next_change(claim.record()).is_some_and(|due| due <= now) {
             return None;
         }
         let Ok(Look::Answer(decided)) = self.look_here(caller, claim, now).await else { return None };
@@ -181,12 +166,12 @@ impl<L: Log> Service<L> {
     }
 
     /// Decides a claim from the state as it is here.
-    async fn look_here(&self, caller: &Caller, claim: &Claim, now: Time) -> Result<Look, Refusal> {
-        self.judge(caller, Some(&claim.record.tenant))?;
-        let _turn = self.turn_to_read(&claim.record).await;
+    async fn look_here(&self, caller: &Caller, claim: &Draft, now: Time) -> Result<Look, Refusal> {
+        self.judge(caller, Some(&claim.record().tenant))?;
+        let _turn = self.turn_to_read(claim.record()).await;
         let state = self.records.read();
         let globals = state.globals();
-        match decide(&*state, claim, globals.time) {
+        match claim.decide(&*state) {
             Ok(Decision::Answer(answer)) => {
                 Ok(Look::Answer(Decided { index: globals.position, now: now.max(globals.time), answer }))
             }
@@ -197,13 +182,19 @@ impl<L: Log> Service<L> {
 
     /// Waits for another owner, until then at most. The waiter lives on this node, whoever leads: a change of leader ends
     /// a try, never the waiting. Only a claim whose own proposal was broken off is told that its result is not known.
-    async fn claim_waiting(&self, caller: &Caller, claim: &Claim, until: Instant) -> Result<Decided, Refusal> {
+    async fn claim_waiting(
+        &self,
+        caller: &Caller,
+        names: &Names,
+        claim: &Draft,
+        until: Instant,
+    ) -> Result<Decided, Refusal> {
         let (mut waiter, mut seen) = (None, Position(u64::MAX));
         loop {
             if let Some(waiter) = &mut waiter {
                 Waiter::look(waiter);
             }
-            match Box::pin(self.try_in_turn(caller, claim, waiter.as_ref())).await {
+            match Box::pin(self.try_in_turn(caller, names, claim, waiter.as_ref())).await {
                 Ok(Some(decided)) => {
                     let goes_on = matches!(decided.answer, answer::ClaimAnswer::InProgress { .. });
                     if !goes_on || !self.may_wait(until) {
@@ -221,7 +212,7 @@ impl<L: Log> Service<L> {
             }
             match &mut waiter {
                 // Entered first, then looked again: what changes in between is not missed.
-                None => waiter = Some(self.waiters.enter(&claim.record)?),
+                None => waiter = Some(self.waiters.enter(claim.record())?),
                 Some(waiter) => {
                     let wake_at = self.lapse_of(claim).map_or(until, |lapse| lapse.min(until));
                     self.changed(caller, waiter, wake_at).await?;
@@ -237,7 +228,8 @@ impl<L: Log> Service<L> {
     async fn try_in_turn(
         &self,
         caller: &Caller,
-        claim: &Claim,
+        names: &Names,
+        claim: &Draft,
         waiter: Option<&Waiter>,
     ) -> Result<Option<Decided>, Refusal> {
         if let Look::Answer(decided) = self.look_in_touch(caller, claim).await? {
@@ -249,13 +241,13 @@ impl<L: Log> Service<L> {
             Some(Some(turn)) => Some(turn),
             Some(None) => return Ok(None),
         };
-        let decided = Box::pin(self.claim_in_log(caller, Box::new(claim.clone()))).await;
+        let decided = Box::pin(self.claim_in_log(caller, names, claim.clone())).await;
         drop(turn);
         decided.map(Some)
     }
 
     /// A look that ends where this node turns out to be cut off: what it waits for may take longer.
-    async fn look_in_touch(&self, caller: &Caller, claim: &Claim) -> Result<Look, Refusal> {
+    async fn look_in_touch(&self, caller: &Caller, claim: &Draft) -> Result<Look, Refusal> {
         let mut look = pin!(self.look(caller, claim));
         loop {
             match tokio::time::timeout(Duration::from_millis(limits::STREAM_JUDGED_MS), look.as_mut()).await {
@@ -303,8 +295,8 @@ impl<L: Log> Service<L> {
     }
 
     /// When the record changes by itself next, on this node's clock.
-    fn lapse_of(&self, claim: &Claim) -> Option<Instant> {
-        let due = self.next_change(&claim.record)?;
+    fn lapse_of(&self, claim: &Draft) -> Option<Instant> {
+        let due = self.next_change(claim.record())?;
         let left_ms = due.since_ms(self.log.now()).clamp(limits::LAPSE_POLL_MS_MIN, limits::LAPSE_POLL_MS_MAX);
         Some(Instant::now() + Duration::from_millis(left_ms))
     }

@@ -11,6 +11,7 @@ mod batch;
 mod calls;
 mod claim;
 mod cursor;
+mod draft;
 mod events;
 mod floods;
 pub mod heavy;

@@ -9,14 +9,14 @@ use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::Mutex;
 use sha2::Sha256;
 
-use super::request::{self, Headers, Labels};
+use super::request::{self, Headers};
 use crate::{
     fingerprint::Fingerprint,
     id::{self, Fence, KeyedHash, Operation, RecordId, Tenant, Time},
     limits,
     records::{
         codec::{self, Blob},
-        command::{Fingerprints, KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
+        command::{KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
     },
     refusal::{Code, Refusal},
     seal::{Cipher, Field, Subject},
@@ -102,15 +102,10 @@ impl Names {
         (RecordRef { tenant: self.tenant.clone(), operation, record }, joined.into())
     }
 
-    /// Fingerprints, keyed to compare and sealed to show.
-    pub fn fingerprints(&self, record: &RecordRef, plain: &[Fingerprint]) -> Fingerprints {
-        let keyed = plain.iter().map(|fingerprint| {
-            let content = [&fingerprint.scheme().to_be_bytes()[..], fingerprint.digest()].concat();
-            (fingerprint.scheme(), self.digest(b"fp", &content))
-        });
-        let shown: Vec<(u32, [u8; 32])> = plain.iter().map(|one| (one.scheme(), *one.digest())).collect();
-        let sealed = self.seal(Field::Fingerprints, record, codec::encode(&shown));
-        Fingerprints { keyed: keyed.collect(), sealed }
+    /// A fingerprint's scheme, and its digest keyed to compare.
+    pub fn fingerprint(&self, plain: &Fingerprint) -> (u32, KeyedDigest) {
+        let content = [&plain.scheme().to_be_bytes()[..], plain.digest()].concat();
+        (plain.scheme(), self.digest(b"fp", &content))
     }
 
     /// Keyed digest of an actor's name, to tell one reconciler from another.
@@ -191,13 +186,6 @@ impl Names {
     /// A text of a record, sealed.
     pub fn text(&self, field: Field, record: &RecordRef, text: &str) -> Sealed {
         self.seal(field, record, text.as_bytes().to_vec())
-    }
-
-    /// Labels, sealed; none where there are none.
-    pub fn labels(&self, record: &RecordRef, labels: &Labels) -> Option<Sealed> {
-        let shown: Vec<(String, String)> =
-            labels.as_map().iter().map(|(name, value)| (name.clone(), value.clone())).collect();
-        (!shown.is_empty()).then(|| self.seal(Field::Labels, record, codec::encode(&shown)))
     }
 
     /// What was sealed of a record, or `internal`: a field that doesn't open is a fault, and never read as absent.

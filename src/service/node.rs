@@ -104,7 +104,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    fn under(names: Arc<Names>, id: RecordId) -> Self {
+    pub fn under(names: Arc<Names>, id: RecordId) -> Self {
         let (record, joined) = names.record(&id);
         Self { names, id, record, joined }
     }

@@ -15,7 +15,10 @@ use tokio::time::Instant;
 use super::{
     Calls, Log, Service,
     answer::{ClaimAnswer, Found},
+    draft::Draft,
     heavy,
+    names::Names,
+    node::Target,
     request::{
         ClaimRequest, GetRequest, Headers, Labels, ListRequest, Outcome, OwnerAction, OwnerRequest, Payload,
         RecordName, SetPolicyRequest,
@@ -27,16 +30,17 @@ use crate::{
     config::{Exposure, Overrides, Purpose, Source},
     disk::OsDisk,
     fingerprint::Fingerprint,
-    id::{ClusterId, Fence, Key, LineageId, Operation, Position, Principal, Time, Uuid},
+    id::{ClusterId, Fence, Key, LineageId, Operation, Position, Principal, Tenant, Time, Uuid},
     limits,
     raft::{Addresses, Consensus, Options},
     records::{
         answer::Applied,
-        codec::Blob,
+        codec::{self, Blob},
         command::{Command, FEATURE_LEVEL, Init, Wrapped},
         policy::{Limits, Patch, Policy, PolicyPatch},
     },
     refusal::{Code, Refusal},
+    seal::{self, Cipher, Field},
     store::directory::{EngineDirectory, EngineKind},
 };
 
@@ -227,6 +231,28 @@ fn request(wait_ms: u32) -> Box<ClaimRequest> {
         evidence_s: None,
         ttl_ms: None,
     })
+}
+
+#[test]
+fn nothing_of_a_draft_is_proposed_in_clear() {
+    let tenant = Tenant::parse("acme").unwrap();
+    let cipher =
+        Cipher::new(LineageId([1; 16]), Some(tenant.clone()), 1, [(1, seal::key::Key::draw())], Arc::default());
+    let names = Arc::new(Names::of(tenant.clone(), &[3; 32], &[7; 32], Arc::new(cipher)));
+    let labels = Labels::parse([("order".to_owned(), "for-nobody".to_owned())].into()).unwrap();
+    let (caller, request) = (Caller::open(), ClaimRequest { labels, ..*request(0) });
+    let target = Target::under(Arc::clone(&names), name().within(tenant));
+    let claim = Draft::of(&caller, &target, &request, None).sealed(&names);
+    let proposed = codec::encode(&claim);
+    for (field, sealed, clear) in [
+        (Field::Id, &claim.id, &target.joined[..]),
+        (Field::Fingerprints, &claim.fingerprints.sealed, request.fingerprints[0].digest()),
+        (Field::Labels, claim.labels.as_ref().unwrap(), b"for-nobody"),
+        (Field::Actor, &claim.actor, caller.actor(None).as_bytes()),
+    ] {
+        let shows = |bytes: &[u8]| bytes.windows(clear.len()).any(|window| window == clear);
+        assert!(!shows(&proposed) && shows(&names.open(field, &claim.record, sealed).unwrap()), "{field:?}");
+    }
 }
 
 fn is_new(answer: &Result<ClaimAnswer, Refusal>) -> bool {
