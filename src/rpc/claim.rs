@@ -22,7 +22,6 @@ use crate::{
     kept::Account,
     limits,
     proto::v1,
-    refusal::Refusal,
     service::{Calls, request::ClaimRequest},
 };
 
@@ -58,7 +57,7 @@ async fn only_message(body: Body) -> Result<v1::ClaimRequest, Status> {
     let message = messages.message().await?;
     // Nothing is claimed for a call that breaks off.
     messages.trailers().await?;
-    message.ok_or_else(|| status(Refusal::invalid("the call has no message")))
+    message.ok_or_else(super::no_message)
 }
 
 fn response(answer: v1::ClaimAnswer) -> Response<Body> {

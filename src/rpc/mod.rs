@@ -188,9 +188,15 @@ pub(crate) fn told(own: Status) -> Status {
     }
     match own.code() {
         tonic::Code::OutOfRange => status::status(too_large()),
+        // Its words are all that tells it from a fault, of which the effect would not be known.
+        tonic::Code::Internal if own.message() == "Missing request message." => no_message(),
         tonic::Code::Unimplemented => status::with_code(own.code(), Refusal::invalid(own.message().to_owned())),
         _ => own,
     }
+}
+
+fn no_message() -> Status {
+    status::status(Refusal::invalid("the call has no message"))
 }
 
 /// What a request over the limit is refused with, at both doors.

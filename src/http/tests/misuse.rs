@@ -182,6 +182,9 @@ async fn grpc_that_is_none() {
     let good = frame(&prost::Message::encode_to_vec(&v1::ClaimRequest { on_lapse: None, ..enums.clone() }));
     let status = server.records.clone().claim(enums).await.unwrap_err();
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "invalid_argument");
+    for path in ["/semel.v1.Records/Complete", "/semel.v1.Records/Get"] {
+        assert_eq!(told(&server.send("POST", path, &grpc, vec![]).await).code(), Code::InvalidArgument, "no message");
+    }
     // Claims have a way of their own. None at all, one that breaks off behind its message, one too large, one compressed.
     let claim =
         async |fields: &[(&str, &str)], body| server.send("POST", "/semel.v1.Records/Claim", fields, body).await;
