@@ -140,6 +140,26 @@ async fn a_waiting_claim_does_not_hold_up_the_completion_that_it_waits_for() {
 }
 
 #[tokio::test]
+async fn waiters_that_are_woken_together_share_frames() {
+    const WAITERS: usize = 200;
+    let server = Server::start().await;
+    let (send, mut answers) = open(&server).await;
+    let items = (0..WAITERS as u64).map(|id| item(id, claim("waits", 60_000))).collect();
+    send.send(v1::SessionRequest { items }).await.unwrap();
+    while server.calls.asked.lock().unwrap().len() < 2 * WAITERS {
+        tokio::task::yield_now().await;
+    }
+    send.send(v1::SessionRequest { items: vec![item(u64::MAX, complete("waits"))] }).await.unwrap();
+    drop(send);
+    let mut frames = Vec::new();
+    while let Some(frame) = answers.message().await.unwrap() {
+        frames.extend(Some(frame.items.len()).filter(|items| *items > 0));
+    }
+    assert_eq!(frames.iter().sum::<usize>(), WAITERS + 1);
+    assert!(frames.len() <= WAITERS / 8, "{frames:?}");
+}
+
+#[tokio::test]
 async fn ten_thousand_items_pass_with_bounds_on_what_is_unanswered() {
     let server = Server::start().await;
     let (send, answers) = open(&server).await;

@@ -84,6 +84,16 @@ async fn what_waits_at_a_stop_is_still_taken_and_nobody_waits_for_a_proposer_tha
 }
 
 #[tokio::test]
+async fn ticks_that_wait_are_bounded_and_the_next_entry_makes_room() {
+    let (queue, lines) = queue(8);
+    let refused = || queue.tick(LONG).now_or_never().map(|told| told.unwrap_err().code);
+    assert!((0..limits::PROPOSE_TICKS_MAX).all(|_| refused().is_none()));
+    assert_eq!((refused(), queue.waiting().0), (Some(Code::Unavailable), limits::PROPOSE_TICKS_MAX));
+    drop(take(&lines));
+    assert_eq!(refused(), None);
+}
+
+#[tokio::test]
 async fn what_a_caller_is_told_of_the_effect_is_true() {
     let (queue, lines) = queue(8);
     let short = Duration::from_millis(1);

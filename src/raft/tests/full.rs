@@ -46,8 +46,9 @@ async fn a_full_disk_refuses_claims_and_nothing_else_and_goes_on_by_itself() {
 async fn a_log_without_room_keeps_a_part_for_what_must_be_written() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
+    fence(&node.claim(0).await);
     // A quota: the disk tells of room, and gives none.
-    let mut granted = 0;
+    let mut granted = 1;
     node.disk.set_capacity(Some(used(&node.disk)));
     let refusal = loop {
         // As many as find room in the segment that is there.
@@ -62,8 +63,7 @@ async fn a_log_without_room_keeps_a_part_for_what_must_be_written() {
     let disk = node.disk.clone();
     disk.set_capacity(None);
     wait_until("it goes on", || !node.consensus.disk_room().unwrap().is_full).await;
-    // None was, where the node found the disk full before the first claim.
-    for key in granted.checked_sub(1).into_iter().flat_map(|last| [0, last]) {
+    for key in [0, granted - 1] {
         assert!(is_in_progress(&node.claim(key).await), "{key}");
     }
     fence(&node.claim(granted).await);
