@@ -174,16 +174,18 @@ pub async fn drive(
     (seen, Figures { time, node, callers_s })
 }
 
-pub fn print(concurrent: usize, seen: &[Seen], figures: &Figures, pid: &str) {
+/// Prints a line below [`heading`]. Answers the cycles a second, and the p99 of a write, ms.
+pub fn print(concurrent: usize, seen: &[Seen], figures: &Figures, pid: &str) -> (f64, f64) {
     let cycles: u64 = seen.iter().map(|one| one.cycles).sum();
     let mut latencies: Vec<u32> = seen.iter().flat_map(|one| one.latencies.iter().copied()).collect();
     latencies.sort_unstable();
     let at = |share: f64| percentile_ms(&latencies, share);
     let per_1000 = |seconds: f64| seconds / (cycles as f64 / 1000.0);
     let (now, highest) = resident_mib(pid);
+    let rate = cycles as f64 / figures.time.as_secs_f64();
     println!(
         "{concurrent:>10} {:>11.0} {:>8.2} {:>8.2} {:>8.2} {:>12.4} {:>8.4} {:>9.4} {now:>10} {highest:>7}",
-        cycles as f64 / figures.time.as_secs_f64(),
+        rate,
         at(0.5),
         at(0.99),
         at(0.999),
@@ -191,6 +193,7 @@ pub fn print(concurrent: usize, seen: &[Seen], figures: &Figures, pid: &str) {
         per_1000(figures.node.1),
         per_1000(figures.callers_s),
     );
+    (rate, at(0.99))
 }
 
 pub fn heading() {

@@ -22,6 +22,8 @@ const PARTS: u64 = 10;
 /// Records of the node that it is compared with, and for how long that is driven.
 const SMALL: u64 = 10_000;
 const SMALL_TIME: Duration = Duration::from_secs(3);
+/// How often the full node is driven for as long, in turns with it.
+const TURNS: usize = 7;
 
 /// Completes so many records, and tells the memory that they leave the node with.
 pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
@@ -36,10 +38,7 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
         print(CONCURRENT, &seen, &figures, &dev.pid());
         unique(&seen);
         sampled.extend(seen.into_iter().flat_map(|one| one.sampled));
-        // Else it would catch up with its merging meanwhile, and at the other one's cost.
-        dev.signal("-STOP");
-        small(asked, &dir.join("small")).await;
-        dev.signal("-CONT");
+        small(asked, dir, &dev).await;
     }
     tell(&dev, "after the last completion");
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -58,19 +57,47 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     let (during, _) = probe(&dev, dev.snapshot(), "while a snapshot is taken").await;
     println!("p99 then is {:.2} times the usual", during / usual);
     tell(&dev, "after the snapshot");
+    in_turns(asked, dir, &dev).await;
     dev.stop();
 }
 
+/// What the records cost by being there: the full node, which has caught up with its merging, is driven as the small one is.
+async fn in_turns(asked: &Asked, dir: &Path, full: &Dev) {
+    println!("for {SMALL_TIME:?} each, the full node and below it the small one");
+    let clients = full.clients(asked.sessions).await;
+    let (mut rates, mut p99s) = (Vec::new(), Vec::new());
+    for _ in 0..TURNS {
+        let (own, other) = (briefly(full, &clients).await, small(asked, dir, full).await);
+        rates.push(own.0 / other.0);
+        p99s.push(own.1 / other.1);
+    }
+    for (what, mut ratios) in [("cycles/s", rates), ("p99", p99s)] {
+        ratios.sort_by(f64::total_cmp);
+        let (least, middle, most) = (ratios[0], ratios[TURNS / 2], ratios[TURNS - 1]);
+        println!("{what}: {middle:.2} times the small node's in the middle, from {least:.2} to {most:.2}");
+    }
+}
+
 /// What a node with next to nothing stored does in the same minute.
-async fn small(asked: &Asked, dir: &Path) {
-    let dev = Dev::start(dir, asked);
+async fn small(asked: &Asked, dir: &Path, large: &Dev) -> (f64, f64) {
+    // Else that one would catch up with its merging meanwhile, and at this one's cost.
+    large.signal("-STOP");
+    let dir = dir.join("small");
+    let dev = Dev::start(&dir, asked);
     let clients = dev.clients(asked.sessions).await;
     drive(&dev, &clients, CONCURRENT, Arc::new(Run::of(SMALL)), None).await;
-    let run = Run { counts: false.into(), ..Run::of(u64::MAX) };
-    let (seen, figures) = drive(&dev, &clients, CONCURRENT, Arc::new(run), Some(SMALL_TIME)).await;
-    print(CONCURRENT, &seen, &figures, &dev.pid());
+    let figures = briefly(&dev, &clients).await;
     dev.stop();
     std::fs::remove_dir_all(dir).expect("the bench removes what it made");
+    large.signal("-CONT");
+    figures
+}
+
+/// Cycles a second and the p99 of a write, ms.
+async fn briefly(dev: &Dev, clients: &[Client]) -> (f64, f64) {
+    let run = Run { counts: false.into(), ..Run::of(u64::MAX) };
+    let (seen, figures) = drive(dev, clients, CONCURRENT, Arc::new(run), Some(SMALL_TIME)).await;
+    print(CONCURRENT, &seen, &figures, &dev.pid())
 }
 
 /// Completes so many records in a service that runs already.

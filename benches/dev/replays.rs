@@ -1,8 +1,9 @@
 //! What changes nothing against what does: callers complete records, and then claim each of them again, which reads the store; then
-//! they claim records that are in progress, which are in memory.
+//! they claim records that are in progress, which are in memory: for the same request (twins), and for another (conflicts).
 
 use std::{path::Path, time::Instant};
 
+use bytes::Bytes;
 use semel::{Client, proto::v1};
 use tokio::task::JoinSet;
 
@@ -31,12 +32,12 @@ pub async fn replays(asked: &Asked, dir: &Path) {
     for _ in 0..ROUNDS {
         let (keys, cycles) = at_once(callers().map(write)).await;
         let (_, replays) = at_once(callers().zip(keys).map(|(client, keys)| replay(client, keys))).await;
-        let (_, twins) = at_once(callers().map(twin)).await;
+        let (_, twins) = at_once(callers().map(|client| again(client, v1::Answer::InProgress))).await;
+        let (_, conflicts) = at_once(callers().map(|client| again(client, v1::Answer::Conflict))).await;
         let writes = 2.0 * cycles;
-        let (of_replays, of_twins) = (replays / writes, twins / writes);
-        println!(
-            "{writes:.0} writes/s; {replays:.0} replays/s, {of_replays:.2} times as many; {twins:.0} twins/s, {of_twins:.2}"
-        );
+        let rates = [("replays", replays), ("twins", twins), ("conflicts", conflicts)];
+        let rates = rates.map(|(what, rate)| format!("{rate:.0} {what}/s ({:.2} times as many)", rate / writes));
+        println!("{writes:.0} writes/s; {}", rates.join("; "));
     }
     dev.into_iter().for_each(Dev::stop);
 }
@@ -68,12 +69,15 @@ async fn replay(client: Client, keys: Vec<String>) {
     }
 }
 
-async fn twin(client: Client) {
+async fn again(client: Client, expected: v1::Answer) {
     let key = Keys::random().next();
     let granted = client.claim(claim_of(&key)).await.expect("the claim is answered");
     for _ in 0..EACH {
-        let again = client.claim(claim_of(&key)).await.expect("the claim is answered");
-        assert_eq!(again.answer(), v1::Answer::InProgress);
+        let mut claim = claim_of(&key);
+        if expected == v1::Answer::Conflict {
+            claim.fingerprints[0].digest = Bytes::from_static(&[8; 32]);
+        }
+        assert_eq!(client.claim(claim).await.expect("the claim is answered").answer(), expected);
     }
     client.complete(completion_of(&key, granted.fence())).await.expect("the completion is answered");
 }
