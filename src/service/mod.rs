@@ -18,6 +18,7 @@ pub mod heavy;
 mod line;
 mod list;
 mod log;
+mod mac;
 mod names;
 mod node;
 mod owner;

@@ -5,11 +5,12 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
-use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::Mutex;
-use sha2::Sha256;
 
-use super::request::{self, Headers};
+use super::{
+    mac::KeyedMac,
+    request::{self, Headers},
+};
 use crate::{
     fingerprint::Fingerprint,
     id::{self, Fence, KeyedHash, Operation, RecordId, Tenant, Time},
@@ -23,8 +24,6 @@ use crate::{
     traces,
 };
 
-type KeyedMac = Hmac<Sha256>;
-
 /// A tenant's keys: the index key, ready to hash with, and what seals its fields.
 pub(super) struct Names {
     /// The one copy that all records of the tenant are named with: it is compared by its address.
@@ -37,14 +36,6 @@ pub(super) struct Names {
     operations: Mutex<HashMap<Operation, KeyedHash, RandomState>>,
 }
 
-fn mac(secret: &[u8]) -> KeyedMac {
-    KeyedMac::new_from_slice(secret).expect("HMAC takes keys of any length")
-}
-
-fn finish(mac: KeyedMac) -> KeyedDigest {
-    mac.finalize().into_bytes().into()
-}
-
 fn subject(record: &RecordRef) -> Subject {
     Subject::Record(record.record)
 }
@@ -52,7 +43,8 @@ fn subject(record: &RecordRef) -> Subject {
 impl Names {
     pub fn of(tenant: Tenant, index_key: &[u8], downstream_secret: &[u8], cipher: Arc<Cipher>) -> Self {
         let index_key = if planted!(TenantLeftOut) { b"of all tenants" } else { index_key };
-        Self { tenant, mac: mac(index_key), downstream: mac(downstream_secret), cipher, operations: Mutex::default() }
+        let (mac, downstream) = (KeyedMac::new(index_key), KeyedMac::new(downstream_secret));
+        Self { tenant, mac, downstream, cipher, operations: Mutex::default() }
     }
 
     /// What seals what stands in no record.
@@ -61,10 +53,7 @@ impl Names {
     }
 
     fn digest(&self, label: &[u8], content: &[u8]) -> KeyedDigest {
-        let mut mac = self.mac.clone();
-        mac.update(label);
-        mac.update(content);
-        finish(mac)
+        self.mac.digest(&[label, content])
     }
 
     fn hash(&self, label: &[u8], content: &[u8]) -> KeyedHash {
@@ -104,8 +93,7 @@ impl Names {
 
     /// A fingerprint's scheme, and its digest keyed to compare.
     pub fn fingerprint(&self, plain: &Fingerprint) -> (u32, KeyedDigest) {
-        let content = [&plain.scheme().to_be_bytes()[..], plain.digest()].concat();
-        (plain.scheme(), self.digest(b"fp", &content))
+        (plain.scheme(), self.mac.digest(&[b"fp", &plain.scheme().to_be_bytes(), plain.digest()]))
     }
 
     /// Keyed digest of an actor's name, to tell one reconciler from another.
@@ -140,7 +128,7 @@ impl Names {
     /// An outcome as it is proposed.
     pub fn outcome(&self, record: &RecordRef, fence: Fence, outcome: &request::Outcome) -> ProposedOutcome {
         let headers = outcome.headers.as_map();
-        let mut content = Vec::with_capacity(outcome.body.0.len() + 128);
+        let mut content = Vec::with_capacity(128);
         content.extend_from_slice(&outcome.status.to_be_bytes());
         match &outcome.content_type {
             Some(content_type) => id::join(&mut content, content_type.as_bytes()),
@@ -154,7 +142,9 @@ impl Names {
         }
         let valid_until = outcome.valid_until.map_or(-1, |time| i64::try_from(time.0).unwrap_or(i64::MAX));
         content.extend_from_slice(&valid_until.to_be_bytes());
-        id::join(&mut content, &outcome.body.0);
+        // Joined like the rest, but hashed where it lies.
+        let body_bytes = u32::try_from(outcome.body.0.len()).expect("bodies are bounded by limits");
+        let digest = self.mac.digest(&[b"oc", &content, &body_bytes.to_be_bytes(), &outcome.body.0]);
         let meta = OutcomeMeta {
             status: outcome.status,
             content_type: outcome.content_type.clone(),
@@ -165,16 +155,14 @@ impl Names {
         ProposedOutcome {
             meta: self.cipher.seal_fenced(Field::OutcomeMeta, of, fence, codec::encode(&meta)),
             body: self.cipher.seal_fenced(Field::OutcomeBody, of, fence, outcome.body.0.clone()),
-            digest: self.digest(b"oc", &content),
-            body_bytes: u32::try_from(outcome.body.0.len()).unwrap_or(u32::MAX),
+            digest,
+            body_bytes,
         }
     }
 
     /// The provider's idempotency key: the same for every attempt and every life of an identity.
     pub fn downstream_key(&self, of: &RecordId) -> String {
-        let mut mac = self.downstream.clone();
-        mac.update(&of.joined());
-        let digest = finish(mac);
+        let digest = self.downstream.digest(&[&of.joined()]);
         ["sml_", &base32(&digest[..25])].concat()
     }
 
@@ -267,6 +255,18 @@ mod tests {
     fn base32_is_that_of_rfc_4648() {
         assert_eq!(base32(b"fooba"), "mzxw6ytb");
         assert_eq!(base32(&[0xff; 25]), "7".repeat(40));
+    }
+
+    /// They stand in stored records: with others, every retry would be a conflict. Computed with Python's `hmac`.
+    #[test]
+    fn keyed_digests_stay_as_they_are() {
+        let tenant = Tenant::parse("acme").unwrap();
+        let names = Names::of(tenant.clone(), &[3; 32], &[7; 32], Arc::new(Cipher::null()));
+        let record = RecordRef { tenant, operation: KeyedHash([0; 16]), record: KeyedHash([0; 16]) };
+        let (headers, body) = (Headers::default(), request::Payload("paid".into()));
+        let outcome = request::Outcome { status: 201, headers, content_type: None, body, valid_until: None };
+        assert_eq!(names.fingerprint(&Fingerprint::new(1, [9; 32])).1[..8], 0xf45a_9e4a_b31f_c2c1_u64.to_be_bytes());
+        assert_eq!(names.outcome(&record, Fence(1), &outcome).digest[..8], 0x18a6_541d_95e6_4ce7_u64.to_be_bytes());
     }
 
     #[test]
