@@ -61,7 +61,7 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     dev.stop();
 }
 
-/// What the records cost by being there: the full node, which has caught up with its merging, is driven as the small one is.
+/// The full node is driven as the small one is: as briefly, and not at the end of a long load.
 async fn in_turns(asked: &Asked, dir: &Path, full: &Dev) {
     println!("for {SMALL_TIME:?} each, the full node and below it the small one");
     let clients = full.clients(asked.sessions).await;
