@@ -1,5 +1,5 @@
-//! A claim before it is sealed. One that changes nothing never reaches the log, and to seal it would take about as long as
-//! to answer it.
+//! A claim before it is sealed. One that changes nothing never reaches the log, and is spared three or four
+//! encryptions.
 
 use super::{
     names::Names,
