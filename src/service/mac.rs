@@ -53,6 +53,12 @@ mod tests {
 
     use super::*;
 
+    fn memory(at: usize, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        File::open("/proc/self/mem").unwrap().read_exact_at(&mut bytes, at as u64).unwrap();
+        bytes
+    }
+
     /// Whether the stack holds `mark` after `work`. That runs far below this frame, where looking overwrites nothing.
     fn is_left(mark: &[u8], work: impl FnOnce()) -> bool {
         let below = in_own_frame(|| {
@@ -61,10 +67,22 @@ mod tests {
             work();
             below
         });
-        let mut stack = vec![0; 32 << 10];
-        let from = (below - stack.len()) as u64;
-        File::open("/proc/self/mem").unwrap().read_exact_at(&mut stack, from).unwrap();
-        stack.windows(mark.len()).any(|window| window == mark)
+        memory(below - (32 << 10), 32 << 10).windows(mark.len()).any(|window| window == mark)
+    }
+
+    #[test]
+    fn a_key_that_is_dropped_is_overwritten() {
+        let dropped = |secret: &[u8]| {
+            let mut held = vec![KeyedMac::new(secret)];
+            let at = held.as_ptr().addr();
+            let before = memory(at, size_of::<KeyedMac>());
+            held.clear();
+            (before, memory(black_box(&held).as_ptr().addr(), size_of::<KeyedMac>()))
+        };
+        let ((one, left), (other, _)) = (dropped(&[3; 32]), dropped(&[4; 32]));
+        // What tells two keys apart: two states of SHA-256, and perhaps padding.
+        let differing = |other: &[u8]| one.iter().zip(other).filter(|(own, other)| own != other).count();
+        assert!(differing(&other) > 56 && differing(&left) > 56);
     }
 
     #[test]
