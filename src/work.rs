@@ -1,13 +1,14 @@
 //! How what blocks on the disk is run. A process has one way: threads. The simulation, where one thread is all there is
 //! and time stands still while anything runs, has tasks instead: [`simulate`], before the first node starts.
 
+mod long;
+
 use std::{
-    cell::Cell,
     io,
     path::Path,
     sync::OnceLock,
     thread::{self, JoinHandle as Thread},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use tokio::{
@@ -15,7 +16,7 @@ use tokio::{
     task::{JoinError, JoinHandle as Task},
 };
 
-use crate::limits;
+pub use self::long::{Long, give_way, taken_in};
 
 /// How long a log in this directory waits before its next write: a slow disk, or one that hangs.
 pub type Delay = Box<dyn Fn(&Path) -> Duration + Send + Sync>;
@@ -55,28 +56,6 @@ pub async fn pause(dir: &Path) {
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
-    }
-}
-
-/// Long work has got through so many bytes more: now and then it offers its processor to other threads. One that is woken for a
-/// call would else wait for the end of this one's time slice, for milliseconds, even where another processor is idle.
-///
-/// It goes on for at least as long as it had to wait, so that on a busy machine it keeps half of its speed.
-pub fn give_way(bytes: usize) {
-    thread_local! {
-        static DONE: Cell<usize> = const { Cell::new(0) };
-        static NEXT: Cell<Option<Instant>> = const { Cell::new(None) };
-    }
-    DONE.set(DONE.get() + bytes);
-    if DONE.get() < limits::GIVE_WAY_BYTES {
-        return;
-    }
-    DONE.set(0);
-    let offered = Instant::now();
-    if NEXT.get() <= Some(offered) {
-        thread::yield_now();
-        let waited = offered.elapsed();
-        NEXT.set(Some(offered + waited + waited.max(limits::GIVE_WAY_AFTER)));
     }
 }
 

@@ -16,6 +16,7 @@ use crate::{
         records::View,
         snapshot::{SnapshotMeta, read, write::write_rows},
     },
+    work,
 };
 
 /// A backup that lies on a node, whole, to be fetched.
@@ -80,13 +81,14 @@ pub fn write(disk: &dyn Disk, path: &Path, view: View, told: &mut dyn FnMut(u64)
 pub fn digest(disk: &dyn Disk, path: &Path) -> Result<[u8; 32], BackupError> {
     let file = disk.open(path, Mode::Read)?;
     let (mut hash, mut offset) = (Sha256::new(), 0);
-    let mut piece = vec![0; limits::SNAPSHOT_PIECE_BYTES];
+    let mut piece = vec![0; limits::DISK_PIECE_BYTES];
     loop {
         let read = file.read_at(&mut piece, offset)?;
         if read == 0 {
             return Ok(hash.finalize().into());
         }
         hash.update(&piece[..read]);
+        work::give_way(read);
         offset += read as u64;
     }
 }

@@ -109,6 +109,8 @@ Whatever the node holds is put aside, never deleted.")]
         connection: AdminConnection,
     },
     /// Take a snapshot now, verify it, and purge the log as the rule allows.
+    ///
+    /// Calls go first: millions of records take minutes on a busy node. It goes on where this command is ended.
     #[command(after_help = "Example: semel cluster snapshot 2")]
     Snapshot {
         /// Of this node. Default: the one that is asked.
@@ -303,7 +305,7 @@ fn snapshot(id: Option<u64>, connection: &Connection) -> Result<(), Failure> {
     let connection = &Standing::first_of(connection);
     let members = id.map_or_else(Members::default, id_member);
     let answer = match id {
-        None => Node::of(connection)?.post("/v1/admin/snapshot", &members.json(), limits::CLUSTER_CATCH_UP_MS),
+        None => Node::of(connection)?.post("/v1/admin/snapshot", &members.json(), limits::CLUSTER_SNAPSHOT_MS),
         Some(id) => at_node(id, connection, &members.json()),
     }?;
     print(connection, &answer);
@@ -313,7 +315,7 @@ fn snapshot(id: Option<u64>, connection: &Connection) -> Result<(), Failure> {
 /// Asks the node itself: a snapshot is its own affair.
 fn at_node(id: u64, connection: &Connection, request: &Json) -> Result<Answer, Failure> {
     let post = |connection: &Connection| {
-        Node::of(connection)?.post("/v1/admin/snapshot", request, limits::CLUSTER_CATCH_UP_MS)
+        Node::of(connection)?.post("/v1/admin/snapshot", request, limits::CLUSTER_SNAPSHOT_MS)
     };
     match Standing::admin_endpoint(id, connection)? {
         Some(endpoint) => post(&Connection { endpoint, ..connection.clone() }),

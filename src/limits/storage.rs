@@ -15,6 +15,14 @@ pub const STACK_WIPED_BYTES: usize = if cfg!(debug_assertions) { 16 << 10 } else
 pub const GIVE_WAY_BYTES: usize = 8 << 10;
 /// For how long it keeps its processor at least, before it offers that to other threads.
 pub const GIVE_WAY_AFTER: std::time::Duration = std::time::Duration::from_micros(100);
+/// Long work that has time rests after working for so long.
+pub const LEISURE_STRETCH: std::time::Duration = std::time::Duration::from_millis(1);
+/// It rests so many times as long as it has worked, while somebody writes.
+pub const LEISURE_RESTS: u32 = 3;
+/// But no longer at a time: a disk that hung once is not waited for again.
+pub const LEISURE_REST_MAX: std::time::Duration = std::time::Duration::from_millis(20);
+/// It has time only on a disk with so many times as much free as it writes and as comes meanwhile.
+pub const LEISURE_ROOM: u64 = 2;
 
 // Disk.
 

@@ -46,6 +46,7 @@ use crate::{
     },
     refusal::{Code, Refusal},
     seal::{Field, Subject},
+    store::snapshot,
     work,
 };
 
@@ -269,7 +270,11 @@ impl Backups {
                     return Ok(None);
                 }
                 let tell = &mut |bytes| done.store(bytes, Ordering::Relaxed);
-                source::write(&*this.disk, &path, view, tell).map(Some)
+                let bytes = this.consensus.records().disk_bytes().unwrap_or(0);
+                let free = this.disk.free_bytes(&this.dir).unwrap_or(0);
+                snapshot::write::long(bytes)
+                    .at_leisure(free, || source::write(&*this.disk, &path, view, tell))
+                    .map(Some)
             });
             match tried.await {
                 Ok(Ok(None)) => {}

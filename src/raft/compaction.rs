@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use super::{
     roster::Holds,
     running::blocking,
-    state_machine::{CoreSnapshot, StateMachine, applied},
+    state_machine::{CoreSnapshot, Haste, StateMachine, applied},
     types::{LogId, Raft},
 };
 use crate::{fatal, limits};
@@ -103,7 +103,7 @@ impl Compaction {
     /// Writes a snapshot. What keeps it from being written, other than a full disk, is final.
     async fn write(&self) -> io::Result<CoreSnapshot> {
         let state = self.state.clone();
-        let written = blocking(move || state.write_snapshot()).await;
+        let written = blocking(move || state.write_snapshot(Haste::AtLeisure)).await;
         if let Err(error) = &written
             && !self.state.records.is_for_room(error)
         {
@@ -149,7 +149,7 @@ impl Compaction {
             if applied.is_none() || newest.is_some_and(|newest| Some(newest.meta.index) >= applied) {
                 return Ok(None);
             }
-            state.write_snapshot().map(Some)
+            state.write_snapshot(Haste::AtOnce).map(Some)
         });
         if let Some(written) = written.await? {
             tracing::warn!(last = ?written.meta.last_log_id, "a snapshot was taken in place of a lost one");

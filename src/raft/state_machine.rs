@@ -38,6 +38,15 @@ use crate::{
     work,
 };
 
+/// How soon a snapshot is wanted.
+#[derive(Clone, Copy)]
+pub(super) enum Haste {
+    /// The core waits for it, or it takes the place of a lost one.
+    AtOnce,
+    /// Calls go first.
+    AtLeisure,
+}
+
 /// A snapshot file, and the directory in which it lies.
 #[derive(Clone)]
 pub(super) struct SnapshotFile {
@@ -158,7 +167,7 @@ impl StateMachine {
         if newest.is_some() || !self.snapshots.is_one_lost() || applied.is_none() {
             return newest.map(|file| self.core_snapshot(file)).transpose();
         }
-        match self.write_snapshot() {
+        match self.write_snapshot(Haste::AtOnce) {
             Err(error) if self.records.is_for_room(&error) => Ok(None),
             written => written.map(Some),
         }
@@ -171,7 +180,7 @@ impl StateMachine {
 
     /// Writes a snapshot of the state as of a flush boundary, while applying goes on. Where nothing was applied since the
     /// newest one, that one is it.
-    pub fn write_snapshot(&self) -> io::Result<CoreSnapshot> {
+    pub fn write_snapshot(&self, haste: Haste) -> io::Result<CoreSnapshot> {
         let view = self.records.snapshot().map_err(io::Error::other)?;
         let id = applied(&view.mark);
         if let Some(newest) = self.newest_snapshot()?
@@ -190,7 +199,14 @@ impl StateMachine {
             membership: view.mark.membership,
         };
         let began = Instant::now();
-        let built = self.snapshots.build(&meta, view.rows);
+        let build = || self.snapshots.build(&meta, view.rows);
+        let built = match haste {
+            Haste::AtOnce => build(),
+            Haste::AtLeisure => {
+                let bytes = self.records.disk_bytes().unwrap_or(0);
+                snapshot::write::long(bytes).at_leisure(self.space.free(), build)
+            }
+        };
         let metrics = &self.metrics;
         let file = built.map_err(|error| {
             metrics.snapshot_failures.inc();
@@ -296,6 +312,6 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             return Ok(prepared);
         }
         let this = self.clone();
-        blocking(move || this.write_snapshot()).await
+        blocking(move || this.write_snapshot(Haste::AtOnce)).await
     }
 }

@@ -47,6 +47,7 @@ use crate::{
         keys::{self, META_GLOBALS, StoreKey},
         state::{Event, Globals, State},
     },
+    work,
 };
 
 /// The meta value that holds the mark.
@@ -263,7 +264,9 @@ impl Records {
     /// Applies an entry (none: a blank or membership entry, which only moves the mark).
     pub fn apply(&self, mark: Mark, entry: Option<&Entry>) -> Vec<Applied> {
         let mut inner = self.inner.write();
+        let before = inner.overlay.active.bytes;
         let answers = entry.map_or_else(Vec::new, |entry| inner.overlay.apply(entry));
+        work::taken_in(inner.overlay.active.bytes.saturating_sub(before));
         inner.mark = mark;
         if let (Some(observer), Some(entry)) = (self.observer.get(), entry) {
             observer.applied(entry, &answers, inner.overlay.globals().position);

@@ -341,6 +341,7 @@ impl Writer {
                 self.segment.file.sync_data()?;
             }
             self.at += self.frames.len() as u64;
+            work::taken_in(self.frames.len());
             if let (Some(measured), Some(began)) = (&self.measured, began) {
                 measured.syncs.inc();
                 measured.bytes.inc_by(self.frames.len() as u64);

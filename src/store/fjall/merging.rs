@@ -16,6 +16,7 @@ use super::{
 use crate::{
     disk::{Disk, OsDisk},
     store::{engine::EngineError, watched::caught},
+    work::Long,
 };
 
 /// What mergers and writer know of each other.
@@ -92,8 +93,12 @@ impl Files {
     fn merge(&self, tier: usize) -> Result<(), EngineError> {
         // Where nobody knows, the merge finds out.
         let free = OsDisk.free_bytes(&self.tree.tree_config().path).unwrap_or(u64::MAX);
-        if let Some(step) = tiers::due(&self.levels(), tier, free) {
-            self.take(step)?;
+        let levels = self.levels();
+        if let Some(step) = tiers::due(&levels, tier, free) {
+            let (Step::Merge(_, into) | Step::Move(_, into)) = step;
+            // It is done before its tier has been filled once more, and so long before a batch would wait for it.
+            let within = levels[tier].bytes;
+            Long { bytes: within + levels[into].bytes, passes: 1, within }.at_leisure(free, || self.take(step))?;
             // One tier that has grown makes the next one grow.
             self.merging.want();
         }

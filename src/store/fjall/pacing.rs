@@ -1,5 +1,8 @@
 //! Tables are synced as they grow, for the reason of [`crate::disk::Pace`]. The tree syncs each only at its end, and doesn't
 //! hand out its files: they are found by their numbers.
+//!
+//! The size of the pieces goes by the load here, not by the disk: tables are written all the time, and under full load small pieces
+//! cost more processor time than they save waiting.
 
 use std::{
     fs, io,

@@ -15,7 +15,14 @@ use crate::{
         SNAPSHOT_ROW_BYTES_MAX,
     },
     store::engine::{EngineError, Row},
+    work::{self, Long},
 };
+
+/// What it is to write a store of so many bytes into a file and read that back: each is got through as part of a row and as part of a
+/// piece, both ways. Meanwhile the log grows by less than the file takes.
+pub fn long(bytes: u64) -> Long {
+    Long { bytes, passes: 4, within: bytes }
+}
 
 /// Writes rows, which come in key order, as a whole file, and syncs it. Whoever keeps it reads it back.
 ///
@@ -96,7 +103,7 @@ impl RowsWriter {
             format::begin_frame(&mut self.chunk, FrameKind::Rows);
         }
         format::put_row(&mut self.chunk, key, value);
-        crate::work::give_way(key.len() + value.len());
+        work::give_way(key.len() + value.len());
         self.totals.rows += 1;
         self.totals.row_bytes += (key.len() + value.len()) as u64;
         if self.chunk.len() >= self.chunk_bytes {
