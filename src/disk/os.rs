@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Call, Disk, DiskError, File, Lock, Mode, Pace};
-use crate::limits::DISK_PIECE_BYTES;
+use crate::limits::{DISK_FREED_ASIDE_BYTES, DISK_PIECE_BYTES};
 
 /// The real disk.
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,6 +48,13 @@ fn names(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> Result<Vec<String>
     Ok(names)
 }
 
+/// A file's blocks are freed by whoever lets go of it last, which can take a second for each GiB: neither a start nor somebody who
+/// holds a lock should be that one.
+fn held_if_large(path: &Path) -> Option<fs::File> {
+    let is_large = |file: fs::Metadata| file.is_file() && file.len() >= DISK_FREED_ASIDE_BYTES;
+    fs::symlink_metadata(path).is_ok_and(is_large).then(|| fs::File::open(path).ok())?
+}
+
 impl Disk for OsDisk {
     fn open(&self, path: &Path, mode: Mode) -> Result<Arc<dyn File>, DiskError> {
         let mut options = fs::OpenOptions::new();
@@ -62,7 +69,13 @@ impl Disk for OsDisk {
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
-        fs::remove_file(path).map_err(|e| DiskError::new(Call::Remove, path, e))
+        let held = held_if_large(path);
+        fs::remove_file(path).map_err(|e| DiskError::new(Call::Remove, path, e))?;
+        if let Some(file) = held {
+            // Where there is no thread to be had, it is closed here.
+            let _ = std::thread::Builder::new().name("disk-free".to_owned()).spawn(move || drop(file));
+        }
+        Ok(())
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError> {
@@ -214,5 +227,34 @@ impl File for OsFile {
 
     fn len(&self) -> Result<u64, DiskError> {
         self.file.metadata().map(|metadata| metadata.len()).map_err(self.fail(Call::Len))
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn a_large_file_loses_its_name_at_once_and_is_let_go_of_soon() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap().join("large");
+        for (bytes, is_held) in [(DISK_FREED_ASIDE_BYTES - 1, false), (DISK_FREED_ASIDE_BYTES, true)] {
+            OsDisk.open(&path, Mode::CreateNew).unwrap().set_len(bytes).unwrap();
+            assert_eq!(held_if_large(&path).is_some(), is_held);
+            OsDisk.remove(&path).unwrap();
+            assert!(!path.exists());
+        }
+        let is_open = || {
+            let mut open = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+            open.any(|file| file.parent() == path.parent())
+        };
+        let until = Instant::now() + Duration::from_secs(30);
+        while is_open() {
+            assert!(Instant::now() < until, "its room never comes back");
+            std::thread::yield_now();
+        }
     }
 }

@@ -35,6 +35,8 @@ pub const DISK_UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 pub const DISK_UNSYNCED_BYTES_MIN: u64 = 256 << 10;
 /// A disk whose syncs would let such a file grow by fewer bytes a second has none to spare.
 pub const DISK_PACED_BYTES_PER_S: u64 = 100 << 20;
+/// Whoever removes a file of so many bytes or more doesn't wait until its room is free.
+pub const DISK_FREED_ASIDE_BYTES: u64 = 128 << 20;
 
 // The log.
 
