@@ -24,6 +24,8 @@ const SMALL: u64 = 10_000;
 const SMALL_TIME: Duration = Duration::from_secs(3);
 /// How often the full node is driven for as long, in turns with it.
 const TURNS: usize = 7;
+/// For how long callers are watched before a snapshot: several flushes and a merge, as there are beside it.
+const USUAL: Duration = Duration::from_secs(30);
 
 /// Completes so many records, and tells the memory that they leave the node with.
 pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
@@ -53,7 +55,9 @@ pub async fn fill(asked: &Asked, dir: &Path, records: u64) {
     println!("a restart took {:.1?} to its first answer", began.elapsed());
     read_back(&clients[0], &sampled).await;
     tell(&dev, "after the restart and the sample");
-    let (usual, _) = probe(&dev, tokio::time::sleep(Duration::from_secs(5)), "as usual").await;
+    // One that the restart broke off would else be taken now, as if that were usual.
+    dev.snapshot().await;
+    let (usual, _) = probe(&dev, tokio::time::sleep(USUAL), "as usual").await;
     let (during, _) = probe(&dev, dev.snapshot(), "while a snapshot is taken").await;
     println!("p99 then is {:.2} times the usual", during / usual);
     tell(&dev, "after the snapshot");

@@ -1,8 +1,9 @@
 //! Twice what the node can do, from thousands of clients at once, and what is left of its rate meanwhile.
 //!
 //! First a few connections of HTTP/1.1 claim and complete as fast as they are answered: the peak. Then so many clients, each
-//! with a connection of its own, begin cycles at twice that rate, whether the ones before are answered or not. What is refused
-//! must be so as the contract has it (`rate_limited` or `unavailable`, with Retry-After, which clients keep to); a granted claim is
+//! with a connection of its own, begin cycles at less than that rate, at it, and at twice it, whether the ones before are answered or
+//! not: the first two tell what so many connections cost, the last what overload does. What is refused must be so as the contract
+//! has it (`rate_limited` or `unavailable`, with Retry-After, which clients keep to); a granted claim is
 //! completed as often as it takes. Beside them one thread asks the operators' port for its health and its status.
 
 use std::{
@@ -37,8 +38,8 @@ use super::{
 const PEAK_CALLERS: usize = 256;
 const WARM_UP: Duration = Duration::from_secs(4);
 const ROUNDS: usize = 3;
-/// How much more than the peak is offered.
-const TIMES: f64 = 2.0;
+/// How many times the peak is offered.
+const TIMES: [f64; 3] = [0.8, 1.0, 2.0];
 /// How often new cycles are let in.
 const TICK: Duration = Duration::from_millis(10);
 /// A client that hears nothing for so long gives the connection up.
@@ -263,7 +264,9 @@ pub async fn overload(asked: &Asked, dir: &Path, clients: usize) {
     for round in 0..ROUNDS {
         let fresh = |name: &str| Dev::start(&dir.join(format!("{name}-{round}")), asked);
         let peak = peak(fresh("peak"), time).await;
-        beyond(peak, fresh("beyond"), time, clients).await;
+        for times in TIMES {
+            offer(peak, times, fresh(&format!("{times}")), time, clients).await;
+        }
     }
 }
 
@@ -282,11 +285,11 @@ async fn peak(dev: Dev, time: Duration) -> f64 {
     peak
 }
 
-async fn beyond(peak: f64, dev: Dev, time: Duration, clients: usize) {
+async fn offer(peak: f64, times: f64, dev: Dev, time: Duration, clients: usize) {
     let (at, operators) = dev.addresses();
     let load = Load::new(at, Some(Semaphore::new(0)));
     let _clients = begin(&load, clients);
-    tokio::spawn(pace(load.clone(), peak * TIMES, clients));
+    tokio::spawn(pace(load.clone(), peak * times, clients));
     let operator = {
         let load = load.clone();
         std::thread::spawn(move || operate(operators, &load.ends))
@@ -297,7 +300,7 @@ async fn beyond(peak: f64, dev: Dev, time: Duration, clients: usize) {
     latencies.sort_unstable();
     println!(
         "{clients} clients, {:.0} cycles/s offered: {kept:.0} cycles/s, {:.2} of the peak; p50 {:.0} ms, p99 {:.0} ms a cycle",
-        peak * TIMES,
+        peak * times,
         kept / peak,
         percentile_ms(&latencies, 0.5),
         percentile_ms(&latencies, 0.99),
