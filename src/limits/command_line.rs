@@ -4,7 +4,7 @@
 pub const CLUSTER_CHANGE_MS: u32 = 30_000;
 /// The same where a node has to catch up first, ms.
 pub const CLUSTER_CATCH_UP_MS: u32 = 60_000;
-/// The same for a snapshot, ms: a busy node takes up to a minute for a million records.
+/// The same for a snapshot, ms: a busy node takes about a minute for a million records.
 pub const CLUSTER_SNAPSHOT_MS: u32 = 3_600_000;
 
 /// Nodes of `semel dev`.
