@@ -270,9 +270,8 @@ impl Backups {
                     return Ok(None);
                 }
                 let tell = &mut |bytes| done.store(bytes, Ordering::Relaxed);
-                let bytes = this.consensus.records().disk_bytes().unwrap_or(0);
                 let free = this.disk.free_bytes(&this.dir).unwrap_or(0);
-                snapshot::write::long(bytes)
+                snapshot::write::work_for(&this.consensus.records())
                     .at_leisure(free, || source::write(&*this.disk, &path, view, tell))
                     .map(Some)
             });

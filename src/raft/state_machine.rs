@@ -202,10 +202,7 @@ impl StateMachine {
         let build = || self.snapshots.build(&meta, view.rows);
         let built = match haste {
             Haste::AtOnce => build(),
-            Haste::AtLeisure => {
-                let bytes = self.records.disk_bytes().unwrap_or(0);
-                snapshot::write::long(bytes).at_leisure(self.space.free(), build)
-            }
+            Haste::AtLeisure => snapshot::write::work_for(&self.records).at_leisure(self.space.free(), build),
         };
         let metrics = &self.metrics;
         let file = built.map_err(|error| {

@@ -14,13 +14,17 @@ use crate::{
         SNAPSHOT_CHUNK_BYTES, SNAPSHOT_KEY_BYTES_MAX, SNAPSHOT_LOG_ID_BYTES_MAX, SNAPSHOT_MEMBERSHIP_BYTES_MAX,
         SNAPSHOT_ROW_BYTES_MAX,
     },
-    store::engine::{EngineError, Row},
+    store::{
+        engine::{EngineError, Row},
+        records::Records,
+    },
     work::{self, Long},
 };
 
-/// What it is to write a store of so many bytes into a file and read that back: each is got through as part of a row and as part of a
+/// The work of writing these records into a file and reading that back: each byte is got through as part of a row and as part of a
 /// piece, both ways. Meanwhile the log grows by less than the file takes.
-pub fn long(bytes: u64) -> Long {
+pub fn work_for(records: &Records) -> Long {
+    let bytes = records.disk_bytes().unwrap_or(0);
     Long { bytes, passes: 4, within: bytes }
 }
 
