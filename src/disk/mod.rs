@@ -14,6 +14,7 @@
 //! [`OsDisk`] is the real one. [`fault::FaultDisk`] lives in memory and does what a bad day does.
 
 pub mod fault;
+mod leaving;
 mod os;
 mod paced;
 mod space;
@@ -25,6 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use leaving::Leaving;
 pub use os::{EntryKind, OsDisk};
 pub use paced::Pace;
 pub use space::{Space, is_full};

@@ -6,8 +6,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Call, Disk, DiskError, File, Lock, Mode, Pace};
-use crate::limits::{DISK_FREED_ASIDE_BYTES, DISK_PIECE_BYTES};
+use super::{Call, Disk, DiskError, File, Leaving, Lock, Mode, Pace};
+use crate::limits::DISK_PIECE_BYTES;
 
 /// The real disk.
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,11 +48,9 @@ fn names(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> Result<Vec<String>
     Ok(names)
 }
 
-/// A file's blocks are freed by whoever lets go of it last, which can take a second for each GiB: neither a start nor somebody who
-/// holds a lock should be that one.
-fn held_if_large(path: &Path) -> Option<fs::File> {
-    let is_large = |file: fs::Metadata| file.is_file() && file.len() >= DISK_FREED_ASIDE_BYTES;
-    fs::symlink_metadata(path).is_ok_and(is_large).then(|| fs::File::open(path).ok())?
+/// What only the superuser may still take isn't free.
+pub(super) fn free_bytes(found: &rustix::fs::StatVfs) -> u64 {
+    found.f_bavail.saturating_mul(found.f_frsize)
 }
 
 impl Disk for OsDisk {
@@ -69,12 +67,9 @@ impl Disk for OsDisk {
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
-        let held = held_if_large(path);
+        let leaving = Leaving::hold(path);
         fs::remove_file(path).map_err(|e| DiskError::new(Call::Remove, path, e))?;
-        if let Some(file) = held {
-            // Where there is no thread to be had, it is closed here.
-            let _ = std::thread::Builder::new().name("disk-free".to_owned()).spawn(move || drop(file));
-        }
+        leaving.into_iter().for_each(Leaving::hand_over);
         Ok(())
     }
 
@@ -115,8 +110,7 @@ impl Disk for OsDisk {
 
     fn free_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
         let found = rustix::fs::statvfs(dir).map_err(|e| DiskError::new(Call::Free, dir, e.into()))?;
-        // What only the superuser may still take isn't free.
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        Ok(free_bytes(&found))
     }
 }
 
@@ -227,34 +221,5 @@ impl File for OsFile {
 
     fn len(&self) -> Result<u64, DiskError> {
         self.file.metadata().map(|metadata| metadata.len()).map_err(self.fail(Call::Len))
-    }
-}
-
-#[cfg(test)]
-#[cfg(target_os = "linux")]
-mod tests {
-    use std::time::{Duration, Instant};
-
-    use super::*;
-
-    #[test]
-    fn a_large_file_loses_its_name_at_once_and_is_let_go_of_soon() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().canonicalize().unwrap().join("large");
-        for (bytes, is_held) in [(DISK_FREED_ASIDE_BYTES - 1, false), (DISK_FREED_ASIDE_BYTES, true)] {
-            OsDisk.open(&path, Mode::CreateNew).unwrap().set_len(bytes).unwrap();
-            assert_eq!(held_if_large(&path).is_some(), is_held);
-            OsDisk.remove(&path).unwrap();
-            assert!(!path.exists());
-        }
-        let is_open = || {
-            let mut open = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
-            open.any(|file| file.parent() == path.parent())
-        };
-        let until = Instant::now() + Duration::from_secs(30);
-        while is_open() {
-            assert!(Instant::now() < until, "its room never comes back");
-            std::thread::yield_now();
-        }
     }
 }

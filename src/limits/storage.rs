@@ -35,8 +35,16 @@ pub const DISK_UNSYNCED_BYTES_MAX: u64 = 1 << 20;
 pub const DISK_UNSYNCED_BYTES_MIN: u64 = 256 << 10;
 /// A disk whose syncs would let such a file grow by fewer bytes a second has none to spare.
 pub const DISK_PACED_BYTES_PER_S: u64 = 100 << 20;
-/// Whoever removes a file of so many bytes or more doesn't wait until its room is free.
-pub const DISK_FREED_ASIDE_BYTES: u64 = 128 << 20;
+/// The room of a file of so many bytes or more is given back in steps.
+pub const DISK_LEAVING_BYTES_MIN: u64 = 4 << 20;
+/// Bytes of such a step: a sync of the log waits about a millisecond behind it.
+pub const DISK_FREED_STEP_BYTES: usize = 1 << 20;
+/// Bytes that are given back at least for each one that logs and overlays take in: more than all that it ever becomes.
+pub const DISK_FREED_PER_TAKEN_IN: u64 = 4;
+/// Such files that are looked after, and as many more that wait for it. Each is held open; further ones go at once.
+pub const DISK_LEAVING_FILES_MAX: usize = 256;
+/// Between two looks at those that are in use still.
+pub const DISK_LEAVING_LOOK: std::time::Duration = std::time::Duration::from_millis(250);
 
 // The log.
 

@@ -1,0 +1,225 @@
+//! The room of large files is given back a little at a time, on a thread of its own.
+//!
+//! A file's blocks are freed by whoever lets go of it last, all at once. Where the disk is told of them (`discard`), that takes about a
+//! second for each GiB, and the log's syncs wait behind it. So the last one to let go is that thread, and it cuts the file down first
+//! (as RocksDB's `DeleteScheduler` does). It never takes bytes from anybody: a file with a name is not cut, nor one that is open elsewhere.
+//!
+//! Only speed hangs on this. Where anything fails, the file is closed as it is.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{
+        LazyLock,
+        mpsc::{self, Receiver, SyncSender},
+    },
+    thread,
+};
+
+use crate::{
+    limits,
+    work::{self, Long},
+};
+
+static LEAVING: LazyLock<SyncSender<Leaving>> = LazyLock::new(|| {
+    let (sender, handed) = mpsc::sync_channel(limits::DISK_LEAVING_FILES_MAX);
+    // Without the thread nothing can be sent, and whoever hands a file over closes it.
+    let _ = thread::Builder::new().name("disk-free".to_owned()).spawn(move || free_all(&handed));
+    sender
+});
+
+/// A large file that is about to be removed, held open so that its room does not go with its name.
+#[derive(Debug)]
+pub struct Leaving {
+    file: fs::File,
+    path: PathBuf,
+    bytes: u64,
+}
+
+impl Leaving {
+    /// The file at `path`; none where that is small, no plain file, or can't be opened for writing.
+    pub fn hold(path: &Path) -> Option<Self> {
+        let found = fs::symlink_metadata(path).ok()?;
+        if !found.is_file() || found.len() < limits::DISK_LEAVING_BYTES_MIN {
+            return None;
+        }
+        Some(Self { file: fs::File::options().write(true).open(path).ok()?, path: path.to_owned(), bytes: found.len() })
+    }
+
+    /// It was removed, or will be. Its room is given back once nobody has it open; this doesn't wait for that.
+    pub fn hand_over(self) {
+        let _ = LEAVING.try_send(self);
+    }
+
+    /// Frees it, unless it is in use still: then it is answered. So many bytes wait to be freed, with its own.
+    fn free(self, waiting: u64) -> Option<Self> {
+        // On a disk that could fill, room counts for more than speed.
+        let free = self.free_bytes().filter(|free| *free >= waiting)?;
+        if self.file.metadata().ok()?.nlink() > 0 {
+            // Else it lives on under another name.
+            return self.path.exists().then_some(self);
+        }
+        if is_open_elsewhere(&self.file)? {
+            return Some(self);
+        }
+        // Else a loss of power could bring its name back, and only some of its bytes.
+        fs::File::open(self.path.parent()?).ok()?.sync_all().ok()?;
+        let work = Long { bytes: self.bytes, passes: 1, within: self.bytes / limits::DISK_FREED_PER_TAKEN_IN };
+        work.at_leisure(free, || {
+            let mut left = self.bytes;
+            while left > 0 && self.free_bytes()? >= waiting {
+                left = left.saturating_sub(limits::DISK_FREED_STEP_BYTES as u64);
+                self.file.set_len(left).ok()?;
+                work::give_way(limits::DISK_FREED_STEP_BYTES);
+            }
+            None
+        })
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        rustix::fs::fstatvfs(&self.file).ok().map(|found| super::os::free_bytes(&found))
+    }
+}
+
+fn free_all(handed: &Receiver<Leaving>) {
+    let mut held = Vec::new();
+    loop {
+        if held.is_empty() {
+            held.extend(handed.recv());
+        } else {
+            thread::sleep(limits::DISK_LEAVING_LOOK);
+        }
+        held.extend(handed.try_iter().take(limits::DISK_LEAVING_FILES_MAX - held.len()));
+        let waiting = held.iter().map(|leaving| leaving.bytes).sum();
+        held = held.into_iter().filter_map(|leaving| leaving.free(waiting)).collect();
+    }
+}
+
+/// Whether any process has this file open other than by `file`; none where nobody can tell. Linux grants a write lease only where
+/// none has (fcntl(2), "Leases").
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "no library offers leases without it")]
+fn is_open_elsewhere(file: &fs::File) -> Option<bool> {
+    use std::{io, os::fd::AsRawFd};
+
+    /// Of `asm-generic/fcntl.h`: the bindings have no name for it.
+    const F_SETSIG: libc::c_int = 10;
+    // SAFETY: the file is open, and each of the commands below takes a number and touches no memory.
+    let set = |command, value: libc::c_int| match unsafe { libc::fcntl(file.as_raw_fd(), command, value) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    };
+    // Who holds a lease is sent a signal when somebody opens the file: one that does nothing, instead of one that ends the process.
+    set(F_SETSIG, libc::SIGURG).ok()?;
+    match set(libc::F_SETLEASE, libc::F_WRLCK) {
+        Ok(()) => set(libc::F_SETLEASE, libc::F_UNLCK).ok().map(|()| false),
+        Err(error) => (error.kind() == io::ErrorKind::WouldBlock).then_some(true),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_open_elsewhere(_: &fs::File) -> Option<bool> {
+    None
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+pub(crate) mod tests {
+    use std::{
+        os::unix::fs::OpenOptionsExt,
+        time::{Duration, Instant},
+    };
+
+    use super::*;
+    use crate::disk::{Disk, OsDisk};
+
+    const BYTES: u64 = limits::DISK_LEAVING_BYTES_MIN + 5;
+
+    /// Shows a file's length without having it open. A file that is only closed keeps its length.
+    pub struct Length(fs::File);
+
+    impl Length {
+        pub fn at(path: &Path) -> Self {
+            Self(fs::File::options().read(true).custom_flags(libc::O_PATH).open(path).unwrap())
+        }
+
+        pub fn bytes(&self) -> u64 {
+            self.0.metadata().unwrap().len()
+        }
+
+        pub fn is_cut_soon(&self) -> bool {
+            let until = Instant::now() + Duration::from_secs(30);
+            while self.bytes() > 0 && Instant::now() < until {
+                thread::sleep(Duration::from_millis(1));
+            }
+            self.bytes() == 0
+        }
+    }
+
+    fn large(dir: &Path, name: &str) -> (PathBuf, Length) {
+        let path = dir.join(name);
+        fs::File::create(&path).unwrap().set_len(BYTES).unwrap();
+        let length = Length::at(&path);
+        (path, length)
+    }
+
+    /// Returns when all that was handed over before has been looked at.
+    fn after_a_round(dir: &Path) {
+        let (path, length) = large(dir, "last");
+        OsDisk.remove(&path).unwrap();
+        assert!(!path.exists() && length.is_cut_soon());
+    }
+
+    #[test]
+    fn a_removed_file_is_cut_only_once_nobody_has_it_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, length) = large(dir.path(), "read");
+        let reader = fs::File::open(&path).unwrap();
+        OsDisk.remove(&path).unwrap();
+        after_a_round(dir.path());
+        assert_eq!(length.bytes(), BYTES);
+        drop(reader);
+        assert!(length.is_cut_soon());
+    }
+
+    #[test]
+    fn a_file_is_cut_only_once_it_has_lost_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, length) = large(dir.path(), "named");
+        Leaving::hold(&path).unwrap().hand_over();
+        after_a_round(dir.path());
+        assert_eq!(length.bytes(), BYTES);
+        fs::remove_file(&path).unwrap();
+        assert!(length.is_cut_soon());
+    }
+
+    #[test]
+    fn a_file_with_another_name_is_let_go_of_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, length) = large(dir.path(), "linked");
+        fs::hard_link(&path, dir.path().join("copy")).unwrap();
+        let leaving = Leaving::hold(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        assert!(leaving.free(BYTES).is_none());
+        assert_eq!(length.bytes(), BYTES);
+    }
+
+    #[test]
+    fn on_a_disk_that_could_fill_nothing_is_held() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, _) = large(dir.path(), "named");
+        let leaving = Leaving::hold(&path).unwrap().free(BYTES).expect("there is room");
+        assert!(leaving.free(u64::MAX).is_none());
+    }
+
+    #[test]
+    fn neither_a_small_file_is_held_nor_what_a_link_stands_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let ((path, _), link) = (large(dir.path(), "file"), dir.path().join("link"));
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        assert!(Leaving::hold(&link).is_none());
+        fs::File::create(&path).unwrap().set_len(limits::DISK_LEAVING_BYTES_MIN - 1).unwrap();
+        assert!(Leaving::hold(&path).is_none());
+    }
+}
