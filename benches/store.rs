@@ -186,15 +186,21 @@ fn run(kind: EngineKind, records: u64) {
     write(engine, records / 20, BATCH, |command| (records / 2 + command, Some(value(command, 2))))
         .print(kind, "overwrite, batches of 256");
     sizes(kind, engine, "after the changes", records * row_bytes);
-    read(kind, engine, "get, hit", reads, true, |n| records / 2 + mixed(n) % (records / 2));
-    read(kind, engine, "get, miss", reads, false, |n| 1 << 50 | n);
-    snapshot(kind, dir.path(), engine);
+    let gets = |engine: &dyn Engine, when: &str| {
+        read(kind, engine, &format!("get, hit{when}"), reads, true, |n| records / 2 + mixed(n) % (records / 2));
+        read(kind, engine, &format!("get, miss{when}"), reads, false, |n| 1 << 50 | n);
+    };
+    gets(engine, "");
+    let loaded = snapshot(kind, dir.path(), engine);
+    gets(&*loaded, ", loaded");
+    drop(loaded);
+    gets(&*directory::open(kind, &dir.path().join("other")).expect("opened"), ", loaded and reopened");
     let (now, highest) = resident();
     println!("{kind:6} {:34} {highest:>10} MiB resident at most, {now} MiB at the end", "memory");
 }
 
 /// Builds a snapshot file while writes go on, and loads it into another engine.
-fn snapshot(kind: EngineKind, dir: &Path, engine: &dyn Engine) {
+fn snapshot(kind: EngineKind, dir: &Path, engine: &dyn Engine) -> Arc<dyn Engine> {
     let owner = SnapshotOwner { lineage: [1; 16], cluster: [2; 16] };
     let snapshots = SnapshotStore::open(Arc::new(OsDisk), dir.join("snapshots"), owner, []).expect("opened");
     let meta = SnapshotMeta {
@@ -235,4 +241,5 @@ fn snapshot(kind: EngineKind, dir: &Path, engine: &dyn Engine) {
     let rows = snapshots.load(&built, &*other, APPLIED, []).expect("loaded");
     let took = begun.elapsed();
     println!("{kind:6} {:34} {rows:>10} rows in {took:.1?}", "snapshot loaded");
+    other
 }

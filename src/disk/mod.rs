@@ -27,6 +27,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use leaving::Leaving;
+#[cfg(all(test, target_os = "linux"))]
+pub(crate) use leaving::tests::Length;
 pub use os::{EntryKind, OsDisk};
 pub use paced::Pace;
 pub use space::{Space, is_full};

@@ -23,7 +23,7 @@ use crate::limits;
 pub type Row = (Bytes, Bytes);
 
 /// Rows in ascending order of their keys. Read lazily: what is held in memory does not grow with the range.
-pub type Scan<'a> = Box<dyn Iterator<Item = Result<Row, EngineError>> + Send + 'a>;
+pub type Scan<'a, Value = Bytes> = Box<dyn Iterator<Item = Result<(Bytes, Value), EngineError>> + Send + 'a>;
 
 /// An ordered key space of bytes under the state machine. See the invariants E1 to E4 of this module.
 pub trait Engine: Send + Sync + 'static {
@@ -42,6 +42,15 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// When the engine cannot read: final (E4). An error in the middle is an item, and the last one.
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError>;
+
+    /// The same with the removed keys that the engine still has to step over, which have no value. Millions of those can stand before
+    /// the next row of [`Engine::scan`]; here the reader can stop among them. Which ones they are differs between replicas.
+    ///
+    /// # Errors
+    /// As [`Engine::scan`].
+    fn scan_with_removed(&self, range: &KeyRange) -> Result<Scan<'_, Option<Bytes>>, EngineError> {
+        Ok(Box::new(self.scan(range)?.map(|row| row.map(|(key, value)| (key, Some(value))))))
+    }
 
     /// Applies all of `batch` or nothing (E1).
     ///

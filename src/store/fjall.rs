@@ -90,6 +90,8 @@ impl FjallEngine {
             // times as long as the look itself.
             .filter_block_pinning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(false))
+            // An index is read in parts: that of a whole table takes a MiB, and a few dozen of those push each other out of the cache.
+            .index_block_partitioning_policy(PinningPolicy::all(true))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
             .with_compaction_filter_factory(Some(Arc::new(pacing.clone())))
             .open()
@@ -98,7 +100,7 @@ impl FjallEngine {
         batches.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
         pacing.follow(&tree);
         let files = Arc::new(Files {
-            tables: RwLock::new(Arc::new(Tables::of(&tree))),
+            tables: RwLock::new(Arc::new(Tables::of(&tree, None))),
             publishing: Mutex::new(()),
             tree,
             merging: Merging::default(),
@@ -128,11 +130,11 @@ impl Files {
     /// Shows readers the tables that the tree has now.
     fn publish(&self) {
         let alone = self.publishing.lock();
-        let tables = Arc::new(Tables::of(&self.tree));
-        let before = std::mem::replace(&mut *self.tables.write(), tables);
+        let before = Arc::clone(&self.tables.read());
+        let tables = Arc::new(Tables::of(&self.tree, Some(&before)));
+        *self.tables.write() = Arc::clone(&tables);
         drop(alone);
-        // Files that were merged go with it: here, where nobody waits for that.
-        drop(before);
+        before.give_up(&tables);
     }
 
     /// Writes these changes, which ascend, as tables that appear all at once.
@@ -165,6 +167,10 @@ impl Engine for FjallEngine {
     }
 
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError> {
+        Ok(tables::present(self.files.tables.read().scan(range)))
+    }
+
+    fn scan_with_removed(&self, range: &KeyRange) -> Result<Scan<'_, Option<Bytes>>, EngineError> {
         Ok(self.files.tables.read().scan(range))
     }
 

@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::engine::{Batch, Engine, EngineError, EngineSnapshot, FlushAt, KeyRange, LoadRows, Row, Scan};
+use super::engine::{Batch, Engine, EngineError, EngineSnapshot, FlushAt, KeyRange, LoadRows, Scan};
 
 const MARK: &str = "condemned";
 
@@ -81,6 +81,11 @@ impl<E: Engine> Engine for Watched<E> {
         Ok(Box::new(WatchedScan { scan: Some(scan), watch: Arc::clone(&self.watch) }))
     }
 
+    fn scan_with_removed(&self, range: &KeyRange) -> Result<Scan<'_, Option<Bytes>>, EngineError> {
+        let scan = self.watch.judge(|| self.engine.scan_with_removed(range))?;
+        Ok(Box::new(WatchedScan { scan: Some(scan), watch: Arc::clone(&self.watch) }))
+    }
+
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
         self.watch.judge(|| self.engine.write(batch))
     }
@@ -137,14 +142,14 @@ impl EngineSnapshot for WatchedView {
     }
 }
 
-struct WatchedScan<'a> {
+struct WatchedScan<'a, Value> {
     /// Gone after an error: it is the last item, and nobody asks what a panic has left any further.
-    scan: Option<Scan<'a>>,
+    scan: Option<Scan<'a, Value>>,
     watch: Arc<Watch>,
 }
 
-impl Iterator for WatchedScan<'_> {
-    type Item = Result<Row, EngineError>;
+impl<Value> Iterator for WatchedScan<'_, Value> {
+    type Item = Result<(Bytes, Value), EngineError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let scan = self.scan.as_mut()?;

@@ -1,82 +1,140 @@
 //! The tree's tables at one moment, read without the tree. Its own reads take a lock that it holds over four syncs whenever a
 //! table comes or goes, and every new claim reads: the whole node would stand still meanwhile.
 //!
-//! What is called here is public in `lsm-tree`, but not documented: so its version is pinned. The type of a version has no
-//! name outside of it, which is why a closure holds it.
+//! What is called here is public in `lsm-tree`, but not documented: so its version is pinned.
 
-use std::ops::Bound;
+use std::{collections::HashMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use lsm_tree::{
-    AbstractTree, AnyTree, InternalValue, SeqNo, Table, Tree, merge::Merger, table::filter::standard_bloom,
+    AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey, merge::Merger, table::filter::standard_bloom,
 };
 
 use super::not_read;
-use crate::store::engine::{EngineError, KeyRange, Scan};
-
-/// Reads a range that is not empty.
-type Read = dyn Fn(&KeyRange) -> Scan<'static> + Send + Sync;
+use crate::{
+    disk::Leaving,
+    store::engine::{EngineError, KeyRange, Scan},
+};
 
 /// Tables that never change. Their files stay for as long as this does, or a scan of it.
 pub(super) struct Tables {
     /// The newest first; the tables of each ascend, and don't overlap.
-    runs: Vec<Vec<Table>>,
-    read: Box<Read>,
+    runs: Vec<Vec<Held>>,
     /// Of their files.
     pub bytes: u64,
 }
 
-impl Tables {
-    /// Those that the tree has now.
-    pub fn of(tree: &AnyTree) -> Self {
-        // Both must be of one moment, and the tree hands them out one at a time.
-        let (levels, whole) = loop {
-            let levels = tree.current_version();
-            let whole = tree.get_version_history_lock().latest_version();
-            if tree.current_version().id() == levels.id() {
-                break (levels, whole);
+/// One table.
+#[derive(Clone)]
+struct Held {
+    /// With its filter in memory.
+    read: Table,
+    /// As the tree has it: the file goes with the last of these.
+    kept: Table,
+}
+
+impl Held {
+    /// The tree leaves the filters of what it has ingested (batches, a snapshot) to the cache, whatever it is told. There to find one
+    /// takes as long as to look into it, and reads push it out. So such a table is opened once more.
+    fn of(table: &Table, tree: &AnyTree) -> Self {
+        let read = match tree {
+            AnyTree::Standard(tree) if table.pinned_filter_block.is_none() => {
+                let (path, cache) = (table.path.to_path_buf(), table.cache.clone());
+                let files = tree.config.descriptor_table.clone();
+                // What keeps it from opening, a read finds too.
+                Table::recover(path, table.checksum(), table.global_seqno(), tree.id, cache, files, true, false).ok()
             }
+            _ => None,
         };
+        Self { read: read.unwrap_or_else(|| table.clone()), kept: table.clone() }
+    }
+}
+
+impl Tables {
+    /// Those that the tree has now. Those that were there `before` are not opened again.
+    pub fn of(tree: &AnyTree, before: Option<&Self>) -> Self {
+        let levels = tree.current_version();
         let bytes = levels.iter_tables().map(|table| table.metadata.file_size).sum();
-        let runs = levels.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
-        let read = move |range: &KeyRange| -> Scan<'static> {
-            let end = range.end().cloned().map_or(Bound::Unbounded, Bound::Excluded);
-            let bounds = (Bound::Included(range.start().clone()), end);
-            let rows = Tree::create_internal_range::<Bytes, _>(whole.clone(), &bounds, SeqNo::MAX, None);
-            Box::new(rows.map(|row| row.map(|row| (copied(&row.key.user_key), copied(&row.value))).map_err(not_read)))
-        };
-        Self { runs, read: Box::new(read), bytes }
+        let known = before.map(Self::by_id).unwrap_or_default();
+        let held = |table: &Table| known.get(&table.id()).map_or_else(|| Held::of(table, tree), |&held| held.clone());
+        let runs = levels.iter_levels().flat_map(|level| level.iter());
+        let runs = runs.map(|run| run.iter().map(held).collect()).collect();
+        Self { runs, bytes }
+    }
+
+    fn by_id(&self) -> HashMap<TableId, &Held> {
+        self.runs.iter().flatten().map(|held| (held.kept.id(), held)).collect()
+    }
+
+    /// Lets go of these tables: the room of those that are not among the `next` is given back in steps.
+    pub fn give_up(self: Arc<Self>, next: &Self) {
+        let staying = next.by_id();
+        let gone = self.by_id().into_iter().filter(|(id, _)| !staying.contains_key(id));
+        let leaving: Vec<_> = gone.filter_map(|(_, held)| Leaving::hold(&held.kept.path)).collect();
+        drop(self);
+        leaving.into_iter().for_each(Leaving::hand_over);
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let hash = standard_bloom::Builder::get_hash(key);
         let found = self.runs.iter().find_map(|run| {
-            let table = run.get(run.partition_point(|table| **table.metadata.key_range.max() < *key))?;
-            table.get(key, SeqNo::MAX, hash).transpose()
+            let held = run.get(run.partition_point(|held| **held.read.metadata.key_range.max() < *key))?;
+            held.read.get(key, SeqNo::MAX, hash).transpose()
         });
         let found = found.transpose().map_err(not_read)?;
         Ok(found.filter(|found| !found.is_tombstone()).map(|found| copied(&found.value)))
     }
 
-    pub fn scan(&self, range: &KeyRange) -> Scan<'static> {
-        if range.is_empty() { Box::new(std::iter::empty()) } else { (self.read)(range) }
+    /// With the keys that were removed.
+    pub fn scan(&self, range: &KeyRange) -> Scan<'static, Option<Bytes>> {
+        if range.is_empty() {
+            return Box::new(std::iter::empty());
+        }
+        let end = range.end().map_or(Bound::Unbounded, |end| Bound::Excluded(UserKey::from(&end[..])));
+        let bounds = (Bound::Included(UserKey::from(&range.start()[..])), end);
+        let of_run = |run: &Vec<Held>| {
+            let from = run.partition_point(|held| held.kept.metadata.key_range.max()[..] < range.start()[..]);
+            let is_before_end =
+                |held: &&Held| range.end().is_none_or(|end| held.kept.metadata.key_range.min()[..] < end[..]);
+            let tables: Vec<_> = run[from..].iter().take_while(is_before_end).map(|held| held.kept.clone()).collect();
+            let bounds = bounds.clone();
+            // A table's range reads its file by name, and doesn't keep it.
+            tables.into_iter().flat_map(move |table| {
+                table.range(bounds.clone()).inspect(move |_| {
+                    let _kept = &table;
+                })
+            })
+        };
+        newest(self.runs.iter().map(of_run).collect())
     }
 
     /// All rows, read as a merge reads them: file by file and past the cache, which stays with what callers ask for.
     pub fn rows(&self) -> Scan<'static> {
-        let runs = self.runs.iter().cloned().map(|run| run.into_iter().flat_map(rows_of));
-        let mut last = None;
-        // Of the values of a key the newest comes first.
-        Box::new(Merger::new(runs.collect()).filter_map(move |row| match row {
-            Err(error) => Some(Err(not_read(error))),
-            Ok(row) if last.as_ref() == Some(&row.key.user_key) => None,
-            Ok(row) => {
-                let present = (!row.is_tombstone()).then(|| Ok((copied(&row.key.user_key), copied(&row.value))));
-                last = Some(row.key.user_key);
-                present
-            }
-        }))
+        let runs = self.runs.iter().cloned().map(|run| run.into_iter().flat_map(|held| rows_of(held.kept)));
+        present(newest(runs.collect()))
     }
+}
+
+/// The newest value of each key in these runs; none where it was removed.
+fn newest(
+    runs: Vec<impl Iterator<Item = lsm_tree::Result<InternalValue>> + Send + 'static>,
+) -> Scan<'static, Option<Bytes>> {
+    let mut last = None;
+    // Of the values of a key the newest comes first.
+    Box::new(Merger::new(runs).filter_map(move |row| match row {
+        Err(error) => Some(Err(not_read(error))),
+        Ok(row) if last.as_ref() == Some(&row.key.user_key) => None,
+        Ok(row) => {
+            let found = (copied(&row.key.user_key), (!row.is_tombstone()).then(|| copied(&row.value)));
+            last = Some(row.key.user_key);
+            Some(Ok(found))
+        }
+    }))
+}
+
+/// Without the keys that were removed.
+pub(super) fn present(scan: Scan<'static, Option<Bytes>>) -> Scan<'static> {
+    Box::new(scan.filter_map(|row| row.map(|(key, value)| Some((key, value?))).transpose()))
 }
 
 /// With its tombstones. The file is open from here on, whatever becomes of the table.

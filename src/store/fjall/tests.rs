@@ -50,6 +50,42 @@ fn a_read_looks_into_few_tables_and_merged_ones_are_gone() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_room_of_a_merged_table_is_given_back_in_steps_and_not_before_a_view_of_it_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    engine.write(batch(9999, limits::DISK_LEAVING_BYTES_MIN as usize)).unwrap();
+    let (table, view) = (crate::disk::Length::at(&dir.path().join("tables/0")), engine.snapshot().unwrap());
+    merge(&engine);
+    assert_eq!(view.into_scan().unwrap().map(Result::unwrap).count(), 64);
+    assert!(table.is_cut_soon());
+}
+
+#[test]
+fn a_scan_outlives_the_merge_of_its_tables() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    engine.write(batch(9999, 64 << 10)).unwrap();
+    let mut scan = engine.scan(&KeyRange::all()).unwrap();
+    scan.next().unwrap().unwrap();
+    merge(&engine);
+    assert_eq!(scan.map(Result::unwrap).count(), 63);
+}
+
+#[test]
+fn a_read_of_what_was_loaded_takes_a_few_blocks_and_one_of_what_is_absent_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    let mut rows = (0..20_000).map(|row| Ok((format!("{:08}", 2 * row).into(), vec![7; 1000].into())));
+    engine.load_sorted(&mut rows, Batch::new()).unwrap();
+    let cached = || engine.files.tree.tree_config().cache.size();
+    assert!(engine.get(b"00020001").unwrap().is_none());
+    assert_eq!(cached(), 0, "the filter is held");
+    assert!(engine.get(b"00020000").unwrap().is_some());
+    assert!(cached() < 16 << 10, "{} bytes were read for one row", cached());
+}
+
+#[test]
 fn the_newest_of_a_key_is_found_through_all_tiers_while_they_merge_and_after_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = FjallEngine::open(dir.path()).unwrap();
@@ -84,6 +120,10 @@ fn the_newest_of_a_key_is_found_through_all_tiers_while_they_merge_and_after_res
                 assert!(rows.unwrap().map(Result::unwrap).eq(model.clone()), "after {number}");
             }
         }
+        let (start, end) =
+            (Bytes::from(format!("{:04}", number * 16)), Bytes::from(format!("{:04}", number * 16 + 40)));
+        let scanned = engine.scan(&KeyRange::new(start.clone(), end.clone())).unwrap().map(Result::unwrap);
+        assert!(scanned.eq(model.range(start..end).map(|(key, value)| (key.clone(), value.clone()))), "after {number}");
         for key in (number % 97..5000).step_by(97).map(|key| Bytes::from(format!("{key:04}"))) {
             assert_eq!(engine.get(&key).unwrap().as_ref(), model.get(&key), "after {number}");
         }
