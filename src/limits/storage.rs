@@ -157,6 +157,8 @@ pub const OVERLAY_FLUSH_MS: u64 = 1000;
 pub const OVERLAY_BYTES_MAX: usize = 48 << 20;
 /// Heads that the overlay holds encoded lie in chunks of so many bytes.
 pub const OVERLAY_CHUNK_BYTES: usize = 64 << 10;
+/// Removed keys that a reader steps over before it lets entries be applied again: a few milliseconds.
+pub const STRETCH_REMOVED_MAX: usize = 2048;
 /// Records of which the overlay remembers what a look found.
 pub const OVERLAY_LOOKED_MAX: usize = 4096;
 /// A head that counts for more is not remembered, bytes.

@@ -25,6 +25,7 @@ use crate::{
     },
     refusal::Refusal,
     seal::{Field, Subject, resealing},
+    store::overlay::Stretch,
 };
 
 /// How far resealing has come for one holder of data keys, since this node leads.
@@ -241,8 +242,7 @@ impl Keeper {
         let state = records.read();
         let Some(tenant) = &pass.of else { return Ok(Vec::new()) };
         let cipher = self.consensus.keys().cipher(&*state, pass.of.as_ref())?;
-        let found = state.heads(tenant, None, pass.after.as_ref(), limits::RESEALED_STEP);
-        let is_last = found.len() < limits::RESEALED_STEP;
+        let Stretch { found, reached } = state.heads(tenant, None, pass.after.as_ref(), limits::RESEALED_STEP);
         let (mut commands, mut bytes, mut looked) = (Vec::new(), 0, 0);
         for (record, head) in &found {
             match resealing::record(&*state, &cipher, record, head) {
@@ -260,7 +260,11 @@ impl Keeper {
                 break;
             }
         }
-        pass.is_over_records = is_last && looked == found.len();
+        let is_through = looked == found.len();
+        pass.is_over_records = is_through && reached.is_none();
+        if is_through && reached.is_some() {
+            pass.after = reached;
+        }
         pass.looked = looked as u64;
         Ok(commands)
     }

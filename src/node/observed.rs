@@ -16,18 +16,15 @@ use super::{calls::NodeCalls, secure::Secure, standing};
 use crate::{
     auth::{Authenticator, Caller, Method, Scope},
     http::{Lingering, admin::Observed, client, operations},
-    id::Time,
+    id::{Tenant, Time},
     json::Json,
     limits,
     metrics::{OfMember, OfTenant, gauge_value},
     raft::{Consensus, Status},
-    records::{
-        command::Deed,
-        state::{SinceList, State},
-    },
+    records::{command::Deed, state::State},
     refusal::Refusal,
     service::Calls,
-    store::directory::EngineKind,
+    store::{directory::EngineKind, records::Records},
     unidle::Unidle,
 };
 
@@ -95,12 +92,11 @@ impl Observing {
         metrics.record_bytes.set(gauge_value(globals.total.bytes));
         metrics.in_progress.set(gauge_value(globals.total.in_progress));
         metrics.indeterminate.set(gauge_value(globals.total.indeterminate));
-        let oldest = state.tenants().take(limits::OLDEST_TENANTS_EXAMINED).filter_map(|(tenant, _)| {
-            state.since(tenant, SinceList::Indeterminate, None, 1).first().map(|(since, ..)| *since)
-        });
-        let age_ms = oldest.min().map_or(0, |since| globals.time.since_ms(since));
-        metrics.oldest_indeterminate_seconds.set(gauge_value(age_ms / 1000));
+        let (now, is_any_indeterminate) = (globals.time, globals.total.indeterminate > 0);
         drop(state);
+        let tenants = if is_any_indeterminate { examined_tenants(&records) } else { Vec::new() };
+        let oldest = tenants.iter().filter_map(|tenant| records.oldest_indeterminate(tenant)).min();
+        metrics.oldest_indeterminate_seconds.set(gauge_value(oldest.map_or(0, |since| now.since_ms(since)) / 1000));
         if self.tenant_labels {
             self.refresh_tenants();
         }
@@ -119,16 +115,21 @@ impl Observing {
             family.clear();
         });
         let records = self.consensus.records();
-        let state = records.read();
-        let open = state.tenants().filter(|(_, tenant)| !tenant.closed).take(limits::OLDEST_TENANTS_EXAMINED);
-        for (tenant, _) in open {
-            let counted = state.counters(tenant, None);
+        for tenant in examined_tenants(&records) {
+            let counted = records.read().counters(&tenant, None);
             let values = [counted.records, counted.bytes, counted.in_progress, counted.indeterminate];
             for (family, value) in families.iter().zip(values) {
                 family.get_or_create(&OfTenant::new(tenant.as_str())).set(gauge_value(value));
             }
         }
     }
+}
+
+/// The open tenants that metrics tell of. Each is looked at by itself: nothing is applied during a look.
+fn examined_tenants(records: &Records) -> Vec<Tenant> {
+    let state = records.read();
+    let open = state.tenants().filter(|(_, tenant)| !tenant.closed).take(limits::OLDEST_TENANTS_EXAMINED);
+    open.map(|(tenant, _)| tenant.clone()).collect()
 }
 
 impl Observing {

@@ -22,7 +22,7 @@ use crate::{
         state::{Globals, SinceList, State},
     },
     refusal::Refusal,
-    store::overlay::Overlay,
+    store::overlay::{Overlay, Stretch},
 };
 
 /// What a list asks for, ready to be judged record by record.
@@ -90,8 +90,10 @@ impl<L: Log> Service<L> {
         let (mut records, mut left) = (Vec::new(), limits::PAGE_EXAMINED_MAX);
         while left > 0 {
             let _turn = heavy::turn().await;
-            let (globals, examined, is_end) = self.step(tenant, &question, last.clone(), left)?;
-            left = left.saturating_sub(examined.len());
+            let max = left.min(limits::PAGE_STEP_RECORDS);
+            let (globals, examined, reached) = self.step(tenant, &question, last.clone(), max)?;
+            // Also where it has met only what was removed.
+            left -= max;
             for (record, head, place) in examined {
                 if records.len() >= request.page_size as usize {
                     let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
@@ -102,30 +104,30 @@ impl<L: Log> Service<L> {
                 let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
                 records.extend(shown.filter(|shown| question.fits(shown)));
             }
-            if is_end {
-                return Ok(ListAnswer { records, cursor: None, index });
+            last = reached;
+            if last.is_none() {
+                break;
             }
         }
         let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
         Ok(ListAnswer { records, cursor, index })
     }
 
-    /// The next records behind a place as they are now, and whether they are the last. What is sealed is opened without the
+    /// The next records behind a place as they are now, and where it goes on, if it does. What is sealed is opened without the
     /// state: whoever applies commands waits for it.
     fn step(
         &self,
         tenant: &Tenant,
         question: &Question<'_>,
         after: Option<Place>,
-        left: usize,
-    ) -> Result<(Globals, Examined, bool), Refusal> {
+        max: usize,
+    ) -> Result<(Globals, Examined, Option<Place>), Refusal> {
         let state = self.records.read();
-        let max = left.min(limits::PAGE_STEP_RECORDS);
-        let (mut examined, is_end) = examine(&state, tenant, question, after, max)?;
+        let (mut examined, reached) = examine(&state, tenant, question, after, max)?;
         for (record, head, _) in &mut examined {
             *head = head.take().or_else(|| state.head(record));
         }
-        Ok((state.globals().clone(), examined, is_end))
+        Ok((state.globals().clone(), examined, reached))
     }
 }
 
@@ -140,14 +142,14 @@ impl Question<'_> {
     }
 }
 
-/// The next records to examine behind a place, and whether they are the last.
+/// The next records to examine behind a place, and where it goes on, if it does.
 fn examine(
     state: &Overlay,
     tenant: &Tenant,
     question: &Question<'_>,
     after: Option<Place>,
     max: usize,
-) -> Result<(Examined, bool), Refusal> {
+) -> Result<(Examined, Option<Place>), Refusal> {
     let lists = lists(question.request.state, state.globals());
     if lists.is_empty() {
         let after = match after {
@@ -156,13 +158,12 @@ fn examine(
             None => None,
         };
         let heads = state.heads(tenant, question.operation, after.as_ref(), max);
-        let is_end = heads.len() < max;
         let place = |record: &RecordRef| Place::Head { operation: record.operation, record: record.record };
-        let examined = heads.into_iter().map(|(record, head)| {
+        let examined = heads.found.into_iter().map(|(record, head)| {
             let place = place(&record);
             (record, Some(head), place)
         });
-        return Ok((examined.collect(), is_end));
+        return Ok((examined.collect(), heads.reached.as_ref().map(place)));
     }
     let (first, mut from) = match after {
         Some(Place::Since { list, at, operation, record }) => {
@@ -174,19 +175,19 @@ fn examine(
     };
     let mut examined = Vec::new();
     for list in &lists[first..] {
-        let left = max - examined.len();
-        let place = from.take();
-        let found = state.since(tenant, *list, place.as_ref().map(|(at, record)| (*at, record)), left);
-        let is_short = found.len() < left;
-        examined.extend(found.into_iter().map(|(at, record, _)| {
-            let place = Place::Since { list: list.tag(), at, operation: record.operation, record: record.record };
-            (record, None, place)
-        }));
-        if !is_short {
-            return Ok((examined, false));
+        let Stretch { found, reached } = state.since(tenant, *list, from.take().as_ref(), max - examined.len());
+        let place = |(at, record): &(Time, RecordRef)| Place::Since {
+            list: list.tag(),
+            at: *at,
+            operation: record.operation,
+            record: record.record,
+        };
+        examined.extend(found.iter().map(|(entry, _)| (entry.1.clone(), None, place(entry))));
+        if let Some(reached) = reached {
+            return Ok((examined, Some(place(&reached))));
         }
     }
-    Ok((examined, true))
+    Ok((examined, None))
 }
 
 /// The lists of the since index that hold every record of a state; none where only the heads do.

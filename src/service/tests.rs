@@ -1,6 +1,8 @@
 //! Claims that wait while the leader changes: a real log whose leader comes and goes by the test's word.
 #![allow(clippy::unwrap_used, reason = "the lint knows test functions alone, and this is what they share")]
 
+mod removed;
+
 use std::{
     sync::{
         Arc,
@@ -216,6 +218,10 @@ fn name() -> RecordName {
     }
 }
 
+fn list_of_all(page_size: u32, cursor: Option<String>) -> ListRequest {
+    ListRequest { tenant: None, principal: None, state: None, operation: None, older_than_ms: None, page_size, cursor }
+}
+
 fn request(wait_ms: u32) -> Box<ClaimRequest> {
     Box::new(ClaimRequest {
         record: name(),
@@ -408,16 +414,7 @@ async fn a_long_list_goes_in_steps_and_holds_up_nobody() {
     }
     let list = |page_size, cursor| {
         let service = Arc::clone(&running.service);
-        let all = ListRequest {
-            tenant: None,
-            principal: None,
-            state: None,
-            operation: None,
-            older_than_ms: None,
-            page_size,
-            cursor,
-        };
-        tokio::spawn(async move { service.list(&Caller::open(), all).await })
+        tokio::spawn(async move { service.list(&Caller::open(), list_of_all(page_size, cursor)).await })
     };
     let turn = heavy::turn().await;
     let listing = list(1000, None);

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::{
     Changes, Log,
     answer::{Record, WatchAnswer},
-    events,
+    events, heavy,
     list::lists,
     node::Service,
     request::WatchRequest,
@@ -95,6 +95,7 @@ impl Watcher {
                 return Ok(Some((answer, self)));
             }
             if let Some(whole) = self.whole.take() {
+                let _turn = heavy::turn().await;
                 let answer = self.whole_page(whole)?;
                 return Ok(Some((answer, self)));
             }
@@ -124,18 +125,17 @@ impl Watcher {
         let lists = lists(Some(StateWord::Indeterminate), state.globals());
         let (mut at_list, mut after) = whole.place;
         let mut page = Vec::new();
-        while let (Some(list), true) = (lists.get(at_list), page.len() < limits::WATCH_PAGE_RECORDS) {
-            let left = limits::WATCH_PAGE_RECORDS - page.len();
-            let found = state.since(&self.tenant, *list, after.as_ref().map(|(at, record)| (*at, record)), left);
-            if found.len() < left {
-                (at_list, after) = (at_list + 1, None);
-            } else {
-                after = found.last().map(|(at, record, _)| (*at, record.clone()));
+        while let Some(list) = lists.get(at_list) {
+            let stretch = state.since(&self.tenant, *list, after.as_ref(), limits::WATCH_PAGE_RECORDS - page.len());
+            page.extend(stretch.found);
+            after = stretch.reached;
+            if after.is_some() {
+                break;
             }
-            page.extend(found);
+            at_list += 1;
         }
         let (more, globals) = (at_list < lists.len(), state.globals().clone());
-        let heads: Vec<_> = page.iter().map(|(_, record, _)| (record, state.head(record))).collect();
+        let heads: Vec<_> = page.iter().map(|((_, record), _)| (record, state.head(record))).collect();
         drop(state);
         let mut indeterminate = Vec::with_capacity(page.len());
         for (record, head) in heads {

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::looked::Looked;
+pub use self::ordered::Stretch;
 use super::{
     engine::{Engine, EngineError, KeyRange},
     layer::{Changes, ENTRY_BYTES, Layer, SincePlace, Slot},
@@ -135,6 +136,12 @@ impl Overlay {
             }
         }
         let keys = key_table(&*engine)?;
+        // All that was swept and is not merged away yet stands in front of it: seconds, which the first entry would else take.
+        let first_due = engine.scan(&KeyRange::prefix(vec![keys::DEADLINES]))?.next().transpose()?;
+        let engine_due_from = match first_due.map(|(key, _)| StoreKey::decode(&key)).transpose()? {
+            Some(StoreKey::Deadline(at, _)) => at.0,
+            _ => u64::MAX,
+        };
         Ok(Self {
             engine,
             active: Layer::default(),
@@ -146,7 +153,7 @@ impl Overlay {
             tokens,
             keys,
             due_from: AtomicU64::new(0),
-            engine_due_from: AtomicU64::new(0),
+            engine_due_from: AtomicU64::new(engine_due_from),
             looked: Mutex::default(),
             is_applying: false,
             emptied_to: None,
@@ -290,9 +297,18 @@ impl State for Overlay {
 
     fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
         // A tenant that is closed gets no new head: what was removed need not be stepped over again.
-        let after = self.emptied_to.take().filter(|record| record.tenant == *tenant);
-        let found = self.heads(tenant, None, after.as_ref(), max);
-        self.emptied_to = found.last().map(|(record, _)| record.clone()).or(after);
+        let mut after = self.emptied_to.take().filter(|record| record.tenant == *tenant);
+        let mut found = Vec::new();
+        // Where a stretch ends differs between replicas, and what is applied must not.
+        while found.len() < max {
+            let stretch = self.heads(tenant, None, after.as_ref(), max - found.len());
+            found.extend(stretch.found);
+            if stretch.reached.is_none() {
+                break;
+            }
+            after = stretch.reached;
+        }
+        self.emptied_to = after.max(found.last().map(|(record, _)| record.clone()));
         found
     }
 

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     fatal,
-    id::{Position, Time},
+    id::{Position, Tenant, Time},
     limits,
     records::{
         answer::Applied,
@@ -45,7 +45,7 @@ use crate::{
         codec::{self, Blob},
         command::{Entry, RecordRef},
         keys::{self, META_GLOBALS, StoreKey},
-        state::{Event, Globals, State},
+        state::{Event, Globals, SinceList, State},
     },
     work,
 };
@@ -296,6 +296,19 @@ impl Records {
     pub fn next_due(&self) -> Option<Time> {
         let inner = self.inner.read();
         inner.overlay.next_due().into_iter().chain(audit::cluster_due(inner.overlay.globals())).min()
+    }
+
+    /// Since when the tenant's oldest indeterminate record is so. Entries are applied between the stretches that this goes over.
+    pub fn oldest_indeterminate(&self, tenant: &Tenant) -> Option<Time> {
+        let mut after = None;
+        while self.read().counters(tenant, None).indeterminate > 0 {
+            let stretch = self.read().since(tenant, SinceList::Indeterminate, after.as_ref(), 1);
+            if let Some(((since, _), _)) = stretch.found.first() {
+                return Some(*since);
+            }
+            after = Some(stretch.reached?);
+        }
+        None
     }
 
     /// Figures of the overlay.

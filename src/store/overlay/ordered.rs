@@ -8,6 +8,7 @@ use std::{
 use super::{Overlay, decoded, decoded_key, end, read};
 use crate::{
     id::{KeyedHash, Position, Tenant, Time},
+    limits,
     records::{
         command::RecordRef,
         keys::{self, StoreKey},
@@ -22,6 +23,39 @@ use crate::{
 
 /// A part of the deadline index, in its order: none where an entry was removed.
 type Source<'a> = Box<dyn Iterator<Item = ((Time, RecordRef), Option<Deadline>)> + 'a>;
+
+/// A part of something that is read in order, and small enough to be read while nothing is applied.
+#[derive(Debug)]
+pub struct Stretch<Place, Value> {
+    /// In order. Where much was removed they are few or none, whatever may follow.
+    pub found: Vec<(Place, Value)>,
+    /// Behind which the next one begins; none where this is the last.
+    pub reached: Option<Place>,
+}
+
+impl<Place: Ord + Clone, Value> Stretch<Place, Value> {
+    /// Up to `max` (at least 1) of what the layers hold, and else the engine. Both ascend, and have no value where it was removed.
+    fn of(
+        newer: impl Iterator<Item = (Place, Option<Value>)>,
+        stored: impl Iterator<Item = (Place, Option<Value>)>,
+        max: usize,
+    ) -> Self {
+        let (mut newer, mut stored) = (newer.peekable(), stored.peekable());
+        let (mut found, mut removed) = (Vec::new(), 0);
+        loop {
+            let is_first = |(place, _): &(Place, _)| stored.peek().is_none_or(|(other, _)| place <= other);
+            let next = newer.next_if(is_first).inspect(|(place, _)| drop(stored.next_if(|(same, _)| same == place)));
+            let Some((place, value)) = next.or_else(|| stored.next()) else { return Self { found, reached: None } };
+            match value {
+                Some(value) => found.push((place.clone(), value)),
+                None => removed += 1,
+            }
+            if found.len() >= max || removed >= limits::STRETCH_REMOVED_MAX {
+                return Self { found, reached: Some(place) };
+            }
+        }
+    }
+}
 
 impl Overlay {
     /// The first time at which something is due, if anything ever is.
@@ -88,7 +122,7 @@ impl Overlay {
         operation: Option<KeyedHash>,
         after: Option<&RecordRef>,
         max: usize,
-    ) -> Vec<(RecordRef, Arc<Head>)> {
+    ) -> Stretch<RecordRef, Arc<Head>> {
         let wanted = |record: &RecordRef| {
             record.tenant == *tenant
                 && operation.is_none_or(|operation| record.operation == operation)
@@ -100,27 +134,11 @@ impl Overlay {
         if let Some(after) = after {
             range = range.after(&StoreKey::Head(after.clone()).encode());
         }
-        let mut found = Vec::new();
-        let mut newer = newer.peekable();
-        for row in read(self.engine.scan(&range)) {
-            let (key, value) = read(row);
-            let StoreKey::Head(record) = decoded_key(&key) else { break };
-            while let Some((earlier, head)) = newer.next_if(|(earlier, _)| *earlier < record && found.len() < max) {
-                found.extend(head.map(|head| (earlier, head)));
-            }
-            match newer.next_if(|(same, _)| *same == record) {
-                Some((_, head)) => found.extend(head.map(|head| (record, head))),
-                None => found.push((record, Arc::new(decoded(&value)))),
-            }
-            if found.len() >= max {
-                break;
-            }
-        }
-        if found.len() < max {
-            found.extend(newer.filter_map(|(record, head)| Some((record, head?))).take(max));
-        }
-        found.truncate(max);
-        found
+        let stored = self.stored_in(&range).map_while(|(key, head)| match key {
+            StoreKey::Head(record) => Some((record, head.map(Arc::new))),
+            _ => None,
+        });
+        Stretch::of(newer, stored, max)
     }
 
     /// Up to `max` records of a list of the since index behind `after`, oldest first, each with the position of the sweep
@@ -129,41 +147,28 @@ impl Overlay {
         &self,
         tenant: &Tenant,
         list: SinceList,
-        after: Option<(Time, &RecordRef)>,
+        after: Option<&(Time, RecordRef)>,
         max: usize,
-    ) -> Vec<(Time, RecordRef, Position)> {
+    ) -> Stretch<(Time, RecordRef), Position> {
         let prefix = keys::since_prefix(tenant, list);
         let mut range = KeyRange::prefix(prefix);
         if let Some((at, record)) = after {
-            range = range.after(&StoreKey::Since(list, at, record.clone()).encode());
+            range = range.after(&StoreKey::Since(list, *at, record.clone()).encode());
         }
-        let after = after.map(|(at, record)| SincePlace::new(list, at, record));
+        let after = after.map(|(at, record)| SincePlace::new(list, *at, record));
         let own = || self.layers().filter_map(|layer| layer.since.get(tenant));
-        // Removed entries hide the engine's: as many more of those are looked at.
         let listed = own().flat_map(|own| own.keys()).filter(|place| place.list == list && Some(**place) > after);
-        let newer =
-            ascending(listed).map(|place| (*place, own().find_map(|own| own.get(place)).and_then(|slot| slot.value)));
-        let mut found = Vec::new();
-        let mut newer = newer.peekable();
-        for row in read(self.engine.scan(&range)) {
-            let (key, value) = read(row);
-            let StoreKey::Since(_, at, record) = decoded_key(&key) else { break };
-            let place = SincePlace::new(list, at, &record);
-            while let Some((earlier, swept)) = newer.next_if(|(earlier, _)| *earlier < place && found.len() < max) {
-                found.extend(swept.map(|swept| (earlier.at, earlier.of(tenant), swept)));
-            }
-            match newer.next_if(|(same, _)| *same == place) {
-                Some((_, swept)) => found.extend(swept.map(|swept| (at, record, swept))),
-                None => found.push((at, record, decoded(&value))),
-            }
-            if found.len() >= max {
-                break;
-            }
-        }
-        if found.len() < max {
-            found.extend(newer.filter_map(|(place, swept)| Some((place.at, place.of(tenant), swept?))).take(max));
-        }
-        found.truncate(max);
-        found
+        let swept = |place| own().find_map(|own| own.get(place)).and_then(|slot| slot.value);
+        let newer = ascending(listed).map(|place| ((place.at, place.of(tenant)), swept(place)));
+        let stored = self.stored_in(&range).map_while(|(key, swept)| match key {
+            StoreKey::Since(_, at, record) => Some(((at, record), swept)),
+            _ => None,
+        });
+        Stretch::of(newer, stored, max)
+    }
+
+    fn stored_in<T: bincode::Decode<()>>(&self, range: &KeyRange) -> impl Iterator<Item = (StoreKey, Option<T>)> {
+        let rows = read(self.engine.scan_with_removed(range)).map(read);
+        rows.map(|(key, value)| (decoded_key(&key), value.map(|value| decoded(&value))))
     }
 }

@@ -1,5 +1,7 @@
 //! The overlay and the plain maps must hold the same state, whenever flushes, reopenings and installs happen.
 
+mod removed;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
@@ -456,18 +458,19 @@ fn lists_merge_the_overlay_with_the_engine() {
         let mut after: Option<RecordRef> = None;
         loop {
             let page = state.heads(&tenant, None, after.as_ref(), max);
-            let Some((last, _)) = page.last() else { return all };
-            after = Some(last.clone());
-            all.extend(page.into_iter().map(|(record, _)| record.record.0[0]));
+            all.extend(page.found.into_iter().map(|(record, _)| record.record.0[0]));
+            after = page.reached;
+            if after.is_none() {
+                return all;
+            }
         }
     };
     assert_eq!((seen(1), seen(2), seen(100)), (vec![1, 2, 3, 4, 5], vec![1, 2, 3, 4, 5], vec![1, 2, 3, 4, 5]));
     let state = store.read();
     let list = crate::records::state::SinceList::InProgress;
     let first = state.since(&tenant, list, None, 3);
-    let (at, record) = (first[2].0, first[2].1.clone());
-    let rest = state.since(&tenant, list, Some((at, &record)), 100);
-    let order: Vec<u8> = first.iter().chain(&rest).map(|(_, record, _)| record.record.0[0]).collect();
+    let rest = state.since(&tenant, list, first.reached.as_ref(), 100);
+    let order: Vec<u8> = first.found.iter().chain(&rest.found).map(|((_, record), _)| record.record.0[0]).collect();
     assert_eq!(order, [1, 3, 5, 2, 4], "oldest first");
 }
 

@@ -1,0 +1,51 @@
+//! What was removed stays in the engine's way until it is merged. Nobody steps over all of it while entries wait to be applied.
+
+use super::*;
+use crate::store::directory::{self, EngineKind};
+
+fn with_one_claim(engine: Arc<dyn Engine>) -> Records {
+    let store = Records::open(engine).unwrap();
+    let claim = Entry { time: Time(1_000_001), commands: vec![Arc::new(claim_of(record(1), 1, Some(1000)))] };
+    for (index, entry) in (1..).zip([opening(), claim]) {
+        store.apply(Mark { index, ..Mark::default() }, Some(&entry));
+    }
+    store
+}
+
+#[test]
+fn a_stretch_ends_among_what_was_removed_and_the_next_goes_on_there() {
+    let (dir, most) = (tempfile::tempdir().unwrap(), limits::STRETCH_REMOVED_MAX);
+    let store = with_one_claim(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
+    let head = store.read().head(&record(1));
+    let nth = |n: usize| RecordRef { record: KeyedHash((n as u128).to_be_bytes()), ..record(0) };
+    let (tenant, kept) = (nth(0).tenant, [most + 5, 4 * most, 4 * most + 1]);
+    let all = || 0..5 * most;
+    all().for_each(|n| store.inner.write().overlay.put_head(&nth(n), head.clone()));
+    store.flush().unwrap();
+    all().filter(|n| !kept.contains(n)).for_each(|n| store.inner.write().overlay.put_head(&nth(n), None));
+    for is_flushed in [false, true] {
+        let (mut stretches, mut after) = (Vec::new(), None);
+        while stretches.is_empty() || after.is_some() {
+            let stretch = store.read().heads(&tenant, None, after.as_ref(), 100);
+            stretches.push(stretch.found.into_iter().map(|(record, _)| record).collect::<Vec<_>>());
+            after = stretch.reached;
+        }
+        assert!(stretches.len() == 5 && stretches[0].is_empty(), "flushed: {is_flushed}");
+        assert_eq!(stretches.concat(), kept.map(nth));
+        store.flush().unwrap();
+    }
+    let emptied = |max| store.inner.write().overlay.records_of(&tenant, max).into_iter().map(|(record, _)| record);
+    assert!(emptied(2).eq(kept[..2].iter().copied().map(nth)), "as on a replica that has merged them away");
+    assert!(emptied(2).eq([nth(kept[2])]));
+}
+
+#[test]
+fn what_is_due_first_is_looked_for_at_the_start_and_not_by_the_first_entry() {
+    let engine = Arc::new(OnDisk::new(&Arc::default(), 0));
+    with_one_claim(engine.clone()).flush().unwrap();
+    let store = Records::open(engine.clone()).unwrap();
+    let before = engine.rows_read.load(Ordering::Relaxed);
+    store.apply(Mark { index: 3, ..Mark::default() }, Some(&Entry { time: Time(1_000_002), commands: Vec::new() }));
+    assert_eq!(engine.rows_read.load(Ordering::Relaxed), before);
+    assert_eq!(store.next_due(), Some(Time(1_001_001)));
+}
