@@ -16,6 +16,8 @@ use tokio::{
     task::{JoinError, JoinHandle as Task},
 };
 
+#[cfg(test)]
+pub use self::long::done_at_leisure;
 pub use self::long::{Long, give_way, taken_in};
 
 /// How long a log in this directory waits before its next write: a slow disk, or one that hangs.

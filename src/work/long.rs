@@ -55,6 +55,12 @@ impl Long {
     }
 }
 
+/// Bytes that the work at leisure on this thread has got through, in all its passes.
+#[cfg(test)]
+pub fn done_at_leisure() -> Option<u64> {
+    LEISURE.get().map(|leisure| leisure.done)
+}
+
 /// How far such work is.
 #[derive(Clone, Copy)]
 struct Leisure {

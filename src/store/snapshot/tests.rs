@@ -13,14 +13,16 @@ use bytes::Bytes;
 use super::{
     SnapshotError, SnapshotMeta, SnapshotOwner,
     store::{Snapshot, SnapshotStore},
-    write::RowsWriter,
+    write::{self, RowsWriter},
 };
 use crate::{
     disk::{Disk, Mode, fault::FaultDisk},
     store::{
         engine::{Batch, Engine, KeyRange, Row},
         memory::MemoryEngine,
+        records::Records,
     },
+    work,
 };
 
 const DIR: &str = "/node/snapshots";
@@ -80,4 +82,16 @@ fn write_file(disk: &FaultDisk, path: impl AsRef<Path>, meta: &SnapshotMeta, row
     }
     writer.end().expect("ended");
     disk.sync_dir(path.parent().expect("it has one")).expect("synced");
+}
+
+#[test]
+fn a_snapshot_takes_as_many_passes_as_its_pace_counts_on() {
+    let store = open(&FaultDisk::new()).unwrap();
+    let rows: Vec<Row> = rows(2000, 1).into_iter().map(|(key, _)| (key, vec![7; 1000].into())).collect();
+    let work = write::work_for(&Records::open(Arc::new(MemoryEngine::new())).unwrap());
+    let passes = work.at_leisure(u64::MAX, || {
+        let built = store.build(&meta(1), engine_with(&rows).snapshot().unwrap()).unwrap();
+        work::done_at_leisure().unwrap() as f64 / built.bytes as f64
+    });
+    assert_eq!(passes.round(), work.passes as f64);
 }
