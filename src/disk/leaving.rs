@@ -15,6 +15,7 @@ use std::{
         mpsc::{self, Receiver, SyncSender},
     },
     thread,
+    time::SystemTime,
 };
 
 use crate::{
@@ -52,6 +53,19 @@ impl Leaving {
         let _ = LEAVING.try_send(self);
     }
 
+    /// Does what removes some or all of the files below `dir`, without waiting for the room of the large ones. Where they are very
+    /// many, that holds of the newest.
+    pub fn among<T>(dir: &Path, remove: impl FnOnce() -> T) -> T {
+        let mut files = Vec::new();
+        files_below(dir, &mut files);
+        files.sort_unstable();
+        let newest = files.iter().rev().filter_map(|(_, path)| Self::hold(path));
+        let held: Vec<_> = newest.take(limits::DISK_LEAVING_FILES_MAX).collect();
+        let done = remove();
+        held.into_iter().filter(|held| !held.path.exists()).for_each(Self::hand_over);
+        done
+    }
+
     /// Frees it, unless it is in use still: then it is answered. So many bytes wait to be freed, with its own.
     fn free(self, waiting: u64) -> Option<Self> {
         // On a disk that could fill, room counts for more than speed.
@@ -64,7 +78,7 @@ impl Leaving {
             return Some(self);
         }
         // Else a loss of power could bring its name back, and only some of its bytes.
-        fs::File::open(self.path.parent()?).ok()?.sync_all().ok()?;
+        self.path.ancestors().skip(1).find_map(|dir| fs::File::open(dir).ok())?.sync_all().ok()?;
         let work = Long { bytes: self.bytes, passes: 1, within: self.bytes / limits::DISK_FREED_PER_TAKEN_IN };
         work.at_leisure(free, || {
             let mut left = self.bytes;
@@ -79,6 +93,16 @@ impl Leaving {
 
     fn free_bytes(&self) -> Option<u64> {
         rustix::fs::fstatvfs(&self.file).ok().map(|found| super::os::free_bytes(&found))
+    }
+}
+
+/// Each with when it was written last. Links are not followed.
+fn files_below(dir: &Path, files: &mut Vec<(Option<SystemTime>, PathBuf)>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match entry.metadata() {
+            Ok(found) if found.is_dir() => files_below(&entry.path(), files),
+            found => files.push((found.and_then(|found| found.modified()).ok(), entry.path())),
+        }
     }
 }
 
@@ -203,6 +227,18 @@ pub(crate) mod tests {
         fs::remove_file(&path).unwrap();
         assert!(leaving.free(BYTES).is_none());
         assert_eq!(length.bytes(), BYTES);
+    }
+
+    #[test]
+    fn of_the_files_of_a_directory_those_are_cut_that_went() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("inner");
+        fs::create_dir(&inner).unwrap();
+        let ((_, staying), (_, going)) = (large(dir.path(), "stays"), large(&inner, "goes"));
+        Leaving::among(dir.path(), || fs::remove_dir_all(&inner)).unwrap();
+        assert!(going.is_cut_soon());
+        let reader = fs::File::open(dir.path().join("stays")).unwrap();
+        assert!(staying.bytes() == BYTES && is_open_elsewhere(&reader) == Some(false));
     }
 
     #[test]

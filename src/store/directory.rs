@@ -20,7 +20,7 @@ use super::{
     sled::{self, SledEngine},
     watched::{Watched, caught, is_condemned},
 };
-use crate::records::keys::StoreKey;
+use crate::{disk::Leaving, records::keys::StoreKey};
 
 /// Which engine holds the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -157,7 +157,7 @@ impl EngineDirectory {
                     Err(error) => discarded.push(Discarded { path: path.clone(), damage: Some(error) }),
                 }
             }
-            fs::remove_dir_all(&path).map_err(unusable)?;
+            remove(&path).map_err(unusable)?;
         }
         let engine = match found {
             Some(engine) => engine,
@@ -245,6 +245,10 @@ impl Place {
     }
 }
 
+fn remove(dir: &Path) -> io::Result<()> {
+    Leaving::among(dir, || fs::remove_dir_all(dir))
+}
+
 fn bytes_below(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
@@ -265,7 +269,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let done = match &*self.fate.lock() {
             Fate::Stays => Ok(()),
-            Fate::IsDeleted => fs::remove_dir_all(&self.path),
+            Fate::IsDeleted => remove(&self.path),
             Fate::IsMoved(to) => fs::create_dir_all(to).and_then(|()| {
                 let name = self.path.file_name().expect("an engine's directory has a name");
                 fs::rename(&self.path, to.join(name))

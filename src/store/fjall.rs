@@ -30,7 +30,7 @@ use super::{
     engine::{Ascending, Batch, Engine, EngineCause, EngineError, EngineSnapshot, FlushAt, KeyRange, LoadRows, Scan},
 };
 use crate::{
-    disk::{Disk, Lock, OsDisk},
+    disk::{Disk, Leaving, Lock, OsDisk},
     limits,
 };
 use merging::Merging;
@@ -81,7 +81,7 @@ impl FjallEngine {
         let (batches, pacing) = (SequenceNumberCounter::default(), Pacing::new(path));
         let filter = |bits| FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(bits));
         let (young, old) = (filter(limits::FJALL_FILTER_BITS_YOUNG), filter(limits::FJALL_FILTER_BITS));
-        let tree = Config::new(path, batches.clone(), SequenceNumberCounter::default())
+        let config = Config::new(path, batches.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(limits::FJALL_CACHE_BYTES)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(limits::FJALL_OPEN_FILES))))
             // Filters stay on at every level, the last one too: most look-ups of a new claim are for a key that is absent.
@@ -93,9 +93,9 @@ impl FjallEngine {
             // An index is read in parts: that of a whole table takes a MiB, and a few dozen of those push each other out of the cache.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
-            .with_compaction_filter_factory(Some(Arc::new(pacing.clone())))
-            .open()
-            .map_err(not_opened)?;
+            .with_compaction_filter_factory(Some(Arc::new(pacing.clone())));
+        // It deletes what a merge that was broken off has left: up to as much as the store holds.
+        let tree = Leaving::among(path, || config.open()).map_err(not_opened)?;
         // Of two values of a key, merging keeps the one with the higher number.
         batches.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
         pacing.follow(&tree);

@@ -13,6 +13,7 @@ use lsm_tree::{
 use super::not_read;
 use crate::{
     disk::Leaving,
+    limits,
     store::engine::{EngineError, KeyRange, Scan},
 };
 
@@ -70,7 +71,8 @@ impl Tables {
     pub fn give_up(self: Arc<Self>, next: &Self) {
         let staying = next.by_id();
         let gone = self.by_id().into_iter().filter(|(id, _)| !staying.contains_key(id));
-        let leaving: Vec<_> = gone.filter_map(|(_, held)| Leaving::hold(&held.kept.path)).collect();
+        let leaving = gone.filter_map(|(_, held)| Leaving::hold(&held.kept.path));
+        let leaving: Vec<_> = leaving.take(limits::DISK_LEAVING_FILES_MAX).collect();
         drop(self);
         leaving.into_iter().for_each(Leaving::hand_over);
     }

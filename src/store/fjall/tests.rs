@@ -62,6 +62,21 @@ fn the_room_of_a_merged_table_is_given_back_in_steps_and_not_before_a_view_of_it
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn neither_a_start_waits_for_the_room_of_a_broken_off_merge_nor_anybody_for_that_of_a_retired_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, bytes) = (dir.path().join("store"), limits::DISK_LEAVING_BYTES_MIN);
+    FjallEngine::open(&path).unwrap().write(batch(9999, bytes as usize)).unwrap();
+    fs::File::create(path.join("tables/77")).unwrap().set_len(bytes).unwrap();
+    let [table, left] = ["tables/0", "tables/77"].map(|name| crate::disk::Length::at(&path.join(name)));
+    let engine = FjallEngine::open(&path).unwrap();
+    assert!(left.is_cut_soon() && engine.get(b"63-9999").unwrap().is_some());
+    engine.retire();
+    drop(engine);
+    assert!(table.is_cut_soon());
+}
+
+#[test]
 fn a_scan_outlives_the_merge_of_its_tables() {
     let dir = tempfile::tempdir().unwrap();
     let engine = FjallEngine::open(dir.path()).unwrap();
