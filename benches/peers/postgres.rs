@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use super::{
     drive::Caller,
-    processes::{Process, free_port, listening},
+    processes::{Process, free_port},
     wire::Wire,
 };
 
@@ -110,8 +110,15 @@ impl Postgres {
 
 /// Waits until it takes statements: it listens before it does.
 async fn answering(port: u16) {
-    listening(port).await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let mut ask = command("pg_isready");
+    ask.args(["--quiet", "--host=127.0.0.1", "--username=bench", "--dbname=postgres", &format!("--port={port}")]);
+    for _ in 0..300 {
+        if ask.output().is_ok_and(|asked| asked.status.success()) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("PostgreSQL takes no statements at port {port}");
 }
 
 struct Connection(Wire);
