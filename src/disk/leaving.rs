@@ -15,7 +15,6 @@ use std::{
         mpsc::{self, Receiver, SyncSender},
     },
     thread,
-    time::SystemTime,
 };
 
 use crate::{
@@ -57,7 +56,7 @@ impl Leaving {
     /// many, that holds of the newest.
     pub fn among<T>(dir: &Path, remove: impl FnOnce() -> T) -> T {
         let mut files = Vec::new();
-        files_below(dir, &mut files);
+        let _ = super::os::walk(dir, &mut |path, found| files.push((found.modified().ok(), path)));
         files.sort_unstable();
         let newest = files.iter().rev().filter_map(|(_, path)| Self::hold(path));
         let held: Vec<_> = newest.take(limits::DISK_LEAVING_FILES_MAX).collect();
@@ -93,16 +92,6 @@ impl Leaving {
 
     fn free_bytes(&self) -> Option<u64> {
         rustix::fs::fstatvfs(&self.file).ok().map(|found| super::os::free_bytes(&found))
-    }
-}
-
-/// Each with when it was written last. Links are not followed.
-fn files_below(dir: &Path, files: &mut Vec<(Option<SystemTime>, PathBuf)>) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        match entry.metadata() {
-            Ok(found) if found.is_dir() => files_below(&entry.path(), files),
-            found => files.push((found.and_then(|found| found.modified()).ok(), entry.path())),
-        }
     }
 }
 
@@ -239,6 +228,14 @@ pub(crate) mod tests {
         assert!(going.is_cut_soon());
         let reader = fs::File::open(dir.path().join("stays")).unwrap();
         assert!(staying.bytes() == BYTES && is_open_elsewhere(&reader) == Some(false));
+    }
+
+    #[test]
+    fn the_files_of_a_removed_directory_are_cut() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, length) = large(dir.path(), "inside");
+        OsDisk.remove_dir_all(dir.path()).unwrap();
+        assert!(length.is_cut_soon());
     }
 
     #[test]

@@ -48,6 +48,20 @@ fn names(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> Result<Vec<String>
     Ok(names)
 }
 
+/// Shows all that is below `dir` and no directory. Links are not followed. What goes meanwhile is left out: engines delete files as
+/// they please.
+pub(super) fn walk(dir: &Path, show: &mut impl FnMut(PathBuf, fs::Metadata)) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let shown = match entry.metadata() {
+            Ok(found) if found.is_dir() => walk(&entry.path(), show),
+            found => found.map(|found| show(entry.path(), found)),
+        };
+        shown.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+    }
+    Ok(())
+}
+
 /// What only the superuser may still take isn't free.
 pub(super) fn free_bytes(found: &rustix::fs::StatVfs) -> u64 {
     found.f_bavail.saturating_mul(found.f_frsize)
@@ -82,7 +96,7 @@ impl Disk for OsDisk {
     }
 
     fn remove_dir_all(&self, dir: &Path) -> Result<(), DiskError> {
-        fs::remove_dir_all(dir).map_err(|e| DiskError::new(Call::RemoveDir, dir, e))
+        Leaving::among(dir, || fs::remove_dir_all(dir)).map_err(|e| DiskError::new(Call::RemoveDir, dir, e))
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskError> {
@@ -142,6 +156,15 @@ impl OsDisk {
             return Err(fail(io::ErrorKind::InvalidInput.into()));
         }
         Ok(Arc::new(OsFile { path: path.to_owned(), file }))
+    }
+
+    /// Bytes of all files below `dir`. One that goes while they are counted takes nothing.
+    ///
+    /// # Errors
+    /// Whatever else the disk says.
+    pub fn bytes_below(&self, dir: &Path) -> io::Result<u64> {
+        let mut bytes = 0;
+        walk(dir, &mut |_, found| bytes += found.len()).map(|()| bytes)
     }
 
     /// Everything directly in `dir`, by name, links not followed. Names that aren't UTF-8 are shown with what can't be

@@ -20,7 +20,10 @@ use super::{
     sled::{self, SledEngine},
     watched::{Watched, caught, is_condemned},
 };
-use crate::{disk::Leaving, records::keys::StoreKey};
+use crate::{
+    disk::{Disk, OsDisk},
+    records::keys::StoreKey,
+};
 
 /// Which engine holds the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -157,7 +160,7 @@ impl EngineDirectory {
                     Err(error) => discarded.push(Discarded { path: path.clone(), damage: Some(error) }),
                 }
             }
-            remove(&path).map_err(unusable)?;
+            OsDisk.remove_dir_all(&path).map_err(unusable)?;
         }
         let engine = match found {
             Some(engine) => engine,
@@ -180,7 +183,7 @@ impl EngineDirectory {
         let path = self.root.join(format!("{}-{generation:08}", self.kind));
         open(self.kind, &path).inspect_err(|_| {
             // On a full disk it is tried again and again: what each try leaves must not add up.
-            let _ = fs::remove_dir_all(&path);
+            let _ = OsDisk.remove_dir_all(&path);
         })
     }
 
@@ -206,7 +209,7 @@ impl EngineDirectory {
     }
 }
 
-fn unusable(error: io::Error) -> EngineError {
+fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> EngineError {
     EngineError::Directory(EngineCause::new(error))
 }
 
@@ -228,9 +231,9 @@ impl Place {
         Self { path: path.to_owned(), fate: Mutex::new(Fate::Stays) }
     }
 
-    /// Bytes of the files in it. One that goes while it is looked at takes nothing: engines delete files as they please.
+    /// Bytes of the files in it.
     pub(super) fn bytes(&self) -> io::Result<u64> {
-        bytes_below(&self.path)
+        OsDisk.bytes_below(&self.path)
     }
 
     pub(super) fn retire(&self) {
@@ -245,31 +248,11 @@ impl Place {
     }
 }
 
-fn remove(dir: &Path) -> io::Result<()> {
-    Leaving::among(dir, || fs::remove_dir_all(dir))
-}
-
-fn bytes_below(dir: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let found = entry.metadata().and_then(|metadata| match metadata.is_dir() {
-            true => bytes_below(&entry.path()),
-            false => Ok(metadata.len()),
-        });
-        bytes += match found {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            found => found?,
-        };
-    }
-    Ok(bytes)
-}
-
 impl Drop for Place {
     fn drop(&mut self) {
         let done = match &*self.fate.lock() {
             Fate::Stays => Ok(()),
-            Fate::IsDeleted => remove(&self.path),
+            Fate::IsDeleted => OsDisk.remove_dir_all(&self.path).map_err(io::Error::other),
             Fate::IsMoved(to) => fs::create_dir_all(to).and_then(|()| {
                 let name = self.path.file_name().expect("an engine's directory has a name");
                 fs::rename(&self.path, to.join(name))
