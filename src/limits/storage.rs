@@ -101,7 +101,7 @@ pub const STORE_SCAN_PAGE_ROWS: usize = 256;
 
 /// Bytes after which such a page ends, however few its rows.
 pub const STORE_SCAN_PAGE_BYTES: usize = 1 << 20;
-/// fjall: blocks kept in memory. Filters come on top, about 3 bytes for a record.
+/// fjall: blocks kept in memory. Filters come on top, about 4 bytes for a record.
 pub const FJALL_CACHE_BYTES: u64 = 32 << 20;
 /// fjall: size of the overlay's active layer at which it becomes a table, bytes.
 pub const FJALL_FLUSH_BYTES: usize = 16 << 20;
@@ -117,10 +117,10 @@ pub const FJALL_RUNS_MAX: usize = 24;
 pub const FJALL_SMALL_BYTES: u64 = 64 << 20;
 /// fjall: a tier is merged early where it has a tombstone for so many rows of the store.
 pub const FJALL_ROWS_PER_TOMBSTONE: u64 = 5;
-/// fjall: bits of filter for a key. One absent key in 300 passes.
-pub const FJALL_FILTER_BITS: f32 = 12.0;
-/// fjall: the same in batches and in the runs that they are merged into, which are many and small: one in 2,000.
-pub const FJALL_FILTER_BITS_YOUNG: f32 = 16.0;
+/// fjall: bits of filter for a key. One absent key in 2,000 passes, and may then wait for the disk.
+pub const FJALL_FILTER_BITS: f32 = 16.0;
+/// fjall: the same in batches and in the runs that they are merged into, which are many and small: one in 15,000.
+pub const FJALL_FILTER_BITS_YOUNG: f32 = 20.0;
 /// fjall: while batches bring fewer bytes a second, it has time to spare: for more syncs, which take a fifth more processor time.
 pub const FJALL_CALM_BYTES_PER_S: u64 = 2 << 20;
 /// fjall: files held open.

@@ -2,6 +2,7 @@
 //! log is the one and the overlay the other already, so that a batch becomes a sorted table at once: atomic because the tree's
 //! list of tables is replaced as a whole.
 
+mod filter;
 mod merging;
 mod pacing;
 mod tables;
@@ -86,9 +87,9 @@ impl FjallEngine {
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(limits::FJALL_OPEN_FILES))))
             // Filters stay on at every level, the last one too: most look-ups of a new claim are for a key that is absent.
             .filter_policy(FilterPolicy::new([young, young, old]))
-            // And they stay in memory, whole: a claim looks into one of each run, and to find parts in the cache takes several
-            // times as long as the look itself.
-            .filter_block_pinning_policy(PinningPolicy::all(true))
+            // They are held in memory, whole, and not by the tree: a claim looks into one of each run, and to find parts in the cache
+            // takes several times as long as the look itself.
+            .filter_block_pinning_policy(PinningPolicy::all(false))
             .filter_block_partitioning_policy(PinningPolicy::all(false))
             // An index is read in parts: that of a whole table takes a MiB, and a few dozen of those push each other out of the cache.
             .index_block_partitioning_policy(PinningPolicy::all(true))
@@ -100,7 +101,7 @@ impl FjallEngine {
         batches.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
         pacing.follow(&tree);
         let files = Arc::new(Files {
-            tables: RwLock::new(Arc::new(Tables::of(&tree, None))),
+            tables: RwLock::new(Arc::new(Tables::of(&tree, None).map_err(not_opened)?)),
             publishing: Mutex::new(()),
             tree,
             merging: Merging::default(),
@@ -128,13 +129,14 @@ impl Drop for FjallEngine {
 
 impl Files {
     /// Shows readers the tables that the tree has now.
-    fn publish(&self) {
+    fn publish(&self) -> lsm_tree::Result<()> {
         let alone = self.publishing.lock();
         let before = Arc::clone(&self.tables.read());
-        let tables = Arc::new(Tables::of(&self.tree, Some(&before)));
+        let tables = Arc::new(Tables::of(&self.tree, Some(&before))?);
         *self.tables.write() = Arc::clone(&tables);
         drop(alone);
         before.give_up(&tables);
+        Ok(())
     }
 
     /// Writes these changes, which ascend, as tables that appear all at once.
@@ -154,8 +156,7 @@ impl Files {
             };
             written.and_then(|()| pace.written(key.len() + value.map_or(0, |value| value.len()))).map_err(failed)?;
         }
-        tables.finish().map_err(failed)?;
-        self.publish();
+        tables.finish().and_then(|()| self.publish()).map_err(failed)?;
         self.merging.want();
         Ok(())
     }

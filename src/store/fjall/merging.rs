@@ -125,8 +125,6 @@ impl Files {
             Step::Move(from, to) => Arc::new(MoveDown(from as u8, to as u8)),
         };
         // Views hold their own tables: no older value has to be kept for them.
-        self.tree.compact(strategy, SeqNo::MAX).map_err(not_written)?;
-        self.publish();
-        Ok(())
+        self.tree.compact(strategy, SeqNo::MAX).and_then(|()| self.publish()).map_err(not_written)
     }
 }

@@ -3,14 +3,14 @@
 //!
 //! What is called here is public in `lsm-tree`, but not documented: so its version is pinned.
 
-use std::{collections::HashMap, ops::Bound, sync::Arc};
+use std::{collections::HashMap, hint::black_box, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use lsm_tree::{
     AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey, merge::Merger, table::filter::standard_bloom,
 };
 
-use super::not_read;
+use super::{filter::Filter, not_read};
 use crate::{
     disk::Leaving,
     limits,
@@ -28,39 +28,36 @@ pub(super) struct Tables {
 /// One table.
 #[derive(Clone)]
 struct Held {
-    /// With its filter in memory.
-    read: Table,
     /// As the tree has it: the file goes with the last of these.
     kept: Table,
+    filter: Option<Filter>,
 }
 
 impl Held {
-    /// The tree leaves the filters of what it has ingested (batches, a snapshot) to the cache, whatever it is told. There to find one
-    /// takes as long as to look into it, and reads push it out. So such a table is opened once more.
-    fn of(table: &Table, tree: &AnyTree) -> Self {
-        let read = match tree {
-            AnyTree::Standard(tree) if table.pinned_filter_block.is_none() => {
-                let (path, cache) = (table.path.to_path_buf(), table.cache.clone());
-                let files = tree.config.descriptor_table.clone();
-                // What keeps it from opening, a read finds too.
-                Table::recover(path, table.checksum(), table.global_seqno(), tree.id, cache, files, true, false).ok()
-            }
-            _ => None,
-        };
-        Self { read: read.unwrap_or_else(|| table.clone()), kept: table.clone() }
+    fn get(&self, key: &[u8], hash: u64) -> lsm_tree::Result<Option<InternalValue>> {
+        let Some(filter) = &self.filter else { return self.kept.get(key, SeqNo::MAX, hash) };
+        if !filter.may_hold(hash)? {
+            return Ok(None);
+        }
+        // The table's own `get` would read the filter once more.
+        let first = self.kept.range(UserKey::from(key)..).next().transpose()?;
+        Ok(first.filter(|first| *first.key.user_key == *key))
     }
 }
 
 impl Tables {
-    /// Those that the tree has now. Those that were there `before` are not opened again.
-    pub fn of(tree: &AnyTree, before: Option<&Self>) -> Self {
+    /// Those that the tree has now. The filters of those that were there `before` are not read again.
+    pub fn of(tree: &AnyTree, before: Option<&Self>) -> lsm_tree::Result<Self> {
         let levels = tree.current_version();
         let bytes = levels.iter_tables().map(|table| table.metadata.file_size).sum();
         let known = before.map(Self::by_id).unwrap_or_default();
-        let held = |table: &Table| known.get(&table.id()).map_or_else(|| Held::of(table, tree), |&held| held.clone());
+        let held = |table: &Table| match known.get(&table.id()) {
+            Some(&held) => Ok(held.clone()),
+            None => Filter::of(table).map(|filter| Held { kept: table.clone(), filter }),
+        };
         let runs = levels.iter_levels().flat_map(|level| level.iter());
-        let runs = runs.map(|run| run.iter().map(held).collect()).collect();
-        Self { runs, bytes }
+        let runs = runs.map(|run| run.iter().map(held).collect()).collect::<Result<_, _>>()?;
+        Ok(Self { runs, bytes })
     }
 
     fn by_id(&self) -> HashMap<TableId, &Held> {
@@ -79,10 +76,14 @@ impl Tables {
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let hash = standard_bloom::Builder::get_hash(key);
-        let found = self.runs.iter().find_map(|run| {
-            let held = run.get(run.partition_point(|held| **held.read.metadata.key_range.max() < *key))?;
-            held.read.get(key, SeqNo::MAX, hash).transpose()
-        });
+        let mut tables = Vec::with_capacity(self.runs.len());
+        for run in &self.runs {
+            let held = run.get(run.partition_point(|held| **held.kept.metadata.key_range.max() < *key));
+            tables.extend(held.map(|held| (held, held.filter.as_ref().map(|filter| filter.first_bytes(hash)))));
+        }
+        // A loop that does nothing else: so the processor fetches all of them at once.
+        black_box(tables.iter().filter_map(|(_, first)| *first).fold(0, |all, [one, two]| all | one | two));
+        let found = tables.iter().find_map(|(held, _)| held.get(key, hash).transpose());
         let found = found.transpose().map_err(not_read)?;
         Ok(found.filter(|found| !found.is_tombstone()).map(|found| copied(&found.value)))
     }

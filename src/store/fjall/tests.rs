@@ -98,6 +98,36 @@ fn a_read_of_what_was_loaded_takes_a_few_blocks_and_one_of_what_is_absent_none()
     assert_eq!(cached(), 0, "the filter is held");
     assert!(engine.get(b"00020000").unwrap().is_some());
     assert!(cached() < 16 << 10, "{} bytes were read for one row", cached());
+    // Also the first and the last of each block, and of each part of the index.
+    assert!((0..40_000).all(|row| engine.get(format!("{row:08}").as_bytes()).unwrap().is_some() == (row % 2 == 0)));
+}
+
+#[test]
+fn an_absent_key_that_passes_a_filter_is_not_taken_for_the_next_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    set(&engine, "present", Some("1"));
+    let has_passed = (0..1_000_000).any(|absent| {
+        assert_eq!(engine.get(format!("absent-{absent}").as_bytes()).unwrap(), None);
+        engine.files.tree.tree_config().cache.size() > 0
+    });
+    assert!(has_passed);
+}
+
+#[test]
+fn tables_with_filters_in_parts_as_earlier_releases_wrote_them_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new(dir.path(), SequenceNumberCounter::default(), SequenceNumberCounter::default());
+    let tree = config.filter_block_partitioning_policy(PinningPolicy::all(true)).open().unwrap();
+    let mut tables = tree.ingestion().unwrap();
+    (0..20_000).for_each(|row| tables.write(format!("{:08}", 2 * row), "1").unwrap());
+    tables.finish().unwrap();
+    assert!(tree.current_version().iter_tables().all(|table| table.regions.filter_tli.is_some()));
+    drop(tree);
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    for row in (0..40_000).step_by(99) {
+        assert_eq!(engine.get(format!("{row:08}").as_bytes()).unwrap().is_some(), row % 2 == 0, "{row}");
+    }
 }
 
 #[test]
