@@ -201,3 +201,10 @@ pub fn heading() {
     println!("concurrent    cycles/s      p50      p99    p99.9         node of which  callers       node highest");
     println!("                                                                 system");
 }
+
+/// The middle of an odd number of ratios, and how far they lie apart.
+pub fn spread(mut ratios: Vec<f64>) -> String {
+    ratios.sort_by(f64::total_cmp);
+    let (least, middle, most) = (ratios[0], ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
+    format!("{middle:.2} in the middle, from {least:.2} to {most:.2}")
+}

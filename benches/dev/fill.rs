@@ -11,7 +11,7 @@ use semel::Client;
 
 use super::{
     Asked,
-    callers::{Run, call, drive, heading, print, read_back, unique},
+    callers::{Run, call, drive, heading, print, read_back, spread, unique},
     due::probe,
     node::{Dev, resident_mib, tell},
 };
@@ -75,11 +75,8 @@ async fn in_turns(asked: &Asked, dir: &Path, full: &Dev) {
         rates.push(own.0 / other.0);
         p99s.push(own.1 / other.1);
     }
-    for (what, mut ratios) in [("cycles/s", rates), ("p99", p99s)] {
-        ratios.sort_by(f64::total_cmp);
-        let (least, middle, most) = (ratios[0], ratios[TURNS / 2], ratios[TURNS - 1]);
-        println!("{what}: {middle:.2} times the small node's in the middle, from {least:.2} to {most:.2}");
-    }
+    println!("cycles/s, times the small node's: {}", spread(rates));
+    println!("p99, times the small node's: {}", spread(p99s));
 }
 
 /// What a node with next to nothing stored does in the same minute.

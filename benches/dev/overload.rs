@@ -30,6 +30,7 @@ use tokio::{
 
 use super::{
     Asked,
+    callers::spread,
     measure::{Keys, body, percentile_ms},
     node::{Dev, tell},
 };
@@ -37,7 +38,7 @@ use super::{
 /// Connections that find the peak.
 const PEAK_CALLERS: usize = 256;
 const WARM_UP: Duration = Duration::from_secs(4);
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// How many times the peak is offered.
 const TIMES: [f64; 3] = [0.8, 1.0, 2.0];
 /// How often new cycles are let in.
@@ -261,12 +262,20 @@ pub async fn overload(asked: &Asked, dir: &Path, clients: usize) {
     open_files();
     let time = Duration::from_secs_f64(asked.seconds);
     // A fresh node for each: the second would have the first one's records to merge.
+    let fresh = |name: String| Dev::start(&dir.join(name), asked);
+    let mut shares = TIMES.map(|_| Vec::new());
+    let mut before = peak(fresh("peak".to_owned()), time).await;
     for round in 0..ROUNDS {
-        let fresh = |name: &str| Dev::start(&dir.join(format!("{name}-{round}")), asked);
-        let peak = peak(fresh("peak"), time).await;
-        for times in TIMES {
-            offer(peak, times, fresh(&format!("{times}")), time, clients).await;
+        for (times, shares) in TIMES.into_iter().zip(&mut shares) {
+            let kept = offer(before * times, fresh(format!("{times}-{round}")), time, clients).await;
+            // The machine's speed changes from one minute to the next: each run is held against the peaks on both sides of it.
+            let after = peak(fresh(format!("peak-{times}-{round}")), time).await;
+            shares.push(kept / f64::midpoint(before, after));
+            before = after;
         }
+    }
+    for (times, shares) in TIMES.into_iter().zip(shares) {
+        println!("{times} times the peak offered, times the peak done: {}", spread(shares));
     }
 }
 
@@ -285,11 +294,12 @@ async fn peak(dev: Dev, time: Duration) -> f64 {
     peak
 }
 
-async fn offer(peak: f64, times: f64, dev: Dev, time: Duration, clients: usize) {
+/// Offers so many cycles a second; how many were done.
+async fn offer(offered: f64, dev: Dev, time: Duration, clients: usize) -> f64 {
     let (at, operators) = dev.addresses();
     let load = Load::new(at, Some(Semaphore::new(0)));
     let _clients = begin(&load, clients);
-    tokio::spawn(pace(load.clone(), peak * times, clients));
+    tokio::spawn(pace(load.clone(), offered, clients));
     let operator = {
         let load = load.clone();
         std::thread::spawn(move || operate(operators, &load.ends))
@@ -299,9 +309,7 @@ async fn offer(peak: f64, times: f64, dev: Dev, time: Duration, clients: usize) 
     let mut latencies = std::mem::take(&mut *load.latencies.lock());
     latencies.sort_unstable();
     println!(
-        "{clients} clients, {:.0} cycles/s offered: {kept:.0} cycles/s, {:.2} of the peak; p50 {:.0} ms, p99 {:.0} ms a cycle",
-        peak * times,
-        kept / peak,
+        "{clients} clients, {offered:.0} cycles/s offered: {kept:.0} cycles/s; p50 {:.0} ms, p99 {:.0} ms a cycle",
         percentile_ms(&latencies, 0.5),
         percentile_ms(&latencies, 0.99),
     );
@@ -315,4 +323,5 @@ async fn offer(peak: f64, times: f64, dev: Dev, time: Duration, clients: usize) 
         println!("{name} answered {} times: p50 {p50:.1} ms, at most {max:.1} ms", latencies.len());
     }
     dev.stop();
+    kept
 }
