@@ -11,11 +11,13 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
-        LazyLock,
+        Arc, LazyLock, Weak,
         mpsc::{self, Receiver, SyncSender},
     },
     thread,
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     limits,
@@ -29,10 +31,13 @@ static LEAVING: LazyLock<SyncSender<Leaving>> = LazyLock::new(|| {
     sender
 });
 
+/// The files of all that there are, wherever they are on their way.
+static HELD: Mutex<Vec<Weak<fs::File>>> = Mutex::new(Vec::new());
+
 /// A large file that is about to be removed, held open so that its room does not go with its name.
 #[derive(Debug)]
 pub struct Leaving {
-    file: fs::File,
+    file: Arc<fs::File>,
     path: PathBuf,
     bytes: u64,
 }
@@ -44,7 +49,17 @@ impl Leaving {
         if !found.is_file() || found.len() < limits::DISK_LEAVING_BYTES_MIN {
             return None;
         }
-        Some(Self { file: fs::File::options().write(true).open(path).ok()?, path: path.to_owned(), bytes: found.len() })
+        let file = Arc::new(fs::File::options().write(true).open(path).ok()?);
+        let mut held = HELD.lock();
+        held.retain(|file| file.strong_count() > 0);
+        held.push(Arc::downgrade(&file));
+        Some(Self { file, path: path.to_owned(), bytes: found.len() })
+    }
+
+    /// What tells whether all files that are held now have been let go of: until then their bytes can be read through this process.
+    pub fn are_gone() -> impl Fn() -> bool {
+        let held = HELD.lock().clone();
+        move || held.iter().all(|file| file.strong_count() == 0)
     }
 
     /// It was removed, or will be. Its room is given back once nobody has it open; this doesn't wait for that.

@@ -3,7 +3,7 @@
 //!
 //! The log goes on in a new segment; two snapshots are taken of what came after; the log before the segment is purged, what is
 //! freed is overwritten and removed; the store is written anew; what an earlier disk has left in this directory is removed.
-//! Only then does this node say that it is done, in a file first: broken off, all of it begins anew.
+//! Only once nobody reads any of that does this node say that it is done, in a file first: broken off, all of it begins anew.
 
 use std::{
     io,
@@ -19,7 +19,7 @@ use super::{
     running::{Running, blocking},
 };
 use crate::{
-    disk::{Disk, DiskError, Mode},
+    disk::{Disk, DiskError, Leaving, Mode},
     id::Position,
     json::{Fields, Json},
     limits,
@@ -93,6 +93,16 @@ impl Running {
         Ok(())
     }
 
+    /// Waits for as long as it takes, and says so now and then: for what beginning anew would only make more of.
+    async fn wait_out(&self, what: &'static str, is_so: impl Fn() -> bool) -> io::Result<()> {
+        loop {
+            match self.wait_for(what, |_| is_so()).await {
+                Err(_) if !self.is_stopping() => tracing::warn!(what, "erasing what is left of destroyed keys waits"),
+                waited => return waited,
+            }
+        }
+    }
+
     /// Has the log go on in a new segment. Answers the last index that may lie in an older one.
     async fn roll(&self) -> io::Result<u64> {
         let applied = self.applied().unwrap_or(0);
@@ -136,6 +146,8 @@ impl Shared {
         blocking(move || options.remove_quarantines(0)).await.map_err(io::Error::other)?;
         blocking(erase_freed).await.map_err(io::Error::other)?;
         running.wal.reuse_freed();
+        running.wait_out("an earlier store is still there", || !running.state.engines.keeps_others()).await?;
+        running.wait_out("a removed file is still open", Leaving::are_gone()).await?;
         let (disk, dir, identity) = (Arc::clone(&self.options.disk), self.options.dir.clone(), running.identity);
         blocking(move || write(&*disk, &dir, &identity, wanted)).await.map_err(io::Error::other)?;
         self.peers.roster.is_erased_to(wanted);

@@ -114,6 +114,10 @@ impl OpenEngine for EngineDirectory {
     fn adopt(&self) -> Result<(), EngineError> {
         Ok(())
     }
+
+    fn keeps_others(&self) -> bool {
+        !self.generations().is_ok_and(|generations| generations.len() <= 1)
+    }
 }
 
 /// What [`EngineDirectory::open`] found.

@@ -117,6 +117,11 @@ pub trait OpenEngine: Send + Sync + 'static {
     /// # Errors
     /// When that can't be made to last.
     fn adopt(&self) -> Result<(), EngineError>;
+
+    /// Whether files of another engine than that may still be there: they go with its last reader.
+    fn keeps_others(&self) -> bool {
+        false
+    }
 }
 
 /// Who hears what an entry changed. Called while the state is locked: it must only take note.
