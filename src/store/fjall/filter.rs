@@ -1,5 +1,5 @@
-//! The Bloom filters of tables, in memory. A new claim looks into one of each run, and in a large store nearly every look misses the
-//! processor's caches. The tree would wait for each miss before the next; with the bytes at hand they are waited for side by side.
+//! The Bloom filters of tables, in memory. A new claim looks into one of each run, and in a large store they are far larger than the
+//! processor's caches. The tree would wait for each look before the next; with the bytes at hand they are waited for side by side.
 //!
 //! What a filter says is always asked of the tree's own reader. Only speed hangs on what is known here of where it will look.
 
@@ -19,12 +19,13 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// Reads it. None where the table has no whole one: earlier releases wrote theirs in parts.
-    pub fn of(table: &Table) -> lsm_tree::Result<Option<Self>> {
-        let (Some(place), None) = (table.regions.filter, table.regions.filter_tli) else { return Ok(None) };
+    /// Reads it.
+    pub fn of(table: &Table) -> lsm_tree::Result<Self> {
+        let missing = || lsm_tree::Error::InvalidHeader("a table's filter");
+        let place = table.regions.filter.filter(|_| table.regions.filter_tli.is_none()).ok_or_else(missing)?;
         let block = Block::from_file(&fs::File::open(&*table.path)?, place, CompressionType::None)?.data;
         let bytes = StandardBloomFilterReader::new(&block)?.len();
-        Ok((bytes > 0).then_some(Self { start: block.len() - bytes, block }))
+        (bytes > 0).then_some(Self { start: block.len() - bytes, block }).ok_or_else(missing)
     }
 
     /// False only where the table has no key with this hash.
@@ -65,8 +66,7 @@ mod tests {
             let (engine, mut batch) = (FjallEngine::open(dir.path()).unwrap(), Batch::new());
             (0..keys).for_each(|key| batch.put(format!("{key:04}"), ""));
             engine.write(batch).unwrap();
-            let filter = Filter::of(engine.files.tree.current_version().iter_tables().next().unwrap());
-            let filter = filter.unwrap().unwrap();
+            let filter = Filter::of(engine.files.tree.current_version().iter_tables().next().unwrap()).unwrap();
             let mut bits =
                 (0..keys).flat_map(|key| filter.first_bits(Builder::get_hash(format!("{key:04}").as_bytes())));
             assert!(bits.all(|bit| filter.bits()[bit / 8] & (0x80 >> (bit % 8)) != 0), "of {keys} keys");

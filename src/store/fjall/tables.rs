@@ -7,7 +7,7 @@ use std::{collections::HashMap, hint::black_box, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use lsm_tree::{
-    AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey, merge::Merger, table::filter::standard_bloom,
+    AbstractTree, AnyTree, InternalValue, Table, TableId, UserKey, merge::Merger, table::filter::standard_bloom,
 };
 
 use super::{filter::Filter, not_read};
@@ -30,13 +30,12 @@ pub(super) struct Tables {
 struct Held {
     /// As the tree has it: the file goes with the last of these.
     kept: Table,
-    filter: Option<Filter>,
+    filter: Filter,
 }
 
 impl Held {
     fn get(&self, key: &[u8], hash: u64) -> lsm_tree::Result<Option<InternalValue>> {
-        let Some(filter) = &self.filter else { return self.kept.get(key, SeqNo::MAX, hash) };
-        if !filter.may_hold(hash)? {
+        if !self.filter.may_hold(hash)? {
             return Ok(None);
         }
         // The table's own `get` would read the filter once more.
@@ -79,10 +78,10 @@ impl Tables {
         let mut tables = Vec::with_capacity(self.runs.len());
         for run in &self.runs {
             let held = run.get(run.partition_point(|held| **held.kept.metadata.key_range.max() < *key));
-            tables.extend(held.map(|held| (held, held.filter.as_ref().map(|filter| filter.first_bytes(hash)))));
+            tables.extend(held.map(|held| (held, held.filter.first_bytes(hash))));
         }
         // A loop that does nothing else: so the processor fetches all of them at once.
-        black_box(tables.iter().filter_map(|(_, first)| *first).fold(0, |all, [one, two]| all | one | two));
+        black_box(tables.iter().fold(0, |all, (_, [one, two])| all | *one | *two));
         let found = tables.iter().find_map(|(held, _)| held.get(key, hash).transpose());
         let found = found.transpose().map_err(not_read)?;
         Ok(found.filter(|found| !found.is_tombstone()).map(|found| copied(&found.value)))

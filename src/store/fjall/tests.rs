@@ -115,22 +115,6 @@ fn an_absent_key_that_passes_a_filter_is_not_taken_for_the_next_one() {
 }
 
 #[test]
-fn tables_with_filters_in_parts_as_earlier_releases_wrote_them_are_read() {
-    let dir = tempfile::tempdir().unwrap();
-    let config = Config::new(dir.path(), SequenceNumberCounter::default(), SequenceNumberCounter::default());
-    let tree = config.filter_block_partitioning_policy(PinningPolicy::all(true)).open().unwrap();
-    let mut tables = tree.ingestion().unwrap();
-    (0..20_000).for_each(|row| tables.write(format!("{:08}", 2 * row), "1").unwrap());
-    tables.finish().unwrap();
-    assert!(tree.current_version().iter_tables().all(|table| table.regions.filter_tli.is_some()));
-    drop(tree);
-    let engine = FjallEngine::open(dir.path()).unwrap();
-    for row in (0..40_000).step_by(99) {
-        assert_eq!(engine.get(format!("{row:08}").as_bytes()).unwrap().is_some(), row % 2 == 0, "{row}");
-    }
-}
-
-#[test]
 fn the_newest_of_a_key_is_found_through_all_tiers_while_they_merge_and_after_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = FjallEngine::open(dir.path()).unwrap();
