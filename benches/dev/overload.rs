@@ -262,14 +262,18 @@ pub async fn overload(asked: &Asked, dir: &Path, clients: usize) {
     open_files();
     let time = Duration::from_secs_f64(asked.seconds);
     // A fresh node for each: the second would have the first one's records to merge.
-    let fresh = |name: String| Dev::start(&dir.join(name), asked);
+    let fresh = || {
+        // Else the room of all the nodes before would stay taken, and their pages be written back meanwhile.
+        let _ = std::fs::remove_dir_all(dir.join("data"));
+        Dev::start(dir, asked)
+    };
     let mut shares = TIMES.map(|_| Vec::new());
-    let mut before = peak(fresh("peak".to_owned()), time).await;
-    for round in 0..ROUNDS {
+    let mut before = peak(fresh(), time).await;
+    for _ in 0..ROUNDS {
         for (times, shares) in TIMES.into_iter().zip(&mut shares) {
-            let kept = offer(before * times, fresh(format!("{times}-{round}")), time, clients).await;
+            let kept = offer(before * times, fresh(), time, clients).await;
             // The machine's speed changes from one minute to the next: each run is held against the peaks on both sides of it.
-            let after = peak(fresh(format!("peak-{times}-{round}")), time).await;
+            let after = peak(fresh(), time).await;
             shares.push(kept / f64::midpoint(before, after));
             before = after;
         }
