@@ -7,7 +7,14 @@
 //! A snapshot for which the disk has no room is written later: nothing hangs on when it is. So it is written here, and the
 //! core, for which an error is the end, only hears of one that is there.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::Mutex;
@@ -28,11 +35,20 @@ pub(super) struct Compaction {
     holds: Arc<Holds>,
     /// Held while a snapshot is taken: one at a time.
     taking: Mutex<()>,
+    /// The last purge found no two verified snapshots: the scrub may be reading the older one yet.
+    is_purge_owed: AtomicBool,
 }
 
 impl Compaction {
     pub fn new(raft: Raft, state: StateMachine, log_bytes_max: u64, holds: Arc<Holds>) -> Arc<Self> {
-        Arc::new(Self { raft, state, log_bytes_max, holds, taking: Mutex::new(()) })
+        Arc::new(Self {
+            raft,
+            state,
+            log_bytes_max,
+            holds,
+            taking: Mutex::new(()),
+            is_purge_owed: AtomicBool::new(false),
+        })
     }
 
     /// Takes snapshots as the log grows, and in place of lost ones, for good.
@@ -44,6 +60,11 @@ impl Compaction {
                 && let Err(error) = self.replace_lost().await
             {
                 tracing::error!(%error, "a snapshot could not be taken in place of a lost one");
+            }
+            if self.is_purge_owed.load(Ordering::Relaxed)
+                && let Err(error) = self.purge().await
+            {
+                tracing::error!(%error, "the log could not be purged");
             }
             if self.state.progress.since_snapshot() <= self.threshold() {
                 continue;
@@ -160,6 +181,7 @@ impl Compaction {
     /// Purges what two verified snapshots hold, but for a margin below what is applied (see [`limits::PURGE_MARGIN_ENTRIES`]).
     pub async fn purge(&self) -> io::Result<()> {
         let older = self.state.snapshots.older_verified_index();
+        self.is_purge_owed.store(older.is_none(), Ordering::Relaxed);
         let applied = self.state.progress.applied();
         let (Some(older), Some(applied)) = (older, applied) else { return Ok(()) };
         let Some(far) = applied.checked_sub(limits::PURGE_MARGIN_ENTRIES) else { return Ok(()) };

@@ -183,7 +183,10 @@ impl StateMachine {
     pub fn write_snapshot(&self, haste: Haste) -> io::Result<CoreSnapshot> {
         let view = self.records.snapshot().map_err(io::Error::other)?;
         let id = applied(&view.mark);
-        if let Some(newest) = self.newest_snapshot()?
+        // A file that a start has found is read here only where it would be the answer: else that is left to the scrub, at its pace.
+        let presumed = self.snapshots.newest_presumed(id.map(|id| id.index)).map_err(io::Error::other)?;
+        if presumed.is_some_and(|presumed| presumed.meta.index >= view.mark.index)
+            && let Some(newest) = self.newest_snapshot()?
             && newest.meta.last_log_id >= id
         {
             return Ok(newest);

@@ -1,6 +1,10 @@
 //! Damage that shows while a node runs.
 
 use super::*;
+use crate::{
+    raft::{compaction::Compaction, state_machine::StateMachine},
+    store::snapshot::store::{Condition, SnapshotStore},
+};
 
 /// A node that scrubs all the time.
 async fn scrubbing(disk: &FaultDisk, engines: &Arc<MemoryEngines>) -> Consensus {
@@ -64,4 +68,26 @@ async fn a_snapshot_that_rots_is_replaced() {
     for key in 1..=3 {
         assert!(is_in_progress(&node.claim(key).await), "{key}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_leaves_the_one_that_a_start_has_found_to_the_scrub_and_the_purge_follows_that() {
+    let node = Node::new().await;
+    node.consensus.propose(open_tenant()).await.unwrap();
+    let first = node.consensus.snapshot_now().await.unwrap();
+    for key in 0..2 * limits::PURGE_MARGIN_ENTRIES {
+        node.claim(key).await;
+    }
+    // The same files as a start finds them, and no scrub.
+    let running = node.consensus.shared.running.load_full().unwrap();
+    let found =
+        SnapshotStore::open(Arc::new(node.disk.clone()), Path::new(DIR).join("snapshots"), running.state.owner, []);
+    let snapshots = Arc::new(found.unwrap());
+    let state = StateMachine { snapshots: Arc::clone(&snapshots), ..running.state.clone() };
+    let compaction = Compaction::new(running.raft.clone(), state, u64::MAX, Arc::default());
+    assert!(compaction.take().await.unwrap().index > first);
+    assert!(matches!(snapshots.list()[..], [(_, Condition::Good(_)), (_, Condition::Unchecked)]));
+    tokio::spawn(compaction.run());
+    snapshots.verify_all().unwrap();
+    assert_eq!(wait_for(|| node.consensus.status().purged).await, first);
 }
