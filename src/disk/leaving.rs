@@ -4,7 +4,7 @@
 //! second for each GiB, and the log's syncs wait behind it. So the last one to let go is that thread, and it cuts the file down first
 //! (as RocksDB's `DeleteScheduler` does). It never takes bytes from anybody: a file with a name is not cut, nor one that is open elsewhere.
 //!
-//! Only speed hangs on this. Where anything fails, the file is closed as it is.
+//! Where anything fails, the file is closed as it is. Beside speed only erasing hangs on this: it waits for what is held here.
 
 use std::{
     fs,
@@ -31,7 +31,7 @@ static LEAVING: LazyLock<SyncSender<Leaving>> = LazyLock::new(|| {
     sender
 });
 
-/// The files of all that there are, wherever they are on their way.
+/// The file of each `Leaving` in this process, handed over or not.
 static HELD: Mutex<Vec<Weak<fs::File>>> = Mutex::new(Vec::new());
 
 /// A large file that is about to be removed, held open so that its room does not go with its name.

@@ -3,7 +3,8 @@
 //!
 //! The log goes on in a new segment; two snapshots are taken of what came after; the log before the segment is purged, what is
 //! freed is overwritten and removed; the store is written anew; what an earlier disk has left in this directory is removed.
-//! Only once nobody reads any of that does this node say that it is done, in a file first: broken off, all of it begins anew.
+//! Only once the store from before is gone, and no removed file is held for its room, does this node say that it is done, in a file
+//! first: broken off, all of it begins anew.
 
 use std::{
     io,
@@ -93,7 +94,7 @@ impl Running {
         Ok(())
     }
 
-    /// Waits for as long as it takes, and says so now and then: for what beginning anew would only make more of.
+    /// Waits for as long as it takes, and says so now and then. To begin anew would not help here: it removes more files.
     async fn wait_out(&self, what: &'static str, is_so: impl Fn() -> bool) -> io::Result<()> {
         loop {
             match self.wait_for(what, |_| is_so()).await {
