@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -23,6 +20,7 @@ use super::{
     leader::{Node, Nodes},
     retry::{Backoff, Budget, Kind},
     session::Session,
+    waits::Waits,
 };
 use crate::{
     limits,
@@ -38,7 +36,7 @@ pub(super) struct Link {
     pub(super) cluster: Arc<Cluster>,
     budget: Budget,
     session: Session,
-    waits: Semaphore,
+    waits: Arc<Waits>,
     closed: AtomicBool,
 }
 
@@ -52,7 +50,7 @@ impl Link {
             cluster,
             budget: Budget::full(),
             session,
-            waits: Semaphore::new(limits::CLIENT_WAITS_MAX),
+            waits: Waits::new(),
             closed: AtomicBool::new(false),
         }
     }
@@ -153,10 +151,20 @@ impl Link {
         let until = Instant::now() + wait;
         let mut answer = self.claim_now(request.clone()).await?;
         while answer.answer() == v1::Answer::InProgress && Instant::now() < until {
-            let Ok(Ok(_permit)) = timeout_at(until, self.waits.acquire()).await else { return Ok(answer) };
+            let twins = self.waits.join(&request);
+            let Ok(Some(turn)) = timeout_at(until, twins.turn()).await else {
+                answer = match twins.outcome_after(&answer) {
+                    Some(outcome) => outcome,
+                    None => self.claim_now(request.clone()).await?,
+                };
+                continue;
+            };
             let asked_at = Instant::now();
             let left = until.saturating_duration_since(asked_at);
-            answer = self.claim_waiting(&request, left).await?;
+            // Boxed: of thousands of twins one gets here.
+            let answered = Box::pin(self.claim_waiting(&request, left)).await;
+            turn.answered(answered.as_ref().ok());
+            answer = answered?;
             if answer.answer() == v1::Answer::InProgress && asked_at.elapsed() < left / 2 {
                 // The server's policy waits for less than was asked: it says itself when to ask again.
                 let pause = Duration::from_millis(answer.retry_after_ms().max(limits::RETRY_AFTER_MS_MIN).into());

@@ -63,6 +63,7 @@ mod reading;
 mod reconciler;
 mod retry;
 mod session;
+mod waits;
 
 #[cfg(all(test, feature = "server"))]
 mod tests;

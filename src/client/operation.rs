@@ -87,6 +87,9 @@ impl Operation {
     }
 
     /// How long to wait for another attempt that is at it. Default: not at all.
+    ///
+    /// Claims of one client with the same record and request wait at the node one at a time, and share the outcome. So one that is
+    /// neither polled nor dropped holds up its twins, until their own time is over.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self

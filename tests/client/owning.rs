@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use semel::{
     client::{Done, Error, Found, Outcome, Verdict},
     proto::v1::{self, RecordId, State},
@@ -38,12 +39,24 @@ async fn what_was_done_is_replayed_byte_for_byte_also_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_many_at_once_one_runs_and_the_others_wait_for_its_outcome() {
+    one_of_many_runs(64, 63).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_the_twins_in_one_client_one_waits_at_the_node() {
+    one_of_many_runs(4, 4).await;
+}
+
+async fn one_of_many_runs(clients: usize, waiting_at_the_node: u64) {
     let single = Single::start().await;
-    let client = single.client().await;
+    let clients = join_all((0..clients).map(|_| single.client())).await;
     let (runs, go) = (Arc::new(AtomicUsize::new(0)), watch::channel(false).0);
-    let tasks: Vec<_> = (0..64)
-        .map(|_| {
-            let (operation, runs) = (charge(&client, "k").wait(Duration::from_secs(60)), runs.clone());
+    let tasks: Vec<_> = clients
+        .iter()
+        .cycle()
+        .take(64)
+        .map(|client| {
+            let (operation, runs) = (charge(client, "k").wait(Duration::from_secs(60)), runs.clone());
             let mut go = go.subscribe();
             tokio::spawn(async move {
                 operation
@@ -55,7 +68,9 @@ async fn of_many_at_once_one_runs_and_the_others_wait_for_its_outcome() {
             })
         })
         .collect();
-    until("the others wait", async || single.metric("semel_waiters").await == Some(63)).await;
+    let told = r#"semel_requests_total{method="Claim",answer="in_progress"}"#;
+    until("the others know of the owner", async || single.metric(told).await >= Some(63)).await;
+    until("the others wait", async || single.metric("semel_waiters").await == Some(waiting_at_the_node)).await;
     go.send_replace(true);
     let mut ran = 0;
     for task in tasks {

@@ -4,3 +4,4 @@ mod fake;
 mod owning;
 mod reconciling;
 mod transport;
+mod waiting;
