@@ -159,6 +159,8 @@ pub const OVERLAY_BYTES_MAX: usize = 48 << 20;
 pub const OVERLAY_CHUNK_BYTES: usize = 64 << 10;
 /// Removed keys that a reader steps over before it lets entries be applied again: a few milliseconds.
 pub const STRETCH_REMOVED_MAX: usize = 2048;
+/// Entries of the deadline index that are read from the engine at a time.
+pub const DEADLINES_READ_AHEAD: usize = 256;
 /// Records of which the overlay remembers what a look found.
 pub const OVERLAY_LOOKED_MAX: usize = 4096;
 /// A head that counts for more is not remembered, bytes.

@@ -535,9 +535,9 @@ async fn an_idle_leader_writes_down_what_is_due() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     node.consensus.propose(leased(1, Some(100))).await.unwrap();
-    let due = node.consensus.records().next_due().expect("the lease has a deadline");
+    let due = node.consensus.records().due_by(Time(u64::MAX)).expect("the lease has a deadline");
     wait_for(|| (node.consensus.records().figures().time >= due).then_some(())).await;
-    assert!(node.consensus.records().next_due().is_none_or(|next| next > due));
+    assert!(node.consensus.records().due_by(Time(u64::MAX)).is_none_or(|next| next > due));
     let quiet = node.consensus.status().last_log;
     // That nothing happens has no condition to wait for: two ticks' time, in which one would have shown.
     tokio::time::sleep(Duration::from_millis(2 * limits::TICK_MS + 200)).await;

@@ -58,7 +58,7 @@ impl<L: Log> Service<L> {
     /// Has everything written down that was due when this was asked: the since index then holds states as read.
     async fn sweep_what_is_due(&self) -> Result<(), Refusal> {
         let asked = self.log.now();
-        while self.records.next_due().is_some_and(|due| due <= asked) {
+        while self.records.due_by(asked).is_some() {
             // Each tick writes down a bounded number, oldest first; a time just above the applied one makes a new entry.
             let next = asked.max(self.applied_time().plus_ms(1));
             self.log.tick_to(next).await?;

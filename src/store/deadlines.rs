@@ -37,11 +37,6 @@ impl Deadlines {
         }
     }
 
-    /// The first moment for which an entry was written.
-    pub fn first(&self) -> Option<Time> {
-        self.0.iter().find(|(_, records)| records.values().any(|slot| slot.value.is_some())).map(|(at, _)| *at)
-    }
-
     /// What has changed from one moment up to another one, in the order of the keys; none where an entry was removed.
     pub fn between(&self, from: Time, upto: Time) -> impl Iterator<Item = (Time, &RecordRef, Option<Deadline>)> {
         let moments = self.0.range(from..).take_while(move |(at, _)| **at <= upto);

@@ -1,23 +1,17 @@
 //! The replicated state over an engine: an overlay in memory that takes all writes, and the engine behind it. Reads look
 //! in the active layer, in the one that is being flushed, then in the engine.
 
+mod due;
 mod looked;
 mod ordered;
 
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use self::looked::Looked;
 pub use self::ordered::Stretch;
+use self::{due::Frontier, looked::Looked};
 use super::{
     engine::{Engine, EngineError, KeyRange},
     layer::{Changes, ENTRY_BYTES, Layer, SincePlace, Slot},
@@ -50,10 +44,7 @@ pub struct Overlay {
     policies: BTreeMap<(Tenant, Option<KeyedHash>), Arc<PolicyLevel>>,
     tokens: BTreeMap<[u8; 10], Arc<Token>>,
     keys: KeyTable,
-    /// No entry of the deadline index stands before this time: where a look for what is due begins.
-    due_from: AtomicU64,
-    /// No entry of the engine's part of the deadline index stands before this time.
-    engine_due_from: AtomicU64,
+    frontier: Mutex<Frontier>,
     looked: Mutex<Looked>,
     /// Whether an entry is being applied: what is found then is about to change, and not remembered.
     is_applying: bool,
@@ -138,9 +129,9 @@ impl Overlay {
         let keys = key_table(&*engine)?;
         // All that was swept and is not merged away yet stands in front of it: seconds, which the first entry would else take.
         let first_due = engine.scan(&KeyRange::prefix(vec![keys::DEADLINES]))?.next().transpose()?;
-        let engine_due_from = match first_due.map(|(key, _)| StoreKey::decode(&key)).transpose()? {
-            Some(StoreKey::Deadline(at, _)) => at.0,
-            _ => u64::MAX,
+        let due_from = match first_due.map(|(key, _)| StoreKey::decode(&key)).transpose()? {
+            Some(StoreKey::Deadline(at, _)) => at,
+            _ => Time(u64::MAX),
         };
         Ok(Self {
             engine,
@@ -152,8 +143,7 @@ impl Overlay {
             policies,
             tokens,
             keys,
-            due_from: AtomicU64::new(0),
-            engine_due_from: AtomicU64::new(engine_due_from),
+            frontier: Mutex::new(Frontier::at(due_from)),
             looked: Mutex::default(),
             is_applying: false,
             emptied_to: None,
@@ -196,7 +186,8 @@ impl Overlay {
     /// The engine holds the flushed layer now. Whoever takes it drops it where nobody waits: it takes milliseconds.
     pub(super) fn end_flush(&mut self) -> Option<Arc<Layer>> {
         let layer = self.flushing.take()?;
-        self.engine_due_from.fetch_min(layer.deadlines.first().map_or(u64::MAX, |at| at.0), Ordering::Relaxed);
+        let frontier = self.frontier.get_mut();
+        *frontier = Frontier::at(frontier.from);
         Some(layer)
     }
 
@@ -372,21 +363,14 @@ impl State for Overlay {
 
     fn put_deadline(&mut self, at: Time, record: &RecordRef, deadline: Option<Deadline>, is_new: bool) {
         if deadline.is_some() {
-            let from = self.due_from.get_mut();
-            *from = at.0.min(*from);
+            let from = &mut self.frontier.get_mut().from;
+            *from = at.min(*from);
         }
         self.active.deadlines.put(at, record, Slot { value: deadline, is_new }, &mut self.active.bytes);
     }
 
     fn due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
-        let due = self.first_due(now, max);
-        // The sweep removes all of them: what is due later stands at `now` or behind it; where more is due than one sweep takes,
-        // at the last of them or behind it. Else the next sweep would step over all that was removed and is not flushed yet.
-        let reached = if due.len() < max { Some(now) } else { due.last().map(|(at, ..)| *at) };
-        if let Some(reached) = reached {
-            self.due_from.fetch_max(reached.0, Ordering::Relaxed);
-        }
-        due
+        self.first_due(now, max)
     }
 
     fn put_since(&mut self, list: SinceList, at: Time, record: &RecordRef, swept: Option<Position>) {

@@ -297,10 +297,11 @@ impl Records {
         let _ = self.measured.set(measured);
     }
 
-    /// When something is due next, if ever.
-    pub fn next_due(&self) -> Option<Time> {
+    /// The first time at which something is due, unless that is later than `now`.
+    pub fn due_by(&self, now: Time) -> Option<Time> {
         let inner = self.inner.read();
-        inner.overlay.next_due().into_iter().chain(audit::cluster_due(inner.overlay.globals())).min()
+        let of_cluster = audit::cluster_due(inner.overlay.globals()).filter(|due| *due <= now);
+        inner.overlay.due_by(now).into_iter().chain(of_cluster).min()
     }
 
     /// Since when the tenant's oldest indeterminate record is so. Entries are applied between the stretches that this goes over.

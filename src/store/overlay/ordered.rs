@@ -1,11 +1,8 @@
 //! What is read in order: the layers and the engine are merged, and the newest decides.
 
-use std::{
-    iter::Peekable,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::Arc;
 
-use super::{Overlay, decoded, decoded_key, end, read};
+use super::{Overlay, decoded, decoded_key, read};
 use crate::{
     id::{KeyedHash, Position, Tenant, Time},
     limits,
@@ -13,7 +10,7 @@ use crate::{
         command::RecordRef,
         keys::{self, StoreKey},
         record::Head,
-        state::{Deadline, SinceList, State},
+        state::{SinceList, State},
     },
     store::{
         engine::KeyRange,
@@ -21,8 +18,18 @@ use crate::{
     },
 };
 
-/// A part of the deadline index, in its order: none where an entry was removed.
-type Source<'a> = Box<dyn Iterator<Item = ((Time, RecordRef), Option<Deadline>)> + 'a>;
+/// Both as one, in order; of a place that both have, the newer value.
+pub(super) fn newest<Place: Ord, Value>(
+    newer: impl Iterator<Item = (Place, Value)>,
+    older: impl Iterator<Item = (Place, Value)>,
+) -> impl Iterator<Item = (Place, Value)> {
+    let (mut newer, mut older) = (newer.peekable(), older.peekable());
+    std::iter::from_fn(move || {
+        let is_first = |(place, _): &(Place, _)| older.peek().is_none_or(|(other, _)| place <= other);
+        let next = newer.next_if(is_first).inspect(|(place, _)| drop(older.next_if(|(same, _)| same == place)));
+        next.or_else(|| older.next())
+    })
+}
 
 /// A part of something that is read in order, and small enough to be read while nothing is applied.
 #[derive(Debug)]
@@ -35,17 +42,13 @@ pub struct Stretch<Place, Value> {
 
 impl<Place: Ord + Clone, Value> Stretch<Place, Value> {
     /// Up to `max` (at least 1) of what the layers hold, and else the engine. Both ascend, and have no value where it was removed.
-    fn of(
+    pub(super) fn of(
         newer: impl Iterator<Item = (Place, Option<Value>)>,
         stored: impl Iterator<Item = (Place, Option<Value>)>,
         max: usize,
     ) -> Self {
-        let (mut newer, mut stored) = (newer.peekable(), stored.peekable());
         let (mut found, mut removed) = (Vec::new(), 0);
-        loop {
-            let is_first = |(place, _): &(Place, _)| stored.peek().is_none_or(|(other, _)| place <= other);
-            let next = newer.next_if(is_first).inspect(|(place, _)| drop(stored.next_if(|(same, _)| same == place)));
-            let Some((place, value)) = next.or_else(|| stored.next()) else { return Self { found, reached: None } };
+        for (place, value) in newest(newer, stored) {
             match value {
                 Some(value) => found.push((place.clone(), value)),
                 None => removed += 1,
@@ -54,67 +57,11 @@ impl<Place: Ord + Clone, Value> Stretch<Place, Value> {
                 return Self { found, reached: Some(place) };
             }
         }
+        Self { found, reached: None }
     }
 }
 
 impl Overlay {
-    /// The first time at which something is due, if anything ever is.
-    pub fn next_due(&self) -> Option<Time> {
-        self.first_due(Time(u64::MAX), 1).into_iter().next().map(|(at, ..)| at)
-    }
-
-    /// The entries of the deadline index up to `now`, oldest first, at most `max`.
-    pub(super) fn first_due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
-        let from = self.due_from.load(Ordering::Relaxed);
-        let mut sources: Vec<Peekable<Source<'_>>> = Vec::new();
-        for layer in self.layers() {
-            let mut entries = layer.deadlines.between(Time(from), now).peekable();
-            if entries.peek().is_some() {
-                let entries: Source<'_> = Box::new(entries.map(|(at, record, value)| ((at, record.clone()), value)));
-                sources.push(entries.peekable());
-            }
-        }
-        let engine_from = self.engine_due_from.load(Ordering::Relaxed).max(from);
-        if engine_from <= now.0 {
-            let mut entries = self.engine_deadlines(engine_from).peekable();
-            let first = entries.peek().map_or(u64::MAX, |((at, _), _)| at.0);
-            self.engine_due_from.store(first, Ordering::Relaxed);
-            if first <= now.0 {
-                sources.push(entries);
-            }
-        }
-        let mut due = Vec::new();
-        while due.len() < max {
-            let heads = sources.iter_mut().filter_map(|source| source.peek().map(|(key, _)| key));
-            let Some(first) = heads.min().filter(|(at, _)| *at <= now).cloned() else { break };
-            // The newest layer comes first and decides; the others' entries at this place are older.
-            let mut newest = None;
-            for source in &mut sources {
-                if source.peek().is_some_and(|(key, _)| *key == first) {
-                    let entry = source.next().map(|(_, value)| value);
-                    newest = newest.or(entry);
-                }
-            }
-            if let Some(deadline) = newest.flatten() {
-                due.push((first.0, first.1, deadline));
-            }
-        }
-        due
-    }
-
-    fn engine_deadlines(&self, from: u64) -> Source<'_> {
-        let mut start = vec![keys::DEADLINES];
-        start.extend_from_slice(&from.to_be_bytes());
-        let scan = read(self.engine.scan(&KeyRange::new(start, vec![keys::DEADLINES + 1])));
-        Box::new(scan.map(|row| {
-            let (key, value) = read(row);
-            match decoded_key(&key) {
-                StoreKey::Deadline(at, record) => ((at, record), Some(decoded(&value))),
-                _ => end("the store can't be read", "another key stands in the deadline index"),
-            }
-        }))
-    }
-
     /// Up to `max` heads of a tenant (of one operation of it) behind `after`, in the order of their keys.
     pub fn heads(
         &self,
@@ -167,7 +114,10 @@ impl Overlay {
         Stretch::of(newer, stored, max)
     }
 
-    fn stored_in<T: bincode::Decode<()>>(&self, range: &KeyRange) -> impl Iterator<Item = (StoreKey, Option<T>)> {
+    pub(super) fn stored_in<T: bincode::Decode<()>>(
+        &self,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (StoreKey, Option<T>)> {
         let rows = read(self.engine.scan_with_removed(range)).map(read);
         rows.map(|(key, value)| (decoded_key(&key), value.map(|value| decoded(&value))))
     }

@@ -1,5 +1,6 @@
 //! The overlay and the plain maps must hold the same state, whenever flushes, reopenings and installs happen.
 
+mod due;
 mod removed;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -316,7 +317,7 @@ fn run(steps: Vec<Step>) {
             }
         }
         let first = plain.due(Time(u64::MAX), 1).first().map(|due| due.0);
-        assert_eq!(store.next_due(), first.into_iter().chain(audit::cluster_due(plain.globals())).min());
+        assert_eq!(store.due_by(Time(u64::MAX)), first.into_iter().chain(audit::cluster_due(plain.globals())).min());
     }
     place.set_full(false);
     store.flush_or_put_off().unwrap();
@@ -493,7 +494,7 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
     // The opening took positions 1 to 4, the sweep 5: the first claim's fence is 6.
     apply(1_000_002, vec![owner(0, 6, OwnerAction::Complete(outcome(1)))]);
     apply(1_001_001, Vec::new());
-    assert_eq!(store.next_due(), plain.due(Time(u64::MAX), 1).first().map(|due| due.0));
+    assert_eq!(store.due_by(Time(u64::MAX)), plain.due(Time(u64::MAX), 1).first().map(|due| due.0));
     store.flush().unwrap();
     let dump: Vec<(Bytes, Bytes)> = plain.dump().into_iter().map(|(key, value)| (key.into(), value)).collect();
     assert_eq!(rows(&*engine(&store)), dump);
@@ -519,10 +520,10 @@ fn a_backlog_is_swept_at_a_cost_that_does_not_grow_with_what_was_swept() {
     let before = engine.rows_read.load(Ordering::Relaxed);
     // Each writes down two.
     for _ in 0..DUE / 2 {
-        assert!(store.next_due().is_some_and(|due| due < Time(1_010_000)));
+        assert!(store.due_by(Time(u64::MAX)).is_some_and(|due| due < Time(1_010_000)));
         apply(1_010_000, Vec::new());
     }
-    assert!(store.next_due().is_none_or(|due| due > Time(1_010_000)), "all of it is written down");
+    assert!(store.due_by(Time(u64::MAX)).is_none_or(|due| due > Time(1_010_000)), "all of it is written down");
     let read = engine.rows_read.load(Ordering::Relaxed) - before;
     assert!(read <= 6 * u64::from(DUE), "{read} rows were read to sweep {DUE}");
 }

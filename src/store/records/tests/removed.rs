@@ -47,5 +47,5 @@ fn what_is_due_first_is_looked_for_at_the_start_and_not_by_the_first_entry() {
     let before = engine.rows_read.load(Ordering::Relaxed);
     store.apply(Mark { index: 3, ..Mark::default() }, Some(&Entry { time: Time(1_000_002), commands: Vec::new() }));
     assert_eq!(engine.rows_read.load(Ordering::Relaxed), before);
-    assert_eq!(store.next_due(), Some(Time(1_001_001)));
+    assert_eq!(store.due_by(Time(u64::MAX)), Some(Time(1_001_001)));
 }
