@@ -1,7 +1,8 @@
 //! The whole product from outside: `semel dev` as a process of its own, driven over one session of the client library.
 //!
 //! `cargo bench --bench dev -- [SECONDS] [at=1,16,64,256,1024] [records=N] [due=N] [overload=CLIENTS] [waiters=N] [flood]
-//! [replays] [endpoints=URL,...] [store=fjall|sled] [dir=DIR] [sessions=N] [bin=SEMEL]`
+//! [replays] [endpoints=URL,...] [store=fjall|sled] [dir=DIR] [sessions=N] [bin=SEMEL] [against=SEMEL,...] [times=0.8,1,2]
+//! [rounds=N]`
 //!
 //! Each of so many concurrent callers claims a random key (begun) and completes it with an outcome of 300 B, again and
 //! again. Every answer is checked: each grant is new, no fence comes twice, and of a sample of the keys the outcome is
@@ -10,7 +11,8 @@
 //!
 //! `records=N` completes so many records instead, and then tells the node's resident memory: at once, after a rest, and
 //! after a restart; with `endpoints` in a service that runs already, and no more. `due=N` completes so many whose windows end
-//! within one minute, and tells what callers notice of it. `overload=CLIENTS` offers twice what the node can do.
+//! within one minute, and tells what callers notice of it. `overload=CLIENTS` offers twice what the node can do
+//! (or so many `times`), in `rounds`, and in turns with the builds that it is measured `against`.
 //! `waiters=N` has so many wait for one record. `flood` has one tenant flood beside another. `replays` compares their rate with
 //! that of writes, also at `endpoints`. The directory must not be in memory.
 //! Without `--bench` (as a test runner calls it) it is short.
@@ -42,8 +44,11 @@ static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
 
 const SECONDS: f64 = 10.0;
 const SECONDS_IN_A_TEST: f64 = 0.3;
+const TIMES: &str = "0.8,1,2";
+const ROUNDS: u64 = 5;
 const CONCURRENT: [usize; 5] = [1, 16, 64, 256, 1024];
 
+#[derive(Clone)]
 struct Asked {
     seconds: f64,
     concurrent: Vec<usize>,
@@ -60,6 +65,11 @@ struct Asked {
     sessions: usize,
     /// Another build, to compare with.
     bin: PathBuf,
+    /// Further builds, which take turns with it under overload.
+    against: Vec<PathBuf>,
+    /// How many times the peak is offered then.
+    times: Vec<f64>,
+    rounds: u64,
 }
 
 impl Asked {
@@ -86,6 +96,9 @@ impl Asked {
             dir: named("dir=").map(PathBuf::from),
             sessions: named("sessions=").map_or(1, |text| number(text) as usize),
             bin: named("bin=").unwrap_or(env!("CARGO_BIN_EXE_semel")).into(),
+            against: named("against=").iter().flat_map(|all| all.split(',')).map(PathBuf::from).collect(),
+            times: named("times=").unwrap_or(TIMES).split(',').map(|one| one.parse().expect("a number")).collect(),
+            rounds: named("rounds=").map_or(ROUNDS, number),
         }
     }
 }

@@ -38,9 +38,6 @@ use super::{
 /// Connections that find the peak.
 const PEAK_CALLERS: usize = 256;
 const WARM_UP: Duration = Duration::from_secs(4);
-const ROUNDS: usize = 5;
-/// How many times the peak is offered.
-const TIMES: [f64; 3] = [0.8, 1.0, 2.0];
 /// How often new cycles are let in.
 const TICK: Duration = Duration::from_millis(10);
 /// A client that hears nothing for so long gives the connection up.
@@ -262,24 +259,30 @@ pub async fn overload(asked: &Asked, dir: &Path, clients: usize) {
     open_files();
     let time = Duration::from_secs_f64(asked.seconds);
     // A fresh node for each: the second would have the first one's records to merge.
-    let fresh = || {
+    let fresh = |bin: &Path| {
         // Else the room of all the nodes before would stay taken, and their pages be written back meanwhile.
         let _ = std::fs::remove_dir_all(dir.join("data"));
-        Dev::start(dir, asked)
+        Dev::start(dir, &Asked { bin: bin.to_owned(), ..asked.clone() })
     };
-    let mut shares = TIMES.map(|_| Vec::new());
-    let mut before = peak(fresh(), time).await;
-    for _ in 0..ROUNDS {
-        for (times, shares) in TIMES.into_iter().zip(&mut shares) {
-            let kept = offer(before * times, fresh(), time, clients).await;
+    let builds = || std::iter::once(&asked.bin).chain(&asked.against);
+    let mut shares: Vec<Vec<_>> = asked.times.iter().map(|_| builds().map(|_| Vec::new()).collect()).collect();
+    let mut before = peak(fresh(&asked.bin), time).await;
+    for _ in 0..asked.rounds {
+        for (times, shares) in asked.times.iter().zip(&mut shares) {
+            let mut kept = Vec::new();
+            for bin in builds() {
+                kept.push(offer(before * times, fresh(bin), time, clients).await);
+            }
             // The machine's speed changes from one minute to the next: each run is held against the peaks on both sides of it.
-            let after = peak(fresh(), time).await;
-            shares.push(kept / f64::midpoint(before, after));
+            let after = peak(fresh(&asked.bin), time).await;
+            shares.iter_mut().zip(kept).for_each(|(shares, kept)| shares.push(kept / f64::midpoint(before, after)));
             before = after;
         }
     }
-    for (times, shares) in TIMES.into_iter().zip(shares) {
-        println!("{times} times the peak offered, times the peak done: {}", spread(shares));
+    for (times, shares) in asked.times.iter().zip(shares) {
+        for (bin, shares) in builds().zip(shares) {
+            println!("{}: {times} times the peak offered, times the peak done: {}", bin.display(), spread(shares));
+        }
     }
 }
 

@@ -12,6 +12,7 @@
 
 mod drive;
 mod etcd;
+mod floor;
 mod measure;
 mod plot;
 mod postgres;
@@ -201,7 +202,11 @@ async fn measure(asked: &Asked, dir: &Path) {
     }
     let mut table = Table::default();
     for concurrent in &asked.concurrent {
+        let mut floor = Vec::new();
         for round in 0..asked.rounds {
+            if *concurrent == 1 {
+                floor.extend(floor::writes(dir, asked.time).expect("the directory can be written"));
+            }
             for name in &asked.names {
                 let (server, door) = name.split_once(' ').unwrap_or((name, ""));
                 let (_, server) = servers.iter().find(|(name, _)| *name == server).expect("it was started");
@@ -213,6 +218,9 @@ async fn measure(asked: &Asked, dir: &Path) {
         }
         // At each level, so that a benchmark that is broken off has told what it saw.
         table.print(*concurrent);
+        if *concurrent == 1 {
+            table.print_against_floor(floor);
+        }
     }
     if let Some(dir) = &asked.svg {
         plot::write(dir, &table.pictures());

@@ -93,6 +93,16 @@ impl Table {
         lines
     }
 
+    /// One caller's writes against these of [`super::floor`], µs.
+    pub fn print_against_floor(&self, mut floor: Vec<u32>) {
+        floor.sort_unstable();
+        let floor = percentile_ms(&floor, 0.5);
+        println!("\na sync beside a round trip and a sync takes {floor:.3} ms (p50); a write, times that:");
+        for row in self.rows.iter().filter(|row| row.concurrent == 1) {
+            println!("{:<22} {:>9.2}", row.name, percentile_ms(&row.latencies(), 0.5) / floor);
+        }
+    }
+
     pub fn print(&self, concurrent: usize) {
         let rows: Vec<&Row> = self.rows.iter().filter(|row| row.concurrent == concurrent).collect();
         let other = |row: &Row, name: &str| {
