@@ -142,8 +142,10 @@ impl Forward {
 
     /// Sends commands to the leader, each in its encoding without a version byte. Where the answer is an error, it is that
     /// of all of them.
-    pub async fn propose(&self, commands: &[Bytes], at_most: Duration) -> Result<Answers, Refusal> {
-        let until = Instant::now() + at_most;
+    pub async fn propose(&self, commands: &[Bytes], until: Instant) -> Result<Answers, Refusal> {
+        if left(until).is_zero() {
+            return Err(unavailable("the commands before these have taken all the time"));
+        }
         let leader_until = Instant::now() + Duration::from_millis(limits::LEADER_WAIT_MS);
         loop {
             let node = match self.lead(left(leader_until)).await? {

@@ -1,7 +1,7 @@
 //! The proposer: collects the commands of many callers into one log entry, stamps it with cluster time, and hands it to the
 //! consensus core.
 //!
-//! A tenant's order is the log's order; tenants take turns ([`fair`]). An idle proposer sends at once; while entries are in
+//! At the leader a tenant's order is the log's order; tenants take turns ([`fair`]). An idle proposer sends at once; while entries are in
 //! flight, what arrives is collected until it is as much as they are, so that batches grow with the load and a single caller never
 //! waits for company.
 //!
@@ -11,8 +11,10 @@
 //!   `result_unknown` for everything else that was not answered.
 //! - P2. A command that was queued is proposed, whether or not its caller still waits; only a time-out of its own takes
 //!   it back, and only out of the queue, and only a line that is long enough turns it away.
+//! - P3. A tenant's commands that were queued together are decided in their order, whoever leads ([`order`]).
 
 mod fair;
+mod order;
 mod queue;
 mod window;
 
@@ -29,6 +31,7 @@ use tokio::{
 };
 
 use fair::{Bounds, Shares};
+use order::Orders;
 use queue::{Answer, Lines, Queued, Tick};
 pub(super) use queue::{Queue, Ticket};
 use window::Window;
@@ -108,12 +111,13 @@ struct Batch {
     bytes: Vec<Bytes>,
     total: usize,
     callers: InFlight,
+    orders: Orders,
 }
 
 impl Batch {
     fn new() -> Self {
         let callers = InFlight { answers: Vec::new(), ticks: Vec::new(), measured: None, _shares: Shares::new() };
-        Self { commands: Vec::new(), bytes: Vec::new(), total: 0, callers }
+        Self { commands: Vec::new(), bytes: Vec::new(), total: 0, callers, orders: Orders::default() }
     }
 
     fn is_empty(&self) -> bool {
@@ -129,9 +133,9 @@ impl Batch {
 
     /// What is left of it where commands of a kind are refused.
     fn without(self, is_refused: impl Fn(&Command) -> bool, refusal: &Refusal) -> Self {
-        let Self { commands, bytes, callers: InFlight { answers, ticks, measured, _shares }, .. } = self;
+        let Self { commands, bytes, callers: InFlight { answers, ticks, measured, _shares }, orders, .. } = self;
         let callers = InFlight { answers: Vec::new(), ticks, measured, _shares };
-        let mut left = Self { callers, ..Self::new() };
+        let mut left = Self { callers, orders, ..Self::new() };
         for ((command, bytes), answer) in commands.into_iter().zip(bytes).zip(answers) {
             if is_refused(&command) {
                 let _ = answer.send(Err(refusal.clone()));
@@ -263,7 +267,10 @@ impl Proposer {
     fn collect(&self, of_one: bool) -> Batch {
         let mut batch = Batch::new();
         let most = fair::Batch { commands: limits::ENTRY_COMMANDS_MAX, bytes: limits::ENTRY_BYTES_MAX, of_one };
-        let taken = self.lines.take(most, |Queued { command, bytes, answer, .. }| batch.add(command, bytes, answer));
+        let taken = self.lines.take(most, |Queued { command, bytes, answer, order, .. }| {
+            batch.add(command, bytes, answer);
+            order.into_iter().for_each(|order| batch.orders.add(order));
+        });
         (batch.callers._shares, batch.callers.ticks) = taken;
         batch
     }
@@ -287,7 +294,7 @@ impl Proposer {
             Err(_) if self.leadership.role().leading.is_none() => return self.send_instead(batch).await,
             Err(refusal) => return batch.callers.refuse(&refusal),
         };
-        let Batch { commands, bytes, total, callers } = batch;
+        let Batch { commands, bytes, total, callers, .. } = batch;
         self.metrics.proposals.inc();
         self.metrics.proposed_commands.inc_by(commands.len() as u64);
         let (proposal, places) = (Batch::proposal(commands, &bytes, total, time), self.window.take(total));
@@ -313,17 +320,21 @@ impl Proposer {
 
     /// Sends a batch to whoever leads. Its callers are told when that one has answered.
     fn send(&self, batch: Batch, place: OwnedSemaphorePermit) {
-        let (forward, at_most) = (Arc::clone(&self.forward), self.propose_timeout);
-        let Batch { bytes, mut callers, .. } = batch;
+        let (forward, until) = (Arc::clone(&self.forward), tokio::time::Instant::now() + self.propose_timeout);
+        let Batch { bytes, mut callers, orders, .. } = batch;
         let ticks = std::mem::take(&mut callers.ticks);
         ticks.into_iter().for_each(|tick| drop(tick.send(Err(unavailable("this node does not lead")))));
         if bytes.is_empty() {
             return;
         }
+        let mut turns = orders.line_up();
         // It ends when its time is over; the node's end waits for its place.
         tokio::spawn(async move {
             let (_place, callers) = (place, callers);
-            match forward.propose(&bytes, at_most).await {
+            for turn in &mut turns {
+                turn.has_come().await;
+            }
+            match forward.propose(&bytes, until).await {
                 Ok(answers) => {
                     for (answer, caller) in answers.into_iter().zip(callers.answers) {
                         let _ = caller.send(answer);

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     fair::{Batch, Bounds, Fair, Shares},
+    order::Order,
     unavailable, unknown,
 };
 use crate::{
@@ -38,6 +39,8 @@ pub(super) struct Queued {
     /// Its encoding without the version byte.
     pub bytes: Bytes,
     pub answer: Answer,
+    /// Where it is one of several of a call.
+    pub order: Option<Order>,
     state: Arc<AtomicU8>,
 }
 
@@ -106,7 +109,8 @@ impl Queue {
     pub fn push_encoded(&self, commands: Vec<Arc<Command>>, encoded: Vec<Bytes>) -> Result<Vec<Ticket>, Refusal> {
         let (queued, tickets): (Vec<_>, _) =
             commands.into_iter().zip(encoded).map(ticketed).collect::<Result<_, _>>()?;
-        self.join(queued).map(|()| tickets)
+        let order = (queued.len() > 1).then(Order::default);
+        self.join(queued.into_iter().map(|queued| Queued { order: order.clone(), ..queued })).map(|()| tickets)
     }
 
     fn join(&self, commands: impl IntoIterator<Item = Queued>) -> Result<(), Refusal> {
@@ -201,7 +205,7 @@ fn ticketed((command, bytes): (Arc<Command>, Bytes)) -> Result<(Queued, Ticket),
         return Err(Refusal::new(Code::RequestTooLarge, "the command is larger than a log entry may be"));
     }
     let ((answer, answered), state) = (oneshot::channel(), Arc::new(AtomicU8::new(QUEUED)));
-    Ok((Queued { command, bytes, answer, state: Arc::clone(&state) }, Ticket { state, answer: answered }))
+    Ok((Queued { command, bytes, answer, order: None, state: Arc::clone(&state) }, Ticket { state, answer: answered }))
 }
 
 /// A command without its version byte.

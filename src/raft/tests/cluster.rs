@@ -1,6 +1,7 @@
 //! Several nodes in one process, over loopback: what a cluster does when nodes come, go, and can't hear each other.
 
 mod disks;
+mod forwarding;
 mod net;
 mod operating;
 mod reads;
