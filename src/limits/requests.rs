@@ -40,6 +40,8 @@ pub const WRITTEN_FREELY_BYTES_MAX: usize = 64 << 10;
 pub const PAGE_STEP_RECORDS: usize = 64;
 /// Items of a batch that are read, judged or written in one step.
 pub const BATCH_STEP_ITEMS: usize = 16;
+/// Once an item has found nobody to decide it, a batch that has lasted so long begins no further one, ms.
+pub const BATCH_UNDECIDED_MS: u64 = 1000;
 /// While it is read, a batch of the shortest items takes about so many times its text in memory.
 pub const BATCH_READ_TIMES: usize = 40;
 /// Long work that waits for its turn looks whether that is free after so long, even where nobody has said so, ms.

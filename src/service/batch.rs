@@ -1,6 +1,8 @@
 //! Batches: several commands in order, each as it would be alone and seeing those before it; not atomic.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
 
 use super::{
     Log,
@@ -13,6 +15,7 @@ use super::{
 use crate::{
     auth::{Caller, Method, caller::unauthenticated},
     id::{Position, Uuid},
+    limits,
     records::{self, answer::Applied},
     refusal::{Code, Refusal},
 };
@@ -25,70 +28,100 @@ enum Item {
     Owner(OwnerKind),
 }
 
+/// What becomes of an item when it is its turn.
+#[allow(clippy::large_enum_variant, reason = "one at a time, and taken apart at once")]
+enum Step {
+    Answer(ItemAnswer),
+    Propose(Item, records::command::Command),
+}
+
+/// A batch under way.
+struct Batch {
+    began: Instant,
+    /// Of the items so far; none for those in `waiting`.
+    answers: Vec<Option<Result<ItemAnswer, Refusal>>>,
+    /// What is to be proposed together, each with its place among the answers.
+    waiting: Vec<(usize, Item, Arc<records::command::Command>)>,
+}
+
+impl Batch {
+    /// Refuses to go on without a quorum: each item would wait for one anew, and the batch last for minutes.
+    fn may_go_on(&self) -> Result<(), Refusal> {
+        let is_undecided = |answer: &Result<_, Refusal>| {
+            matches!(answer, Err(Refusal { code: Code::Unavailable | Code::ResultUnknown, index: None, .. }))
+        };
+        let has_waited = self.began.elapsed() >= Duration::from_millis(limits::BATCH_UNDECIDED_MS);
+        if has_waited && self.answers.iter().flatten().any(is_undecided) {
+            let detail = "another item of the batch could not be decided; this one was not tried";
+            return Err(Refusal::new(Code::Unavailable, detail).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS));
+        }
+        Ok(())
+    }
+}
+
 impl<L: Log> Service<L> {
     pub(super) async fn do_batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {
         caller.permit(Method::Batch)?;
-        let mut answers: Vec<Option<Result<ItemAnswer, Refusal>>> = Vec::with_capacity(request.items.len());
-        let mut waiting: Vec<(usize, Item, Arc<records::command::Command>)> = Vec::new();
-        for item in request.items {
-            let place = answers.len();
-            answers.push(None);
-            let prepared = match item {
-                Err(refusal) => Err(refusal),
-                Ok(Command::Get(get)) => {
-                    // It sees those before it: they are proposed and answered first.
-                    self.propose_items(caller, &mut waiting, &mut answers).await;
-                    answers[place] =
-                        Some(self.do_get(caller, get).await.map(|record| ItemAnswer::Get(Box::new(record))));
-                    continue;
+        let answers = Vec::with_capacity(request.items.len());
+        let mut batch = Batch { began: Instant::now(), answers, waiting: Vec::new() };
+        for (place, item) in request.items.into_iter().enumerate() {
+            let answer = match self.item(caller, &mut batch, item).await {
+                Ok(Step::Propose(item, command)) => {
+                    batch.waiting.push((place, item, Arc::new(caller.commands(command))));
+                    None
                 }
-                Ok(Command::Claim(claim)) => self.prepare_claim(caller, &claim).await.map(|(target, draft)| {
-                    let claim = draft.sealed(&target.names);
-                    (Item::Claim(target, claim.attempt_id), records::command::Command::Claim(claim))
-                }),
-                Ok(Command::Owner(owner)) => self.prepare_item(caller, *owner).await,
+                Ok(Step::Answer(answer)) => Some(Ok(answer)),
+                Err(refusal) => Some(Err(refusal)),
             };
-            match prepared {
-                Ok((item, command)) => waiting.push((place, item, Arc::new(caller.commands(command)))),
-                Err(refusal) => answers[place] = Some(Err(refusal)),
-            }
+            batch.answers.push(answer);
         }
-        self.propose_items(caller, &mut waiting, &mut answers).await;
-        let items: Vec<_> = answers.into_iter().flatten().collect();
+        self.propose_items(caller, &mut batch).await;
+        let items: Vec<_> = batch.answers.into_iter().flatten().collect();
         let index = items.iter().filter_map(index_of).max().unwrap_or_else(|| self.position());
         Ok(BatchAnswer { items, index })
     }
 
+    async fn item(&self, caller: &Caller, batch: &mut Batch, item: Result<Command, Refusal>) -> Result<Step, Refusal> {
+        let command = item?;
+        if matches!(command, Command::Get(_)) {
+            // It sees those before it: they are proposed and answered first.
+            self.propose_items(caller, batch).await;
+        }
+        batch.may_go_on()?;
+        match command {
+            Command::Get(get) => {
+                let record = self.do_get(caller, get).await?;
+                Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
+            }
+            Command::Claim(claim) => {
+                let (target, draft) = self.prepare_claim(caller, &claim).await?;
+                let claim = draft.sealed(&target.names);
+                Ok(Step::Propose(Item::Claim(target, claim.attempt_id), records::command::Command::Claim(claim)))
+            }
+            Command::Owner(owner) => self.prepare_item(caller, *owner).await,
+        }
+    }
+
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.
-    async fn prepare_item(
-        &self,
-        caller: &Caller,
-        request: super::request::OwnerRequest,
-    ) -> Result<(Item, records::command::Command), Refusal> {
+    async fn prepare_item(&self, caller: &Caller, request: super::request::OwnerRequest) -> Result<Step, Refusal> {
         let kind = request.action.kind();
         let id = self.authorize(caller, kind.method(), request.record)?;
         let Some(target) = self.known_target(id).await? else { return Err(at(self.position(), no_record())) };
-        Ok((Item::Owner(kind), owner_command(caller, &target, request.fence, request.action)))
+        Ok(Step::Propose(Item::Owner(kind), owner_command(caller, &target, request.fence, request.action)))
     }
 
-    async fn propose_items(
-        &self,
-        caller: &Caller,
-        waiting: &mut Vec<(usize, Item, Arc<records::command::Command>)>,
-        answers: &mut [Option<Result<ItemAnswer, Refusal>>],
-    ) {
-        if waiting.is_empty() {
+    async fn propose_items(&self, caller: &Caller, batch: &mut Batch) {
+        if batch.waiting.is_empty() {
             return;
         }
-        let mut items = Vec::with_capacity(waiting.len());
-        let mut commands = Vec::with_capacity(waiting.len());
-        for (place, item, command) in waiting.drain(..) {
-            items.push((place, item));
-            commands.push(command);
-        }
-        let applied = self.log.propose(commands).await;
+        let (items, commands): (Vec<_>, Vec<_>) =
+            batch.waiting.drain(..).map(|(place, item, command)| ((place, item), command)).unzip();
+        let applied = match batch.may_go_on() {
+            Ok(()) => self.log.propose(commands).await,
+            Err(refusal) => vec![Err(refusal); commands.len()],
+        };
         for ((place, item), applied) in items.into_iter().zip(applied) {
-            answers[place] = Some(self.item_answer(caller, item, applied));
+            batch.answers[place] = Some(self.item_answer(caller, item, applied));
         }
     }
 

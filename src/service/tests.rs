@@ -1,6 +1,7 @@
 //! Claims that wait while the leader changes: a real log whose leader comes and goes by the test's word.
 #![allow(clippy::unwrap_used, reason = "the lint knows test functions alone, and this is what they share")]
 
+mod batches;
 mod removed;
 
 use std::{
@@ -52,6 +53,9 @@ struct Shaken {
     /// What every barrier, and what every claim that is proposed, is refused with.
     barrier: Mutex<Option<Code>>,
     propose: Mutex<Option<Code>>,
+    /// How long a barrier takes.
+    delay: Mutex<Option<Duration>>,
+    barriers: AtomicUsize,
     claims: AtomicUsize,
     is_cut_off: AtomicBool,
 }
@@ -74,6 +78,11 @@ impl Log for Shaken {
     }
 
     async fn barrier(&self) -> Result<Time, Refusal> {
+        self.barriers.fetch_add(1, Ordering::SeqCst);
+        let delay = *self.delay.lock();
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
         Self::refused(&self.barrier)?;
         self.consensus.read_barrier().await?;
         Ok(self.consensus.now())
@@ -151,6 +160,8 @@ impl Running {
             consensus: consensus.clone(),
             barrier: Mutex::new(None),
             propose: Mutex::new(None),
+            delay: Mutex::new(None),
+            barriers: AtomicUsize::new(0),
             claims: AtomicUsize::new(0),
             is_cut_off: AtomicBool::new(false),
         });
@@ -198,6 +209,11 @@ impl Running {
         let complete = OwnerRequest { record: name(), fence, action: OwnerAction::Complete(outcome.clone()) };
         self.service.owner(&Caller::open(), complete).await.unwrap();
         outcome
+    }
+
+    /// Barriers, and proposals with claims, since this was last asked.
+    fn spent(&self) -> (usize, usize) {
+        (self.log.barriers.swap(0, Ordering::SeqCst), self.log.claims.swap(0, Ordering::SeqCst))
     }
 
     fn is_idle(&self) -> bool {

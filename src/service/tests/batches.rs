@@ -1,0 +1,50 @@
+//! What a batch asks of the log.
+
+use super::*;
+use crate::service::{
+    answer::ItemAnswer,
+    request::{BatchRequest, Command as Item},
+};
+
+fn get() -> Item {
+    Item::Get(GetRequest { record: name(), with_outcome: false })
+}
+
+fn claim() -> Item {
+    Item::Claim(request(0))
+}
+
+fn release(fence: Fence) -> Item {
+    Item::Owner(Box::new(OwnerRequest { record: name(), fence, action: OwnerAction::Release { evidence: evidence() } }))
+}
+
+impl Running {
+    /// A word for each answer.
+    async fn batch(&self, items: impl IntoIterator<Item = Item>) -> Vec<&'static str> {
+        self.spent();
+        let request = BatchRequest { items: items.into_iter().map(Ok).collect() };
+        let word = |answer: Result<_, Refusal>| match answer {
+            Ok(ItemAnswer::Claim(ClaimAnswer { found: Found::New(_), .. })) => "new",
+            Ok(ItemAnswer::Claim(_)) => "taken",
+            Ok(ItemAnswer::Owner(..)) => "changed",
+            Ok(ItemAnswer::Get(_)) => "found",
+            Err(refusal) => refusal.code.as_str(),
+        };
+        self.service.batch(&Caller::open(), request).await.unwrap().items.into_iter().map(word).collect()
+    }
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_batch_waits_once_and_a_slow_one_goes_on() {
+    let running = Running::start().await;
+    let fence = running.own().await;
+    *running.log.delay.lock() = Some(Duration::from_millis(limits::BATCH_UNDECIDED_MS));
+    *running.log.barrier.lock() = Some(Code::Unavailable);
+    // It asks for the time, while the release before it is not proposed yet.
+    let timed = Item::Claim(Box::new(ClaimRequest { ttl_ms: Some(60_000), ..*request(0) }));
+    assert_eq!(running.batch([release(fence), timed, get(), claim(), get()]).await, ["unavailable"; 5]);
+    assert_eq!(running.spent(), (1, 0));
+
+    *running.log.barrier.lock() = None;
+    assert_eq!(running.batch([get(), release(fence), claim()]).await, ["found", "changed", "new"]);
+}
