@@ -1,16 +1,18 @@
 //! Batches: several commands in order, each as it would be alone and seeing those before it; not atomic.
+//!
+//! Items in a row that change nothing share one barrier, and those that may change something share one proposal.
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::{task::yield_now, time::Instant};
 
 use super::{
     Log,
     answer::{BatchAnswer, ItemAnswer},
-    claim::Decided,
-    node::{Service, Target, at},
+    claim::{Decided, Look},
+    node::{Passed, Service, Target, at},
     owner::{changed, no_record, owner_command},
-    request::{BatchRequest, Command, OwnerKind},
+    request::{BatchRequest, ClaimRequest, Command, OwnerKind},
 };
 use crate::{
     auth::{Caller, Method, caller::unauthenticated},
@@ -42,6 +44,8 @@ struct Batch {
     answers: Vec<Option<Result<ItemAnswer, Refusal>>>,
     /// What is to be proposed together, each with its place among the answers.
     waiting: Vec<(usize, Item, Arc<records::command::Command>)>,
+    /// Since it last proposed.
+    passed: Passed,
 }
 
 impl Batch {
@@ -63,7 +67,7 @@ impl<L: Log> Service<L> {
     pub(super) async fn do_batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {
         caller.permit(Method::Batch)?;
         let answers = Vec::with_capacity(request.items.len());
-        let mut batch = Batch { began: Instant::now(), answers, waiting: Vec::new() };
+        let mut batch = Batch { began: Instant::now(), answers, waiting: Vec::new(), passed: Passed::default() };
         for (place, item) in request.items.into_iter().enumerate() {
             let answer = match self.item(caller, &mut batch, item).await {
                 Ok(Step::Propose(item, command)) => {
@@ -74,6 +78,10 @@ impl<L: Log> Service<L> {
                 Err(refusal) => Some(Err(refusal)),
             };
             batch.answers.push(answer);
+            // Reads behind one barrier wait for nothing else.
+            if batch.waiting.is_empty() && batch.answers.len().is_multiple_of(limits::BATCH_STEP_ITEMS) {
+                yield_now().await;
+            }
         }
         self.propose_items(caller, &mut batch).await;
         let items: Vec<_> = batch.answers.into_iter().flatten().collect();
@@ -90,20 +98,33 @@ impl<L: Log> Service<L> {
         batch.may_go_on()?;
         match command {
             Command::Get(get) => {
-                let record = self.do_get(caller, get).await?;
+                let record = self.do_get(caller, get, &mut batch.passed).await?;
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
-            Command::Claim(claim) => {
-                let (target, draft) = self.prepare_claim(caller, &claim).await?;
-                let claim = draft.sealed(&target.names);
-                Ok(Step::Propose(Item::Claim(target, claim.attempt_id), records::command::Command::Claim(claim)))
-            }
-            Command::Owner(owner) => self.prepare_item(caller, *owner).await,
+            Command::Claim(claim) => self.claim_item(caller, batch, &claim).await,
+            Command::Owner(owner) => self.owner_item(caller, *owner).await,
         }
     }
 
+    /// A claim of a batch: answered from the state where it changes nothing, and no item before it is still to.
+    async fn claim_item(&self, caller: &Caller, batch: &mut Batch, request: &ClaimRequest) -> Result<Step, Refusal> {
+        let (target, draft) = self.prepare_claim(caller, request).await?;
+        let attempt_id = draft.attempt_id();
+        let is_read = batch.waiting.is_empty() && !self.seems_new(&draft);
+        let looked = if is_read { self.look(caller, &draft, &mut batch.passed).await } else { Ok(Look::Propose) };
+        let decided = match looked {
+            Ok(Look::Propose) => {
+                let command = records::command::Command::Claim(draft.sealed(&target.names));
+                return Ok(Step::Propose(Item::Claim(target, attempt_id), command));
+            }
+            Ok(Look::Answer(decided)) => Ok(decided),
+            Err(refusal) => Err(refusal),
+        };
+        Ok(Step::Answer(ItemAnswer::Claim(self.claim_answer(caller, &target, attempt_id, decided)?)))
+    }
+
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.
-    async fn prepare_item(&self, caller: &Caller, request: super::request::OwnerRequest) -> Result<Step, Refusal> {
+    async fn owner_item(&self, caller: &Caller, request: super::request::OwnerRequest) -> Result<Step, Refusal> {
         let kind = request.action.kind();
         let id = self.authorize(caller, kind.method(), request.record)?;
         let Some(target) = self.known_target(id).await? else { return Err(at(self.position(), no_record())) };
@@ -120,6 +141,8 @@ impl<L: Log> Service<L> {
             Ok(()) => self.log.propose(commands).await,
             Err(refusal) => vec![Err(refusal); commands.len()],
         };
+        // A follower that is far behind answers before it has applied them.
+        batch.passed = Passed::default();
         for ((place, item), applied) in items.into_iter().zip(applied) {
             batch.answers[place] = Some(self.item_answer(caller, item, applied));
         }

@@ -1,6 +1,6 @@
 //! The service as the doors call it.
 
-use super::{Calls, Changes, Log, Service, StreamPlace, answer::*, request::*};
+use super::{Calls, Changes, Log, Service, StreamPlace, answer::*, node::Passed, request::*};
 use crate::{auth::Caller, id::ClusterId, refusal::Refusal};
 
 impl<L: Log> Calls for Service<L> {
@@ -17,7 +17,7 @@ impl<L: Log> Calls for Service<L> {
 
     async fn get(&self, caller: &Caller, request: GetRequest) -> Result<Record, Refusal> {
         self.slowed(caller, &request.record).await?;
-        self.do_get(caller, request).await
+        self.do_get(caller, request, &mut Passed::default()).await
     }
 
     async fn batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {

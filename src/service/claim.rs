@@ -9,7 +9,7 @@ use super::{
     answer::{ClaimAnswer, Found, New, Reason, Replay},
     draft::Draft,
     names::Names,
-    node::{Service, Target, at, mismatch},
+    node::{Passed, Service, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
     view,
     waiters::Waiter,
@@ -47,7 +47,7 @@ impl Decided {
 }
 
 /// What a look at the state tells of a claim.
-enum Look {
+pub(super) enum Look {
     Answer(Decided),
     Propose,
 }
@@ -117,29 +117,30 @@ impl<L: Log> Service<L> {
     /// Whether there is a record. One that was made under an older policy answers its retries: whoever was told that the
     /// key is bad would take another one, and run again.
     async fn is_recorded(&self, record: &RecordRef) -> Result<bool, Refusal> {
-        self.settle(record).await?;
+        self.settle(record, &mut Passed::default()).await?;
         let state = self.records.read();
         let head = state.head(record);
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
     async fn claim_at_once(&self, caller: &Caller, names: &Names, claim: Draft) -> Result<Decided, Refusal> {
-        // A look at the state as it is here spares new claims the barrier: they are decided in the log anyway.
-        let is_new = {
+        if planted!(ReplayFromStaleFollower) {
             let state = self.records.read();
-            match claim.decide(&*state) {
-                Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_)))
-                    if planted!(ReplayFromStaleFollower) =>
-                {
-                    return Ok(Decided { index: state.globals().position, now: state.globals().time, answer });
-                }
-                decision => matches!(decision, Ok(Decision::Propose)),
+            if let Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_))) = claim.decide(&*state) {
+                return Ok(Decided { index: state.globals().position, now: state.globals().time, answer });
             }
-        };
-        if !is_new && let Look::Answer(decided) = Box::pin(self.look(caller, &claim)).await? {
+        }
+        if !self.seems_new(&claim)
+            && let Look::Answer(decided) = Box::pin(self.look(caller, &claim, &mut Passed::default())).await?
+        {
             return Ok(decided);
         }
         self.claim_in_log(caller, names, claim).await
+    }
+
+    /// Whether it would change the state as it is here. Then it is spared the barrier: it is decided in the log anyway.
+    pub(super) fn seems_new(&self, claim: &Draft) -> bool {
+        matches!(claim.decide(&*self.records.read()), Ok(Decision::Propose))
     }
 
     async fn claim_in_log(&self, caller: &Caller, names: &Names, claim: Draft) -> Result<Decided, Refusal> {
@@ -148,8 +149,8 @@ impl<L: Log> Service<L> {
     }
 
     /// Decides a claim from the linearizable state, at applied time.
-    async fn look(&self, caller: &Caller, claim: &Draft) -> Result<Look, Refusal> {
-        let now = self.settle(claim.record()).await?;
+    pub(super) async fn look(&self, caller: &Caller, claim: &Draft, passed: &mut Passed) -> Result<Look, Refusal> {
+        let now = self.settle(claim.record(), passed).await?;
         self.look_here(caller, claim, now).await
     }
 
@@ -248,7 +249,8 @@ impl<L: Log> Service<L> {
 
     /// A look that ends where this node turns out to be cut off: what it waits for may take longer.
     async fn look_in_touch(&self, caller: &Caller, claim: &Draft) -> Result<Look, Refusal> {
-        let mut look = pin!(self.look(caller, claim));
+        let mut passed = Passed::default();
+        let mut look = pin!(self.look(caller, claim, &mut passed));
         loop {
             match tokio::time::timeout(Duration::from_millis(limits::STREAM_JUDGED_MS), look.as_mut()).await {
                 Ok(looked) => return looked,

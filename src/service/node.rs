@@ -110,6 +110,10 @@ impl Target {
     }
 }
 
+/// The barrier that a call has passed, if it has: when, and where the state stood behind it. It covers all the call's reads.
+#[derive(Default)]
+pub(super) struct Passed(Option<(Time, Position)>);
+
 impl<L: Log> Service<L> {
     /// The calls over this log and the state that it makes, whose sealed fields these keys open. A tenant's flood is slowed to
     /// `flood_per_s` calls a second while another tenant calls.
@@ -209,8 +213,12 @@ impl<L: Log> Service<L> {
 
     /// Waits until the local state is linearizable, and until no deadline of this record lies between the applied time
     /// and now: reads are decided at applied time. Answers now.
-    pub(super) async fn settle(&self, record: &RecordRef) -> Result<Time, Refusal> {
-        let now = self.log.barrier().await?;
+    pub(super) async fn settle(&self, record: &RecordRef, passed: &mut Passed) -> Result<Time, Refusal> {
+        let now = match passed.0 {
+            // The state goes back where this node puts its directory aside.
+            Some((now, position)) if position <= self.position() => now,
+            _ => passed.0.insert((self.log.barrier().await?, self.position())).0,
+        };
         match self.next_change(record) {
             // Boxed: what happens seldom must not make the future of every call large.
             Some(due) if due <= now && !planted!(FollowerJudgesLease) => {

@@ -4,13 +4,13 @@ use super::{
     Log,
     answer::{HistoryAnswer, HistoryEvent, Record},
     cursor::{Cursor, Place},
-    node::{Service, Target, at},
+    node::{Passed, Service, Target, at},
     request::{GetRequest, HistoryRequest},
     view,
 };
 use crate::{
     auth::{Caller, Method},
-    id::{Position, RecordId},
+    id::Position,
     records::{
         history::{self, HistoryEvent as StoredEvent, history},
         state::State,
@@ -20,19 +20,21 @@ use crate::{
 };
 
 impl<L: Log> Service<L> {
-    pub(super) async fn do_get(&self, caller: &Caller, request: GetRequest) -> Result<Record, Refusal> {
-        let id = self.authorize(caller, Method::Get, request.record)?;
-        if request.with_outcome {
+    /// Reads a record from the linearizable state.
+    pub(super) async fn do_get(
+        &self,
+        caller: &Caller,
+        request: GetRequest,
+        passed: &mut Passed,
+    ) -> Result<Record, Refusal> {
+        let GetRequest { record, with_outcome } = request;
+        let id = self.authorize(caller, Method::Get, record)?;
+        if with_outcome {
             caller.permit(Method::GetOutcome)?;
         }
-        self.fetch(caller, id, request.with_outcome).await
-    }
-
-    /// Reads a record from the linearizable state.
-    pub(super) async fn fetch(&self, caller: &Caller, id: RecordId, with_outcome: bool) -> Result<Record, Refusal> {
         let not_found = |index| at(index, Refusal::new(Code::NotFound, "nothing is recorded under this identity"));
         let Some(target) = self.known_target(id).await? else { return Err(not_found(self.position())) };
-        self.settle(&target.record).await?;
+        self.settle(&target.record, passed).await?;
         self.judge(caller, Some(&target.record.tenant))?;
         let _turn = if with_outcome { self.turn_to_read(&target.record).await } else { None };
         let (globals, head, body) = {
@@ -54,7 +56,7 @@ impl<L: Log> Service<L> {
         let Some(target) = self.known_target(id).await? else {
             return Ok(HistoryAnswer { events: Vec::new(), cursor: None, index: self.position() });
         };
-        self.settle(&target.record).await?;
+        self.settle(&target.record, &mut Passed::default()).await?;
         self.judge(caller, Some(&target.record.tenant))?;
         let filter = target.record.record.0.to_vec();
         let skip = match &request.cursor {

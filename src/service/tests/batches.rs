@@ -48,3 +48,24 @@ async fn without_a_quorum_a_batch_waits_once_and_a_slow_one_goes_on() {
     *running.log.barrier.lock() = None;
     assert_eq!(running.batch([get(), release(fence), claim()]).await, ["found", "changed", "new"]);
 }
+
+#[tokio::test]
+async fn items_that_change_nothing_share_a_barrier_and_take_no_entry() {
+    let running = Running::start().await;
+    running.own().await;
+    let items = (0..100).flat_map(|_| [claim(), get()]);
+    assert_eq!(running.batch(items).await, ["taken", "found"].repeat(100));
+    assert_eq!(running.spent(), (1, 0));
+
+    *running.log.barrier.lock() = Some(Code::Unavailable);
+    assert_eq!(running.batch([claim(), get(), claim()]).await, ["unavailable"; 3], "one that failed covers nothing");
+}
+
+#[tokio::test]
+async fn an_item_sees_those_before_it_whatever_the_state_said_before_them() {
+    let running = Running::start().await;
+    let fence = running.own().await;
+    let items = [claim(), release(fence), claim(), claim(), get(), claim()];
+    assert_eq!(running.batch(items).await, ["taken", "changed", "new", "taken", "found", "taken"]);
+    assert_eq!(running.spent(), (2, 1), "a barrier before the proposal, and one behind it");
+}
