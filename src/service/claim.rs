@@ -233,7 +233,8 @@ impl<L: Log> Service<L> {
         claim: &Draft,
         waiter: Option<&Waiter>,
     ) -> Result<Option<Decided>, Refusal> {
-        if let Look::Answer(decided) = self.look_in_touch(caller, claim).await? {
+        let is_new = waiter.is_none() && self.seems_new(claim);
+        if !is_new && let Look::Answer(decided) = self.look_in_touch(caller, claim).await? {
             return Ok(Some(decided));
         }
         // The first look of a claim that need not wait costs no place in the table.

@@ -296,6 +296,13 @@ async fn a_wait_goes_on_through_a_time_without_a_leader() {
     assert!(running.is_idle());
 }
 
+#[tokio::test]
+async fn a_new_claim_takes_no_barrier_for_being_ready_to_wait() {
+    let running = Running::start().await;
+    assert!(is_new(&running.claim(30_000).await));
+    assert_eq!(running.spent(), (0, 1));
+}
+
 // On one thread: whoever is counted as waiting has been through its second look, or is at its barrier.
 #[tokio::test]
 async fn an_outcome_takes_no_barrier_for_whoever_waited_for_it_and_for_nobody_else() {
