@@ -337,8 +337,14 @@ pub const KEYS_TOLD_POLL_MS: u64 = 50;
 pub const PEER_MARKS_MS: u64 = 500;
 /// Between two tries to reach the leader, ms.
 pub const FORWARD_PAUSE_MS: u64 = 20;
-/// Messages with forwarded commands that may be unanswered at once.
-pub const FORWARDS_IN_FLIGHT_MAX: usize = 16;
+/// Places of messages with forwarded commands that are not answered yet. A message is of one tenant: so many can call at once.
+pub const FORWARDS_IN_FLIGHT_MAX: usize = 256;
+/// Such a message takes a place for so many bytes, up to those of an entry.
+pub const FORWARD_PLACE_BYTES: usize = 16 << 10;
+/// How long commands are gathered behind such messages at most, ms: those may be with a leader that is gone.
+pub const FORWARD_GATHERED_MS: u64 = 5;
+/// Such messages of a tenant that is alone. Should the leader fall silent, nobody knows what became of them.
+pub const FORWARDS_OF_TENANT_MAX: usize = 16;
 /// Largest file of a promise, bytes: as many members as there can be, with the longest addresses.
 pub const PROMISE_BYTES_MAX: usize = 64 << 10;
 /// Longest address of a node, bytes.

@@ -26,8 +26,9 @@ use std::{
 use bytes::Bytes;
 use openraft::{errors::ClientWriteError, raft::ClientWriteResult};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::watch,
     task::yield_now,
+    time::{sleep, timeout},
 };
 
 use fair::{Bounds, Shares};
@@ -165,7 +166,7 @@ pub(super) struct Proposer {
     lines: Lines,
     window: Arc<Window>,
     /// For what is sent to another leader.
-    forwards: Arc<Semaphore>,
+    forwards: Arc<Window>,
     propose_timeout: Duration,
     metrics: Arc<Metrics>,
     /// Becomes true when nothing more is to be queued.
@@ -181,7 +182,7 @@ impl Proposer {
         room: Arc<Room>,
     ) -> (Self, Queue) {
         let (queue, lines) = queue::queue(Bounds::NODE);
-        let forwards = Arc::new(Semaphore::new(limits::FORWARDS_IN_FLIGHT_MAX));
+        let forwards = Window::new(limits::FORWARDS_IN_FLIGHT_MAX, limits::FORWARD_PLACE_BYTES);
         let (raft, leadership) = (forward.raft.clone(), Arc::clone(&forward.leadership));
         let proposer = Self {
             raft,
@@ -189,7 +190,7 @@ impl Proposer {
             leadership,
             forward,
             lines,
-            window: Arc::default(),
+            window: Window::new(limits::PROPOSALS_IN_FLIGHT_MAX, limits::ENTRY_BYTES_MAX),
             forwards,
             propose_timeout,
             metrics: Arc::clone(metrics),
@@ -201,29 +202,30 @@ impl Proposer {
     /// Proposes until it is told to stop; then what is queued still, and waits until all of it is applied.
     pub async fn run(mut self) {
         while self.has_more().await {
-            let leads = self.leadership.role().leading.is_some();
-            let forward = if leads {
+            let leads = self.leads();
+            if leads {
                 self.window.has_room().await;
-                self.gather().await;
+                self.gather(&self.window).await;
                 // Back pressure stands here, in front of the log: nothing may slow applying.
                 wait_for_memory(&self.room).await;
-                None
             } else {
-                Some(self.place_to_send().await)
-            };
-            if leads != self.leadership.role().leading.is_some() {
+                self.gather_to_send().await;
+            }
+            if leads != self.leads() {
                 continue;
             }
-            let batch = self.collect(!leads);
-            match forward {
-                _ if batch.is_empty() => {}
-                None => self.propose(batch).await,
-                Some(place) => self.send(batch, place),
+            match self.collect(!leads) {
+                batch if batch.is_empty() => {}
+                batch if leads => self.propose(batch).await,
+                batch => self.send(batch).await,
             }
         }
         self.window.is_empty().await;
-        let _ =
-            self.forwards.acquire_many(u32::try_from(limits::FORWARDS_IN_FLIGHT_MAX).expect("a small number")).await;
+        self.forwards.is_empty().await;
+    }
+
+    fn leads(&self) -> bool {
+        self.leadership.role().leading.is_some()
     }
 
     /// Waits until there is something to propose. False once there never will be.
@@ -243,22 +245,40 @@ impl Proposer {
     }
 
     /// Waits for as long as the next entry would be small beside those in flight ([`Lines::is_worth_a_batch`]), and for no clock.
-    async fn gather(&self) {
+    async fn gather(&self, window: &Window) {
         let mut roles = self.leadership.roles();
         loop {
             // A task that is woken runs next, before the others that were about to queue their commands. It lets them.
             if self.lines.commands() < limits::ENTRY_COMMANDS_FEW {
                 yield_now().await;
             }
-            if self.window.is_unused() || self.lines.is_worth_a_batch() {
+            if window.is_unused() || self.lines.is_worth_a_batch() {
                 return;
             }
             tokio::select! {
                 biased;
                 // What is in flight may stay there for long now, and what waits is for another node.
                 _ = roles.changed() => return,
-                () = self.window.freed() => {}
+                () = window.freed() => {}
                 () = self.lines.came() => {}
+            }
+        }
+    }
+
+    /// The same for the next message to the leader, for a moment at most; and until there is a place for it.
+    async fn gather_to_send(&self) {
+        let moment = Duration::from_millis(limits::FORWARD_GATHERED_MS);
+        self.forwards.has_room().await;
+        // Gathering yields, and hundreds of tenants may each have a message that is ready to go.
+        if self.forwards.is_unused() || !self.lines.is_worth_a_batch() {
+            let _ = timeout(moment, self.gather(&self.forwards)).await;
+        }
+        while self.lines.is_held_back() && !self.leads() {
+            tokio::select! {
+                biased;
+                () = self.forwards.freed() => {}
+                () = self.lines.came() => {}
+                () = sleep(moment) => {}
             }
         }
     }
@@ -276,8 +296,8 @@ impl Proposer {
     }
 
     async fn propose(&self, batch: Batch) {
-        if self.leadership.role().leading.is_none() {
-            return self.send_instead(batch).await;
+        if !self.leads() {
+            return self.send(batch).await;
         }
         let batch = match self.room.refusal() {
             Some(refusal) => batch.without(|command| self.room.refuses(command), &refusal),
@@ -291,7 +311,7 @@ impl Proposer {
         }
         let (leader, time) = match self.leadership.stamp(&self.raft).await {
             Ok(stamp) => stamp,
-            Err(_) if self.leadership.role().leading.is_none() => return self.send_instead(batch).await,
+            Err(_) if !self.leads() => return self.send(batch).await,
             Err(refusal) => return batch.callers.refuse(&refusal),
         };
         let Batch { commands, bytes, total, callers, .. } = batch;
@@ -309,17 +329,11 @@ impl Proposer {
         }
     }
 
-    /// Sends a batch for which this node led a moment ago.
-    async fn send_instead(&self, batch: Batch) {
-        self.send(batch, self.place_to_send().await);
-    }
-
-    async fn place_to_send(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.forwards).acquire_owned().await.expect("the semaphore is never closed")
-    }
-
     /// Sends a batch to whoever leads. Its callers are told when that one has answered.
-    fn send(&self, batch: Batch, place: OwnedSemaphorePermit) {
+    async fn send(&self, batch: Batch) {
+        self.forwards.has_room().await;
+        // One huge command must not take the places of all other tenants.
+        let place = self.forwards.take(batch.total.min(limits::ENTRY_BYTES_MAX));
         let (forward, until) = (Arc::clone(&self.forward), tokio::time::Instant::now() + self.propose_timeout);
         let Batch { bytes, mut callers, orders, .. } = batch;
         let ticks = std::mem::take(&mut callers.ticks);
@@ -350,7 +364,7 @@ impl Proposer {
 async fn wait_for_memory(room: &Room) {
     let look = Duration::from_millis(limits::SPACE_LOOK_MS);
     while room.refusal().is_none() {
-        if tokio::time::timeout(look, room.records.room()).await.is_ok() {
+        if timeout(look, room.records.room()).await.is_ok() {
             return;
         }
     }

@@ -35,7 +35,7 @@ pub(super) struct Bounds {
     pub flying_commands: usize,
     /// Bytes in flight.
     pub flying_bytes: usize,
-    /// Batches in flight.
+    /// Batches that one line has in flight.
     pub flying_batches: usize,
 }
 
@@ -48,7 +48,7 @@ impl Bounds {
         enough_bytes: limits::ENTRY_BYTES_ENOUGH,
         flying_commands: limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_COMMANDS_MAX,
         flying_bytes: limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_BYTES_MAX,
-        flying_batches: limits::FORWARDS_IN_FLIGHT_MAX,
+        flying_batches: limits::FORWARDS_OF_TENANT_MAX,
     };
 }
 
@@ -159,6 +159,12 @@ impl<T> Fair<T> {
     /// The same as far as the line goes that was joined last, without a look at all others.
     pub fn last_is_worth_a_batch(&self) -> bool {
         self.lines.get(self.last).is_some_and(|line| self.is_worth(line))
+    }
+
+    /// Whether something waits, and only in lines that have all their batches in flight.
+    pub fn is_held_back(&self) -> bool {
+        let has_all = |at: &usize| self.lines[*at].flying.batches.load(Ordering::Relaxed) >= self.bounds.flying_batches;
+        !self.turns.is_empty() && self.turns.iter().all(has_all)
     }
 
     fn is_worth(&self, line: &Line<T>) -> bool {

@@ -178,6 +178,11 @@ impl Lines {
         !waiting.ticks.is_empty() || waiting.fair.is_worth_a_batch()
     }
 
+    /// As [`Fair::is_held_back`].
+    pub fn is_held_back(&self) -> bool {
+        self.0.waiting.lock().fair.is_held_back()
+    }
+
     /// Hands the commands of the next batch to `add`, which must not wait, and answers all ticks. What was withdrawn is left out.
     pub fn take(&self, most: Batch, mut add: impl FnMut(Queued)) -> (Shares, Vec<Tick>) {
         let mut waiting = self.0.waiting.lock();

@@ -1,4 +1,4 @@
-//! How much may be proposed and not applied yet. Whoever comes next waits for the bytes in front, not for entries: so a command that
+//! How much may be in flight, to the log or to the leader. Whoever comes next waits for the bytes in front, not for entries: so a command that
 //! is larger than an entry should be takes the places of several, also more than are free. Nothing follows it before they are.
 
 use std::sync::{
@@ -8,11 +8,10 @@ use std::sync::{
 
 use tokio::sync::Notify;
 
-use crate::limits;
-
 /// The places of entries in flight. One task alone waits for them and takes them.
-#[derive(Default)]
 pub(super) struct Window {
+    places: usize,
+    place_bytes: usize,
     taken: AtomicUsize,
     freed: Notify,
 }
@@ -24,9 +23,14 @@ pub(super) struct Places {
 }
 
 impl Window {
+    /// So many places, each for so many bytes.
+    pub fn new(places: usize, place_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { places, place_bytes, taken: AtomicUsize::new(0), freed: Notify::new() })
+    }
+
     /// Returns when a place is free.
     pub async fn has_room(&self) {
-        self.has_fewer_than(limits::PROPOSALS_IN_FLIGHT_MAX).await;
+        self.has_fewer_than(self.places).await;
     }
 
     /// Returns when nothing is in flight.
@@ -46,7 +50,7 @@ impl Window {
 
     /// Takes the places of an entry with so many bytes of commands.
     pub fn take(self: &Arc<Self>, bytes: usize) -> Places {
-        let count = bytes.div_ceil(limits::ENTRY_BYTES_MAX).max(1);
+        let count = bytes.div_ceil(self.place_bytes).max(1);
         self.taken.fetch_add(count, Ordering::AcqRel);
         Places { window: Arc::clone(self), count }
     }
@@ -73,11 +77,11 @@ mod tests {
 
     #[test]
     fn a_large_entry_behind_a_small_one_keeps_all_its_places() {
-        let window = Arc::new(Window::default());
+        let window = Window::new(4, 100);
         let has_room = || window.has_room().now_or_never().is_some();
         let small = window.take(0);
         assert!(has_room() && window.is_empty().now_or_never().is_none());
-        let large = window.take(limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_BYTES_MAX);
+        let large = window.take(400);
         drop(small);
         assert!(!has_room(), "the place of the small one would let a second large one in");
         drop(large);

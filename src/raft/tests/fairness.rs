@@ -15,7 +15,7 @@ const IN_FLIGHT: u64 = (limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_COMMANDS
 const _: () = assert!(CALLS * AT_ONCE as usize > limits::PROPOSE_QUEUE_MAX / 2 + IN_FLIGHT as usize);
 
 /// A claim of another tenant.
-fn elsewhere(name: &str, key: u64) -> Arc<Command> {
+pub(super) fn elsewhere(name: &str, key: u64) -> Arc<Command> {
     let Command::Claim(claim) = &*claim(key) else { panic!("a claim") };
     let record = RecordRef { tenant: Tenant::parse(name).unwrap(), ..claim.record.clone() };
     Arc::new(Command::Claim(Box::new(Claim { record, ..(**claim).clone() })))
