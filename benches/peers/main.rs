@@ -1,7 +1,7 @@
 //! Semel beside etcd, PostgreSQL and Redis: the same cycle, from the same generator, in turns.
 //!
 //! `benches/peers/run [SECONDS] [rounds=N] [at=1,16,64,256,1024] [of=NAME,...] [sessions=N] [dir=DIR] [bin=SEMEL] [against=SEMEL]
-//! [svg=DIR]`
+//! [tenants=N] [follower] [svg=DIR]`
 //!
 //! A cycle is two durable writes: a claim of a random key and its completion with an outcome of 300 B. All servers run all
 //! the while; at each number of callers each is driven in turn, round by round, so that the machine's moods hit all of them.
@@ -28,7 +28,7 @@ use drive::{Seen, drive};
 use etcd::Etcd;
 use postgres::Postgres;
 use redis::Redis;
-use semel::Semel;
+use semel::{Semel, Spread};
 use table::Table;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -62,6 +62,7 @@ struct Asked {
     /// What is measured, by name.
     names: Vec<String>,
     sessions: usize,
+    spread: Spread,
     dir: Option<PathBuf>,
     bin: PathBuf,
     against: Option<PathBuf>,
@@ -94,6 +95,7 @@ impl Asked {
             ),
             names: all,
             sessions: named("sessions=").map_or(1, number),
+            spread: Spread { tenants: named("tenants=").map_or(1, number), at_follower: named("follower").is_some() },
             dir: named("dir=").map(PathBuf::from),
             bin: semel::build(named("bin=")),
             against,
@@ -119,10 +121,10 @@ impl Server {
         let (kind, nodes) = name.rsplit_once('-').expect("a name tells how many nodes");
         let nodes = nodes.parse().expect("a number");
         match kind {
-            "semel" => Self::Semel(Semel::start(&asked.bin, &dir.join(name), nodes).await),
+            "semel" => Self::Semel(Semel::start(&asked.bin, &dir.join(name), nodes, asked.spread).await),
             "before-semel" => {
                 let bin = asked.against.as_deref().expect("it is named");
-                Self::Semel(Semel::start(bin, &dir.join(name), nodes).await)
+                Self::Semel(Semel::start(bin, &dir.join(name), nodes, asked.spread).await)
             }
             "etcd" => Self::Etcd(Etcd::start(&dir.join(name), nodes).await),
             "postgres" => Self::Postgres(Postgres::start(dir, nodes == 2).await),

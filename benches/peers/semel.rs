@@ -37,19 +37,40 @@ struct Node {
     admin: u16,
 }
 
+/// Who calls, and where.
+#[derive(Clone, Copy)]
+pub struct Spread {
+    /// Over so many tenants the callers are spread.
+    pub tenants: usize,
+    /// Whether those without the client library call a node that doesn't lead, where there is one.
+    pub at_follower: bool,
+}
+
+impl Spread {
+    /// The token of this caller's tenant.
+    fn token(self, caller: usize) -> String {
+        format!("{TOKEN}-{}", caller % self.tenants)
+    }
+}
+
 /// One node or several.
 pub struct Semel {
     nodes: Vec<Node>,
+    spread: Spread,
 }
 
 impl Semel {
-    pub async fn start(bin: &Path, dir: &Path, count: usize) -> Self {
+    pub async fn start(bin: &Path, dir: &Path, count: usize, spread: Spread) -> Self {
         std::fs::create_dir_all(dir).expect("the directory can be written");
         let tokens = dir.join("tokens.toml");
-        let text = format!(
-            "[[token]]\ntoken = \"{TOKEN}\"\ntenant = \"bench\"\noperations = [\"*\"]\n\
-             permissions = [\"claim\", \"read_outcomes\"]\n\n[[token]]\ntoken = \"{OPERATOR}\"\npermissions = [\"cluster\"]\n"
-        );
+        let mut text = format!("[[token]]\ntoken = \"{OPERATOR}\"\npermissions = [\"cluster\"]\n");
+        text.extend((0..spread.tenants).map(|n| {
+            format!(
+                "[[token]]\ntoken = \"{}\"\ntenant = \"bench{n}\"\noperations = [\"*\"]\n\
+                 permissions = [\"claim\", \"read_outcomes\"]\n",
+                spread.token(n)
+            )
+        }));
         std::fs::write(&tokens, text).expect("the directory can be written");
         let mut init = Command::new(bin);
         init.args(["cluster", "init"]).env("SEMEL_TOKEN", OPERATOR);
@@ -78,7 +99,7 @@ impl Semel {
         init.arg("--admin-endpoint").arg(format!("http://127.0.0.1:{}", nodes[0].admin));
         let done = init.output().expect("the command line runs");
         assert!(done.status.success(), "init: {}", String::from_utf8_lossy(&done.stderr));
-        let semel = Self { nodes };
+        let semel = Self { nodes, spread };
         semel.leader().await;
         semel
     }
@@ -109,40 +130,46 @@ impl Semel {
         panic!("no node of Semel leads");
     }
 
+    /// The port at which callers without the client library call.
+    async fn port(&self) -> u16 {
+        let leader = self.leader().await;
+        let follower = self.nodes.iter().map(|node| node.client).find(|port| *port != leader);
+        follower.filter(|_| self.spread.at_follower).unwrap_or(leader)
+    }
+
     /// Callers that share sessions of the client library.
     pub async fn sessions(&self, callers: usize, sessions: usize) -> Vec<SessionCaller> {
         let endpoints: Vec<String> =
             self.nodes.iter().map(|node| format!("http://127.0.0.1:{}", node.client)).collect();
         let mut clients = Vec::new();
-        for _ in 0..sessions {
-            let client = Client::builder().endpoints(endpoints.clone()).token(TOKEN).connect().await;
+        for n in 0..sessions {
+            let client = Client::builder().endpoints(endpoints.clone()).token(self.spread.token(n)).connect().await;
             clients.push(client.expect("the node takes calls"));
         }
         (0..callers).map(|n| SessionCaller(clients[n % clients.len()].clone())).collect()
     }
 
-    /// Callers of plain gRPC at the leader, a call for each write.
+    /// Callers of plain gRPC, a call for each write.
     pub async fn plain(&self, callers: usize) -> Vec<PlainCaller> {
-        let port = self.leader().await;
+        let port = self.port().await;
         let channel = || {
             let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("it is an address");
             endpoint.tcp_nodelay(true).connect_lazy()
         };
         let channels: Vec<Channel> = (0..callers.div_ceil(CALLERS_A_CONNECTION)).map(|_| channel()).collect();
-        let token: MetadataValue<Ascii> = format!("Bearer {TOKEN}").parse().expect("it is a header's value");
         let caller = |n: usize| PlainCaller {
             stub: RecordsClient::new(channels[n % channels.len()].clone()),
-            token: token.clone(),
+            token: format!("Bearer {}", self.spread.token(n)).parse().expect("it is a header's value"),
         };
         (0..callers).map(caller).collect()
     }
 
-    /// Callers of HTTP/JSON at the leader, each with a connection that it keeps.
+    /// Callers of HTTP/JSON, each with a connection that it keeps.
     pub async fn http(&self, callers: usize) -> Vec<HttpCaller> {
-        let port = self.leader().await;
+        let port = self.port().await;
         let mut all = Vec::new();
-        for _ in 0..callers {
-            all.push(HttpCaller(Wire::connect(port).await));
+        for n in 0..callers {
+            all.push(HttpCaller { wire: Wire::connect(port).await, token: self.spread.token(n) });
         }
         all
     }
@@ -257,11 +284,14 @@ fn member<'a>(json: &'a str, name: &str) -> &'a str {
     behind.split('"').next().unwrap_or_default()
 }
 
-pub struct HttpCaller(Wire);
+pub struct HttpCaller {
+    wire: Wire,
+    token: String,
+}
 
 impl HttpCaller {
     async fn post(&mut self, path: &str, body: &str) -> String {
-        let (status, answer) = http(&mut self.0, "POST", path, TOKEN, body).await;
+        let (status, answer) = http(&mut self.wire, "POST", path, &self.token, body).await;
         assert_eq!(status, 200, "{answer}");
         answer
     }
