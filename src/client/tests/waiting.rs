@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use tokio::time::{sleep, timeout};
 
 use super::fake::{Call, Reply, Running, granted, serve};
@@ -108,4 +108,19 @@ async fn a_twin_keeps_its_own_time_and_takes_over_from_one_that_leaves() {
     first.abort();
     let answer = patient.await.unwrap();
     assert_eq!((answer.answer(), answer.attempt_id.as_str()), (v1::Answer::New, "1"));
+}
+
+#[tokio::test]
+async fn a_twin_that_is_told_to_pause_leaves_its_turn_to_the_next() {
+    let server = owned_for(2, |claim, before| match before {
+        0 => {
+            Reply::Claim(0, v1::ClaimAnswer { retry_after_ms: Some(LONG_MS), ..told(claim, v1::Answer::InProgress, 1) })
+        }
+        _ => Reply::Claim(0, told(claim, v1::Answer::Completed, 2)),
+    });
+    let server = server.await;
+    let client = server.client().await;
+    let twins = (0..2).map(|n| Box::pin(client.claim(claim("k", n, LONG_MS))));
+    let (answer, ..) = timeout(PATIENCE, select_all(twins)).await.expect("one of them doesn't pause");
+    assert_eq!(answer.unwrap().answer(), v1::Answer::Completed);
 }

@@ -103,3 +103,18 @@ impl Overlay {
         Stretch::of(iter::empty(), stored, limits::DEADLINES_READ_AHEAD)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{KeyedHash, Tenant};
+
+    /// Else one look would step over all removed leases that lie ahead, in search of an entry that is not due anyway.
+    #[test]
+    fn nothing_is_read_behind_a_place_that_is_not_due_yet() {
+        let hash = KeyedHash([0; 16]);
+        let record = RecordRef { tenant: Tenant::parse("acme").unwrap(), operation: hash, record: hash };
+        let frontier = Frontier { unread: Unread::Behind((Time(10), record)), ..Frontier::at(Time(0)) };
+        assert!(frontier.unread_by(Time(9)).is_none() && frontier.unread_by(Time(10)).is_some());
+    }
+}
