@@ -12,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::{EnvFilter, Registry, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
 use crate::{
+    allocator,
     config::{Config, ConfigError, Exposure, Overrides, Purpose, Source},
     limits,
     node::{Node, NodeError},
@@ -165,7 +166,8 @@ pub(super) enum AtHangup {
 
 /// Runs a node until SIGTERM or Ctrl-C: then it takes no more, answers what is in flight, and closes its files.
 pub(super) fn run(config: Config, at_hangup: AtHangup, started: impl FnOnce(&Config, &Node)) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("the runtime")?;
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = allocator::with_spares(&mut runtime).enable_all().build().context("the runtime")?;
     let ended = runtime.block_on(async {
         // Listened to before the start: a signal during it ends the node too.
         let mut terminate = signal(SignalKind::terminate()).context("SIGTERM")?;
