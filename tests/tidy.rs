@@ -22,7 +22,7 @@ const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("records", &["id", "limits", "refusal"]),
     ("allocator", &["limits"]),
     ("clock", &["id"]),
-    ("entropy", &[]),
+    ("entropy", &["id"]),
     ("disk", &["limits", "fatal", "work"]),
     ("fatal", &[]),
     ("net", &["id", "limits"]),

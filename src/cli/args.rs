@@ -291,14 +291,6 @@ pub(super) fn uuid(text: &str) -> Result<Uuid, String> {
     Uuid::parse_hyphenated(text).ok_or_else(|| "write a UUID: 8-4-4-4-12 hex digits".to_owned())
 }
 
-/// A fresh random UUID (version 4): what makes a repeated request the same one.
-pub(super) fn fresh_uuid() -> Uuid {
-    let mut bytes: [u8; 16] = crate::entropy::bytes();
-    bytes[6] = bytes[6] & 0x0f | 0x40;
-    bytes[8] = bytes[8] & 0x3f | 0x80;
-    Uuid(bytes)
-}
-
 /// Who acts, where nobody says: the user of this machine.
 pub(super) fn local_actor() -> String {
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_default();

@@ -14,14 +14,14 @@ use clap::Args;
 use tokio::task::JoinSet;
 
 use super::{
-    args::{Connection, duration_ms, fresh_uuid},
+    args::{Connection, duration_ms},
     call::secret,
     failure::Failure,
     proxy::file,
 };
 use crate::{
     client::{Client, Error},
-    limits,
+    entropy, limits,
     proto::v1::{self, Answer},
 };
 
@@ -153,7 +153,7 @@ impl Bench {
 
 /// One intent from its claim to its outcome; what the two calls took, µs.
 async fn cycle(client: &Client, bench: &Bench) -> Result<[u32; 2], Error> {
-    let (operation, key) = (bench.operation.clone(), fresh_uuid().hyphenated());
+    let (operation, key) = (bench.operation.clone(), entropy::uuid().hyphenated());
     let record = v1::RecordId { operation, key, ..v1::RecordId::default() };
     let digest = Bytes::from_static(&[7; DIGEST_BYTES]);
     let claim = v1::ClaimRequest {

@@ -5,14 +5,13 @@ use clap::{ArgGroup, Args};
 use crate::{
     backup::manifest::time_text,
     clock::{Clock, SystemClock},
+    entropy,
     json::Json,
     limits::CHECK_AGAIN_MS,
 };
 
 use super::{
-    args::{
-        Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, fresh_uuid, local_actor, read_input,
-    },
+    args::{Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, local_actor, read_input},
     call::Node,
     failure::Failure,
     records::{ask, print},
@@ -107,7 +106,7 @@ impl Resolve {
         members.text("actor", &self.actor.clone().unwrap_or_else(local_actor));
         members.text("evidence", &self.evidence);
         // Asked again after a break, it gets the first answer.
-        members.text("request_id", &fresh_uuid().hyphenated());
+        members.text("request_id", &entropy::uuid().hyphenated());
         Ok(members.json())
     }
 

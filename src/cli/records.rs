@@ -3,14 +3,15 @@
 use clap::Args;
 
 use crate::{
+    entropy,
     id::Uuid,
     json::{Json, Number},
 };
 
 use super::{
     args::{
-        Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, duration_s, fresh_uuid, pair,
-        read_input, read_json, uuid,
+        Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, duration_s, pair, read_input, read_json,
+        uuid,
     },
     call::{Answer, Node},
     failure::Failure,
@@ -120,7 +121,7 @@ impl Claim {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        let body = self.body(self.attempt.unwrap_or_else(fresh_uuid))?;
+        let body = self.body(self.attempt.unwrap_or_else(entropy::uuid))?;
         let answer = Node::of(&self.connection)?.post("/v1/claim", &body, self.wait.unwrap_or(0))?;
         print(&self.connection, &answer);
         let member = |name| show::member(&answer.json, name);

@@ -3,11 +3,11 @@
 use clap::{Args, Subcommand};
 
 use super::{
-    args::{AdminConnection, Members, fresh_uuid, uuid},
+    args::{AdminConnection, Members, uuid},
     failure::Failure,
     keys::operate,
 };
-use crate::id::Uuid;
+use crate::{entropy, id::Uuid};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TenantCommand {
@@ -74,7 +74,7 @@ impl Shred {
         members.text("tenant", &tenant);
         members.text("confirm", &confirm);
         members.text("reason", &reason);
-        members.text("request_id", &request_id.unwrap_or_else(fresh_uuid).hyphenated());
+        members.text("request_id", &request_id.unwrap_or_else(entropy::uuid).hyphenated());
         members.flag("older_copies_stay", older_copies_stay);
         operate(&connection.connection(), "/v1/admin/tenant/shred", &members.json())
     }

@@ -139,15 +139,6 @@ fn durations_have_a_unit() {
 }
 
 #[test]
-fn a_fresh_attempt_is_a_uuid_of_version_4() {
-    let (one, other) = (fresh_uuid(), fresh_uuid());
-    assert_ne!(one, other);
-    let text = one.hyphenated();
-    assert_eq!(&text[14..15], "4");
-    assert!(matches!(&text[19..20], "8" | "9" | "a" | "b"), "{text}");
-}
-
-#[test]
 fn a_claim_sends_exactly_what_it_was_told() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("r.json");

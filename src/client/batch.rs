@@ -8,8 +8,9 @@ use std::sync::{
 
 use tonic::{Response, Status};
 
-use super::{Client, draw, error::Error, leader::Node, retry::Kind};
+use super::{Client, error::Error, leader::Node, retry::Kind};
 use crate::{
+    entropy,
     proto::v1::{self, item::Command, item_answer::Answer},
     refusal::Effect,
 };
@@ -25,7 +26,7 @@ impl Client {
                 self.link.options.name(super::link::record_of(command));
             }
             if let Some(Command::Claim(claim)) = &mut item.command {
-                claim.attempt_id.get_or_insert_with(|| draw::uuid().hyphenated());
+                claim.attempt_id.get_or_insert_with(|| entropy::uuid().hyphenated());
             }
         }
         let tries: Arc<Tries> = Arc::default();

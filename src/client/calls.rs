@@ -6,13 +6,16 @@
 use std::sync::Arc;
 
 use super::{
-    Client, draw,
+    Client,
     error::Error,
     leader::Node,
     reading::{Listing, Watch},
     retry::Kind,
 };
-use crate::proto::v1::{self, item::Command, item_answer::Answer};
+use crate::{
+    entropy,
+    proto::v1::{self, item::Command, item_answer::Answer},
+};
 
 macro_rules! owner_calls {
     ($($(#[$doc:meta])* $name:ident $Command:ident $Request:ident;)*) => {
@@ -51,7 +54,7 @@ impl Client {
     /// # Errors
     /// The refusals of the contract; else the claim may have been granted.
     pub async fn claim(&self, mut request: v1::ClaimRequest) -> Result<v1::ClaimAnswer, Error> {
-        request.attempt_id.get_or_insert_with(|| draw::uuid().hyphenated());
+        request.attempt_id.get_or_insert_with(|| entropy::uuid().hyphenated());
         self.link.claim(request).await
     }
 
@@ -84,7 +87,7 @@ impl Client {
     /// `not_found`, `wrong_state`, `version_changed`, `owner_may_act`.
     pub async fn resolve(&self, mut request: v1::ResolveRequest) -> Result<v1::OwnerAnswer, Error> {
         self.link.options.name(&mut request.record);
-        request.request_id.get_or_insert_with(|| draw::uuid().hyphenated());
+        request.request_id.get_or_insert_with(|| entropy::uuid().hyphenated());
         let resolve = |node: Arc<Node>, request| async move { node.calls().resolve(request).await };
         self.link.call(Kind::Owner, request, resolve).await
     }

@@ -52,7 +52,6 @@ mod claim;
 mod cluster;
 mod connector;
 mod done;
-mod draw;
 mod error;
 mod leader;
 mod lease;

@@ -12,12 +12,11 @@ use super::{
     abandoned::{Abandoned, Drops},
     claim::{Claim, Starts},
     done::{Done, Found, Indeterminate, Said},
-    draw,
     error::Error,
     link::{Link, ms},
     outcome::{Outcome, Verdict},
 };
-use crate::{fingerprint::Fingerprint, limits, proto::v1};
+use crate::{entropy, fingerprint::Fingerprint, limits, proto::v1};
 
 /// An operation that is to happen once, from [`Client::operation`](super::Client::operation).
 ///
@@ -151,7 +150,7 @@ impl Operation {
     /// # Errors
     /// The claim may then have been granted or not; if it was, it is given back in the background.
     pub async fn claim(mut self) -> Result<Found, Error> {
-        self.request.attempt_id = Some(draw::uuid().hyphenated());
+        self.request.attempt_id = Some(entropy::uuid().hyphenated());
         self.request.wait_ms = Some(ms(self.wait)).filter(|wait_ms| *wait_ms > 0);
         let mut unanswered = Unanswered { drops: &self.drops, request: Some(self.request.clone()) };
         let sent_at = Instant::now();

@@ -14,14 +14,13 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     Client,
     claim::Checkpoint,
-    draw,
     error::Error,
     link::ms,
     outcome::{Outcome, statement, system_time},
     reading::Watch,
 };
 use crate::{
-    limits,
+    entropy, limits,
     proto::v1::{self, State},
     refusal::Code,
 };
@@ -418,7 +417,7 @@ impl Reconciler {
             version: Some(taken.version),
             actor: Some(self.actor.clone()),
             evidence,
-            request_id: Some(draw::uuid().hyphenated()),
+            request_id: Some(entropy::uuid().hyphenated()),
             ..v1::ResolveRequest::default()
         };
         let settled = match finding {

@@ -9,8 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::draw;
-use crate::limits;
+use crate::{entropy, limits};
 
 /// What a command is about: owners' reports may use the reserve of the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +68,7 @@ impl Backoff {
             limits::CLIENT_BACKOFF_MS.saturating_mul(1 << self.tries.min(16)).min(limits::CLIENT_BACKOFF_MS_MAX);
         self.tries = self.tries.saturating_add(1);
         // At least 1: "up to" alone could draw 0 many times over, a busy loop against a server that is down.
-        Duration::from_millis(retry_after_ms.unwrap_or(0).saturating_add(1 + draw::up_to(bound)))
+        Duration::from_millis(retry_after_ms.unwrap_or(0).saturating_add(1 + entropy::up_to(bound)))
     }
 
     /// Things went well: the next pause is a first one.

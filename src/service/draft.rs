@@ -1,13 +1,10 @@
 //! A claim before it is sealed. One that changes nothing never reaches the log, and is spared three or four
 //! encryptions.
 
-use super::{
-    names::Names,
-    node::{Target, fresh_uuid},
-    request::ClaimRequest,
-};
+use super::{names::Names, node::Target, request::ClaimRequest};
 use crate::{
     auth::Caller,
+    entropy,
     id::{Time, Uuid},
     records::{
         Decision, codec,
@@ -35,7 +32,7 @@ impl Draft {
                 keyed: request.fingerprints.iter().map(|one| target.names.fingerprint(one)).collect(),
                 sealed: Sealed::plain(codec::encode(&shown)),
             },
-            attempt_id: request.attempt_id.unwrap_or_else(fresh_uuid),
+            attempt_id: request.attempt_id.unwrap_or_else(entropy::uuid),
             lease_ms: request.lease_ms,
             staged: request.staged,
             on_lapse: request.on_lapse,

@@ -15,8 +15,7 @@ use super::{
 };
 use crate::{
     auth::{Caller, Method},
-    entropy,
-    id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time, Uuid},
+    id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time},
     limits,
     records::{
         answer::{Answer, Applied},
@@ -276,14 +275,6 @@ impl<L: Log> Service<L> {
 fn rate_limited(retry_after_ms: u64) -> Refusal {
     let detail = "more claims a second than claims_per_s of the policy; send them later";
     Refusal::new(Code::RateLimited, detail).retry_after_ms(retry_after_ms)
-}
-
-/// A UUID of version 4.
-pub(super) fn fresh_uuid() -> Uuid {
-    let mut bytes = entropy::bytes::<16>();
-    bytes[6] = (bytes[6] & 0x0f) | 0x40;
-    bytes[8] = (bytes[8] & 0x3f) | 0x80;
-    Uuid(bytes)
 }
 
 /// What a command of another kind than this call's can't answer.

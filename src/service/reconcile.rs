@@ -3,13 +3,14 @@
 use super::{
     Log,
     answer::{OwnerAnswer, Record},
-    node::{Service, Target, at, fresh_uuid, mismatch},
+    node::{Service, Target, at, mismatch},
     owner::changed,
     request::{ForgetRequest, InvestigateRequest, ResolveRequest, Verdict},
     view,
 };
 use crate::{
     auth::{Caller, Method, Scope},
+    entropy,
     id::{Fence, Position},
     records::{
         answer::Answer,
@@ -81,7 +82,7 @@ impl<L: Log> Service<L> {
             verdict,
             by: reconciler(&target, caller.actor(named)),
             evidence: target.names.text(Field::Evidence, &target.record, &evidence),
-            request_id: request.request_id.unwrap_or_else(fresh_uuid),
+            request_id: request.request_id.unwrap_or_else(entropy::uuid),
         };
         changed(self.propose_by(caller, Command::Resolve(Box::new(resolve))).await?)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::expect::Expect;
-use crate::cli::args::fresh_uuid;
+use crate::entropy;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -91,7 +91,7 @@ pub(super) struct Keys {
 
 impl Keys {
     pub fn fresh() -> Self {
-        Self { one: fresh_uuid().hyphenated(), two: fresh_uuid().hyphenated() }
+        Self { one: entropy::uuid().hyphenated(), two: entropy::uuid().hyphenated() }
     }
 
     fn put(&self, text: &str) -> String {
