@@ -16,16 +16,23 @@ use crate::{
     config::{Config, ConfigError, Exposure, Overrides, Purpose, Source},
     limits,
     node::{Node, NodeError},
+    raft,
 };
 
 use super::failure::Failure;
 
-/// What `serve` says by default.
-const SERVE_LOG: &str = "warn,semel=info,openraft=error,lsm_tree::compaction=off";
 /// Says which logs there are, before anything else does.
 const LOG_VARIABLE: &str = "SEMEL_LOG";
-/// What `dev` says by default.
-pub(super) const DEV_LOG: &str = "warn,openraft=error,lsm_tree::compaction=off";
+
+/// What `dev` and `proxy` say by default.
+pub(super) fn dev_log() -> String {
+    format!("warn,{},lsm_tree::compaction=off", raft::CORE_LOG)
+}
+
+/// What `serve` says by default.
+fn serve_log() -> String {
+    format!("{},semel=info", dev_log())
+}
 
 /// What both commands can be told.
 #[derive(Debug, Args)]
@@ -146,7 +153,7 @@ impl Serve {
             return Err(Failure::Usage(text.to_owned()));
         }
         let config = source.check(Purpose::Serve, exposure)?;
-        let filter = log(source.settings().log.as_deref().unwrap_or(SERVE_LOG));
+        let filter = log(&source.settings().log.clone().unwrap_or_else(serve_log));
         keep_memory_off_the_disk();
         open_many_files();
         let file = self.config;
@@ -243,7 +250,7 @@ impl Filter {
             return;
         };
         let named = match Source::read(file) {
-            Ok(source) => source.settings().log.clone().unwrap_or_else(|| SERVE_LOG.to_owned()),
+            Ok(source) => source.settings().log.clone().unwrap_or_else(serve_log),
             Err(error) => return tracing::error!(%error, "the log filter stays as it was"),
         };
         let in_force = handle.with_current(ToString::to_string).unwrap_or_default();
@@ -263,7 +270,7 @@ impl Filter {
 /// Logs go to stderr; SEMEL_LOG says which.
 pub(super) fn log(default: &str) -> Filter {
     let filter = EnvFilter::try_from_env(LOG_VARIABLE).or_else(|_| EnvFilter::try_new(default));
-    let (filter, handle) = reload::Layer::new(filter.unwrap_or_else(|_| EnvFilter::new(SERVE_LOG)));
+    let (filter, handle) = reload::Layer::new(filter.unwrap_or_else(|_| EnvFilter::new(serve_log())));
     let lines =
         tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
     // Somebody who embeds this may have a subscriber; theirs stays.

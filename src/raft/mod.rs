@@ -93,6 +93,10 @@ use running::Running;
 use start::Found;
 use vouch::{Unvouched, Verdict};
 
+/// Which of the core's logs are worth writing, as tracing's directives. `raft_inner` has an error for each message that meets a core
+/// which has stopped, also in order; where one has failed, the node says so itself (C4).
+pub const CORE_LOG: &str = "openraft=error,openraft::raft::raft_inner=off";
+
 /// This node's part in consensus. Clones are the same.
 #[derive(Clone)]
 pub struct Consensus {
