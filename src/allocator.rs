@@ -109,7 +109,7 @@ fn give_back_soon() {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{cell::Cell, sync::mpsc, time::Duration};
 
     use libmimalloc_sys::mi_usable_size;
     use proptest::{collection::vec, prelude::*, sample::Index};
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_keep_spares_and_threads_for_what_blocks_do_not() {
+    fn workers_keep_spares_until_they_end_and_threads_for_what_blocks_do_not() {
         let is_kept = || {
             let layout = Layout::new::<[u8; 100]>();
             // SAFETY: its size is not 0.
@@ -204,5 +204,18 @@ mod tests {
         let worker = runtime.spawn(async { tokio::time::timeout(Duration::from_secs(20), has_parked).await });
         assert!(runtime.block_on(worker).unwrap().is_ok());
         assert!(!runtime.block_on(runtime.spawn_blocking(is_kept)).unwrap());
+
+        /// Tells how many spares its thread has when that ends.
+        struct Left(mpsc::Sender<usize>);
+        impl Drop for Left {
+            fn drop(&mut self) {
+                self.0.send(spares::end().count()).unwrap();
+            }
+        }
+        thread_local!(static LEFT: Cell<Option<Left>> = const { Cell::new(None) });
+        let (tell, left) = mpsc::channel();
+        runtime.block_on(runtime.spawn(async { LEFT.set(Some(Left(tell))) })).unwrap();
+        drop(runtime);
+        assert_eq!(left.recv_timeout(Duration::from_secs(20)), Ok(0));
     }
 }
