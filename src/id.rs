@@ -418,28 +418,21 @@ impl Uuid {
         if bytes.len() != 36 || [8, 13, 18, 23].iter().any(|&i| bytes[i] != b'-') {
             return None;
         }
-        let mut digits = [0; 32];
-        let hex = bytes.iter().filter(|byte| **byte != b'-');
-        // A hyphen in another place leaves a digit too few.
-        if hex.clone().count() != digits.len() {
-            return None;
-        }
-        digits.iter_mut().zip(hex).for_each(|(digit, byte)| *digit = *byte);
-        parse_hex(&digits).map(Self)
+        parse_hex(UUID_DIGITS_AT.map(|at| [bytes[at], bytes[at + 1]]).as_flattened()).map(Self)
     }
 
     /// The 36-character form, lower case.
     pub fn hyphenated(&self) -> String {
-        let mut text = String::with_capacity(36);
-        for (n, byte) in self.0.iter().enumerate() {
-            if matches!(n, 4 | 6 | 8 | 10) {
-                text.push('-');
-            }
-            text.extend(hex_digits(*byte).map(char::from));
+        let mut text = vec![b'-'; 36];
+        for (byte, at) in self.0.iter().zip(UUID_DIGITS_AT) {
+            text[at..at + 2].copy_from_slice(&hex_digits(*byte));
         }
-        text
+        String::from_utf8(text).expect("digits and hyphens are ASCII")
     }
 }
+
+/// Where the two digits of each byte stand in the 36 characters of a UUID.
+const UUID_DIGITS_AT: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
 
 /// Two lower-case digits: ids are shown in every answer, and formatting them one byte at a time would show in a profile.
 fn hex_digits(byte: u8) -> [u8; 2] {
@@ -515,5 +508,19 @@ mod tests {
         assert_eq!(Uuid::parse_hyphenated("00112233-4455-6677-8899-AABBCCDDEEFF"), Some(lower));
         assert_eq!(lower.hyphenated(), "00112233-4455-6677-8899-aabbccddeeff");
         assert_eq!(Uuid::parse_hyphenated("001122334455-6677-8899-aabb-ccddeeff"), None);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_uuid_has_digits_and_hyphens_each_in_their_places(bytes: [u8; 16], other in "[ -~]|é") {
+            let text = Uuid(bytes).hyphenated();
+            assert_eq!((Uuid::parse_hyphenated(&text), text.replace('-', "")), (Some(Uuid(bytes)), hex(&bytes)));
+            for at in 0..=text.len() - other.len() {
+                let changed = [&text[..at], &other, &text[at + other.len()..]].concat();
+                let is_digit = other.bytes().all(|byte| byte.is_ascii_hexdigit());
+                let fits = if text[at..].starts_with('-') { other == "-" } else { is_digit };
+                assert_eq!(Uuid::parse_hyphenated(&changed).is_some(), fits, "{changed}");
+            }
+        }
     }
 }

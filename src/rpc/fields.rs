@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
+use foldhash::fast::RandomState;
 use prost::{
     Message,
     encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
@@ -10,8 +11,11 @@ use prost_types::{FileDescriptorSet, field_descriptor_proto::Type};
 
 use crate::{limits, proto::DESCRIPTOR};
 
+/// Asked for every field of a message, and filled by the schema alone: a cheap hash is enough.
+type Map<K, V> = HashMap<K, V, RandomState>;
+
 /// Of each message of the schema by its full name, which fields are messages, and of what name.
-static PARTS: LazyLock<HashMap<String, HashMap<u32, String>>> = LazyLock::new(|| {
+static PARTS: LazyLock<Map<String, Map<u32, String>>> = LazyLock::new(|| {
     let schema = FileDescriptorSet::decode(DESCRIPTOR).expect("the build has encoded it");
     let messages = schema.file.into_iter().flat_map(|file| {
         let package = file.package.unwrap_or_default();

@@ -282,7 +282,9 @@ impl<C: Calls> Session<C> {
 
     /// A frame of this answer and of all others that are ready. A credential that ended ends the session.
     fn collect(&mut self, first: Step) -> Frame {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        // An answer takes hundreds of bytes in memory: a list that grows would move each of them once more.
+        let most = (1 + self.running.len() + self.waiting.len()).min(limits::SESSION_FRAME_ITEMS_MAX);
+        let (mut items, mut bytes) = (Vec::with_capacity(most), 0);
         let mut step = Some(first);
         while let Some(done) = step {
             match done {
