@@ -449,7 +449,7 @@ impl Consensus {
         }
     }
 
-    /// Whether so many voters were heard lately, this node counted, that they could have a leader.
+    /// Whether so many voters were heard lately, this node counted, that they could have a leader; or it is too early to tell.
     pub fn hears_quorum(&self) -> bool {
         self.shared.running.load().as_ref().is_none_or(|running| running.hears_quorum())
     }

@@ -48,6 +48,8 @@ pub(super) const REACHABLE_MIN: Duration = Duration::from_millis(2 * limits::HEL
 /// Everything that runs.
 pub(super) struct Running {
     pub identity: Identity,
+    /// When it began to run.
+    pub began: tokio::time::Instant,
     pub records: Arc<Records>,
     pub queue: Queue,
     pub barrier: Barrier,
@@ -191,6 +193,7 @@ impl Running {
             room,
             keys: Arc::clone(&options.keys),
             stopping,
+            began: tokio::time::Instant::now(),
             stop,
             proposer: Mutex::new(Some(spawn("the proposer", proposer.run()))),
             tasks,

@@ -229,8 +229,12 @@ impl Running {
         }
     }
 
-    /// Whether a majority of every set of voters was heard lately, this node counted.
+    /// Whether a majority of every set of voters was heard lately, this node counted. Silence says nothing before it has lasted
+    /// that long: in a cluster that was just formed, nobody has been asked yet.
     pub fn hears_quorum(&self) -> bool {
+        if self.began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS) {
+            return true;
+        }
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();

@@ -132,13 +132,30 @@ async fn a_node_knows_whether_it_is_cut_off() {
     follower.read_barrier().await.unwrap();
     follower.shared.peers.roster.forget_all();
     assert!(follower.is_in_touch());
-    wait_long(|| cluster.live().all(|member| member.consensus().hears_quorum()).then_some(())).await;
+    let has_heard = |node: &Consensus| !has_just_begun(node) && node.hears_quorum();
+    wait_long(|| cluster.live().map(Member::consensus).all(has_heard).then_some(())).await;
     let cut = follower.status().node_id;
     cluster.members.iter().find(|member| member.id == cut).unwrap().cut.cut();
     let began = tokio::time::Instant::now();
     wait_long(|| (!follower.hears_quorum() && !follower.is_in_touch()).then_some(())).await;
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     assert!(cluster.live().filter(|member| member.id != cut).all(|member| member.consensus().hears_quorum()));
+}
+
+fn has_just_begun(node: &Consensus) -> bool {
+    node.running().unwrap().began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS)
+}
+
+/// Else claims that wait at a new cluster would be sent away before its first round of hellos.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_heard_nobody_yet_is_cut_off_only_after_a_while() {
+    let cluster = Cluster::unformed(3).await;
+    let node = cluster.node(1);
+    node.init(cluster.addresses(), init()).await.unwrap();
+    cluster.members[0].cut.cut();
+    node.shared.peers.roster.forget_all();
+    wait_long(|| (!node.hears_quorum()).then_some(())).await;
+    assert!(!has_just_begun(node));
 }
 
 /// Who is left says that nobody leads, and judges no clock that it doesn't hear of.
