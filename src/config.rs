@@ -28,6 +28,7 @@ use keys::{check_keys, offset_of, place};
 pub use protection::Tls;
 pub use requests::Requests;
 use settings::{AuthSettings, LimitSettings, RaftSettings, Settings};
+pub(crate) use settings::{dev_log, serve_log};
 
 use crate::{
     auth::{TokenText, certificate::CertifiedCaller, jwt::Rules},

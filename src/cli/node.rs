@@ -13,26 +13,15 @@ use tracing_subscriber::{EnvFilter, Registry, layer::SubscriberExt, reload, util
 
 use crate::{
     allocator,
-    config::{Config, ConfigError, Exposure, Overrides, Purpose, Source},
+    config::{Config, ConfigError, Exposure, Overrides, Purpose, Source, serve_log},
     limits,
     node::{Node, NodeError},
-    raft,
 };
 
 use super::failure::Failure;
 
 /// Says which logs there are, before anything else does.
 const LOG_VARIABLE: &str = "SEMEL_LOG";
-
-/// What `dev` and `proxy` say by default.
-pub(super) fn dev_log() -> String {
-    format!("warn,{},lsm_tree::compaction=off", raft::CORE_LOG)
-}
-
-/// What `serve` says by default.
-fn serve_log() -> String {
-    format!("{},semel=info", dev_log())
-}
 
 /// What both commands can be told.
 #[derive(Debug, Args)]
@@ -284,4 +273,15 @@ pub(super) fn log(default: &str) -> Filter {
     #[cfg(not(feature = "otel"))]
     let is_ours = registry.with(filter).with(lines).try_init().is_ok();
     Filter { handle: is_ours.then_some(handle) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whoever starts from it gets no errors that mean nothing.
+    #[test]
+    fn the_printed_example_of_a_log_filter_is_the_default() {
+        assert!(Source::default().settings().print().contains(&format!("log = \"{}\"", serve_log())));
+    }
 }

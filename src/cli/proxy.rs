@@ -117,7 +117,7 @@ impl Proxy {
             None => None,
             Some(path) => Some(Trust::new(&file(path)?, None).map_err(|error| Failure::Usage(error.to_string()))?),
         };
-        node::log(&node::dev_log());
+        node::log(&crate::config::dev_log());
         node::keep_memory_off_the_disk();
         node::open_many_files();
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("the runtime")?;

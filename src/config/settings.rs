@@ -2,7 +2,17 @@
 
 use serde::Deserialize;
 
-use crate::limits;
+use crate::{limits, raft};
+
+/// What `dev` and `proxy` say by default.
+pub(crate) fn dev_log() -> String {
+    format!("warn,{},lsm_tree::compaction=off", raft::CORE_LOG)
+}
+
+/// What `serve` says by default.
+pub(crate) fn serve_log() -> String {
+    format!("{},semel=info", dev_log())
+}
 
 /// A key as it is documented.
 #[derive(Clone, Debug)]
@@ -14,7 +24,7 @@ pub struct KeyText {
     /// Its value as TOML; none where there is none by default.
     pub value: Option<String>,
     /// What stands in for a value in the printed file where there is none.
-    pub example: &'static str,
+    pub example: String,
 }
 
 /// A value as TOML.
@@ -68,7 +78,7 @@ impl Toml for u64 {
 /// Declares a table of the file: the struct that it is read into, its defaults and its documentation.
 macro_rules! table {
     ($(#[doc = $about:literal])* $Name:ident {
-        $($(#[doc = $doc:literal])* $key:ident: $Type:ty = $default:expr, $example:literal;)*
+        $($(#[doc = $doc:literal])* $key:ident: $Type:ty = $default:expr, $example:expr;)*
     } $($(#[doc = $sub_doc:literal])* [$sub:ident]: $Sub:ty;)*) => {
         $(#[doc = $about])*
         #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -94,7 +104,7 @@ macro_rules! table {
                     name: stringify!($key),
                     doc: &[$($doc,)*],
                     value: self.$key.toml(),
-                    example: $example,
+                    example: $example.into(),
                 },)*]
             }
         }
@@ -124,7 +134,7 @@ table! {
         /// The engine of the index that can be rebuilt from the log: "fjall" or "sled".
         store: String = "fjall".to_owned(), "";
         /// Which logs are written, as tracing's directives; SEMEL_LOG goes before it. Read again on SIGHUP.
-        log: Option<String> = None, "\"warn,semel=info,openraft=error,lsm_tree::compaction=off\"";
+        log: Option<String> = None, format!("\"{}\"", serve_log());
     }
     /// Timing of consensus.
     [raft]: RaftSettings;

@@ -99,7 +99,7 @@ impl Dev {
                 self.make_certs(&layout, &[(config.node_id, config.listen.to_string())])?;
                 self.make_keys(&layout)?;
                 let config = Config { first_token: self.first_token(&layout)?, ..self.secured(&layout, config) };
-                let _ = node::log(&node::dev_log());
+                let _ = node::log(&crate::config::dev_log());
                 node::open_many_files();
                 node::run(config, node::AtHangup::Stop, welcome)
             }
@@ -266,7 +266,7 @@ impl Dev {
             None => listed.clone(),
         };
         let config = self.member_config(layout, &node, &known)?;
-        let _ = node::log(&node::dev_log());
+        let _ = node::log(&crate::config::dev_log());
         node::open_many_files();
         if self.parent.is_some() {
             return node::run(config, node::AtHangup::Stop, |_, _| {});
