@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             .build_client(false)
             .codec_path("crate::rpc::codec::RequestCodec")
             .extern_path(".semel.v1", "crate::proto::v1")
+            .extern_path(".semel.v1.SessionAnswer", "crate::proto::frames::Answers")
             .out_dir(&server)
             .compile_fds(descriptors)?;
         // What nodes say to each other is no part of the public schema: it is in no descriptor that is served.

@@ -2,6 +2,8 @@
 //!
 //! Only the edges (`rpc`, `http`, `client`) look in here; everything below them has types of its own, parsed once.
 
+pub mod frames;
+
 use std::marker::PhantomData;
 
 use prost::Message;
@@ -26,7 +28,7 @@ pub(crate) fn buffers() -> BufferSettings {
 
 /// Protobuf in those buffers: how a client writes requests and reads answers.
 #[derive(Default)]
-struct AnswerCodec<T, U>(PhantomData<(T, U)>);
+pub(crate) struct AnswerCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T: Message + 'static, U: Message + Default + 'static> Codec for AnswerCodec<T, U> {
     type Encode = T;

@@ -6,13 +6,22 @@ use std::{
     time::Duration,
 };
 
-use http::Uri;
-use tonic::transport::{Channel, Endpoint};
+use http::{Uri, uri::PathAndQuery};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{
+    Request, Response, Status, Streaming,
+    client::Grpc,
+    transport::{Channel, Endpoint},
+};
 
 use super::{builder::is_loopback, connector::Connector, error::Error};
 use crate::{
     limits,
-    proto::v1::{policies_client::PoliciesClient, records_client::RecordsClient},
+    proto::{
+        AnswerCodec,
+        frames::{Answers, Commands},
+        v1::{policies_client::PoliciesClient, records_client::RecordsClient},
+    },
 };
 
 /// A client of the generated service, with its limits set.
@@ -34,6 +43,16 @@ impl Node {
 
     pub(super) fn calls(&self) -> Stub {
         stub(self.calls.clone())
+    }
+
+    /// Opens a session, as [`Stub::session`] does but for items that are left encoded.
+    pub(super) async fn session(
+        &self,
+        request: Request<ReceiverStream<Commands>>,
+    ) -> Result<Response<Streaming<Answers>>, Status> {
+        let mut grpc = Grpc::new(self.calls.clone()).max_decoding_message_size(limits::CLIENT_ANSWER_BYTES_MAX);
+        grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+        grpc.streaming(request, PathAndQuery::from_static("/semel.v1.Records/Session"), AnswerCodec::default()).await
     }
 
     pub(super) fn policies(&self) -> PoliciesClient<Channel> {

@@ -10,6 +10,9 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+use futures_util::FutureExt;
+use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -117,15 +120,32 @@ impl Link {
         }
     }
 
-    /// A command of the session.
-    pub(super) async fn item(&self, kind: Kind, command: Command, give_up: Instant) -> Result<Answer, Error> {
-        self.repeat(kind, give_up, || self.session.call(&command, give_up)).await
+    /// A command of the session. It is encoded at once, and for all its attempts: the future holds its bytes alone. That is why
+    /// neither this nor its callers here are `async`: each would keep room for the message.
+    pub(super) fn item(
+        &self,
+        kind: Kind,
+        command: Command,
+        give_up: Instant,
+    ) -> impl Future<Output = Result<Answer, Error>> {
+        let item = Bytes::from(v1::Item { command: Some(command) }.encode_to_vec());
+        async move {
+            let answer = self.repeat(kind, give_up, || self.session.call(&item, give_up)).await?;
+            v1::ItemAnswer::decode(answer)
+                .ok()
+                .and_then(|item| item.answer)
+                .ok_or(Error::Protocol { missing: "answer" })
+        }
     }
 
     /// An owner's command.
-    pub(super) async fn owner(&self, mut command: Command, give_up: Instant) -> Result<v1::OwnerAnswer, Error> {
+    pub(super) fn owner(
+        &self,
+        mut command: Command,
+        give_up: Instant,
+    ) -> impl Future<Output = Result<v1::OwnerAnswer, Error>> {
         self.options.name(record_of(&mut command));
-        match self.item(Kind::Owner, command, give_up).await? {
+        self.item(Kind::Owner, command, give_up).map(|answer| match answer? {
             Answer::Begin(answer)
             | Answer::Renew(answer)
             | Answer::Checkpoint(answer)
@@ -133,18 +153,21 @@ impl Link {
             | Answer::Release(answer)
             | Answer::Suspend(answer) => Ok(answer),
             _ => Err(Error::Protocol { missing: "an owner's answer" }),
-        }
+        })
     }
 
     /// A claim. The attempt id must be in it already. Where the record is in progress and the claim waits, it does so
     /// on a connection of its own, so that waiting claims never keep the owner's own report from getting through.
-    pub(super) async fn claim(&self, mut request: v1::ClaimRequest) -> Result<v1::ClaimAnswer, Error> {
-        self.open()?;
+    pub(super) fn claim(&self, mut request: v1::ClaimRequest) -> impl Future<Output = Result<v1::ClaimAnswer, Error>> {
         debug_assert!(request.attempt_id.is_some(), "a claim without attempt id can't be repeated");
         self.options.name(&mut request.record);
         let wait = Duration::from_millis(request.wait_ms.take().unwrap_or_default().into());
         // Boxed: waiting must not make the future of every claim large.
-        if wait.is_zero() { self.claim_now(request).await } else { Box::pin(self.claim_within(request, wait)).await }
+        match self.open() {
+            Ok(()) if wait.is_zero() => self.claim_now(request).left_future(),
+            Ok(()) => self.claim_within(request, wait).boxed().right_future(),
+            Err(closed) => std::future::ready(Err(closed)).boxed().right_future(),
+        }
     }
 
     async fn claim_within(&self, request: v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {
@@ -175,15 +198,18 @@ impl Link {
     }
 
     /// A claim that does not wait.
-    pub(super) async fn claim_now(&self, mut request: v1::ClaimRequest) -> Result<v1::ClaimAnswer, Error> {
+    pub(super) fn claim_now(
+        &self,
+        mut request: v1::ClaimRequest,
+    ) -> impl Future<Output = Result<v1::ClaimAnswer, Error>> {
         if request.ttl_ms.is_none() {
             // An attempt that nobody waits for any more need not be applied.
             request.ttl_ms = Some(ms(self.options.attempt));
         }
-        match self.item(Kind::Ordinary, Command::Claim(request), self.deadline()).await? {
+        self.item(Kind::Ordinary, Command::Claim(request), self.deadline()).map(|answer| match answer? {
             Answer::Claim(answer) => Ok(answer),
             _ => Err(Error::Protocol { missing: "a claim's answer" }),
-        }
+        })
     }
 
     async fn claim_waiting(&self, request: &v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use prost::Message;
+use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at},
@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     limits,
-    proto::v1::{self, item::Command, item_answer::Answer},
+    proto::frames::{Answers, Command, Commands},
     refusal::{Code, Refusal},
     traces,
 };
@@ -55,13 +55,11 @@ pub(super) struct Session {
 
 /// A command that waits to be sent.
 struct Queued {
-    item: Box<v1::Item>,
-    /// What it takes on the wire.
-    bytes: usize,
+    item: Bytes,
     /// The trace that it belongs to.
     trace: Option<String>,
     ticket: Arc<Ticket>,
-    answer: oneshot::Sender<Result<Answer, Error>>,
+    answer: oneshot::Sender<Result<Bytes, Error>>,
 }
 
 /// Whether a command was sent, or given up before it was: exactly one of the two comes first, so that a caller who
@@ -105,23 +103,22 @@ impl Session {
         Self { queue, nodes, attempt: options.attempt }
     }
 
-    /// Sends one command and waits for its answer, until `give_up`. While no connection comes about the command stays
+    /// Sends one item and waits for its answer, both encoded, until `give_up`. While no connection comes about the command stays
     /// queued, which costs nobody anything; once it was sent, it is waited for as long as one attempt may take.
-    pub(super) async fn call(&self, command: &Command, give_up: Instant) -> Result<Answer, Error> {
-        let item = Box::new(v1::Item { command: Some(command.clone()) });
-        let bytes = item.encoded_len();
-        if bytes > limits::CLIENT_ITEM_BYTES_MAX {
+    pub(super) async fn call(&self, item: &Bytes, give_up: Instant) -> Result<Bytes, Error> {
+        if item.len() > limits::CLIENT_ITEM_BYTES_MAX {
             // It would break the stream, for all who share it.
             return Err(Refusal::new(Code::RequestTooLarge, "the command is larger than the service takes").into());
         }
         let started = Instant::now();
         let ticket = Arc::new(Ticket::default());
         let (sender, mut receiver) = oneshot::channel();
-        let queued = Queued { item, bytes, trace: traces::own(), ticket: ticket.clone(), answer: sender };
-        match timeout_at(give_up, self.queue.send(queued)).await {
-            Err(_) => return Err(self.unreachable("too many commands wait for a connection")),
-            Ok(Err(_)) => return Err(Error::Closed),
-            Ok(Ok(())) => {}
+        let queued = Queued { item: item.clone(), trace: traces::own(), ticket: ticket.clone(), answer: sender };
+        if let Err(unsent) = self.queue.try_send(queued) {
+            // Boxed: a queue that is seldom full must not make the future of every call large.
+            let queued = Box::pin(timeout_at(give_up, self.queue.send(unsent.into_inner()))).await;
+            let queued = queued.map_err(|_| self.unreachable("too many commands wait for a connection"))?;
+            queued.map_err(|_| Error::Closed)?;
         }
         loop {
             let until = (Instant::now() + self.attempt).min(give_up);
@@ -160,8 +157,8 @@ struct Driver {
 
 /// An open stream.
 struct Stream {
-    frames: mpsc::Sender<v1::SessionRequest>,
-    answers: Streaming<v1::SessionAnswer>,
+    frames: mpsc::Sender<Commands>,
+    answers: Streaming<Answers>,
     /// Whether the node was asked to forward nothing.
     at_leader: bool,
 }
@@ -169,7 +166,7 @@ struct Stream {
 /// A command that was sent.
 struct Waiting {
     sent_at: Instant,
-    answer: oneshot::Sender<Result<Answer, Error>>,
+    answer: oneshot::Sender<Result<Bytes, Error>>,
 }
 
 /// Commands in flight by their id: the first is the oldest.
@@ -267,8 +264,7 @@ impl Driver {
         if at_leader {
             request.metadata_mut().insert(NO_FORWARD_METADATA, MetadataValue::from_static("1"));
         }
-        let mut stub = node.calls();
-        let opened = timeout(self.options.attempt, stub.session(request)).await;
+        let opened = timeout(self.options.attempt, node.session(request)).await;
         let unreachable =
             |detail: &str| Error::Unreachable { endpoint: node.endpoint().to_owned(), detail: detail.into() };
         match opened {
@@ -340,7 +336,7 @@ impl Driver {
     }
 
     /// Waits until the connection takes a frame and there is something to put into one. Dropping it loses nothing.
-    async fn next_frame<'a>(&mut self, frames: &'a mpsc::Sender<v1::SessionRequest>, room: usize) -> Next<'a> {
+    async fn next_frame<'a>(&mut self, frames: &'a mpsc::Sender<Commands>, room: usize) -> Next<'a> {
         let Ok(permit) = frames.reserve().await else { return Next::Broken };
         if self.backlog.is_empty() {
             let mut taken = Vec::new();
@@ -353,11 +349,11 @@ impl Driver {
     }
 
     /// As much of the backlog as fits a frame.
-    fn frame(&mut self, room: usize, in_flight: &mut InFlight) -> v1::SessionRequest {
+    fn frame(&mut self, room: usize, in_flight: &mut InFlight) -> Commands {
         let (mut items, mut bytes) = (Vec::with_capacity(self.backlog.len().min(room)), 0);
         let sent_at = Instant::now();
         while let Some(first) = self.backlog.front() {
-            bytes += first.bytes;
+            bytes += first.item.len();
             let full = items.len() == room.min(limits::CLIENT_FRAME_ITEMS_MAX);
             if full || (!items.is_empty() && bytes > limits::CLIENT_FRAME_BYTES_MAX) {
                 break;
@@ -367,18 +363,18 @@ impl Driver {
                 continue;
             }
             self.next_id += 1;
-            items.push(v1::SessionItem { id: self.next_id, item: Some(*queued.item), traceparent: queued.trace });
+            items.push(Command { id: self.next_id, item: queued.item, traceparent: queued.trace });
             in_flight.insert(self.next_id, Waiting { sent_at, answer: queued.answer });
         }
-        v1::SessionRequest { items }
+        Commands { items }
     }
 
-    fn route(&mut self, node: &Arc<Node>, at_leader: bool, frame: v1::SessionAnswer, in_flight: &mut InFlight) {
+    fn route(&mut self, node: &Arc<Node>, at_leader: bool, frame: Answers, in_flight: &mut InFlight) {
         for item in frame.items {
             // An id that nobody waits for: an answer given twice.
             let Some(waiting) = in_flight.remove(&item.id) else { continue };
-            let answer = match item.answer.and_then(|answer| answer.answer) {
-                Some(Answer::Refused(refused)) => {
+            let answer = match item.refused() {
+                Some(refused) => {
                     let error = Error::of_refused(refused);
                     match error.leader() {
                         Some(leader) => self.nodes.follow(&leader.endpoint),
@@ -394,8 +390,7 @@ impl Driver {
                     }
                     Err(error)
                 }
-                Some(answer) => Ok(answer),
-                None => Err(Error::Protocol { missing: "answer" }),
+                None => Ok(item.answer),
             };
             let _ = waiting.answer.send(answer);
         }
@@ -405,7 +400,7 @@ impl Driver {
 /// What can be sent next.
 enum Next<'a> {
     /// The backlog holds something, and the connection takes it.
-    Frame(mpsc::Permit<'a, v1::SessionRequest>),
+    Frame(mpsc::Permit<'a, Commands>),
     /// Nobody is left who could queue anything.
     AllSent,
     /// The stream's sending side is closed.

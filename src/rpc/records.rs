@@ -17,7 +17,7 @@ use crate::{
     auth::Caller,
     kept::Account,
     net::Retires,
-    proto::v1,
+    proto::{frames, v1},
     refusal::Refusal,
     service::{Calls, answer::ListAnswer, request::*},
 };
@@ -49,7 +49,7 @@ pub(super) fn parts<M>(request: Request<M>) -> Result<(Arc<Caller>, M), Status> 
 
 #[tonic::async_trait]
 impl<C: Calls> Records for Door<C> {
-    type SessionStream = Messages<v1::SessionAnswer>;
+    type SessionStream = Messages<frames::Answers>;
     type ListStream = Messages<v1::ListAnswer>;
     type WatchIndeterminateStream = Messages<v1::WatchAnswer>;
 

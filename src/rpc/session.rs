@@ -34,7 +34,7 @@ use crate::{
     kept::{Account, Share},
     limits,
     net::Retires,
-    proto::v1,
+    proto::{frames, v1},
     refusal::{Code, Refusal},
     service::{
         Calls, StreamPlace,
@@ -44,7 +44,7 @@ use crate::{
     traces,
 };
 
-type Frame = Result<v1::SessionAnswer, Status>;
+type Frame = Result<frames::Answers, Status>;
 
 /// A record as far as the order of commands goes: a hash of its name. Two records with the same only wait for each other. The tenant
 /// is left out, because a command may name it or leave it to the credential.
@@ -282,7 +282,6 @@ impl<C: Calls> Session<C> {
 
     /// A frame of this answer and of all others that are ready. A credential that ended ends the session.
     fn collect(&mut self, first: Step) -> Frame {
-        // An answer takes hundreds of bytes in memory: a list that grows would move each of them once more.
         let most = (1 + self.running.len() + self.waiting.len()).min(limits::SESSION_FRAME_ITEMS_MAX);
         let (mut items, mut bytes) = (Vec::with_capacity(most), 0);
         let mut step = Some(first);
@@ -299,7 +298,7 @@ impl<C: Calls> Session<C> {
                     if let Some(turn) = turn {
                         self.pass(turn);
                     }
-                    let item = v1::SessionItemAnswer { id, answer: Some(answer::item(answer)) };
+                    let item = frames::Answer::new(id, &answer::item(answer));
                     bytes += item.encoded_len();
                     items.push(item);
                 }
@@ -312,7 +311,7 @@ impl<C: Calls> Session<C> {
             items[0].id = last;
             items.last_mut().expect("there are several").id = first;
         }
-        Ok(v1::SessionAnswer { items })
+        Ok(frames::Answers { items })
     }
 }
 

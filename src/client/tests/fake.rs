@@ -20,7 +20,10 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::{
     client::{Client, cluster::CLUSTER_ID_METADATA},
-    proto::v1::{self, item::Command, item_answer::Answer},
+    proto::{
+        frames,
+        v1::{self, item::Command, item_answer::Answer},
+    },
     refusal::Code,
     rpc::generated::records_server::{Records, RecordsServer},
 };
@@ -42,6 +45,8 @@ pub enum Call {
 #[derive(Clone, Debug)]
 pub enum Reply {
     Item(Answer),
+    /// Bytes that are no answer.
+    Garbled,
     /// The item's answer, so much later.
     Late(u64, Answer),
     /// The command is taken, and the connection breaks before the answer.
@@ -241,7 +246,7 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Records for Fake {
-    type SessionStream = Answers<v1::SessionAnswer>;
+    type SessionStream = Answers<frames::Answers>;
     type ListStream = Answers<v1::ListAnswer>;
     type WatchIndeterminateStream = Answers<v1::WatchAnswer>;
 
@@ -262,16 +267,14 @@ impl Records for Fake {
                 fake.frames.lock().unwrap().push(frame.items.len());
                 let mut now = Vec::new();
                 for item in frame.items {
-                    let answer = |answer| v1::SessionItemAnswer {
-                        id: item.id,
-                        answer: Some(v1::ItemAnswer { answer: Some(answer) }),
-                    };
+                    let answer = |answer| frames::Answer::new(item.id, &v1::ItemAnswer { answer: Some(answer) });
                     if at_leader && let Some((_, refused)) = fake.not_leading() {
                         now.push(answer(Answer::Refused(refused)));
                         continue;
                     }
                     match fake.react(Call::Item(item.item.unwrap().command.unwrap())) {
                         Reply::Item(own) => now.push(answer(own)),
+                        Reply::Garbled => now.push(frames::Answer { id: item.id, answer: vec![0x0a, 0x7f].into() }),
                         Reply::Silence => {}
                         Reply::Lose => {
                             let _ = answers.send(Err(Status::unavailable("cut by the script"))).await;
@@ -281,7 +284,7 @@ impl Records for Fake {
                             let (answers, items) = (answers.clone(), vec![answer(own)]);
                             tokio::spawn(async move {
                                 sleep(Duration::from_millis(ms)).await;
-                                let _ = answers.send(Ok(v1::SessionAnswer { items })).await;
+                                let _ = answers.send(Ok(frames::Answers { items })).await;
                             });
                         }
                         other => panic!("the script's reply {other:?} is none to an item"),
@@ -289,7 +292,7 @@ impl Records for Fake {
                 }
                 // Answers come in any order: here backwards.
                 now.reverse();
-                if !now.is_empty() && answers.send(Ok(v1::SessionAnswer { items: now })).await.is_err() {
+                if !now.is_empty() && answers.send(Ok(frames::Answers { items: now })).await.is_err() {
                     return;
                 }
             }

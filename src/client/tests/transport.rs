@@ -2,7 +2,7 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt, future::join_all};
 use tokio::{
     net::TcpListener,
     time::{Instant, timeout},
@@ -37,6 +37,28 @@ async fn one_session_carries_many_tasks_and_every_answer_finds_its_own() {
     assert_eq!(frames.iter().sum::<usize>(), 1000);
     assert!(frames.len() < 100, "what waits goes together: {} frames", frames.len());
     assert!(frames.iter().all(|items| *items <= limits::CLIENT_FRAME_ITEMS_MAX));
+}
+
+#[tokio::test]
+async fn commands_beyond_the_queue_wait_for_room() {
+    let server = serve(|call, _| usual(call)).await;
+    let client = server.client().await;
+    let mut calls: Vec<_> = (0..=limits::CLIENT_QUEUE_MAX).map(|_| client.get(get("k")).boxed()).collect();
+    // Nothing else runs meanwhile that could empty it.
+    assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+    let last = calls.pop().unwrap();
+    drop(calls);
+    last.await.unwrap();
+    assert_eq!(server.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn an_answer_that_cannot_be_read_leaves_its_own_command_in_doubt_and_no_other() {
+    let server = serve(|call, before| if before == 0 { Reply::Garbled } else { usual(call) }).await;
+    let client = server.client().await;
+    let (garbled, other) = tokio::join!(biased; client.get(get("one")), client.get(get("other")));
+    assert_eq!(garbled.unwrap_err().effect(), Effect::Unknown);
+    assert_eq!(other.unwrap().record.unwrap().key, "other");
 }
 
 #[tokio::test]
