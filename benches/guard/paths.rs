@@ -177,7 +177,7 @@ fn calls(times: u64) {
                 valid_until: None,
             };
             let request = OwnerRequest { record, fence, action: OwnerAction::Complete(outcome) };
-            service.owner(&caller, request).await.expect("the claim is held");
+            service.owner(&caller, request.into()).await.expect("the claim is held");
         }
     });
 }

@@ -84,7 +84,7 @@ impl Calls for Fake {
     async fn claim(&self, _: &Caller, _: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         none()
     }
-    async fn owner(&self, _: &Caller, _: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
+    async fn owner(&self, _: &Caller, _: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         none()
     }
     async fn get(&self, caller: &Caller, request: GetRequest) -> Result<Record, Refusal> {

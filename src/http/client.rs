@@ -290,7 +290,7 @@ impl<C: Calls> Clients<C> {
         M: Message,
         OwnerRequest: TryFrom<M, Error = Refusal>,
     {
-        let request = request::<M, OwnerRequest>(body).await?;
+        let request = Box::new(request::<M, OwnerRequest>(body).await?);
         answer::<v1::OwnerAnswer>(kept, self.door.calls.owner(caller, request).await?).await
     }
 }

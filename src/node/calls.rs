@@ -215,7 +215,7 @@ impl Calls for NodeCalls {
         self.claim(caller, request).await
     }
 
-    async fn owner(&self, caller: &Caller, request: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
+    async fn owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         let (began, method) = (Instant::now(), request.action.kind().method());
         self.rated.note(caller);
         let answer = self.service.owner(caller, request).await;

@@ -36,7 +36,8 @@ impl<C: Calls> Door<C> {
     /// Answers the call `Claim` with this body, which [`is_plain`].
     pub(crate) async fn claim_call(self, caller: Arc<Caller>, account: Arc<Account>, body: Body) -> Response<Body> {
         let answer = async {
-            let request = judged(only_message(body).await?, &account).await?;
+            // Boxed, so that its room is given back before the claim waits.
+            let request = Box::pin(async { judged(only_message(body).await?, &account).await }).await?;
             self.judged_claim(&caller, request).await.map_err(status)
         };
         answer.await.map_or_else(Status::into_http, |answer| response(answer.into()))

@@ -30,7 +30,7 @@ macro_rules! answer {
     ($door:expr, $request:expr, $Request:ty, $call:ident) => {{
         let (caller, message) = parts($request)?;
         let request = <$Request>::try_from(message).map_err(status)?;
-        let answer = $door.calls.$call(&caller, request).await.map_err(status)?;
+        let answer = $door.calls.$call(&caller, request.into()).await.map_err(status)?;
         Ok(Response::new(answer.into()))
     }};
 }

@@ -246,7 +246,7 @@ impl<C: Calls> Session<C> {
             .boxed(),
             Command::Owner(owner) => async move {
                 let kind = owner.action.kind();
-                let answer = calls.owner(&caller, *owner).await;
+                let answer = calls.owner(&caller, owner).await;
                 answered(turn, answer.map(|answer| ItemAnswer::Owner(kind, answer)))
             }
             .boxed(),

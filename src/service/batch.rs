@@ -102,7 +102,7 @@ impl<L: Log> Service<L> {
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
             Command::Claim(claim) => self.claim_item(caller, batch, &claim).await,
-            Command::Owner(owner) => self.owner_item(caller, *owner).await,
+            Command::Owner(owner) => self.owner_item(caller, owner).await,
         }
     }
 
@@ -124,7 +124,7 @@ impl<L: Log> Service<L> {
     }
 
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.
-    async fn owner_item(&self, caller: &Caller, request: super::request::OwnerRequest) -> Result<Step, Refusal> {
+    async fn owner_item(&self, caller: &Caller, request: Box<super::request::OwnerRequest>) -> Result<Step, Refusal> {
         let kind = request.action.kind();
         let id = self.authorize(caller, kind.method(), request.record)?;
         let Some(target) = self.known_target(id).await? else { return Err(at(self.position(), no_record())) };

@@ -10,7 +10,7 @@ impl<L: Log> Calls for Service<L> {
         self.do_claim(caller, &request).await
     }
 
-    async fn owner(&self, caller: &Caller, request: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
+    async fn owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         self.slowed_owner(caller, &request).await;
         self.do_owner(caller, request).await
     }

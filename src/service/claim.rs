@@ -63,10 +63,14 @@ fn cut_off() -> Refusal {
 
 impl<L: Log> Service<L> {
     pub(super) async fn do_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
-        // Boxed, here and below: what happens seldom must not make the future of every claim large.
-        if request.wait_ms > 0 {
-            return Box::pin(self.do_waiting_claim(caller, request)).await;
+        // Boxed, here and below: a future is as large as the largest that it may await, and thousands may wait.
+        match request.wait_ms {
+            0 => Box::pin(self.do_claim_at_once(caller, request)).await,
+            _ => Box::pin(self.do_waiting_claim(caller, request)).await,
         }
+    }
+
+    async fn do_claim_at_once(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
         let (target, claim) = self.prepare_claim(caller, request).await?;
         let attempt_id = claim.attempt_id();
         self.claim_answer(caller, &target, attempt_id, self.claim_at_once(caller, &target.names, claim).await)
@@ -217,7 +221,7 @@ impl<L: Log> Service<L> {
                 Some(waiter) => {
                     let wake_at = self.lapse_of(claim).map_or(until, |lapse| lapse.min(until));
                     self.changed(caller, waiter, wake_at).await?;
-                    if let Some(decided) = self.outcome_here(caller, claim, seen).await {
+                    if let Some(decided) = Box::pin(self.outcome_here(caller, claim, seen)).await {
                         return Ok(decided);
                     }
                 }

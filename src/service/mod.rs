@@ -81,7 +81,7 @@ pub trait Calls: Send + Sync + 'static {
     fn owner(
         &self,
         caller: &Caller,
-        request: OwnerRequest,
+        request: Box<OwnerRequest>,
     ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
     /// Reads a record.
     fn get(&self, caller: &Caller, request: GetRequest) -> impl Future<Output = Result<Record, Refusal>> + Send;

@@ -38,7 +38,7 @@ pub(super) fn no_record() -> Refusal {
 }
 
 impl<L: Log> Service<L> {
-    pub(super) async fn do_owner(&self, caller: &Caller, request: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
+    pub(super) async fn do_owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         match self.prepare_owner(caller, request).await? {
             Some(command) => changed(self.propose_by(caller, command).await?),
             None => Err(at(self.position(), no_record())),
@@ -49,7 +49,7 @@ impl<L: Log> Service<L> {
     pub(super) async fn prepare_owner(
         &self,
         caller: &Caller,
-        request: OwnerRequest,
+        request: Box<OwnerRequest>,
     ) -> Result<Option<Command>, Refusal> {
         let id = self.authorize(caller, request.action.kind().method(), request.record)?;
         let Some(target) = self.known_target(id).await? else { return Ok(None) };

@@ -199,7 +199,7 @@ impl Running {
 
     async fn release(&self, fence: Fence) {
         let request = OwnerRequest { record: name(), fence, action: OwnerAction::Release { evidence: evidence() } };
-        self.service.owner(&Caller::open(), request).await.unwrap();
+        self.service.owner(&Caller::open(), request.into()).await.unwrap();
     }
 
     /// With a body of so many bytes.
@@ -207,7 +207,7 @@ impl Running {
         let body = Payload(vec![7; bytes].into());
         let outcome = Outcome { status: 200, headers: Headers::default(), content_type: None, body, valid_until: None };
         let complete = OwnerRequest { record: name(), fence, action: OwnerAction::Complete(outcome.clone()) };
-        self.service.owner(&Caller::open(), complete).await.unwrap();
+        self.service.owner(&Caller::open(), complete.into()).await.unwrap();
         outcome
     }
 

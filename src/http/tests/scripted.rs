@@ -27,7 +27,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq)]
 pub enum Asked {
     Claim(ClaimRequest),
-    Owner(OwnerRequest),
+    Owner(Box<OwnerRequest>),
     Get(GetRequest),
     Batch(BatchRequest),
     List(ListRequest),
@@ -194,7 +194,7 @@ impl Calls for Scripted {
         Ok(ClaimAnswer { attempt_id: attempt(), index: Position(97), found: found(key) })
     }
 
-    async fn owner(&self, _: &Caller, request: OwnerRequest) -> Result<OwnerAnswer, Refusal> {
+    async fn owner(&self, _: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         self.note(Asked::Owner(request.clone()));
         refused(&request.record)?;
         if request.record.key.as_str() == "slow" && request.action.kind() == OwnerKind::Begin {
@@ -227,7 +227,7 @@ impl Calls for Scripted {
                 Ok(Command::Get(get)) => self.get(caller, get).await.map(|own| ItemAnswer::Get(Box::new(own))),
                 Ok(Command::Owner(owner)) => {
                     let kind = owner.action.kind();
-                    self.owner(caller, *owner).await.map(|answer| ItemAnswer::Owner(kind, answer))
+                    self.owner(caller, owner).await.map(|answer| ItemAnswer::Owner(kind, answer))
                 }
             });
         }

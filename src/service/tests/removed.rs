@@ -16,7 +16,7 @@ async fn suspended(running: &Running, key: String) -> ResolveRequest {
     let Found::New(new) = running.service.claim(&caller, claim).await.unwrap().found else { panic!("it is new") };
     let suspend =
         OwnerRequest { record: record.clone(), fence: new.fence, action: OwnerAction::Suspend { reason: None } };
-    let version = running.service.owner(&caller, suspend).await.unwrap().version.unwrap();
+    let version = running.service.owner(&caller, suspend.into()).await.unwrap().version.unwrap();
     let (headers, body) = (Headers::default(), Payload(Default::default()));
     let verdict = Verdict::Completed(Outcome { status: 200, headers, content_type: None, body, valid_until: None });
     ResolveRequest { record, version, verdict, actor: None, evidence: evidence().unwrap(), request_id: None }
