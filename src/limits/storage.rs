@@ -125,6 +125,10 @@ pub const FJALL_ROWS_PER_TOMBSTONE: u64 = 5;
 pub const FJALL_FILTER_BITS: f32 = 16.0;
 /// fjall: the same in batches and in the runs that they are merged into, which are many and small: one in 15,000.
 pub const FJALL_FILTER_BITS_YOUNG: f32 = 20.0;
+/// fjall: keys in each of the two generations of the filter of recent batches; a record has about two.
+pub const FJALL_RECENT_KEYS_MAX: usize = 5 << 20;
+/// fjall: keys for 64 bits of it, which makes 8 MiB each. One absent key in 100 passes a full one, and goes on to the tables' filters.
+pub const FJALL_RECENT_KEYS_PER_WORD: usize = 5;
 /// fjall: while batches bring fewer bytes a second, it has time to spare: for more syncs, which take a fifth more processor time.
 pub const FJALL_CALM_BYTES_PER_S: u64 = 2 << 20;
 /// fjall: files held open.

@@ -5,6 +5,7 @@
 mod filter;
 mod merging;
 mod pacing;
+mod recent;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use crate::{
 };
 use merging::Merging;
 use pacing::Pacing;
+use recent::Recent;
 use tables::Tables;
 use tiers::{LAST, Step, TIERS};
 
@@ -55,8 +57,10 @@ pub struct FjallEngine {
 struct Files {
     /// What readers see.
     tables: RwLock<Arc<Tables>>,
-    /// Held while they are replaced, so that older ones never follow newer ones.
-    publishing: Mutex<()>,
+    /// Held while they are replaced, so that older ones never follow newer ones. It hears of a batch before the tree does.
+    recent: Mutex<Recent>,
+    /// Numbers the batches. Held while one is written, so that they are noted in the order of their numbers.
+    batches: Mutex<SequenceNumberCounter>,
     tree: AnyTree,
     merging: Merging,
     pacing: Pacing,
@@ -101,8 +105,9 @@ impl FjallEngine {
         batches.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
         pacing.follow(&tree);
         let files = Arc::new(Files {
-            tables: RwLock::new(Arc::new(Tables::of(&tree, None).map_err(not_opened)?)),
-            publishing: Mutex::new(()),
+            tables: RwLock::new(Arc::new(Tables::of(&tree, None, &Recent::default()).map_err(not_opened)?)),
+            recent: Mutex::default(),
+            batches: Mutex::new(batches),
             tree,
             merging: Merging::default(),
             pacing,
@@ -130,11 +135,11 @@ impl Drop for FjallEngine {
 impl Files {
     /// Shows readers the tables that the tree has now.
     fn publish(&self) -> lsm_tree::Result<()> {
-        let alone = self.publishing.lock();
+        let recent = self.recent.lock();
         let before = Arc::clone(&self.tables.read());
-        let tables = Arc::new(Tables::of(&self.tree, Some(&before))?);
+        let tables = Arc::new(Tables::of(&self.tree, Some(&before), &recent)?);
         *self.tables.write() = Arc::clone(&tables);
-        drop(alone);
+        drop(recent);
         before.give_up(&tables);
         Ok(())
     }
@@ -177,7 +182,13 @@ impl Engine for FjallEngine {
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
         self.files.pacing.fed(batch.bytes(), Instant::now());
-        if batch.is_empty() { Ok(()) } else { self.files.ingest(batch.into_iter().map(Ok)) }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let hashes: Vec<_> = batch.changes().map(|(key, _)| filter::hash(key)).collect();
+        let batches = self.files.batches.lock();
+        self.files.recent.lock().note(batches.get(), &hashes);
+        self.files.ingest(batch.into_iter().map(Ok))
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
@@ -192,12 +203,16 @@ impl Engine for FjallEngine {
         let is_fresh = self.files.tree.table_count() == 0;
         let mut order = Ascending::new();
         let mut loaded = 0;
+        let batches = self.files.batches.lock();
+        // These rows are not noted: so it reaches no further back than the batch behind them.
+        *self.files.recent.lock() = Recent::default();
         self.files.ingest(rows.map(|row| {
             let (key, value) = row?;
             order.admit(&key)?;
             loaded += 1;
             Ok((key, Some(value)))
         }))?;
+        drop(batches);
         // While they are alone, the tables are moved to the last level as they are; else all of them would be written again.
         if is_fresh {
             self.files.take(Step::Move(0, LAST)).map_err(|error| self.files.merging.fail(error))?;

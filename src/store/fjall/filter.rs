@@ -7,8 +7,16 @@ use std::fs;
 
 use lsm_tree::{
     CompressionType, Slice, Table,
-    table::{Block, filter::standard_bloom::StandardBloomFilterReader},
+    table::{
+        Block,
+        filter::standard_bloom::{Builder, StandardBloomFilterReader},
+    },
 };
+
+/// What filters know a key by.
+pub(super) fn hash(key: &[u8]) -> u64 {
+    Builder::get_hash(key)
+}
 
 /// That of one table. Clones share its bytes.
 #[derive(Clone)]
@@ -51,7 +59,7 @@ impl Filter {
 
 #[cfg(test)]
 mod tests {
-    use lsm_tree::{AbstractTree, table::filter::standard_bloom::Builder};
+    use lsm_tree::AbstractTree;
 
     use super::*;
     use crate::store::{
@@ -67,8 +75,7 @@ mod tests {
             (0..keys).for_each(|key| batch.put(format!("{key:04}"), ""));
             engine.write(batch).unwrap();
             let filter = Filter::of(engine.files.tree.current_version().iter_tables().next().unwrap()).unwrap();
-            let mut bits =
-                (0..keys).flat_map(|key| filter.first_bits(Builder::get_hash(format!("{key:04}").as_bytes())));
+            let mut bits = (0..keys).flat_map(|key| filter.first_bits(hash(format!("{key:04}").as_bytes())));
             assert!(bits.all(|bit| filter.bits()[bit / 8] & (0x80 >> (bit % 8)) != 0), "of {keys} keys");
         }
     }

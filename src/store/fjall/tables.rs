@@ -6,11 +6,13 @@
 use std::{collections::HashMap, hint::black_box, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use lsm_tree::{
-    AbstractTree, AnyTree, InternalValue, Table, TableId, UserKey, merge::Merger, table::filter::standard_bloom,
-};
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey, merge::Merger};
 
-use super::{filter::Filter, not_read};
+use super::{
+    filter::{self, Filter},
+    not_read,
+    recent::Recent,
+};
 use crate::{
     disk::Leaving,
     limits,
@@ -21,16 +23,21 @@ use crate::{
 pub(super) struct Tables {
     /// The newest first; the tables of each ascend, and don't overlap.
     runs: Vec<Vec<Held>>,
+    recent: Recent,
+    /// So many of the first runs have no key that it doesn't know.
+    young: usize,
     /// Of their files.
     pub bytes: u64,
 }
 
 /// One table.
 #[derive(Clone)]
-struct Held {
+pub(super) struct Held {
     /// As the tree has it: the file goes with the last of these.
     kept: Table,
     filter: Filter,
+    /// None of its rows came with an earlier batch.
+    from: SeqNo,
 }
 
 impl Held {
@@ -46,17 +53,32 @@ impl Held {
 
 impl Tables {
     /// Those that the tree has now. The filters of those that were there `before` are not read again.
-    pub fn of(tree: &AnyTree, before: Option<&Self>) -> lsm_tree::Result<Self> {
+    pub fn of(tree: &AnyTree, before: Option<&Self>, recent: &Recent) -> lsm_tree::Result<Self> {
         let levels = tree.current_version();
         let bytes = levels.iter_tables().map(|table| table.metadata.file_size).sum();
         let known = before.map(Self::by_id).unwrap_or_default();
+        // A merged table is made of some that are gone, and of batches that came since, which are later than all of those.
+        let mut gone = known.clone();
+        levels.iter_tables().for_each(|table| _ = gone.remove(&table.id()));
+        let merged_from = gone.values().map(|held| held.from).min().unwrap_or(0);
         let held = |table: &Table| match known.get(&table.id()) {
             Some(&held) => Ok(held.clone()),
-            None => Filter::of(table).map(|filter| Held { kept: table.clone(), filter }),
+            None => Ok(Held {
+                kept: table.clone(),
+                filter: Filter::of(table)?,
+                // Only a batch's own tables bear its number.
+                from: Some(table.global_seqno()).filter(|batch| *batch > 0).unwrap_or(merged_from),
+            }),
         };
         let runs = levels.iter_levels().flat_map(|level| level.iter());
-        let runs = runs.map(|run| run.iter().map(held).collect()).collect::<Result<_, _>>()?;
-        Ok(Self { runs, bytes })
+        let runs: Vec<Vec<_>> = runs.map(|run| run.iter().map(held).collect()).collect::<lsm_tree::Result<_>>()?;
+        let young = runs.iter().take_while(|run| run.iter().all(|held| recent.reaches(held.from))).count();
+        Ok(Self { runs, recent: recent.clone(), young, bytes })
+    }
+
+    /// Those that could have a key with this hash.
+    pub fn runs_for(&self, hash: u64) -> &[Vec<Held>] {
+        if self.young > 0 && self.recent.may_hold(hash) { &self.runs } else { &self.runs[self.young..] }
     }
 
     fn by_id(&self) -> HashMap<TableId, &Held> {
@@ -74,9 +96,10 @@ impl Tables {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let hash = standard_bloom::Builder::get_hash(key);
-        let mut tables = Vec::with_capacity(self.runs.len());
-        for run in &self.runs {
+        let hash = filter::hash(key);
+        let runs = self.runs_for(hash);
+        let mut tables = Vec::with_capacity(runs.len());
+        for run in runs {
             let held = run.get(run.partition_point(|held| **held.kept.metadata.key_range.max() < *key));
             tables.extend(held.map(|held| (held, held.filter.first_bytes(hash))));
         }

@@ -106,12 +106,50 @@ fn a_read_of_what_was_loaded_takes_a_few_blocks_and_one_of_what_is_absent_none()
 fn an_absent_key_that_passes_a_filter_is_not_taken_for_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
     let engine = FjallEngine::open(dir.path()).unwrap();
-    set(&engine, "present", Some("1"));
+    engine.load_sorted(&mut [Ok(("present".into(), "1".into()))].into_iter(), Batch::new()).unwrap();
     let has_passed = (0..1_000_000).any(|absent| {
         assert_eq!(engine.get(format!("absent-{absent}").as_bytes()).unwrap(), None);
         engine.files.tree.tree_config().cache.size() > 0
     });
     assert!(has_passed);
+}
+
+#[test]
+fn an_absent_key_is_not_looked_for_in_young_runs_merged_or_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = FjallEngine::open(dir.path()).unwrap();
+    for number in 0..=RUNS {
+        engine.write(batch(number, 640)).unwrap();
+        engine.files.merging.room(|| false).unwrap();
+    }
+    let tables = engine.files.tables.read();
+    assert_eq!([b"07-0000", b"07-none"].map(|key| tables.runs_for(filter::hash(key)).len()), [2, 0]);
+}
+
+#[test]
+fn a_row_that_no_recent_batch_has_brought_is_found_among_those_that_did() {
+    for how in ["long ago", "before a restart", "loaded"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut engine = FjallEngine::open(dir.path()).unwrap();
+        set(&engine, "removed", None);
+        match how {
+            "loaded" => {
+                _ = engine.load_sorted(&mut [Ok(("10-old".into(), "1".into()))].into_iter(), Batch::new()).unwrap()
+            }
+            _ => set(&engine, "10-old", Some("1")),
+        }
+        if how == "before a restart" {
+            drop(engine);
+            engine = FjallEngine::open(dir.path()).unwrap();
+        }
+        // Its table overlaps none, and so joins their run.
+        set(&engine, "young", Some("1"));
+        for number in 0..3 * RUNS {
+            assert!(engine.get(b"10-old").unwrap().is_some(), "{how}, behind {number} batches");
+            engine.write(batch(number, 640)).unwrap();
+            engine.files.merging.room(|| false).unwrap();
+        }
+    }
 }
 
 #[test]
