@@ -70,6 +70,8 @@ struct Asked {
     /// How many times the peak is offered then.
     times: Vec<f64>,
     rounds: u64,
+    /// Whether a client whose claim is refused then comes back at once, whatever it was told.
+    impatient: bool,
 }
 
 impl Asked {
@@ -98,6 +100,7 @@ impl Asked {
             bin: named("bin=").unwrap_or(env!("CARGO_BIN_EXE_semel")).into(),
             against: named("against=").iter().flat_map(|all| all.split(',')).map(PathBuf::from).collect(),
             times: named("times=").unwrap_or(TIMES).split(',').map(|one| one.parse().expect("a number")).collect(),
+            impatient: named("impatient").is_some(),
             rounds: named("rounds=").map_or(ROUNDS, number),
         }
     }

@@ -3,7 +3,7 @@
 //! First a few connections of HTTP/1.1 claim and complete as fast as they are answered: the peak. Then so many clients, each
 //! with a connection of its own, begin cycles at less than that rate, at it, and at twice it, whether the ones before are answered or
 //! not: the first two tell what so many connections cost, the last what overload does. What is refused must be so as the contract
-//! has it (`rate_limited` or `unavailable`, with Retry-After, which clients keep to); a granted claim is
+//! has it (`rate_limited` or `unavailable`, with Retry-After, which clients keep to unless `impatient`); a granted claim is
 //! completed as often as it takes. Beside them one thread asks the operators' port for its health and its status.
 
 use std::{
@@ -56,6 +56,7 @@ struct Load {
     ends: AtomicBool,
     /// Cycles that may begin; none where a client begins the next one at once.
     allowed: Option<Semaphore>,
+    impatient: bool,
     cycles: AtomicU64,
     /// Refusals by status and code, and calls without an answer by what happened.
     refused: Mutex<BTreeMap<String, u64>>,
@@ -70,10 +71,11 @@ pub struct Answered {
 }
 
 impl Load {
-    fn new(at: SocketAddr, allowed: Option<Semaphore>) -> Arc<Self> {
+    fn new(at: SocketAddr, allowed: Option<Semaphore>, impatient: bool) -> Arc<Self> {
         Arc::new(Self {
             at,
             allowed,
+            impatient,
             counts: AtomicBool::new(false),
             ends: AtomicBool::new(false),
             cycles: AtomicU64::new(0),
@@ -118,7 +120,9 @@ async fn client(load: Arc<Load>, from: SocketAddr) {
         let began = Instant::now();
         let Some(granted) = ask(&load, from, &mut stream, "/v1/claim", &claim).await else { continue };
         if granted.status != 200 {
-            sleep(Duration::from_secs(granted.retry_after_s.unwrap_or(1))).await;
+            if !load.impatient {
+                sleep(Duration::from_secs(granted.retry_after_s.unwrap_or(1))).await;
+            }
             continue;
         }
         let fence = granted.body.split_once("\"fence\":\"").expect("a fresh key is granted").1;
@@ -271,7 +275,7 @@ pub async fn overload(asked: &Asked, dir: &Path, clients: usize) {
         for (times, shares) in asked.times.iter().zip(&mut shares) {
             let mut kept = Vec::new();
             for bin in builds() {
-                kept.push(offer(before * times, fresh(bin), time, clients).await);
+                kept.push(offer(before * times, fresh(bin), time, clients, asked.impatient).await);
             }
             // The machine's speed changes from one minute to the next: each run is held against the peaks on both sides of it.
             let after = peak(fresh(&asked.bin), time).await;
@@ -293,7 +297,7 @@ fn begin(load: &Arc<Load>, clients: usize) -> JoinSet<()> {
 }
 
 async fn peak(dev: Dev, time: Duration) -> f64 {
-    let load = Load::new(dev.addresses().0, None);
+    let load = Load::new(dev.addresses().0, None, false);
     let _clients = begin(&load, PEAK_CALLERS);
     let peak = load.rate(time).await;
     println!("{PEAK_CALLERS} connections: {peak:.0} cycles/s");
@@ -302,9 +306,9 @@ async fn peak(dev: Dev, time: Duration) -> f64 {
 }
 
 /// Offers so many cycles a second; how many were done.
-async fn offer(offered: f64, dev: Dev, time: Duration, clients: usize) -> f64 {
+async fn offer(offered: f64, dev: Dev, time: Duration, clients: usize, impatient: bool) -> f64 {
     let (at, operators) = dev.addresses();
-    let load = Load::new(at, Some(Semaphore::new(0)));
+    let load = Load::new(at, Some(Semaphore::new(0)), impatient);
     let _clients = begin(&load, clients);
     tokio::spawn(pace(load.clone(), offered, clients));
     let operator = {

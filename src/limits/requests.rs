@@ -69,10 +69,22 @@ pub const LINE_WAIT_MS_MAX: u64 = 3000;
 pub const LINE_STANDING_MS: u64 = 2000;
 /// Longest wait in it then, ms.
 pub const LINE_STANDING_WAIT_MS_MAX: u64 = 250;
-/// When a claim that was shed should come back, ms.
-pub const SHED_RETRY_AFTER_MS: RangeInclusive<u64> = 1000..=10_000;
+/// When a claim that was shed should come back, ms: long enough to call back a claim of each connection one by one.
+pub const SHED_RETRY_AFTER_MS: RangeInclusive<u64> = 1000..=30_000;
 /// Within that, so long after the one that was shed before it, ms.
 pub const SHED_APART_MS: u64 = 3;
+/// A tenant that has more claims than this at a node when one of them is shed is a crowd, and thinned.
+pub const CROWD_CLAIMS: usize = 2 * ADMITTED_MAX;
+/// It keeps at least so many places.
+pub const CROWD_PLACES_MIN: usize = 64;
+/// It gets fewer while the node's workers are busy for this share of the time, and else more.
+pub const CROWD_BUSY_SHARE: f64 = 0.9;
+/// Between two looks at that, ms.
+pub const CROWD_LOOK_MS: u64 = 100;
+/// How long it is thinned before the line is tried again, ms.
+pub const CROWD_THINNED_MS_MAX: u64 = 60_000;
+/// Between two of its refusals, µs; none waits longer than `LINE_WAIT_MS_MAX`.
+pub const CROWD_REFUSED_APART_US: u64 = 500;
 /// Connections beyond `connections_max` that are ended as fast as they come.
 pub const TURNED_AWAY_AT_ONCE: u32 = 1024;
 /// Further ones are ended so far apart, ms.
