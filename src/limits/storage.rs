@@ -171,7 +171,7 @@ pub const STRETCH_REMOVED_MAX: usize = 2048;
 pub const DEADLINES_READ_AHEAD: usize = 256;
 /// Records of which the overlay remembers what a look found.
 pub const OVERLAY_LOOKED_MAX: usize = 4096;
-/// A head that counts for more is not remembered, bytes.
+/// A head that counts for more, without a body that stands by itself, is not remembered, bytes.
 pub const OVERLAY_LOOKED_BYTES_MAX: u64 = 2 << 10;
 
 // ---- Snapshot files ----

@@ -10,8 +10,8 @@ use super::{
     command::Claim,
     policy::{Effective, ExpiredClaims, Quotas},
     record::{
-        Grant, HEAD_BYTES, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing, Stored,
-        fingerprint_bytes,
+        Completed, Grant, HEAD_BYTES, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing,
+        Stored, fingerprint_bytes,
     },
     state::State,
     sweep,
@@ -40,8 +40,10 @@ enum Change {
     Again,
 }
 
-enum Decided {
+enum Decided<'a> {
     Answer(ClaimAnswer),
+    /// Its answer is made by whoever wants it ([`replay`]): the body may be large, and in the store.
+    Replay(&'a Head, &'a Completed),
     Change(Change),
 }
 
@@ -52,17 +54,25 @@ pub fn decide(state: &impl State, claim: &Claim, now: Time) -> Result<Decision, 
     let policy = effective(state, &claim.record);
     Ok(match decided(state, claim, head.as_ref(), &policy, now)? {
         Decided::Answer(answer) => Decision::Answer(answer),
+        Decided::Replay(head, done) => Decision::Answer(replay(state, claim, head, done)?),
         Decided::Change(_) => Decision::Propose,
     })
 }
 
-fn decided(
+/// Whether [`decide`] would leave it to the log. No outcome is read for that.
+pub fn would_change(state: &impl State, claim: &Claim, now: Time) -> bool {
+    let (head, policy) = (state.head(&claim.record), effective(state, &claim.record));
+    matches!(decided(state, claim, head.as_ref(), &policy, now), Ok(Decided::Change(_)))
+        && super::apply::open_tenant(state, &claim.record.tenant).is_ok()
+}
+
+fn decided<'a>(
     state: &impl State,
     claim: &Claim,
-    head: Option<&Arc<Head>>,
+    head: Option<&'a Arc<Head>>,
     policy: &Effective,
     now: Time,
-) -> Result<Decided, Refusal> {
+) -> Result<Decided<'a>, Refusal> {
     if claim.not_after.is_some_and(|not_after| now > not_after) {
         return Err(Refusal::new(
             Code::Unavailable,
@@ -98,13 +108,7 @@ fn decided(
             let retry_after_ms = indeterminate_retry_after_ms(state, stored, now);
             Decided::Answer(ClaimAnswer::Indeterminate { since, reason, retry_after_ms })
         }
-        Standing::Completed { done, expired_since: None, .. } => {
-            let Some(outcome) = done.outcome.clone() else {
-                return Err(Refusal::new(Code::Internal, "the recorded outcome is missing"));
-            };
-            let body = if head.is_some_and(|head| head.has_body()) { state.body(&claim.record) } else { None };
-            Decided::Answer(ClaimAnswer::Completed(Box::new(Replay { outcome, body, completed_at: done.completed.at })))
-        }
+        Standing::Completed { head, done, expired_since: None, .. } => Decided::Replay(head, done),
         Standing::Completed { done, expired_since: Some(_), .. } => {
             // A forgotten record never runs again before its original replay window is over.
             let may_run = policy.policy.expired_claims == ExpiredClaims::RunAsNew && now >= done.replay_until;
@@ -127,7 +131,14 @@ fn decided(
     })
 }
 
-fn too_old() -> Decided {
+fn replay(state: &impl State, claim: &Claim, head: &Head, done: &Completed) -> Result<ClaimAnswer, Refusal> {
+    let outcome =
+        done.outcome.clone().ok_or_else(|| Refusal::new(Code::Internal, "the recorded outcome is missing"))?;
+    let body = if head.has_body() { state.body(&claim.record) } else { None };
+    Ok(ClaimAnswer::Completed(Box::new(Replay { outcome, body, completed_at: done.completed.at })))
+}
+
+fn too_old() -> Decided<'static> {
     let reason = ExpiredReason::TooOld;
     Decided::Answer(ClaimAnswer::Expired { reason, completed_at: None, evidence_until: None })
 }
@@ -172,6 +183,7 @@ pub(super) fn apply(state: &mut impl State, claim: &Claim, at: Position, now: Ti
     let head = state.head(&claim.record);
     let change = match decided(state, claim, head.as_ref(), &policy, now)? {
         Decided::Answer(answer) => return Ok(Answer::Claim(answer)),
+        Decided::Replay(head, done) => return replay(state, claim, head, done).map(Answer::Claim),
         Decided::Change(change) => change,
     };
     let doubted = is_doubted(state, claim, head.as_deref(), now);

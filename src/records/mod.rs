@@ -62,4 +62,4 @@ mod sweep;
 pub mod token;
 
 pub use apply::{apply, effective, effective_of};
-pub use claim::{Decision, decide};
+pub use claim::{Decision, decide, would_change};

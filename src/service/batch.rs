@@ -114,7 +114,7 @@ impl<L: Log> Service<L> {
         let looked = if is_read { self.look(caller, &draft, &mut batch.passed).await } else { Ok(Look::Propose) };
         let decided = match looked {
             Ok(Look::Propose) => {
-                let command = records::command::Command::Claim(draft.sealed(&target.names));
+                let command = records::command::Command::Claim(draft.sealed(caller, &target));
                 return Ok(Step::Propose(Item::Claim(target, attempt_id), command));
             }
             Ok(Look::Answer(decided)) => Ok(decided),

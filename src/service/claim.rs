@@ -8,7 +8,6 @@ use super::{
     Log,
     answer::{ClaimAnswer, Found, New, Reason, Replay},
     draft::Draft,
-    names::Names,
     node::{Passed, Service, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
     view,
@@ -63,7 +62,7 @@ fn cut_off() -> Refusal {
 
 impl<L: Log> Service<L> {
     pub(super) async fn do_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
-        // Boxed, here and below: a future is as large as the largest that it may await, and thousands may wait.
+        // Boxed, here and for what is rare below: a future is as large as the largest that it may await, and thousands may wait.
         match request.wait_ms {
             0 => Box::pin(self.do_claim_at_once(caller, request)).await,
             _ => Box::pin(self.do_waiting_claim(caller, request)).await,
@@ -73,7 +72,7 @@ impl<L: Log> Service<L> {
     async fn do_claim_at_once(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
         let (target, claim) = self.prepare_claim(caller, request).await?;
         let attempt_id = claim.attempt_id();
-        self.claim_answer(caller, &target, attempt_id, self.claim_at_once(caller, &target.names, claim).await)
+        self.claim_answer(caller, &target, attempt_id, self.claim_at_once(caller, &target, claim).await)
     }
 
     async fn do_waiting_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
@@ -89,16 +88,16 @@ impl<L: Log> Service<L> {
             }
         };
         let wait_ms_max = self.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
-        let decided = self.claim_waiting(caller, &target.names, &claim, until(wait_ms_max)).await;
+        let decided = self.claim_waiting(caller, &target, &claim, until(wait_ms_max)).await;
         self.claim_answer(caller, &target, claim.attempt_id(), decided)
     }
 
     /// Judges a claim and drafts the command of it.
-    pub(super) async fn prepare_claim(
+    pub(super) async fn prepare_claim<'a>(
         &self,
         caller: &Caller,
-        request: &ClaimRequest,
-    ) -> Result<(Target, Draft), Refusal> {
+        request: &'a ClaimRequest,
+    ) -> Result<(Target, Draft<'a>), Refusal> {
         let not_after = match request.ttl_ms {
             // Used up in a flood (a request's own 0 is none): the log would still take it within the same millisecond.
             Some(0) => Some(Time(0)),
@@ -114,7 +113,7 @@ impl<L: Log> Service<L> {
             return Err(refusal);
         }
         self.admit_rate(&target.record, &policy)?;
-        let claim = Draft::of(caller, &target, request, not_after);
+        let claim = Draft::of(&target, request, not_after);
         Ok((target, claim))
     }
 
@@ -127,7 +126,7 @@ impl<L: Log> Service<L> {
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
-    async fn claim_at_once(&self, caller: &Caller, names: &Names, claim: Draft) -> Result<Decided, Refusal> {
+    async fn claim_at_once(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
         if planted!(ReplayFromStaleFollower) {
             let state = self.records.read();
             if let Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_))) = claim.decide(&*state) {
@@ -135,25 +134,25 @@ impl<L: Log> Service<L> {
             }
         }
         if !self.seems_new(&claim)
-            && let Look::Answer(decided) = Box::pin(self.look(caller, &claim, &mut Passed::default())).await?
+            && let Look::Answer(decided) = self.look(caller, &claim, &mut Passed::default()).await?
         {
             return Ok(decided);
         }
-        self.claim_in_log(caller, names, claim).await
+        self.claim_in_log(caller, target, claim).await
     }
 
     /// Whether it would change the state as it is here. Then it is spared the barrier: it is decided in the log anyway.
-    pub(super) fn seems_new(&self, claim: &Draft) -> bool {
-        matches!(claim.decide(&*self.records.read()), Ok(Decision::Propose))
+    pub(super) fn seems_new(&self, claim: &Draft<'_>) -> bool {
+        claim.would_change(&*self.records.read())
     }
 
-    async fn claim_in_log(&self, caller: &Caller, names: &Names, claim: Draft) -> Result<Decided, Refusal> {
-        let applied = self.propose_by(caller, Command::Claim(claim.sealed(names))).await?;
+    async fn claim_in_log(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
+        let applied = self.propose_by(caller, Command::Claim(claim.sealed(caller, target))).await?;
         Decided::of(applied)
     }
 
     /// Decides a claim from the linearizable state, at applied time.
-    pub(super) async fn look(&self, caller: &Caller, claim: &Draft, passed: &mut Passed) -> Result<Look, Refusal> {
+    pub(super) async fn look(&self, caller: &Caller, claim: &Draft<'_>, passed: &mut Passed) -> Result<Look, Refusal> {
         let now = self.settle(claim.record(), passed).await?;
         self.look_here(caller, claim, now).await
     }
@@ -161,7 +160,7 @@ impl<L: Log> Service<L> {
     /// The outcome that a waiter was woken for, if it is here. That takes no barrier: the waiter has passed one since it was received,
     /// and has `seen` a position behind it; no later one is older than its call. An earlier one can come back, where this node puts
     /// its directory aside.
-    pub(super) async fn outcome_here(&self, caller: &Caller, claim: &Draft, seen: Position) -> Option<Decided> {
+    pub(super) async fn outcome_here(&self, caller: &Caller, claim: &Draft<'_>, seen: Position) -> Option<Decided> {
         let now = self.log.now();
         if self.next_change(claim.record()).is_some_and(|due| due <= now) {
             return None;
@@ -171,7 +170,7 @@ impl<L: Log> Service<L> {
     }
 
     /// Decides a claim from the state as it is here.
-    async fn look_here(&self, caller: &Caller, claim: &Draft, now: Time) -> Result<Look, Refusal> {
+    async fn look_here(&self, caller: &Caller, claim: &Draft<'_>, now: Time) -> Result<Look, Refusal> {
         self.judge(caller, Some(&claim.record().tenant))?;
         let _turn = self.turn_to_read(claim.record()).await;
         let state = self.records.read();
@@ -190,8 +189,8 @@ impl<L: Log> Service<L> {
     async fn claim_waiting(
         &self,
         caller: &Caller,
-        names: &Names,
-        claim: &Draft,
+        target: &Target,
+        claim: &Draft<'_>,
         until: Instant,
     ) -> Result<Decided, Refusal> {
         let (mut waiter, mut seen) = (None, Position(u64::MAX));
@@ -199,7 +198,7 @@ impl<L: Log> Service<L> {
             if let Some(waiter) = &mut waiter {
                 Waiter::look(waiter);
             }
-            match Box::pin(self.try_in_turn(caller, names, claim, waiter.as_ref())).await {
+            match Box::pin(self.try_in_turn(caller, target, claim, waiter.as_ref())).await {
                 Ok(Some(decided)) => {
                     let goes_on = matches!(decided.answer, answer::ClaimAnswer::InProgress { .. });
                     if !goes_on || !self.may_wait(until) {
@@ -233,8 +232,8 @@ impl<L: Log> Service<L> {
     async fn try_in_turn(
         &self,
         caller: &Caller,
-        names: &Names,
-        claim: &Draft,
+        target: &Target,
+        claim: &Draft<'_>,
         waiter: Option<&Waiter>,
     ) -> Result<Option<Decided>, Refusal> {
         let is_new = waiter.is_none() && self.seems_new(claim);
@@ -247,13 +246,13 @@ impl<L: Log> Service<L> {
             Some(Some(turn)) => Some(turn),
             Some(None) => return Ok(None),
         };
-        let decided = Box::pin(self.claim_in_log(caller, names, claim.clone())).await;
+        let decided = Box::pin(self.claim_in_log(caller, target, claim.clone())).await;
         drop(turn);
         decided.map(Some)
     }
 
     /// A look that ends where this node turns out to be cut off: what it waits for may take longer.
-    async fn look_in_touch(&self, caller: &Caller, claim: &Draft) -> Result<Look, Refusal> {
+    async fn look_in_touch(&self, caller: &Caller, claim: &Draft<'_>) -> Result<Look, Refusal> {
         let mut passed = Passed::default();
         let mut look = pin!(self.look(caller, claim, &mut passed));
         loop {
@@ -302,7 +301,7 @@ impl<L: Log> Service<L> {
     }
 
     /// When the record changes by itself next, on this node's clock.
-    fn lapse_of(&self, claim: &Draft) -> Option<Instant> {
+    fn lapse_of(&self, claim: &Draft<'_>) -> Option<Instant> {
         let due = self.next_change(claim.record())?;
         let left_ms = due.since_ms(self.log.now()).clamp(limits::LAPSE_POLL_MS_MIN, limits::LAPSE_POLL_MS_MAX);
         Some(Instant::now() + Duration::from_millis(left_ms))

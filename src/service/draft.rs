@@ -1,7 +1,7 @@
-//! A claim before it is sealed. One that changes nothing never reaches the log, and is spared three or four
-//! encryptions.
+//! A claim before it is sealed. One that changes nothing never reaches the log, and is spared encoding and encrypting three or
+//! four fields.
 
-use super::{names::Names, node::Target, request::ClaimRequest};
+use super::{node::Target, request::ClaimRequest};
 use crate::{
     auth::Caller,
     entropy,
@@ -11,61 +11,67 @@ use crate::{
         command::{Claim, Fingerprints, RecordRef, Sealed},
         decide,
         state::State,
+        would_change,
     },
     refusal::Refusal,
     seal::Field,
 };
 
-/// A claim with its fields in clear. The only way to a command is [`Draft::sealed`].
+/// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].
 #[derive(Clone)]
-pub(super) struct Draft(Box<Claim>);
+pub(super) struct Draft<'a> {
+    claim: Box<Claim>,
+    request: &'a ClaimRequest,
+}
 
-impl Draft {
-    pub fn of(caller: &Caller, target: &Target, request: &ClaimRequest, not_after: Option<Time>) -> Self {
-        let shown: Vec<(u32, [u8; 32])> =
-            request.fingerprints.iter().map(|one| (one.scheme(), *one.digest())).collect();
-        let labels: Vec<(String, String)> = request.labels.as_map().clone().into_iter().collect();
-        Self(Box::new(Claim {
+impl<'a> Draft<'a> {
+    pub fn of(target: &Target, request: &'a ClaimRequest, not_after: Option<Time>) -> Self {
+        let keyed = request.fingerprints.iter().map(|one| target.names.fingerprint(one)).collect();
+        let claim = Box::new(Claim {
             record: target.record.clone(),
-            id: Sealed::plain(target.joined.clone()),
-            fingerprints: Fingerprints {
-                keyed: request.fingerprints.iter().map(|one| target.names.fingerprint(one)).collect(),
-                sealed: Sealed::plain(codec::encode(&shown)),
-            },
+            id: Sealed::default(),
+            fingerprints: Fingerprints { keyed, sealed: Sealed::default() },
             attempt_id: request.attempt_id.unwrap_or_else(entropy::uuid),
             lease_ms: request.lease_ms,
             staged: request.staged,
             on_lapse: request.on_lapse,
             first_sent_at: request.first_sent_at,
-            labels: (!labels.is_empty()).then(|| Sealed::plain(codec::encode(&labels))),
+            labels: None,
             replay_s: request.replay_s,
             evidence_s: request.evidence_s,
             not_after,
-            actor: Sealed::plain(caller.actor(None).as_bytes().to_vec()),
-        }))
+            actor: Sealed::default(),
+        });
+        Self { claim, request }
     }
 
     pub fn record(&self) -> &RecordRef {
-        &self.0.record
+        &self.claim.record
     }
 
     pub fn attempt_id(&self) -> Uuid {
-        self.0.attempt_id
+        self.claim.attempt_id
     }
 
     /// What it would do to this state, at applied time.
     pub fn decide(&self, state: &impl State) -> Result<Decision, Refusal> {
-        decide(state, &self.0, state.globals().time)
+        decide(state, &self.claim, state.globals().time)
+    }
+
+    /// Whether that is to change it.
+    pub fn would_change(&self, state: &impl State) -> bool {
+        would_change(state, &self.claim, state.globals().time)
     }
 
     /// The claim as it is proposed: under the data key of now, however long it has waited.
-    pub fn sealed(self, names: &Names) -> Box<Claim> {
-        let mut claim = self.0;
-        let Claim { record, id, fingerprints, labels, actor, .. } = &mut *claim;
-        let always = [(Field::Id, id), (Field::Fingerprints, &mut fingerprints.sealed), (Field::Actor, actor)];
-        for (field, place) in always.into_iter().chain(labels.as_mut().map(|labels| (Field::Labels, labels))) {
-            *place = names.seal(field, record, std::mem::take(&mut place.bytes.0));
-        }
+    pub fn sealed(self, caller: &Caller, target: &Target) -> Box<Claim> {
+        let (Self { mut claim, request }, Target { names, record, joined, .. }) = (self, target);
+        let shown: Vec<_> = request.fingerprints.iter().map(|one| (one.scheme(), *one.digest())).collect();
+        let labels: Vec<_> = request.labels.as_map().iter().collect();
+        claim.id = names.seal(Field::Id, record, joined.clone());
+        claim.fingerprints.sealed = names.seal(Field::Fingerprints, record, codec::encode(&shown));
+        claim.actor = names.text(Field::Actor, record, caller.actor(None));
+        claim.labels = (!labels.is_empty()).then(|| names.seal(Field::Labels, record, codec::encode(&labels)));
         claim
     }
 }

@@ -64,7 +64,8 @@ impl<L: Log> Service<L> {
     pub(super) async fn turn_to_read(&self, record: &RecordRef) -> Option<Turn> {
         let bytes = self.records.read().head(record).and_then(|head| head.separate_body());
         if bytes.is_some_and(|bytes| bytes as usize > limits::WRITTEN_FREELY_BYTES_MAX) {
-            return Some(turn().await);
+            // Boxed: it would make the future of every read large.
+            return Some(Box::pin(turn()).await);
         }
         None
     }

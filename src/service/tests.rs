@@ -264,7 +264,7 @@ fn nothing_of_a_draft_is_proposed_in_clear() {
     let labels = Labels::parse([("order".to_owned(), "for-nobody".to_owned())].into()).unwrap();
     let (caller, request) = (Caller::open(), ClaimRequest { labels, ..*request(0) });
     let target = Target::under(Arc::clone(&names), name().within(tenant));
-    let claim = Draft::of(&caller, &target, &request, None).sealed(&names);
+    let claim = Draft::of(&target, &request, None).sealed(&caller, &target);
     let proposed = codec::encode(&claim);
     for (field, sealed, clear) in [
         (Field::Id, &claim.id, &target.joined[..]),
@@ -319,7 +319,8 @@ async fn an_outcome_takes_no_barrier_for_whoever_waited_for_it_and_for_nobody_el
         assert_eq!(running.claim(wait_ms).await.unwrap_err().code, Code::Unavailable);
     }
     let (service, caller) = (&running.service, Caller::open());
-    let (_, claim) = service.prepare_claim(&caller, &request(1)).await.unwrap();
+    let waiting = request(1);
+    let (_, claim) = service.prepare_claim(&caller, &waiting).await.unwrap();
     assert!(service.outcome_here(&caller, &claim, Position(0)).await.is_some());
     let later = Position(service.position().0 + 1000);
     assert!(service.outcome_here(&caller, &claim, later).await.is_none(), "the state has gone back since");

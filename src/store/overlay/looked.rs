@@ -29,7 +29,8 @@ impl Looked {
     }
 
     pub fn remember(&mut self, record: &RecordRef, found: &Found) {
-        if found.as_ref().is_none_or(|head| head.bytes() <= limits::OVERLAY_LOOKED_BYTES_MAX) {
+        let own_bytes = |head: &Head| head.bytes() - head.separate_body().map_or(0, u64::from);
+        if found.as_deref().map_or(0, own_bytes) <= limits::OVERLAY_LOOKED_BYTES_MAX {
             self.0.resize(limits::OVERLAY_LOOKED_MAX, None);
             self.0[place(record)] = Some((record.clone(), found.clone()));
         }

@@ -1,6 +1,7 @@
 //! The overlay and the plain maps must hold the same state, whenever flushes, reopenings and installs happen.
 
 mod due;
+mod looks;
 mod removed;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -129,7 +130,7 @@ struct OnDisk {
     is_unreadable: AtomicBool,
     /// The free bytes that it asks for.
     room: u64,
-    /// Rows that scans have read.
+    /// Rows that were read, by scans and one by one.
     rows_read: AtomicU64,
 }
 
@@ -143,7 +144,7 @@ impl OnDisk {
 
 impl Engine for OnDisk {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(key)
+        self.engine.get(key).inspect(|row| _ = self.rows_read.fetch_add(row.is_some().into(), Ordering::Relaxed))
     }
 
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError> {
