@@ -261,8 +261,6 @@ pub const PROPOSE_LINE_KEPT: usize = 8192;
 pub const LEADER_WAIT_MS: u64 = 2000;
 /// How long a linearizable read waits for its barrier, ms.
 pub const READ_BARRIER_MS: u64 = 5000;
-/// Readers that wait for the next barrier.
-pub const BARRIER_QUEUE_MAX: usize = 65_536;
 /// When a refused command or read is worth another try, ms.
 pub const RETRY_AFTER_UNAVAILABLE_MS: u64 = 1000;
 /// Between two looks of the ticker at what is due, ms.

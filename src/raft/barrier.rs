@@ -4,27 +4,54 @@
 use std::{sync::Arc, time::Duration};
 
 use openraft::{ReadPolicy, async_runtime::WatchReceiver};
+use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, watch},
     time::Instant,
 };
 
 use super::{codec::message::Asked, confirmed::Sent, forward::Forward, leadership::Lead, propose::unavailable};
 use crate::{limits, refusal::Refusal};
 
-type Reader = oneshot::Sender<Result<u64, Refusal>>;
+/// How long one barrier takes at most. A reader waits for the one that is under way, and for its own.
+const AT_MOST: Duration = Duration::from_millis(limits::READ_BARRIER_MS / 2);
 
-/// The readers' end. Clones share the barrier.
-#[derive(Clone)]
+/// What came of a barrier, once it is over.
+type Outcome = Option<Result<u64, Refusal>>;
+/// Of the barrier that begins next. Its readers wait there themselves: no queue holds them, and none has a timer of its own.
+type Next = Arc<Mutex<watch::Receiver<Outcome>>>;
+
+/// The readers' end.
 pub(super) struct Barrier {
-    readers: mpsc::Sender<Reader>,
+    next: Next,
+    wanted: mpsc::Sender<()>,
 }
 
 impl Barrier {
-    /// The barrier, and the task that works it until every reader's end is gone.
+    /// The barrier, and the task that works it until the readers' end is gone.
     pub fn new(forward: Arc<Forward>) -> (Self, impl Future<Output = ()> + Send) {
-        let (sender, readers) = mpsc::channel(limits::BARRIER_QUEUE_MAX);
-        (Self { readers: sender }, run(forward, readers))
+        Self::of(move || pass(Arc::clone(&forward)))
+    }
+
+    fn of<F>(mut pass: impl FnMut() -> F + Send) -> (Self, impl Future<Output = ()> + Send)
+    where
+        F: Future<Output = Result<u64, Refusal>> + Send,
+    {
+        let ((mut tell, told), (wanted, mut wishes)) = (watch::channel(None), mpsc::channel(1));
+        let next = Arc::new(Mutex::new(told));
+        let barrier = Self { next: Arc::clone(&next), wanted };
+        (barrier, async move {
+            while wishes.recv().await.is_some() {
+                // Whoever comes from here on may have come too late for this one.
+                let (following, told) = watch::channel(None);
+                *next.lock() = told;
+                let readers = std::mem::replace(&mut tell, following);
+                if !readers.is_closed() {
+                    let passed = tokio::time::timeout(AT_MOST, pass()).await;
+                    readers.send_replace(Some(passed.unwrap_or_else(|_| Err(not_in_time()))));
+                }
+            }
+        })
     }
 
     /// Returns once the state applied here holds everything that was answered, anywhere, before this call: the entry at
@@ -33,27 +60,21 @@ impl Barrier {
         if planted!(StaleRead) {
             return Ok(0);
         }
-        let (sender, passed) = oneshot::channel();
-        self.readers.try_send(sender).map_err(|_| unavailable("too many reads wait"))?;
-        match tokio::time::timeout(Duration::from_millis(limits::READ_BARRIER_MS), passed).await {
-            Ok(Ok(passed)) => passed,
-            _ => Err(unavailable("the read could not be made sure of in time")),
-        }
+        let mut told = self.next.lock().clone();
+        // Where it is full, the next one is wanted already.
+        let _ = self.wanted.try_send(());
+        let _ = told.changed().await;
+        told.borrow().clone().unwrap_or_else(|| Err(not_in_time()))
     }
 }
 
-async fn run(forward: Arc<Forward>, mut readers: mpsc::Receiver<Reader>) {
-    let mut waiting = Vec::new();
-    while readers.recv_many(&mut waiting, limits::BARRIER_QUEUE_MAX).await > 0 {
-        let passed = pass(&forward).await;
-        // A reader that no longer waits needs no answer.
-        waiting.drain(..).for_each(|reader| drop(reader.send(passed.clone())));
-    }
+fn not_in_time() -> Refusal {
+    unavailable("the read could not be made sure of in time")
 }
 
 /// A barrier changes nothing: it is tried until it is passed, whoever leads meanwhile.
-async fn pass(forward: &Forward) -> Result<u64, Refusal> {
-    let until = Instant::now() + Duration::from_millis(limits::READ_BARRIER_MS / 2);
+async fn pass(forward: Arc<Forward>) -> Result<u64, Refusal> {
+    let (forward, until) = (&*forward, Instant::now() + AT_MOST);
     loop {
         let left = until.saturating_duration_since(Instant::now());
         let passed = match forward.lead(left.min(Duration::from_millis(limits::LEADER_WAIT_MS))).await? {
@@ -91,4 +112,43 @@ async fn pass_there(forward: &Forward, at_most: Duration) -> Result<u64, Refusal
     forward.applied_here(index, until.saturating_duration_since(Instant::now())).await?;
     forward.leadership.learn(now);
     Ok(index)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn readers_share_a_barrier_that_begins_after_they_came() {
+        let (ends, mut begun) = (&Semaphore::new(0), 0);
+        let (barrier, task) = Barrier::of(move || {
+            begun += 1;
+            ends.acquire().map(move |end| Ok(end.map(|end| end.forget()).map_or(0, |()| begun)))
+        });
+        let mut task = pin!(task);
+        let mut readers = [(); 3].map(|()| Box::pin(barrier.pass()));
+        for reader in &mut readers {
+            assert!(reader.now_or_never().is_none() && task.as_mut().now_or_never().is_none());
+        }
+        ends.add_permits(3);
+        assert!(task.now_or_never().is_none());
+        assert_eq!(readers.map(FutureExt::now_or_never), [1, 2, 2].map(|index| Some(Ok(index))));
+    }
+
+    #[tokio::test]
+    async fn nobody_waits_for_a_barrier_that_hangs_or_is_gone() {
+        let (barrier, task) = Barrier::of(std::future::pending);
+        let task = tokio::spawn(task);
+        let refused = || tokio::time::timeout(10 * AT_MOST, barrier.pass());
+        assert_eq!(refused().await, Ok(Err(not_in_time())));
+        task.abort();
+        for _ in 0..2 {
+            assert_eq!(refused().await, Ok(Err(not_in_time())));
+        }
+    }
 }

@@ -77,10 +77,10 @@ impl Forward {
         if metrics.membership_config.membership().get_joint_config().iter().all(|set| set.iter().eq([&own])) {
             return true;
         }
-        let acknowledged = metrics.last_quorum_acked.map(|at| at.elapsed());
-        let led = self.leadership.led_for();
+        let is_lately = |age| age <= self.election_max;
         // A leader was just elected by a quorum.
-        acknowledged.into_iter().chain(led).min().is_some_and(|age| age <= self.election_max)
+        metrics.last_quorum_acked.is_some_and(|at| is_lately(at.elapsed()))
+            || self.leadership.led_for().is_some_and(is_lately)
     }
 
     /// Who leads, waited for a while.
