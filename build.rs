@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             .build_client(false)
             .codec_path("crate::rpc::codec::RequestCodec")
             .extern_path(".semel.v1", "crate::proto::v1")
+            .extern_path(".semel.v1.SessionRequest", "crate::proto::frames::Commands")
             .extern_path(".semel.v1.SessionAnswer", "crate::proto::frames::Answers")
             .out_dir(&server)
             .compile_fds(descriptors)?;

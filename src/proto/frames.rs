@@ -1,10 +1,11 @@
 //! The frames of a session with their items left encoded: on the wire a message within a message is its bytes.
 //!
 //! As a message an item takes hundreds of bytes and several allocations, and passes three tasks, each of which has to fetch all of
-//! them from memory again. So it is encoded by whoever makes it, and an answer is decoded by whoever has asked.
+//! them from memory again. So it is encoded by whoever makes it, a node decodes it when it takes it on, and an answer is decoded by
+//! whoever has asked.
 
 use bytes::Bytes;
-use prost::Message;
+use prost::{Message, Name};
 
 use super::v1;
 
@@ -16,13 +17,19 @@ pub struct Commands {
     pub items: Vec<Command>,
 }
 
+// So a server counts its fields as the schema has them, those within the items too.
+impl Name for Commands {
+    const NAME: &'static str = v1::SessionRequest::NAME;
+    const PACKAGE: &'static str = v1::SessionRequest::PACKAGE;
+}
+
 /// A [`v1::SessionItem`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
     /// What its answer is known by.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// A [`v1::Item`].
+    /// A [`v1::Item`]. Of two in one command the last counts, where a message would be merged.
     #[prost(bytes = "bytes", tag = "2")]
     pub item: Bytes,
     /// The trace that it belongs to.

@@ -64,26 +64,49 @@ impl<U: Message + Name + Default> Decoder for RequestDecoder<U> {
 /// Reads a message. Two bytes are enough for an item of a list that takes hundreds in memory: how many there are is looked at
 /// before any is read.
 pub(super) fn decode<U: Message + Name + Default>(buf: &mut impl Buf) -> Result<U, Refusal> {
-    let none = |_| Refusal::invalid("not a message of this method");
     // Shorter ones can't have as many.
     if buf.remaining() <= 2 * limits::MESSAGE_FIELDS_MAX {
-        return U::decode(buf).map_err(none);
+        return decode_part(buf);
     }
     let whole = buf.copy_to_bytes(buf.remaining());
-    if fields::are_too_many(&U::full_name(), &whole) {
+    if fields::are_too_many(&U::full_name(), &whole).ok_or_else(no_message)? {
         let max = limits::MESSAGE_FIELDS_MAX;
         return Err(Refusal::invalid(format!("the message has more than {max} fields and items; send fewer at once")));
     }
-    U::decode(whole).map_err(none)
+    decode_part(whole)
+}
+
+/// Reads a message whose fields were counted with those of the one around it.
+pub(super) fn decode_part<U: Message + Default>(buf: impl Buf) -> Result<U, Refusal> {
+    U::decode(buf).map_err(|_| no_message())
+}
+
+fn no_message() -> Refusal {
+    Refusal::invalid("not a message of this method")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::v1;
+    use crate::proto::{
+        frames::{Command, Commands},
+        v1,
+    };
 
     fn of_items(count: usize) -> Vec<u8> {
         v1::BatchRequest { items: vec![v1::Item::default(); count] }.encode_to_vec()
+    }
+
+    #[test]
+    fn items_that_stay_encoded_are_counted_and_a_broken_one_hides_none() {
+        let frame = |items: Vec<Vec<u8>>| {
+            let items = items.into_iter().map(|item| Command { item: item.into(), ..Command::default() }).collect();
+            decode::<Commands>(&mut Commands { items }.encode_to_vec().as_slice()).map(|frame| frame.items.len())
+        };
+        let most = limits::MESSAGE_FIELDS_MAX;
+        assert_eq!(frame(vec![vec![0x78, 0]; most]), Ok(most));
+        assert!(frame(vec![[0x78, 0].repeat(most + 1)]).is_err());
+        assert_eq!(frame([vec![vec![0xff]], vec![vec![]; most]].concat()), Err(no_message()));
     }
 
     #[test]

@@ -31,14 +31,13 @@ static PARTS: LazyLock<Map<String, Map<u32, String>>> = LazyLock::new(|| {
     parts.collect()
 });
 
-/// Whether a message of this name has more fields than it may. What is no message is left to whoever decodes it, who makes no
-/// more of it than was counted.
-pub(super) fn are_too_many(name: &str, message: &[u8]) -> bool {
+/// Whether a message of this name has more fields than it may. None: it is no message, and what stands behind the fault was not
+/// counted.
+pub(super) fn are_too_many(name: &str, message: &[u8]) -> Option<bool> {
     let mut left = limits::MESSAGE_ALL_FIELDS_MAX;
-    has_too_many(name, message, &mut left).unwrap_or(false)
+    has_too_many(name, message, &mut left)
 }
 
-/// None: it is no message.
 fn has_too_many(name: &str, mut rest: &[u8], left: &mut usize) -> Option<bool> {
     let parts = PARTS.get(name);
     let mut own = limits::MESSAGE_FIELDS_MAX;
@@ -80,7 +79,7 @@ mod tests {
     }
 
     fn is_refused<M: Message + Name>(message: &M) -> bool {
-        are_too_many(&M::full_name(), &message.encode_to_vec())
+        are_too_many(&M::full_name(), &message.encode_to_vec()).unwrap()
     }
 
     #[test]
@@ -102,9 +101,9 @@ mod tests {
         let name = v1::BatchRequest::full_name();
         let many = [0x0a, 0].repeat(limits::MESSAGE_FIELDS_MAX + 1);
         // A group, and the beginning of one that never ends.
-        assert!(are_too_many(&name, &[&[0x93, 0x07, 0x94, 0x07][..], &many].concat()));
-        assert!(!are_too_many(&name, &[&[0x93, 0x07][..], &many].concat()));
+        assert_eq!(are_too_many(&name, &[&[0x93, 0x07, 0x94, 0x07][..], &many].concat()), Some(true));
+        assert_eq!(are_too_many(&name, &[&[0x93, 0x07][..], &many].concat()), None);
         // A part that says it is longer than it is.
-        assert!(!are_too_many(&name, &[&[0x0a, 0xff, 0xff, 0x7f][..], &many].concat()));
+        assert_eq!(are_too_many(&name, &[&[0x0a, 0xff, 0xff, 0x7f][..], &many].concat()), None);
     }
 }

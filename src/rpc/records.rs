@@ -96,7 +96,7 @@ impl<C: Calls> Records for Door<C> {
 
     async fn session(
         &self,
-        request: Request<Streaming<v1::SessionRequest>>,
+        request: Request<Streaming<frames::Commands>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let forwards = request.extensions().get::<NoForward>().is_none();
         let retires = request.extensions().get::<Retires>().copied();

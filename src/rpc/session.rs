@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{
-    Door, answer,
+    Door, answer, codec,
     status::status,
     turn::{self, Documents},
 };
@@ -79,7 +79,7 @@ pub(super) fn open<C: Calls>(
     caller: Arc<Caller>,
     forwards: bool,
     (retires, account): (Option<Retires>, Arc<Account>),
-    frames: Streaming<v1::SessionRequest>,
+    frames: Streaming<frames::Commands>,
 ) -> Result<Pin<Box<dyn Stream<Item = Frame> + Send>>, Refusal> {
     let place = door.calls.stream(&caller)?;
     let (out, answers) = mpsc::channel(limits::SESSION_FRAMES_MAX);
@@ -122,7 +122,7 @@ impl<C: Calls> Drop for Session<C> {
 }
 
 impl<C: Calls> Session<C> {
-    async fn run(mut self, mut frames: Streaming<v1::SessionRequest>, out: mpsc::Sender<(Frame, Share)>) {
+    async fn run(mut self, mut frames: Streaming<frames::Commands>, out: mpsc::Sender<(Frame, Share)>) {
         let mut judged = tokio::time::interval(Duration::from_millis(limits::STREAM_JUDGED_MS));
         let mut reading = true;
         while reading || !self.running.is_empty() || !self.waiting.is_empty() {
@@ -171,18 +171,18 @@ impl<C: Calls> Session<C> {
     }
 
     /// Starts the commands of a frame, after a new look at the caller: nothing is accepted after a revocation.
-    async fn take(&mut self, frame: v1::SessionRequest) -> Result<(), Refusal> {
+    async fn take(&mut self, frame: frames::Commands) -> Result<(), Refusal> {
         self.judge()?;
         // The leader that the stream was opened at may lead no more.
         let leading = if self.forwards { Ok(()) } else { self.door.calls.leading() };
-        let documents: Documents =
-            frame.items.iter().filter_map(|item| item.item.as_ref()).map(Documents::of_item).sum();
-        let _held = documents.may_wait().then(|| self.account.keep(documents.around));
-        for item in frame.items {
-            let (id, parent) = (item.id, traces::named(item.traceparent.as_deref()));
-            let item = item.item.unwrap_or_default();
-            let share = self.account.keep(limits::REQUEST_KEPT_BYTES + item.encoded_len());
-            let turn = turn::of(Documents::of_item(&item).json).await;
+        let _held = self.account.keep(frame.encoded_len() + size_of_val(&*frame.items));
+        for frames::Command { id, item, traceparent } in frame.items {
+            let parent = traces::named(traceparent.as_deref());
+            let share = self.account.keep(limits::REQUEST_KEPT_BYTES + item.len());
+            let item: v1::Item = codec::decode_part(item)?;
+            let documents = Documents::of_item(&item);
+            let _waiting = documents.may_wait().then(|| self.account.keep(documents.around));
+            let turn = turn::of(documents.json).await;
             let command = Command::try_from(item);
             drop(turn);
             match leading.clone().and(command) {

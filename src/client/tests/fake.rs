@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use prost::Message;
 use tokio::{
     net::TcpListener,
     runtime::{self, Runtime},
@@ -252,7 +253,7 @@ impl Records for Fake {
 
     async fn session(
         &self,
-        request: Request<Streaming<v1::SessionRequest>>,
+        request: Request<Streaming<frames::Commands>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let at_leader = request.metadata().get("semel-no-forward").is_some_and(|value| value == "1");
         if at_leader && let Some((status, _)) = self.not_leading() {
@@ -272,7 +273,7 @@ impl Records for Fake {
                         now.push(answer(Answer::Refused(refused)));
                         continue;
                     }
-                    match fake.react(Call::Item(item.item.unwrap().command.unwrap())) {
+                    match fake.react(Call::Item(v1::Item::decode(item.item).unwrap().command.unwrap())) {
                         Reply::Item(own) => now.push(answer(own)),
                         Reply::Garbled => now.push(frames::Answer { id: item.id, answer: vec![0x0a, 0x7f].into() }),
                         Reply::Silence => {}

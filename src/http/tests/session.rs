@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Streaming, transport::Channel};
 
 use super::{Server, scripted::Asked};
-use crate::{proto::v1, service::request::OwnerKind};
+use crate::{
+    proto::{AnswerCodec, frames, v1},
+    service::request::OwnerKind,
+};
 use v1::{item::Command, item_answer::Answer};
 
 fn id(key: &str) -> Option<v1::RecordId> {
@@ -137,6 +141,21 @@ async fn a_waiting_claim_does_not_hold_up_the_completion_that_it_waits_for() {
         })
         .collect();
     assert_eq!(waits, [0, 60_000], "decided in its turn first, then waiting without it");
+}
+
+#[tokio::test]
+async fn nothing_of_a_frame_is_run_that_holds_what_is_no_item() {
+    let server = Server::start().await;
+    let good = v1::Item { command: Some(claim("k", 0)) }.encode_to_vec();
+    let items = [good, vec![0xff]].map(|item| frames::Command { item: item.into(), ..Default::default() }).into();
+    let channel = Channel::from_shared(format!("http://{}", server.address)).unwrap().connect().await.unwrap();
+    let mut grpc = tonic::client::Grpc::new(channel);
+    grpc.ready().await.unwrap();
+    let frame = tonic::Request::new(tokio_stream::once(frames::Commands { items }));
+    let opened = grpc.streaming(frame, "/semel.v1.Records/Session".parse().unwrap(), AnswerCodec::default()).await;
+    let mut answers: Streaming<v1::SessionAnswer> = opened.unwrap().into_inner();
+    assert_eq!(answers.message().await.unwrap_err().code(), tonic::Code::InvalidArgument);
+    assert!(server.calls.asked.lock().unwrap().is_empty());
 }
 
 #[tokio::test]

@@ -5,7 +5,12 @@ use std::collections::BTreeMap;
 use prost::{Message, Name};
 
 use super::*;
-use crate::{fuzz::Target, refusal::Code, rpc::codec::decode};
+use crate::{
+    fuzz::Target,
+    proto::frames,
+    refusal::Code,
+    rpc::codec::{decode, decode_part},
+};
 
 fn record_id() -> Option<v1::RecordId> {
     Some(v1::RecordId { tenant: Some("acme".into()), principal: None, operation: "o".into(), key: "k".into() })
@@ -113,8 +118,8 @@ fn fuzz_session_frames() {
     Target { name: "session-frames", good, words: &["acme", "{\"a\":1}"], cases: 3000 }.run(
         |_| {},
         |bytes| {
-            let Ok(frame) = decode::<v1::SessionRequest>(&mut &*bytes) else { return false };
-            let commands = frame.items.into_iter().map(|item| Command::try_from(item.item.unwrap_or_default()));
+            let Ok(frame) = decode::<frames::Commands>(&mut &*bytes) else { return false };
+            let commands = frame.items.into_iter().map(|sent| Command::try_from(decode_part::<v1::Item>(sent.item)?));
             commands.filter(Result::is_ok).count() > 0
         },
     );
