@@ -123,6 +123,8 @@ impl PartsWriter {
 
     fn finish(&mut self, current: Current) -> Result<(), BackupError> {
         current.file.sync_data()?;
+        // It counts once it is read back: from the disk.
+        current.file.uncache(current.bytes);
         self.done.push(Part { bytes: current.bytes, sha256: current.hash.finalize().into() });
         Ok(())
     }

@@ -186,6 +186,12 @@ impl FaultDisk {
         })
     }
 
+    /// Turns one bit over on the disk alone: readers see it after [`File::uncache`], or a crash. Returns false where no such byte
+    /// is synced.
+    pub fn flip_bit_beneath_cache(&self, path: impl AsRef<Path>, offset: u64, bit: u8) -> bool {
+        self.shared.state.lock().flip_durable(path.as_ref(), offset as usize, 1 << (bit % 8))
+    }
+
     /// Writes over a part of a file, durably, behind everyone's back. Returns false where the file is shorter.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: u64, with: &[u8]) -> bool {
         let from = offset as usize;
@@ -394,5 +400,12 @@ impl File for FaultFile {
     fn len(&self) -> Result<u64, DiskError> {
         let state = self.disk.enter_whole(Call::Len, &self.path, Some(self.life))?;
         Ok(state.inode(self.inode).live.len() as u64)
+    }
+
+    fn uncache(&self, upto: u64) {
+        let mut state = self.disk.shared.state.lock();
+        if state.life == self.life {
+            state.uncache(self.inode, upto as usize);
+        }
     }
 }

@@ -275,6 +275,10 @@ pub trait File: Send + Sync {
     /// Whatever the disk says.
     fn len(&self) -> Result<u64, DiskError>;
 
+    /// Has the page cache forget the bytes before this offset, which must be synced. So the next read shows what the disk holds,
+    /// and what nobody reads again pushes nothing out. Advice: a page that reaches beyond the offset stays, and so may others.
+    fn uncache(&self, _upto: u64) {}
+
     /// Whether the length is 0.
     ///
     /// # Errors

@@ -245,4 +245,12 @@ impl File for OsFile {
     fn len(&self) -> Result<u64, DiskError> {
         self.file.metadata().map(|metadata| metadata.len()).map_err(self.fail(Call::Len))
     }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self, upto: u64) {
+        // No length would mean all of the file.
+        if let Some(length) = std::num::NonZeroU64::new(upto) {
+            let _ = rustix::fs::fadvise(&self.file, 0, Some(length), rustix::fs::Advice::DontNeed);
+        }
+    }
 }

@@ -15,7 +15,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Writes bytes to the file, a piece at a time.
+    /// Writes bytes to the end of the file, a piece at a time. What is synced leaves the page cache to those who read.
     ///
     /// # Errors
     /// [`File::write_at`]'s and [`File::sync_data`]'s.
@@ -24,6 +24,9 @@ impl Pace {
             file.write_at(piece, offset)?;
             offset += piece.len() as u64;
             self.written(file, piece.len())?;
+            if self.unsynced == 0 {
+                file.uncache(offset);
+            }
         }
         Ok(())
     }

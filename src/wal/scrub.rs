@@ -38,6 +38,8 @@ impl Scrub {
     /// Reads on in a segment. `Break` when it's done with: sound, or damaged there.
     fn read_on(&mut self, segment: &Segment, end: u64, sealed: bool) -> Result<Step, DiskError> {
         if self.at == 0 {
+            // Damage to the disk doesn't show in the page cache.
+            segment.file.uncache(if sealed { segment.bytes() } else { end });
             let mut block = [0_u8; HEADER_BYTES];
             segment.file.read_exact_at(&mut block, 0)?;
             if Header::read(&block) != HeaderRead::Sound(segment.header) {
@@ -61,6 +63,7 @@ impl Scrub {
             return Ok(Step::More);
         }
         let sound = !sealed || read_footer(segment)?.is_some_and(|footer| footer.end == end);
+        segment.file.uncache(end);
         Ok(if sound { Step::Sound } else { Step::Damaged(segment.bytes(), Flaw::Footer) })
     }
 }

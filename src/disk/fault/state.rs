@@ -330,6 +330,24 @@ impl State {
         is_damaged
     }
 
+    pub(super) fn flip_durable(&mut self, path: &Path, offset: usize, bits: u8) -> bool {
+        let Some(inode) = self.live.get(path).copied() else { return false };
+        let (durable, mut byte) = (&mut self.inode_mut(inode).durable, [0]);
+        let is_there = durable.read(&mut byte, offset) == 1;
+        if is_there {
+            durable.put(offset, &Content::of(&[byte[0] ^ bits]));
+        }
+        is_there
+    }
+
+    /// Of a file with writes that are not synced, all stays.
+    pub(super) fn uncache(&mut self, inode: u64, upto: usize) {
+        let Inode { durable, live, pending } = self.inode_mut(inode);
+        if pending.is_empty() {
+            live.put(0, &durable.part(0, upto.min(durable.len()).min(live.len())));
+        }
+    }
+
     pub(super) fn copy(&self) -> Self {
         Self {
             life: self.life,

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::{
     SnapshotError, SnapshotMeta,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The rows of a file in key order. The end of this iterator without an error is the proof that the file is whole: the
-/// footer was there, fitted, and was the last thing in the file.
+/// footer was there, fitted, and was the last thing in the file. It is read from the disk, and not left in the page cache.
 pub struct SnapshotRows {
     file: Arc<dyn File>,
     bytes: u64,
@@ -25,9 +25,12 @@ pub struct SnapshotRows {
     /// What is left of the chunk being read, and where that chunk begins.
     chunk: Bytes,
     chunk_offset: u64,
+    /// Where frames are read to: the same memory, once nobody holds a row of the last one.
+    room: BytesMut,
     counted: Totals,
     crc: crc32fast::Hasher,
-    last_key: Option<Bytes>,
+    /// A copy, for that reason.
+    last_key: Option<Vec<u8>>,
     ended: bool,
 }
 
@@ -47,6 +50,7 @@ impl SnapshotRows {
     pub fn of(file: Arc<dyn File>) -> Result<Self, SnapshotError> {
         let path = file.path().to_owned();
         let bytes = file.len()?;
+        file.uncache(bytes);
         if bytes < PREAMBLE_BYTES as u64 {
             return Err(SnapshotError::damaged(&path, 0, Damage::Short));
         }
@@ -75,6 +79,7 @@ impl SnapshotRows {
             meta: placeholder,
             chunk: Bytes::new(),
             chunk_offset: 0,
+            room: BytesMut::new(),
             counted: Totals::default(),
             crc,
             last_key: None,
@@ -131,15 +136,17 @@ impl SnapshotRows {
         if rest - (FRAME_HEAD_BYTES as u64) < parsed.content_bytes() as u64 {
             return Err(self.damaged(Damage::Short));
         }
-        let mut content = vec![0; parsed.content_bytes()];
+        self.chunk = Bytes::new();
+        self.room.resize(parsed.content_bytes(), 0);
         let offsets = (self.offset + FRAME_HEAD_BYTES as u64..).step_by(DISK_PIECE_BYTES);
-        for (piece, offset) in content.chunks_mut(DISK_PIECE_BYTES).zip(offsets) {
+        for (piece, offset) in self.room.chunks_mut(DISK_PIECE_BYTES).zip(offsets) {
             self.file.read_exact_at(piece, offset)?;
             work::give_way(piece.len());
         }
-        let content = Bytes::from(content);
+        let content = self.room.split().freeze();
         let (kind, _) = parsed.open(content.clone()).map_err(|damage| self.damaged(damage))?;
         self.offset += (FRAME_HEAD_BYTES + content.len()) as u64;
+        self.file.uncache(self.offset);
         Ok((head, kind, content))
     }
 
@@ -167,10 +174,10 @@ impl SnapshotRows {
             }
         }
         let (key, value) = format::take_row(&mut self.chunk).map_err(|damage| self.damaged(damage))?;
-        if self.last_key.as_ref().is_some_and(|last| *last >= key) {
+        if self.last_key.as_ref().is_some_and(|last| last[..] >= key[..]) {
             return Err(self.damaged(Damage::Order));
         }
-        self.last_key = Some(key.clone());
+        key[..].clone_into(self.last_key.get_or_insert_default());
         work::give_way(key.len() + value.len());
         self.counted.rows += 1;
         self.counted.row_bytes += (key.len() + value.len()) as u64;

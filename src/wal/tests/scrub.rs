@@ -39,6 +39,17 @@ fn damage_in_any_step_is_told_and_the_pass_goes_on() {
 }
 
 #[test]
+fn the_page_cache_hides_no_damage() {
+    let rig = large();
+    let sealed = rig.disk.contents(path_of(1)).expect("it is there").len() as u64;
+    // In a footer, and in a frame of the segment in use.
+    assert!(rig.disk.flip_bit_beneath_cache(path_of(1), sealed - 20, 1));
+    assert!(rig.disk.flip_bit_beneath_cache(path_of(2), 4096 + 5000, 1));
+    let found: Vec<_> = rig.damage().into_iter().map(|damage| damage.what).collect();
+    assert!(matches!(found[..], [Flaw::Footer, Flaw::Frame(_)]), "{found:?}");
+}
+
+#[test]
 fn a_stopped_log_is_verified_without_a_change() {
     let mut rig = Rig::new();
     for index in 0..30 {

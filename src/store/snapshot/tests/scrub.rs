@@ -43,6 +43,16 @@ fn a_file_that_rots_is_found_deleted_and_missed() {
 }
 
 #[test]
+fn the_page_cache_hides_no_damage() {
+    let disk = FaultDisk::new();
+    let store = open(&disk).expect("opened");
+    let built = build(&store, 10).expect("built");
+    assert!(disk.flip_bit_beneath_cache(&built.path, built.bytes / 2, 3));
+    assert!(store.scrub(Which::All).all(|step| step.is_ok()));
+    assert!(store.is_one_lost());
+}
+
+#[test]
 fn a_start_reads_only_the_file_that_it_may_need() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
