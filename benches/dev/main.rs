@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench dev -- [SECONDS] [at=1,16,64,256,1024] [records=N] [due=N] [overload=CLIENTS] [waiters=N] [flood]
 //! [replays] [endpoints=URL,...] [store=fjall|sled] [dir=DIR] [sessions=N] [bin=SEMEL] [against=SEMEL,...] [times=0.8,1,2]
-//! [rounds=N]`
+//! [rounds=N] [impatient]`
 //!
 //! Each of so many concurrent callers claims a random key (begun) and completes it with an outcome of 300 B, again and
 //! again. Every answer is checked: each grant is new, no fence comes twice, and of a sample of the keys the outcome is
@@ -14,7 +14,7 @@
 //! within one minute, and tells what callers notice of it. `overload=CLIENTS` offers twice what the node can do
 //! (or so many `times`), in `rounds`, and in turns with the builds that it is measured `against`.
 //! `waiters=N` has so many wait for one record. `flood` has one tenant flood beside another. `replays` compares their rate with
-//! that of writes, also at `endpoints`. The directory must not be in memory.
+//! that of writes, in `rounds` of SECONDS, also at `endpoints`. The directory must not be in memory.
 //! Without `--bench` (as a test runner calls it) it is short.
 
 mod callers;
