@@ -62,7 +62,7 @@ fn cut_off() -> Refusal {
 
 impl<L: Log> Service<L> {
     pub(super) async fn do_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
-        // Boxed, here and for what is rare below: a future is as large as the largest that it may await, and thousands may wait.
+        // Boxed, here and below: a future is as large as the largest that it may await, and thousands may wait.
         match request.wait_ms {
             0 => Box::pin(self.do_claim_at_once(caller, request)).await,
             _ => Box::pin(self.do_waiting_claim(caller, request)).await,
