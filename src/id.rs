@@ -103,6 +103,7 @@ macro_rules! text_id {
 
         // One name is compared with itself far more often than with another: most of the time it is the same text.
         impl PartialEq for $Name {
+            #[inline]
             fn eq(&self, other: &Self) -> bool {
                 Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
             }
@@ -126,6 +127,7 @@ macro_rules! text_id {
         }
 
         impl Hash for $Name {
+            #[inline]
             fn hash<H: Hasher>(&self, state: &mut H) {
                 self.0.hash(state);
             }

@@ -122,6 +122,7 @@ fn apply_by_token(state: &mut impl State, by: &ByToken, at: Position, now: Time)
 }
 
 /// The tenant, where calls for it are taken.
+#[inline]
 pub(super) fn open_tenant(state: &impl State, tenant: &Tenant) -> Result<Arc<TenantState>, Refusal> {
     match state.tenant(tenant) {
         Some(opened) if !opened.closed => Ok(opened),

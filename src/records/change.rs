@@ -19,6 +19,7 @@ pub(super) struct Indexed {
 }
 
 /// The index entries of a head. `swept`: whether a sweep has written down the lapse of its lease.
+#[inline]
 pub(super) fn indexed(head: &Head, swept: bool) -> Indexed {
     let bytes = head.bytes();
     let deadline = |at: Time, kind, then, since| {

@@ -150,7 +150,10 @@ encoded_as!(Operation, String, |o| o.as_str().to_owned(), |v| {
 fn in_place<D: Decoder, T>(decoder: &mut D, make: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
     let length = usize::try_from(u64::decode(decoder)?).map_err(|_| DecodeError::LimitExceeded)?;
     decoder.claim_bytes_read(length)?;
-    let made = decoder.reader().peek_read(length).map(make).ok_or(DecodeError::UnexpectedEnd { additional: length })?;
+    // Not `ok_or`, here and below: an error that is made in vain is dropped by a call, for every field.
+    let Some(made) = decoder.reader().peek_read(length).map(make) else {
+        return Err(DecodeError::UnexpectedEnd { additional: length });
+    };
     decoder.reader().consume(length);
     Ok(made)
 }
@@ -163,7 +166,10 @@ impl Encode for Tenant {
 
 impl<C> Decode<C> for Tenant {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        in_place(decoder, Tenant::from_stored)?.ok_or(DecodeError::Other("not a tenant"))
+        let Some(tenant) = in_place(decoder, Tenant::from_stored)? else {
+            return Err(DecodeError::Other("not a tenant"));
+        };
+        Ok(tenant)
     }
 }
 

@@ -461,6 +461,7 @@ pub enum Standing<'a> {
 
 impl<'a> Standing<'a> {
     /// Reads a head at `now`.
+    #[inline]
     pub fn of(head: Option<&'a Head>, now: Time, globals: &Globals) -> Self {
         let Some(head) = head else { return Standing::Absent { trace: None } };
         match &head.stored {
