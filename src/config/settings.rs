@@ -395,8 +395,8 @@ table! {
         /// Where the leader uploads snapshots and the log: s3://BUCKET/PREFIX, or a directory that all nodes share. S3
         /// credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Default: no continuous backup.
         url: Option<String> = None, "\"s3://backups/semel\"";
-        /// Where the leader keeps the current key ring. Required with [seal]. It must be outside `url`, in storage that
-        /// keeps no deleted versions.
+        /// Where the leader keeps the current key ring. Required with `[seal]`. It must be outside `url`, in storage
+        /// that keeps no deleted versions.
         keyring_url: Option<String> = None, "\"s3://keyrings/semel\"";
         /// URL of an S3-compatible server. Default: AWS_ENDPOINT_URL, or Amazon S3.
         endpoint: Option<String> = None, "\"https://s3.example\"";
