@@ -159,8 +159,9 @@ impl Shared {
                 (progress.complete_at, progress.snapshot_taken) = (Instant::now(), None);
             }
             self.metrics.backup_age_seconds.set(gauge_value(progress.complete_at.elapsed().as_secs()));
-            let snapshot_age_ms = progress.snapshot_taken.map_or(0, |taken| now.since_ms(taken));
-            self.metrics.backup_snapshot_age_seconds.set(gauge_value(snapshot_age_ms / 1000));
+            // At least 1, because 0 means that there is no snapshot.
+            let snapshot_age_s = progress.snapshot_taken.map_or(0, |taken| (now.since_ms(taken) / 1000).max(1));
+            self.metrics.backup_snapshot_age_seconds.set(gauge_value(snapshot_age_s));
         }
     }
 }

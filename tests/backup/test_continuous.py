@@ -159,6 +159,18 @@ def test_retention_removes_bodies_and_spares_other_clusters(site):
     assert site.restore(source).answers(["kept", "private"]) == ["completed", "expired"]
 
 
+def test_a_new_snapshot_is_not_reported_as_missing(site):
+    [node] = site.cluster(backup_config("archive", snapshot_interval_s=2))
+    wait("the first snapshot", lambda: node.metric("backup_snapshot_age_seconds"))
+    before = set(site.root.glob("archive/*/snapshots/*"))
+
+    def took_two_more():
+        assert node.metric("backup_snapshot_age_seconds") > 0
+        return len(set(site.root.glob("archive/*/snapshots/*")) - before) >= 2
+
+    wait("more snapshots", took_two_more)
+
+
 def test_a_damaged_snapshot_is_replaced_by_an_older_one_and_the_log(site):
     [node] = site.cluster(backup_config("archive", snapshot_interval_s=1))
     backed_up(site, "archive")
