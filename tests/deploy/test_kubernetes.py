@@ -159,6 +159,8 @@ def add_proxy_and_reconciler(site):
     assert site.until("the proxy's name", lambda: site.order("first")) == (200, "receipt for first")
     assert "outcome_indeterminate" in site.order("crash")[1]
     site.replay_all()
+    has_snapshot = re.compile(r"^semel_backup_snapshot_age_seconds [1-9]", re.M).search
+    site.until("the first backup", lambda: any(has_snapshot(site.admin(pod, "/metrics")[1]) for pod in NODES))
     site.sh("kubectl -n semel exec semel-2 -- semel doctor")
 
 
