@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Claim", "Once"]
 
+LEASE_S_MIN = 0.1
+
 
 class Once:
     """An operation that is to happen once: owned by this attempt (`claim`), or done before (`outcome`)."""
