@@ -196,12 +196,13 @@ class Page:
         return log.read_text("utf-8")
 
     def example(self, command: str) -> None:
-        """A service among the examples, in the background."""
+        """A service among the examples or the page's files, in the background."""
         with socket.socket() as one:
             one.bind(("127.0.0.1", 0))
             self.ports[3000] = one.getsockname()[1]
         words = self.actual(command).partition(" #")[0].replace(" &", "").split()
-        self.background.append(subprocess.Popen([sys.executable, *words[1:]], cwd=ROOT))
+        directory = ROOT if words[1].startswith("examples/") else self.directory
+        self.background.append(subprocess.Popen([sys.executable, *words[1:]], cwd=directory))
         end = time.monotonic() + LONG_S
         while True:
             try:
@@ -237,7 +238,7 @@ class Page:
 
     def run(self, command: str) -> List[str]:
         """What a command prints."""
-        if command.startswith("python3 examples/"):
+        if re.match(r"python3 (examples/|\S+ 3000 &)", command):
             self.example(command)
             self.jobs.append(self.background[-1])
             return []

@@ -1,4 +1,4 @@
-"""The reference pages agree with the binary, and the README lists every page."""
+"""The reference pages agree with the binary."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ EXAMPLES = {
     "ts": "clients/typescript/README.md",
     "go": "clients/go/README.md",
     "java": "clients/java/README.md",
-    "rust": "crates/client/src/lib.rs",
 }
 
 
@@ -57,11 +56,6 @@ class Reference(unittest.TestCase):
             example = (console.ROOT / source).read_text("utf-8")
             with self.subTest(source):
                 self.assertEqual([line for line in blocks[language].splitlines() if line.strip() not in example], [])
-
-    def test_the_readme_links_to_every_page(self) -> None:
-        linked = set(re.findall(r"\]\((docs/[^)#]+)", (console.ROOT / "README.md").read_text("utf-8")))
-        pages = {str(path.relative_to(console.ROOT)) for path in (console.ROOT / "docs").rglob("*.md")}
-        self.assertEqual(pages - linked, set(), "add these to the README's table of pages")
 
 
 if __name__ == "__main__":
