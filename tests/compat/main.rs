@@ -1,14 +1,83 @@
-//! Compiles only while every Rust path of every release can still be imported.
+//! Compiles only while the Rust API of every release is intact. `scripts/rust_api` generates the calls of these macros.
 #![cfg(feature = "server")]
-#![allow(unused_imports, deprecated)]
+#![allow(unused, deprecated)]
 
-/// Puts each import in a scope of its own, so that equal names don't collide.
-macro_rules! importable {
-    ($($import:item)*) => { $(const _: () = { $import };)* };
+use std::{
+    marker::PhantomData,
+    panic::{RefUnwindSafe, UnwindSafe},
+};
+
+trait Auto: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe {}
+impl<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe> Auto for T {}
+
+const fn any<T>() -> T {
+    panic!("the checks are compiled, never run")
+}
+
+fn send<T: Send>(value: T) -> T {
+    value
+}
+
+fn type_of<T: ?Sized>(_: &T) -> PhantomData<T> {
+    PhantomData
+}
+
+/// Puts each item in a scope of its own, so that equal names don't collide.
+macro_rules! scoped {
+    ($($item:item)*) => { $(const _: () = { $item };)* };
+}
+
+/// The reference points to exactly this type. In a single statement, it could be coerced.
+macro_rules! is {
+    ($value:ident, $type:ty) => {
+        let found = crate::type_of($value);
+        let _: std::marker::PhantomData<$type> = found;
+    };
+}
+
+/// The struct or variant has at least these fields.
+macro_rules! some_fields {
+    ($value:ident, $path:path { $($field:tt: $type:ty),* }) => {
+        if let $path { .. } = $value {}
+        $(if let $path { $field: field, .. } = $value { is!(field, $type); })*
+    };
+}
+
+/// The struct or variant has exactly these fields, and can be built from them.
+macro_rules! fields {
+    ($value:ident, $($path:ident)::+ { $($field:tt: $type:ty),* }) => {
+        let _ = [$value, &$($path)::+ { $($field: any()),* }];
+        some_fields!($value, $($path)::+ { $($field: $type),* });
+    };
+}
+
+/// The struct or variant has no fields.
+macro_rules! unit {
+    ($value:ident, $path:path) => {
+        let _ = [$value, &$path];
+    };
+}
+
+/// The enum has exactly these variants.
+macro_rules! variants {
+    ($value:ident, $enum:ident: $($variant:ident),*) => { match *$value { $($enum::$variant { .. } => {})* } };
+}
+
+/// The enum has exactly these variants, which cast to these numbers.
+macro_rules! discriminants {
+    ($value:ident, $enum:ident: $($variant:ident = $number:literal),*) => {
+        variants!($value, $enum: $($variant),*);
+        const _: () = { $(assert!($enum::$variant as i128 == $number);)* };
+    };
 }
 
 #[path = "bcc8ebc/paths.rs"]
 mod release_0_1_0;
+
+#[allow(warnings, clippy::all)]
+mod release_0_2_0 {
+    include!("042485f/api.rs");
+}
 
 #[test]
 fn the_settings_list_the_tables_of_0_1_0() {

@@ -1,6 +1,6 @@
 //! The public paths of release 0.1.0.
 
-importable! {
+scoped! {
     use semel::{Client, allocator, auth, backup, cli, client, clock, config, console, disk, door, entropy, fatal,
         fingerprint, http, id, json, kept, limits, metrics, net, node, problems, proto, raft, records, refusal, rpc,
         seal, service, store, tls, traces, unidle, wal, work};

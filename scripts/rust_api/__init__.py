@@ -1,0 +1,1 @@
+"""Generates the compile-time checks of a release's Rust API."""
