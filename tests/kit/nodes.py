@@ -47,6 +47,8 @@ class Node:
     env: dict[str, str] = field(default_factory=dict)
     ip: str = "127.0.0.1"
     listen_ip: str = ""
+    #: The client address that the cluster announces, such as a relay's.
+    advertise: str = ""
     wal_segment_bytes: int = 1 << 20
 
     def __post_init__(self) -> None:
@@ -61,7 +63,7 @@ class Node:
     peer = property(lambda self: self.address("peer"))
     admin = property(lambda self: self.address("admin"))
     url = property(lambda self: f"http://{self.client}")
-    member = property(lambda self: f"{self.id}={self.peer},{self.client}")
+    member = property(lambda self: f"{self.id}={self.peer},{self.advertise or self.client}")
 
     def arguments(self) -> list[str]:
         """Writes the configuration, and returns the arguments that serve it."""
@@ -74,6 +76,7 @@ class Node:
             admin_listen = "{ip}:{self.ports["admin"]}"
             limits.wal_segment_bytes = {self.wal_segment_bytes}
             {'auth.token_file = "tokens.toml"' if (self.box.dir / "tokens.toml").exists() else ""}
+            {f'advertise = "{self.advertise}"' if self.advertise else ""}
             {self.config}
         """
         return ["serve", f"--config={self.box.file(f'{self.name}.toml', config)}"]
