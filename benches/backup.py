@@ -20,23 +20,23 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests" / "backup"))
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / path) for path in ("tests", "tests/backup")]
 
-from backup_harness import TOKENS, Node, Site, backed_up, backup_config, leader, s3_server  # noqa: E402
+from backup_harness import Node, Site, backed_up, backup_config  # noqa: E402
+from kit import Sandbox, leader_of, start_s3, token  # noqa: E402
 
 
 def start(site: Site, url: str | None) -> Node:
     nodes = site.cluster(backup_config(url) if url else "", size=3)
     if url:
         backed_up(site, url)
-    return leader(nodes)
+    return leader_of(nodes)
 
 
 def load(node: Node, seconds: int, callers: int) -> str:
-    endpoint = f"--endpoint http://127.0.0.1:{node.port} --token {TOKENS['acme']} --tenant acme"
+    endpoint = f"--endpoint {node.url} --token {token('acme')} --tenant acme"
     return f"bench --json --timeout 5s --duration {seconds}s --callers {callers} {endpoint}"
 
 
@@ -54,7 +54,8 @@ def loss(site: Site, url: str, seconds: int, callers: int) -> None:
         node.kill()
         site.close()
         restored = site.restore(url)
-        print(f"restore, until ready: {time.monotonic() - killed:.1f} s for {restored.metric('records'):.0f} records")
+        seconds_taken, records = time.monotonic() - killed, restored.metric("semel_records")
+        print(f"restore, until ready: {seconds_taken:.1f} s for {records:.0f} records")
     answers = restored.answers(acknowledged)
     missing = [at for at, answer in zip(acknowledged.values(), answers) if answer != "completed"]
     print(f"lost: {killed - min(missing, default=killed):.2f} s of acknowledged writes; {dict(Counter(answers))}")
@@ -70,24 +71,24 @@ def main() -> None:
     parser.add_argument("--directory", action="store_true", help="back up to a directory instead of S3")
     args = parser.parse_args()
     prefix = "" if args.directory else "s3://backups/"
-    with tempfile.TemporaryDirectory(prefix="semel-bench-") as root, s3_server(Path(root)) as port:
-        ratios = []
+    with tempfile.TemporaryDirectory(prefix="semel-bench-") as root, Sandbox(Path(root)) as services:
+        port, ratios = start_s3(services), []
         for number in range(args.rounds):
             rates = {}
             for is_on in (True, False) if number % 2 else (False, True):
-                with closing(Site(Path(root, "site"), port)) as site:
-                    node = start(site, f"{prefix}round-{number}" if is_on else None)
+                with Sandbox(Path(root, "site")) as box:
+                    node = start(site := Site(box, port), f"{prefix}round-{number}" if is_on else None)
                     rates[is_on] = float(
                         json.loads(site.run(load(node, args.seconds, args.callers)).stdout)["cycles_per_s"]
                     )
-                    if node.metric("backup_failures_total"):
+                    if node.metric("semel_backup_failures_total"):
                         sys.exit(node.log.read_text())
                 shutil.rmtree(site.root)
             ratios.append(rates[True] / rates[False])
             print(f"round {number + 1}: {rates[False]:.0f}/s without backup, {rates[True]:.0f}/s with", flush=True)
         print(f"rate with backup: {statistics.median(ratios):.2f} of the rate without (median)")
-        with closing(Site(Path(root, "site"), port)) as site:
-            loss(site, f"{prefix}loss", args.seconds, args.callers)
+        with Sandbox(Path(root, "site")) as box:
+            loss(Site(box, port), f"{prefix}loss", args.seconds, args.callers)
 
 
 if __name__ == "__main__":

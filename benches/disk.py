@@ -19,9 +19,7 @@ import http.client
 import json
 import os
 import random
-import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import threading
@@ -31,6 +29,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+
+import kit
 
 PARTS = ("store", "snapshots", "wal")
 BATCH = 50
@@ -43,20 +45,19 @@ class Node:
         self.data, self.admin = data, admin
         self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
 
-    def headers(self, token_file: str) -> dict[str, str]:
-        token = (self.data.parent / token_file).read_text().strip()
-        return {"content-type": "application/json", "authorization": f"Bearer {token}"}
+    def headers(self, name: str) -> dict[str, str]:
+        return {"content-type": "application/json", "authorization": f"Bearer {kit.token(name)}"}
 
     def snapshot_every(self, seconds: int, stop: threading.Event) -> None:
         while not stop.wait(seconds - time.monotonic() % seconds):
             with contextlib.closing(http.client.HTTPConnection(self.admin, timeout=120)) as connection:
-                connection.request("POST", "/v1/admin/snapshot", "{}", self.headers("admin.token"))
+                connection.request("POST", "/v1/admin/snapshot", "{}", self.headers("admin"))
                 if (response := connection.getresponse()).status != 200:
                     sys.exit(f"snapshot failed: {response.read()!r}")
 
     def batch(self, verb: str, requests: list[dict[str, Any]]) -> list[dict[str, Any]]:
         body = json.dumps({"items": [{verb: request} for request in requests]})
-        self.connection.request("POST", "/v1/batch", body, self.headers("acme.token"))
+        self.connection.request("POST", "/v1/batch", body, self.headers("acme"))
         answer = json.load(self.connection.getresponse())
         if not all(verb in item for item in answer.get("items", [{}])):
             sys.exit(f"{verb} failed: {answer!s:.400}")
@@ -73,34 +74,9 @@ class Node:
 
 @contextlib.contextmanager
 def serve(binary: str, root: Path) -> Iterator[Node]:
-    with contextlib.ExitStack() as stack:
-        ports = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
-    api, peer, admin = (f"127.0.0.1:{port}" for port in ports)
-    (root / "semel.toml").write_text(
-        f'node_id = 1\ndata_dir = "{root}/data"\nlisten = "{api}"\npeer_listen = "{peer}"\nadmin_listen = "{admin}"\n'
-        f"[limits]\nwal_segment_bytes = {1 << 20}\nsnapshot_log_bytes = {4 << 20}\n"
-    )
-
-    def cli(command: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run([binary, *command.split()], cwd=root, capture_output=True, text=True)
-
-    with (root / "log").open("w") as log:
-        process = subprocess.Popen([binary, "serve", "--config", "semel.toml"], cwd=root, stdout=log, stderr=log)
-    try:
-        deadline = time.monotonic() + 30
-        init = f"cluster init --node 1={peer},{api} --admin-endpoint http://{admin} --admin-token-file admin.token"
-        while (result := cli(init)).returncode != 0:
-            if time.monotonic() > deadline:
-                sys.exit(result.stderr + (root / "log").read_text())
-            time.sleep(0.5)
-        create = "token create --tenant acme --permission claim --out acme.token"
-        result = cli(f"{create} --endpoint http://{api} --token @admin.token")
-        if result.returncode != 0:
-            sys.exit(result.stderr)
-        yield Node(root / "data", ports[0], admin)
-    finally:
-        process.kill()
-        process.wait()
+    with kit.Sandbox(root) as box:
+        [node] = kit.start_cluster(box, 1, f"limits.snapshot_log_bytes = {4 << 20}", binary=Path(binary))
+        yield Node(node.data, node.ports["client"], node.admin)
 
 
 def outcome() -> dict[str, Any]:

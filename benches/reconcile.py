@@ -17,24 +17,24 @@ import math
 import os
 import random
 import re
-import socket
-import subprocess
+import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import closing, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
-from urllib.request import ProxyHandler, Request, build_opener
 
-BINARY = os.environ.get("SEMEL_BIN", "target/release/semel")
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+
+from kit import Sandbox, request, start_dev, until
+
+BINARY = os.path.abspath(os.environ.get("SEMEL_BIN", "target/release/semel"))
 BATCH_ITEMS = 256
 PATIENCE_S = 900
 COMPLETED = b'{"verdict":"completed","evidence":"in the ledger","outcome":{"status":201,"body_text":"paid"}}'
 UNKNOWN = b'{"verdict":"unknown"}'
-HTTP = build_opener(ProxyHandler({}))
 
 
 class Resolver:
@@ -56,37 +56,10 @@ class Resolver:
         writer.close()
 
 
-@contextmanager
-def semel(*arguments: str) -> Iterator[int]:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("SEMEL_")}
-    environment["SEMEL_LOG"] = "error"
-    with subprocess.Popen([BINARY, *arguments], stdout=subprocess.DEVNULL, env=environment) as process:
-        try:
-            yield process.pid
-        finally:
-            process.terminate()
-
-
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{one.getsockname()[1]}" for one in sockets]
-
-
 def call(endpoint: str, method: str, body: object) -> Any:
-    request = Request(f"{endpoint}/v1/{method}", json.dumps(body).encode(), {"content-type": "application/json"})
-    with HTTP.open(request, timeout=60) as response:
-        return json.load(response)
-
-
-def wait_until(condition: Callable[[], bool], limit_s: float) -> None:
-    deadline = time.monotonic() + limit_s
-    while time.monotonic() < deadline:
-        with suppress(OSError):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise TimeoutError(f"gave up after {limit_s} s")
+    response = request(f"{endpoint}/v1/{method}", body)
+    assert response.status == 200, response.text
+    return response.json()
 
 
 def record(key: str) -> dict[str, str]:
@@ -111,8 +84,7 @@ def is_settled(endpoint: str) -> bool:
 
 
 def has_completed(metrics: str, count: int) -> bool:
-    with HTTP.open(f"http://{metrics}/metrics", timeout=60) as response:
-        return b'{result="completed"} %d\n' % count in response.read()
+    return f'{{result="completed"}} {count}\n' in request(f"{metrics}/metrics").text
 
 
 def measure_latency(endpoint: str, resolver: Resolver, samples: int, unknown_s: float) -> None:
@@ -121,7 +93,7 @@ def measure_latency(endpoint: str, resolver: Resolver, samples: int, unknown_s: 
         resolver.known_at[key] = time.time() + random.uniform(0, unknown_s)
         make_indeterminate(endpoint, [key])
         time.sleep(0.01)
-    wait_until(lambda: is_settled(endpoint), PATIENCE_S)
+    until(lambda: is_settled(endpoint), wait_s=PATIENCE_S)
     delays = []
     for key, known_at in resolver.known_at.items():
         completed_at = call(endpoint, "get", {"record": record(key)})["completed_at"]
@@ -130,15 +102,15 @@ def measure_latency(endpoint: str, resolver: Resolver, samples: int, unknown_s: 
     print(f"latency: p50 {p50:.2f} s, p99 {p99:.2f} s ({samples} records, unknown for up to {unknown_s:g} s)")
 
 
-def measure_backlog(endpoint: str, reconcile: list[str], backlog: int) -> None:
+def measure_backlog(box: Sandbox, endpoint: str, reconcile: list[str], backlog: int) -> None:
     for first in range(0, backlog, BATCH_ITEMS):
         make_indeterminate(endpoint, [f"backlog-{n}" for n in range(first, min(first + BATCH_ITEMS, backlog))])
-    [metrics] = free_addresses(1)
+    metrics = box.address()
     started = time.monotonic()
-    with semel(*reconcile, "--metrics-listen", metrics) as pid:
-        wait_until(lambda: has_completed(metrics, backlog), PATIENCE_S)
+    with closing(box.spawn("reconcile", *reconcile, "--metrics-listen", metrics)) as process:
+        until(lambda: has_completed(metrics, backlog), wait_s=PATIENCE_S)
         rate = backlog / (time.monotonic() - started)
-        peak_kib = int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0])
+        peak_kib = int(Path(f"/proc/{process.pid}/status").read_text().split("VmHWM:")[1].split()[0])
     assert is_settled(endpoint)
     print(f"backlog: {rate:.0f} records/s, peak memory {peak_kib * 1024 / 1e6:.0f} MB ({backlog} records)")
 
@@ -151,19 +123,15 @@ def main() -> None:
     parser.add_argument("--concurrency", help="passed to semel reconcile")
     options = parser.parse_args()
     resolver = Resolver()
-    api, peer, admin = free_addresses(3)
-    endpoint = f"http://{api}"
-    reconcile = ["reconcile", "--endpoint", endpoint, "--url", resolver.url, "--secret", "benchmark"]
-    if options.concurrency:
-        reconcile += ["--concurrency", options.concurrency]
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        semel("dev", "--data-dir", directory, "--listen", api, "--peer-listen", peer, "--admin-listen", admin),
-    ):
-        wait_until(lambda: is_settled(endpoint), 60)
-        with semel(*reconcile):
+    with tempfile.TemporaryDirectory() as directory, Sandbox(Path(directory)) as box:
+        box.env["SEMEL_LOG"] = "error"
+        endpoint = start_dev(box, binary=BINARY).url
+        reconcile = [BINARY, "reconcile", "--endpoint", endpoint, "--url", resolver.url, "--secret", "benchmark"]
+        if options.concurrency:
+            reconcile += ["--concurrency", options.concurrency]
+        with closing(box.spawn("reconcile", *reconcile)):
             measure_latency(endpoint, resolver, options.samples, options.unknown_s)
-        measure_backlog(endpoint, reconcile, options.backlog)
+        measure_backlog(box, endpoint, reconcile, options.backlog)
 
 
 if __name__ == "__main__":

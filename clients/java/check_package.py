@@ -6,17 +6,16 @@ The complete programs run against a real node (SEMEL_BIN); the fragments are com
 import os
 import re
 import subprocess
+import sys
 import tempfile
-import time
-import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+
+from kit import Sandbox, request, start_dev
+
 HERE = Path(__file__).resolve().parent
-SEMEL = os.environ.get("SEMEL_BIN", str(HERE.parents[1] / "target/debug/semel"))
 JVM_OPTIONS = (HERE / ".mvn/jvm.config").read_text()
-START_TIMEOUT_S = 180
 
 POM = """<project>
   <modelVersion>4.0.0</modelVersion>
@@ -67,26 +66,6 @@ def project(directory: Path, pom: str, sources: dict[str, str]) -> list[str]:
     return ["java", *JVM_OPTIONS.split(), f"-Djava.io.tmpdir={directory}", "-cp", path]
 
 
-@contextmanager
-def server(command: list[str], log: Path, port_pattern: str) -> Iterator[str]:
-    """Runs a server, and yields its URL once it has logged its port."""
-    with log.open("w") as out, subprocess.Popen(command, stdout=out, stderr=out) as process:
-        try:
-            deadline = time.monotonic() + START_TIMEOUT_S
-            while not (found := re.search(port_pattern, log.read_text())):
-                assert process.poll() is None and time.monotonic() < deadline, log.read_text()
-                time.sleep(0.1)
-            yield f"http://127.0.0.1:{found[1]}"
-        finally:
-            process.kill()
-
-
-def post(url: str) -> tuple[bytes, str | None]:
-    headers = {"Idempotency-Key": "order-7", "Content-Type": "application/json"}
-    with urllib.request.urlopen(urllib.request.Request(url, b'{"item":"pizza"}', headers), timeout=60) as response:
-        return response.read(), response.headers["Idempotent-Replayed"]
-
-
 def main(root: Path) -> None:
     (dependency,) = blocks("xml")
     quickstart, shop, *fragments = blocks("java")
@@ -96,16 +75,18 @@ def main(root: Path) -> None:
     sources = {"Shop.java": shop, "Fragments.java": FRAGMENTS % "".join(fragments)}
     spring = project(root / "spring", POM % (BOOT_PARENT, starter + BOOT_WEB), sources)
 
-    ports = [f"--{flag}=127.0.0.1:0" for flag in ("listen", "peer-listen", "admin-listen")]
-    with server([SEMEL, "dev", f"--data-dir={root}/data", *ports], root / "node.log", r"http://[\d.]+:(\d+)\s") as node:
-        os.environ["SEMEL_ENDPOINT"] = node
+    with Sandbox(root) as box:
+        os.environ["SEMEL_ENDPOINT"] = start_dev(box).url
         printed = [subprocess.check_output([*plain, "example.Quickstart"], text=True) for _ in range(2)]
         assert printed == ["ch_1 replayed=false\n", "ch_1 replayed=true\n"], printed
 
-        command = [*spring, "example.Shop", "--server.address=127.0.0.1", "--server.port=0"]
-        with server(command, root / "shop.log", r"started on port (\d+) ") as url:
-            first, retry = post(f"{url}/orders"), post(f"{url}/orders")
-            assert b"pizza" in first[0] and retry == (first[0], "true"), (first, retry)
+        port = box.port()
+        url = box.serve(
+            port, *spring, "example.Shop", "--server.address=127.0.0.1", f"--server.port={port}", **os.environ
+        )
+        first, retry = (request(f"{url}/orders", {"item": "pizza"}, headers={"Idempotency-Key": "7"}) for _ in range(2))
+        assert "pizza" in first.text and retry.text == first.text, (first, retry)
+        assert retry.headers["Idempotent-Replayed"] == "true"
     print("java: the README's examples work with the installed jars")
 
 

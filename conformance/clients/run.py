@@ -13,17 +13,19 @@ import sys
 import tempfile
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+
+from kit import ROOT, SEMEL, Sandbox
 from runner.cluster import Cluster, Json
 from runner.driver import Driver, Program, discover
 from runner.suite import Suite
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
 
 
-async def run(binary: Path, programs: dict[str, Program], required: bool, plan: Json, directory: Path) -> bool:
-    cluster = Cluster(binary, directory)
-    drivers = [Driver(name, program, cluster, directory) for name, program in programs.items()]
+async def run(programs: dict[str, Program], required: bool, plan: Json, box: Sandbox) -> bool:
+    cluster = Cluster(box)
+    drivers = [Driver(name, program, cluster, box.dir) for name, program in programs.items()]
     suite = Suite(cluster, strict=os.environ.get("CI") == "true")
     try:
         await cluster.start()
@@ -33,7 +35,7 @@ async def run(binary: Path, programs: dict[str, Program], required: bool, plan: 
             await suite.run(scenario)
     finally:
         cluster.proxy.close()
-        await cluster.kill_all()
+        box.close()
         await asyncio.gather(*(driver.kill() for driver in drivers))
     print(", ".join(f"{suite.counts[status]} {status}" for status in ("passed", "failed", "skipped", "repeated")))
     return suite.counts["passed"] > 0 and suite.counts["failed"] == 0
@@ -48,10 +50,9 @@ def main() -> int:
     logging.basicConfig(format="%(relativeCreated)8d ms  %(message)s")
     logging.getLogger("conformance").setLevel(logging.DEBUG if arguments.v else logging.INFO)
 
-    binary = Path(os.environ.get("SEMEL_BIN") or ROOT / "target/debug/semel").absolute()
-    if not binary.is_file():
-        parser.error(f"{binary} does not exist: run `cargo build` or set SEMEL_BIN")
-    programs = discover(ROOT, binary)
+    if not SEMEL.is_file():
+        parser.error(f"{SEMEL} does not exist: run `cargo build` or set SEMEL_BIN")
+    programs = discover(ROOT, SEMEL)
     if unknown := [name for name in arguments.drivers if name not in programs]:
         parser.error(f"unknown driver {unknown[0]!r}: choose from {', '.join(programs)}")
     programs = {name: programs[name] for name in arguments.drivers or programs}
@@ -63,7 +64,7 @@ def main() -> int:
     # Stop the nodes and drivers on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="semel-conformance-") as directory:
-        return 0 if asyncio.run(run(binary, programs, bool(arguments.drivers), plan, Path(directory))) else 1
+        return 0 if asyncio.run(run(programs, bool(arguments.drivers), plan, Sandbox(Path(directory)))) else 1
 
 
 if __name__ == "__main__":

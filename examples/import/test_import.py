@@ -8,23 +8,22 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from kit import Sandbox, start_dev
 from payments_csv import _cents, read
-
-from tests.node import Node
 
 HERE = Path(__file__).parent
 SAMPLE = (HERE / "sample.csv").read_text("utf-8")
 
 
 @pytest.fixture(scope="module")
-def run():
+def run(tmp_path_factory):
     def run(script, *arguments):
-        env = {**os.environ, "SEMEL_ENDPOINT": node.endpoint}
+        env = {**os.environ, "SEMEL_ENDPOINT": node.url}
         return subprocess.run([sys.executable, HERE / script, *arguments], env=env, capture_output=True, text=True)
 
-    node = Node()
-    yield run
-    node.stop()
+    with Sandbox(tmp_path_factory.mktemp("node")) as box:
+        node = start_dev(box)
+        yield run
 
 
 @pytest.fixture

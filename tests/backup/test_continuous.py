@@ -3,12 +3,12 @@
 import json
 import re
 import shutil
-import signal
 import struct
 import subprocess
 import time
 
-from backup_harness import Node, backed_up, backup_config, leader, wait
+from backup_harness import Node, backed_up, backup_config
+from kit import form, leader_of, until
 
 SEAL = '[seal]\nkey_file = "seal.keys"\n'
 
@@ -35,11 +35,11 @@ def root_keys(directory):
 
 def purge_log(node, prefix):
     """Writes until the node has purged everything that is in its log now."""
-    applied = node.metric("applied_index")
-    node.admin("cluster snapshot")
+    applied = node.metric("semel_applied_index")
+    node.run("cluster snapshot")
     position = [node.complete(f"{prefix}-{i}") for i in range(70)][-1]
-    node.admin("cluster snapshot")
-    wait("the purge", lambda: node.metric("purged_index") >= applied)
+    node.run("cluster snapshot")
+    until(lambda: node.metric("semel_purged_index") >= applied, "the purge")
     return position
 
 
@@ -47,19 +47,19 @@ def test_leader_changes_then_total_loss(site, relay):
     url = "s3://backups/leaders"
     configs = [backup_config(url, endpoint=relay.url), backup_config(url), backup_config(url)]
     nodes = [Node(site, i + 1, config).start() for i, config in enumerate(configs)]
-    site.form(nodes)
-    nodes[0].admin("cluster transfer 1")
+    form(nodes)
+    nodes[0].run("cluster transfer 1")
     early = backed_up(site, url, nodes[0].complete("a"))
 
     # Node 1 is deposed in the middle of an upload, which arrives after its successor's.
     relay.flowing.clear()
     nodes[0].complete("b")
-    wait("a held upload", relay.holding.is_set)
-    nodes[0].admin("cluster transfer 2")
+    until(relay.holding.is_set, "a held upload")
+    nodes[0].run("cluster transfer 2")
     backed_up(site, url, nodes[1].complete("c"))
     relay.flowing.set()
     nodes[1].kill()
-    report = backed_up(site, url, leader([nodes[0], nodes[2]]).complete("d"))
+    report = backed_up(site, url, leader_of([nodes[0], nodes[2]]).complete("d"))
     assert len(report["windows"]) == 1
     site.close()
 
@@ -71,10 +71,10 @@ def test_leader_changes_then_total_loss(site, relay):
     assert not (site.root / "x").exists()
 
     nodes = [Node(site, i + 1, backup_config(url)).start() for i in range(3)]
-    assert "holds a backup" in nodes[0].admin(f"cluster init {nodes[0].member}", 1).stderr
-    site.form(nodes, f"restore {url}")
+    assert "holds a backup" in nodes[0].run(f"cluster init --node {nodes[0].member}", 1).stderr
+    form(nodes, f"restore {url}")
     assert nodes[2].answers("abcde") == ["completed"] * 4 + ["indeterminate"]
-    status = json.loads(nodes[2].admin("cluster status --json").stdout)
+    status = json.loads(nodes[2].run("cluster status --json").stdout)
     restored = status["cluster_id"]
     assert backed_up(site, f"{url} --cluster {restored}", int(status["position"]))["records"] == "5"
     choice = site.run(f"restore {url} --data-dir x", 1).stderr
@@ -89,12 +89,15 @@ def test_an_outage_holds_nothing_back_and_ends_with_a_snapshot(site, relay):
     relay.drops = True
     node.complete("b")
     position = purge_log(node, "filler")
-    wait("the metrics", lambda: node.metric("backup_failures_total") and node.metric("backup_age_seconds") >= 3)
+    until(
+        lambda: node.metric("semel_backup_failures_total") and node.metric("semel_backup_age_seconds") >= 3,
+        "the metrics",
+    )
     assert site.restore(url).answers("ab") == ["completed", "indeterminate"]
     relay.drops = False
     report = backed_up(site, url, position)
     assert (report["snapshots"], len(report["windows"])) == ("2", 2)
-    wait("a current backup", lambda: node.metric("backup_age_seconds") < 3)
+    until(lambda: node.metric("semel_backup_age_seconds") < 3, "a current backup")
     assert site.restore(url).answers(["a", "b", "filler-69"]) == ["completed"] * 3
 
 
@@ -103,7 +106,7 @@ def test_damage_is_reported_and_a_gap_is_repaired(site):
     backed_up(site, "archive")
     for key in "abc":
         backed_up(site, "archive", node.complete(key, body=f"receipt-{key}".encode() * 2000))
-    node.kill(signal.SIGTERM)
+    node.stop()
     objects = files(site.root / "archive")
     assert sum(map(len, objects.values())) < 18_000, "three bodies take less than one"
     for path, content in objects.items():
@@ -122,7 +125,7 @@ def test_damage_is_reported_and_a_gap_is_repaired(site):
     partial = site.restore("archive " + re.search(r"--to \S+", error)[0])
     assert partial.answers("abc") == ["completed", "completed", "indeterminate"]
     node.start()
-    wait("a new snapshot", lambda: len(list(site.root.glob("archive/*/snapshots/*/data/manifest.json"))) == 2)
+    until(lambda: len(list(site.root.glob("archive/*/snapshots/*/data/manifest.json"))) == 2, "a new snapshot")
     assert site.restore("archive").answers("abc") == ["completed"] * 3
     assert "gap" in site.run("verify archive", 1).stderr
 
@@ -131,12 +134,12 @@ def test_an_idle_cluster_uploads_nothing_and_stays_current(site):
     [node] = site.cluster(backup_config("archive"))
     backed_up(site, "archive")
     backed_up(site, "archive", [node.complete(f"k{s}", replay_s=s, evidence_s=s) for s in (2, 3, 4)][-1])
-    uploaded = node.metric("backup_uploaded_bytes_total")
-    wait("the records to expire", lambda: node.metric("records") == 0)
+    uploaded = node.metric("semel_backup_uploaded_bytes_total")
+    until(lambda: node.metric("semel_records") == 0, "the records to expire")
     time.sleep(1.1)  # One more upload interval.
-    wait("a current backup", lambda: node.metric("backup_age_seconds") < 2)
-    assert node.metric("backup_uploaded_bytes_total") == uploaded > 0
-    assert node.metric("backup_failures_total") == 0
+    until(lambda: node.metric("semel_backup_age_seconds") < 2, "a current backup")
+    assert node.metric("semel_backup_uploaded_bytes_total") == uploaded > 0
+    assert node.metric("semel_backup_failures_total") == 0
 
 
 def test_retention_removes_bodies_and_spares_other_clusters(site):
@@ -146,13 +149,13 @@ def test_retention_removes_bodies_and_spares_other_clusters(site):
     before = files(site.root / "archive")
     config = backup_config("archive", snapshot_interval_s=1, retention_s=1)
     [node] = site.cluster(config, form="cluster init --ignore-backup")
-    cluster = json.loads(node.admin("cluster status --json").stdout)["cluster_id"]
+    cluster = json.loads(node.run("cluster status --json").stdout)["cluster_id"]
     own = site.root / "archive" / cluster
     node.complete("kept")
     node.complete("private")
-    wait("the upload", lambda: b"receipt-private" in plaintext(own))
+    until(lambda: b"receipt-private" in plaintext(own), "the upload")
     assert "code" not in node.call("forget", "private")
-    wait("retention", lambda: b"receipt-private" not in plaintext(own))
+    until(lambda: b"receipt-private" not in plaintext(own), "retention")
     node.kill()
     assert before.items() <= files(site.root / "archive").items()
     source = f"archive --cluster {cluster}"
@@ -161,23 +164,23 @@ def test_retention_removes_bodies_and_spares_other_clusters(site):
 
 def test_a_new_snapshot_is_not_reported_as_missing(site):
     [node] = site.cluster(backup_config("archive", snapshot_interval_s=2))
-    wait("the first snapshot", lambda: node.metric("backup_snapshot_age_seconds"))
+    until(lambda: node.metric("semel_backup_snapshot_age_seconds"), "the first snapshot")
     before = set(site.root.glob("archive/*/snapshots/*"))
 
     def took_two_more():
-        assert node.metric("backup_snapshot_age_seconds") > 0
+        assert node.metric("semel_backup_snapshot_age_seconds") > 0
         return len(set(site.root.glob("archive/*/snapshots/*")) - before) >= 2
 
-    wait("more snapshots", took_two_more)
+    until(took_two_more, "more snapshots")
 
 
 def test_a_damaged_snapshot_is_replaced_by_an_older_one_and_the_log(site):
     [node] = site.cluster(backup_config("archive", snapshot_interval_s=1))
     backed_up(site, "archive")
     node.complete("a")
-    wait("a snapshot", lambda: b"receipt-a" in plaintext(next(site.root.glob("archive/*/snapshots"))))
+    until(lambda: b"receipt-a" in plaintext(next(site.root.glob("archive/*/snapshots"))), "a snapshot")
     backed_up(site, "archive", node.complete("b"))
-    node.kill(signal.SIGTERM)
+    node.stop()
     for part in sorted(site.root.glob("archive/*/snapshots/*/data/part-000000"))[1:]:
         part.write_bytes(b"damaged")
     assert "warning: could not load" in site.run("restore archive --data-dir x").stderr
@@ -194,14 +197,14 @@ def test_a_rolled_back_disk_does_not_overwrite_the_backup(site):
     shutil.rmtree(node.data)
     (site.root / "old").rename(node.data)
     node.start().wait_ready()
-    wait("the refusal", lambda: "rolled back" in node.log.read_text())
+    until(lambda: "rolled back" in node.log.read_text(), "the refusal")
     node.complete("b")
     for key in "cdef":
         node.complete(key)
     purge_log(node, "filler")
     node.kill()
     node.start()
-    wait("the refusal without the log", lambda: node.metric("backup_failures_total"))
+    until(lambda: node.metric("semel_backup_failures_total"), "the refusal without the log")
     assert {path.name for path, _ in before.items() ^ files(site.root / "archive").items()} == {"diverged"}
     assert site.restore("archive").answers("ab") == ["completed", "indeterminate"]
 
@@ -217,12 +220,12 @@ def test_encrypted_backups_hold_no_root_key_and_shredding_reaches_the_past(site)
     keys = root_keys(site.root / "rings")
     assert len(keys) == 3
 
-    node.admin("tenant shred gone --confirm gone --reason test")
-    wait("the destroyed key to leave", lambda: len(root_keys(site.root / "rings")) == 2)
-    node.kill(signal.SIGTERM)
+    node.run("tenant shred gone --confirm gone --reason test")
+    until(lambda: len(root_keys(site.root / "rings")) == 2, "the destroyed key to leave")
+    node.stop()
     site.run("keys generate --out seal.keys")
-    node.start().wait_ready().admin("keys rotate")
-    wait("the rewrapped keys", lambda: not root_keys(site.root / "rings") & keys)
+    node.start().wait_ready().run("keys rotate")
+    until(lambda: not root_keys(site.root / "rings") & keys, "the rewrapped keys")
     backed_up(site, source, node.complete("b", "late"))
     node.kill()
     keys |= root_keys(site.root / "rings")
@@ -245,6 +248,6 @@ def test_key_ring_and_retention_in_s3(site):
     [node] = site.cluster(SEAL + backup_config(url, keyring_url=ring, snapshot_interval_s=1, retention_s=2))
     first = backed_up(site, url)["windows"][0]["from"]
     position = node.complete("a")
-    wait("retention", lambda: backed_up(site, url, position)["windows"][0]["from"] > first)
+    until(lambda: backed_up(site, url, position)["windows"][0]["from"] > first, "retention")
     node.kill()
     assert site.restore(f"{url} --keyring {ring}", SEAL).answers("a") == ["completed"]

@@ -6,7 +6,8 @@ import shutil
 import ssl
 
 import pytest
-from backup_harness import SECRET, Node, backup_config, leader
+from backup_harness import Node, backup_config
+from kit import S3_SECRET, leader_of
 
 
 def fingerprint(directory):
@@ -17,14 +18,14 @@ def fingerprint(directory):
 def test_a_full_backup_goes_to_the_bucket(site):
     [node] = site.cluster()
     node.complete("a")
-    wrong = node.admin("backup --final --out s3://backups/monday", 1, AWS_SECRET_ACCESS_KEY="hunter2").stderr
+    wrong = node.run("backup --final --out s3://backups/monday", 1, AWS_SECRET_ACCESS_KEY="hunter2").stderr
     assert "check the credentials" in wrong and "hunter2" not in wrong
-    assert "NoSuchBucket" in node.admin("backup --final --out s3://typo/monday", 1).stderr
-    for url in ("gs://backups/monday", "s3:/backups", f"s3://test:{SECRET}@backups/monday"):
-        node.admin(f"backup --final --out {url}", 2)
+    assert "NoSuchBucket" in node.run("backup --final --out s3://typo/monday", 1).stderr
+    for url in ("gs://backups/monday", "s3:/backups", f"s3://test:{S3_SECRET}@backups/monday"):
+        node.run(f"backup --final --out {url}", 2)
     node.complete("b")
-    made = node.admin("backup --final --out s3://backups/monday").stdout
-    assert "not empty" in node.admin("backup --out s3://backups/monday", 1).stderr
+    made = node.run("backup --final --out s3://backups/monday").stdout
+    assert "not empty" in node.run("backup --out s3://backups/monday", 1).stderr
     assert site.run("verify s3://backups/monday").stdout == made
     assert "no backup" in site.run("verify s3://backups/mon", 1).stderr
     assert not list(site.root.glob("*:"))
@@ -37,10 +38,8 @@ def test_https_needs_a_trusted_certificate(site, relay):
     relay.tls.load_cert_chain(site.root / "certs/node-1-client.pem", site.root / "certs/node-1-client-key.pem")
     [node] = site.cluster()
     command = f"backup --out s3://backups/tls --s3-endpoint {relay.url.replace('http', 'https')}"
-    assert "certificate" in node.admin(command, 1, SSL_CERT_FILE="certs/peers-ca.pem").stderr
-    assert (
-        node.admin(command, SSL_CERT_FILE="certs/clients-ca.pem").stdout == site.run("verify s3://backups/tls").stdout
-    )
+    assert "certificate" in node.run(command, 1, SSL_CERT_FILE="certs/peers-ca.pem").stderr
+    assert node.run(command, SSL_CERT_FILE="certs/clients-ca.pem").stdout == site.run("verify s3://backups/tls").stdout
 
 
 def test_the_metadata_service_is_not_a_fallback(site, relay):
@@ -54,7 +53,7 @@ def test_the_metadata_service_is_not_a_fallback(site, relay):
     "config, message",
     [
         (backup_config("gs://backups"), "must be s3://"),
-        (backup_config(f"s3://test:{SECRET}@backups"), "must not contain credentials"),
+        (backup_config(f"s3://test:{S3_SECRET}@backups"), "must not contain credentials"),
         (backup_config("node-0/backups"), "outside `data_dir`"),
         (backup_config("archive", keyring_url="./archive/ring"), "outside `backup.url`"),
         (backup_config("archive", retention_s=0), "retention_s"),
@@ -63,22 +62,22 @@ def test_the_metadata_service_is_not_a_fallback(site, relay):
 )
 def test_wrong_settings_stop_the_start(site, config, message):
     node = Node(site, 1, config)
-    assert message in site.run(f"serve --config {node.config.name}", 2).stderr
-    assert SECRET not in site.run(f"serve --config {node.config.name} --print-config").stdout
+    assert message in site.run(" ".join(node.arguments()), 2).stderr
+    assert S3_SECRET not in site.run(" ".join([*node.arguments(), "--print-config"])).stdout
     assert not node.data.exists()
 
 
 @pytest.mark.parametrize("url", ["s3://typo/semel", "not/mounted"])
 def test_init_refuses_a_url_that_it_cannot_read(site, url):
     node = Node(site, 1, backup_config(url)).start()
-    error = node.admin(f"cluster init --timeout 2s {node.member}", 3).stderr
+    error = node.run(f"cluster init --timeout 2s --node {node.member}", 3).stderr
     assert url in error and "--ignore-backup" in error
     assert not (site.root / "not").exists()
 
 
 def test_one_disk_returns_every_completion_that_it_acknowledged(site):
     nodes = site.cluster(size=3)
-    first = leader(nodes)
+    first = leader_of(nodes)
     survivor, lost = (node for node in nodes if node is not first)
     lost.kill()
     keys = [f"k{i}" for i in range(41)]
@@ -88,7 +87,7 @@ def test_one_disk_returns_every_completion_that_it_acknowledged(site):
     for key in keys:
         first.complete(key)
         if key == "k20":
-            survivor.admin("cluster snapshot")
+            survivor.run("cluster snapshot")
     survivor.kill()
     site.close()
     before = fingerprint(survivor.data)
@@ -99,9 +98,9 @@ def test_one_disk_returns_every_completion_that_it_acknowledged(site):
 
 
 def test_an_end_of_writes_in_the_tail_does_not_lift_the_quarantine(site):
-    node = leader(site.cluster(size=3))
+    node = leader_of(site.cluster(size=3))
     node.complete("a")
-    node.admin("backup --final --out last")
+    node.run("backup --final --out last")
     site.close()
     assert not json.loads(site.run(f"backup --from-data-dir {node.data.name} --out rescued").stdout)["final"]
     site.run("restore rescued --no-gap --data-dir x", 1)
@@ -115,7 +114,7 @@ def test_an_old_encrypted_disk_does_not_replace_a_newer_key_ring(site):
     node.kill()
     shutil.copytree(node.data, site.root / "old")
     node.start().wait_ready().complete("a", "late")
-    node.admin("backup --out new --keyring new.ring")
+    node.run("backup --out new --keyring new.ring")
     command = "backup --from-data-dir old --out s3://backups/old"
     assert "--keyring" in site.run(command, 2).stderr
     assert "is newer" in site.run(f"{command} --keyring new.ring", 1).stderr

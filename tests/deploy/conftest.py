@@ -5,13 +5,14 @@ import shutil
 
 import pytest
 from containers import Image, Network
-from shell import ROOT, SEMEL, need, run
+from kit import ROOT, SEMEL, need_tools
+from shell import run
 
 
 @pytest.fixture(scope="session")
 def checkout(tmp_path_factory):
     """A directory with the stripped binary and target/packages, where the manual's commands can run."""
-    need("strip", "readelf", "dpkg-shlibdeps")
+    need_tools("strip", "readelf", "dpkg-shlibdeps")
     directory = tmp_path_factory.mktemp("checkout")
     run("strip", "-o", directory / "semel", SEMEL)
     run(ROOT / "scripts/package", "--binary=semel", "--fast", "--out=target/packages", cwd=directory)
@@ -26,7 +27,7 @@ def packages(checkout):
 
 @pytest.fixture(scope="module")
 def image(packages, tmp_path_factory):
-    need("skopeo", "umoci", root=True)
+    need_tools("skopeo", "umoci", root=True)
     directory = tmp_path_factory.mktemp("image")
     archive = f"oci-archive:{next(packages.glob('*.oci.tar'))}"
     run("skopeo", "copy", archive, "oci:layout:semel", cwd=directory)
@@ -37,7 +38,7 @@ def image(packages, tmp_path_factory):
 
 @pytest.fixture
 def network(tmp_path):
-    need("ip", "dnsmasq", "nsenter", "unshare", "setpriv", root=True)
+    need_tools("ip", "dnsmasq", "nsenter", "unshare", "setpriv", root=True)
     with Network(tmp_path) as network:
         network.create()
         yield network

@@ -9,11 +9,12 @@ import signal
 import socket
 import ssl
 import subprocess
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from shell import background, environment, run, until
+from kit import Sandbox
+from shell import environment, run, until
 
 GATEWAY = "10.77.0.1"
 CLONE_NEWNET = 0x40000000
@@ -30,10 +31,9 @@ def syscall(name, *arguments):
         raise OSError(ctypes.get_errno(), f"{name} failed")
 
 
-class Network(ExitStack):
+class Network(Sandbox):
     def __init__(self, directory):
-        super().__init__()
-        self.directory = directory
+        super().__init__(directory)
         self.numbers = itertools.count(2)
         self.records = []
         self.namespaces = {}
@@ -45,19 +45,19 @@ class Network(ExitStack):
         self.callback(syscall, "setns", original.fileno(), CLONE_NEWNET)
         bridge = "link add hub address 02:00:00:00:00:01 up type bridge"
         run("ip", "-batch", "-", input=f"link set lo up\n{bridge}\naddress add {GATEWAY}/24 dev hub\n")
-        hosts, log = self.directory / "hosts", self.directory / "dns.log"
+        hosts, log = self.dir / "hosts", self.dir / "dns.log"
         hosts.touch()
         flags = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/", "--local=//"]
-        self.dns = background(self, log, "dnsmasq", *flags, f"--addn-hosts={hosts}")
-        until("the DNS server", lambda: f"read {hosts}" in log.read_text())
+        self.dns = self.spawn("dns", "dnsmasq", *flags, f"--addn-hosts={hosts}")
+        until(lambda: f"read {hosts}" in log.read_text(), "the DNS server")
 
     def publish(self, records):
         """Replaces all DNS records with these pairs of name and address."""
         if sorted(records) != self.records:
             self.records = sorted(records)
-            draft = self.directory / "hosts.new"
+            draft = self.dir / "hosts.new"
             draft.write_text("".join(f"{address} {name}\n" for name, address in self.records))
-            draft.replace(self.directory / "hosts")
+            draft.replace(self.dir / "hosts")
             self.dns.send_signal(signal.SIGHUP)
 
     def attach(self):

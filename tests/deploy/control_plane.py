@@ -4,7 +4,8 @@ import json
 import secrets
 
 from containers import GATEWAY, fetch, trusting
-from shell import background, need, run, until
+from kit import Sandbox, need_tools
+from shell import run, until
 
 CONTROLLERS = (
     "statefulset,deployment,replicaset,job,endpointslice,disruption,serviceaccount,garbagecollector,"
@@ -14,8 +15,8 @@ CONTROLLERS = (
 
 class ControlPlane:
     def __init__(self, cleanup, directory):
-        need("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "openssl")
-        directory.mkdir()
+        need_tools("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "openssl")
+        box = cleanup.enter_context(Sandbox(directory))
         self.token = secrets.token_hex()
         self.kubeconfig = directory / "kubeconfig"
         (directory / "tokens.csv").write_text(f"{self.token},admin,admin,system:masters\n")
@@ -36,7 +37,7 @@ class ControlPlane:
         self.kubeconfig.write_text(json.dumps(config))
 
         def start(program, *flags):
-            background(cleanup, directory / f"{program}.log", program, *flags)
+            box.spawn(program, program, *flags)
 
         start("etcd", "--unsafe-no-fsync")
         start(
@@ -52,7 +53,7 @@ class ControlPlane:
             "--service-cluster-ip-range=10.78.0.0/24",
             "--disable-admission-plugins=TaintNodesByCondition",
         )
-        until("the API server", lambda: self.request("GET", "/readyz")[0] == 200)
+        until(lambda: self.request("GET", "/readyz")[0] == 200, "the API server")
         client = ["--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"]
         start("kube-controller-manager", *client, f"--controllers={CONTROLLERS}", "--pvclaimbinder-sync-period=2s")
         start("kube-scheduler", *client)

@@ -1,28 +1,19 @@
 """Runs programs, and reads the manual's commands."""
 
-import http.client
+import functools
 import os
 import re
-import shutil
 import subprocess
-import time
-from contextlib import suppress
 from pathlib import Path
 
-import pytest
+import kit
+from kit import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/semel"
-SEMEL = Path(os.environ.get("SEMEL_BIN", ROOT / "target/debug/semel")).resolve()
 TOOLS = Path(os.environ.get("SEMEL_TOOLS", Path.home() / ".cache/semel-tools"))
+# Whole machines and control planes start more slowly than a node.
 WAIT_S = 300
-
-
-def need(*programs, root=False):
-    """Skips the test without these, or fails it in CI."""
-    missing = [name for name in programs if not shutil.which(name)] + (["root"] if root and os.geteuid() else [])
-    if missing:
-        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"needs {', '.join(missing)}")
+until = functools.partial(kit.until, wait_s=WAIT_S)
 
 
 def environment(**variables):
@@ -45,25 +36,6 @@ def refused(*command, **options):
     done = attempt(*command, **options)
     assert done.returncode != 0, f"{command} succeeded:\n{done.stdout}"
     return done.stderr
-
-
-def background(cleanup, log, *command, **variables):
-    with log.open("a") as output:
-        streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-        process = subprocess.Popen(list(map(str, command)), cwd=log.parent, env=environment(**variables), **streams)
-    cleanup.callback(process.wait)
-    cleanup.callback(process.kill)
-    return process
-
-
-def until(what, probe):
-    deadline = time.monotonic() + WAIT_S
-    while True:
-        with suppress(OSError, http.client.HTTPException):
-            if found := probe():
-                return found
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.3)
 
 
 def manual(page, heading, language="sh"):

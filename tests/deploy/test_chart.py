@@ -6,7 +6,8 @@ import time
 
 import pytest
 import yaml
-from shell import CHART, need, refused, run
+from kit import need_tools
+from shell import CHART, refused, run
 
 IMAGE = "--set=image.repository=localhost/semel"
 EVERYTHING = (
@@ -18,7 +19,7 @@ EVERYTHING = (
 
 @pytest.fixture(autouse=True)
 def helm():
-    need("helm")
+    need_tools("helm")
 
 
 def deadline(seconds):

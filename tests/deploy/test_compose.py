@@ -9,7 +9,8 @@ import shutil
 import time
 
 from containers import Container, fetch, trusting
-from shell import ROOT, attempt, manual, need, refused, run, until
+from kit import ROOT, need_tools
+from shell import attempt, manual, refused, run, until
 
 
 class Compose:
@@ -82,7 +83,7 @@ class Compose:
 
 
 def test_the_manual(tmp_path, image, network):
-    need("docker-compose")
+    need_tools("docker-compose")
     compose = Compose(tmp_path, image, network)
     setup, [restore] = (block.replace("\\\n", "").splitlines() for block in manual("install", "Docker Compose"))
 
@@ -93,25 +94,25 @@ def test_the_manual(tmp_path, image, network):
     fence = re.search(r"^fence +(\d+)", outputs[-1], re.M)[1]
     compose.run("cli", "complete", "charge", "order-7", "--token=@acme.token", "--fence", fence)
     written = time.monotonic()
-    until("healthy nodes", lambda: compose.health() == [True] * 3)
+    until(lambda: compose.health() == [True] * 3, "healthy nodes")
 
     def is_backed_up():
         elapsed = time.monotonic() - written
         ages = re.findall(r"^semel_backup_age_seconds (\S+)", "".join(compose.admin("/metrics")), re.M)
         return max(map(float, ages)) + 2 < elapsed
 
-    until("the backup", is_backed_up)
+    until(is_backed_up, "the backup")
     compose.run("certs", "--renew")
     compose.down()
     compose.up()
-    until("healthy nodes at new addresses", lambda: compose.health() == [True] * 3)
+    until(lambda: compose.health() == [True] * 3, "healthy nodes at new addresses")
     assert answer("order-7") == "completed"
 
     compose.down()
     for volume in tmp_path.glob("volumes/data-*"):
         shutil.rmtree(volume)
     compose.up()
-    until("the empty nodes", lambda: compose.admin("/healthz"))
+    until(lambda: compose.admin("/healthz"), "the empty nodes")
     # Even with every profile enabled, `up` starts nothing that initializes.
     assert "Usage:" in compose.run("cli")
     assert "already exists" in compose.run("certs", expect=refused)
@@ -120,5 +121,5 @@ def test_the_manual(tmp_path, image, network):
     assert compose.health() == [False] * 3
 
     compose.follow(restore)
-    until("the restored nodes", lambda: compose.health() == [True] * 3)
+    until(lambda: compose.health() == [True] * 3, "the restored nodes")
     assert (answer("order-7"), answer("order-8")) == ("completed", "indeterminate")

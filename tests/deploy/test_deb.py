@@ -5,11 +5,11 @@ import platform
 import re
 import shutil
 import time
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from shell import TOOLS, WAIT_S, attempt, background, manual, need, run, until
+from kit import Sandbox, need_tools
+from shell import TOOLS, WAIT_S, attempt, manual, run, until
 
 
 def minimal_debian():
@@ -39,9 +39,9 @@ def private_cgroups(cleanup):
 @pytest.fixture
 def machine(tmp_path, packages):
     """A function that runs a script as root in the booted system, which has no network beyond its own loopback."""
-    need("systemd-nspawn", "mmdebstrap", "nsenter", "pgrep", root=True)
+    need_tools("systemd-nspawn", "mmdebstrap", "nsenter", "pgrep", root=True)
     root, log = tmp_path / "debian", tmp_path / "boot.log"
-    with ExitStack() as cleanup:
+    with Sandbox(tmp_path) as cleanup:
         run("cp", "--archive", minimal_debian(), root)
         cleanup.callback(shutil.rmtree, root)
         join = "".join(f"echo $$ > '{group}/cgroup.procs'; " for group in private_cgroups(cleanup))
@@ -51,7 +51,7 @@ def machine(tmp_path, packages):
             f"--machine=semel-{os.getpid()}",
             f"--bind-ro={packages}:/root/target/packages",
         ]
-        nspawn = background(cleanup, log, "sh", "-ec", join + 'exec systemd-nspawn "$@"', "-", *flags)
+        nspawn = cleanup.spawn("boot", "sh", "-ec", join + 'exec systemd-nspawn "$@"', "-", *flags)
         cleanup.callback(nspawn.wait, WAIT_S)
         cleanup.callback(nspawn.terminate)
 
@@ -59,13 +59,13 @@ def machine(tmp_path, packages):
             assert nspawn.poll() is None, log.read_text()
             return attempt("pgrep", "--parent", nspawn.pid, "--exact", "systemd").stdout.strip()
 
-        enter = ["nsenter", f"--target={until('systemd', init)}", "--mount", "--pid", "--net", "--uts", "--ipc"]
+        enter = ["nsenter", f"--target={until(init, 'systemd')}", "--mount", "--pid", "--net", "--uts", "--ipc"]
 
         def sh(script):
             prelude = 'PATH=/usr/sbin:/usr/bin:/sbin:/bin; cd /root; sudo() { "$@"; }\n'
             return run(*enter, "/bin/bash", "-ec", prelude + script).strip()
 
-        until("the boot", lambda: sh("systemctl is-system-running --wait || true") in ("running", "degraded"))
+        until(lambda: sh("systemctl is-system-running --wait || true") in ("running", "degraded"), "the boot")
         yield sh
 
 
@@ -74,7 +74,7 @@ def test_from_install_to_purge(machine, capsys):
         return machine(f"systemctl show semel --value --property={name}")
 
     def wait_for_restart(count):
-        until("a restart", lambda: unit("NRestarts") == str(count) and unit("SubState") == "running")
+        until(lambda: unit("NRestarts") == str(count) and unit("SubState") == "running", "a restart")
 
     [block] = manual("install", "Debian package")
     install, enable, *_, replay = block.splitlines()
@@ -109,9 +109,9 @@ def test_from_install_to_purge(machine, capsys):
         (umask 077; echo SEMEL_BACKUP_URL=/var/backups/semel > /etc/semel/semel.env)
         systemctl daemon-reload; systemctl restart semel; systemctl reset-failed semel
     """)
-    until("a continuous backup", lambda: machine("find /var/backups/semel -type f"))
+    until(lambda: machine("find /var/backups/semel -type f"), "a continuous backup")
     pid, pinged = unit("MainPID"), unit("WatchdogTimestampMonotonic")
-    until("a watchdog ping", lambda: unit("WatchdogTimestampMonotonic") != pinged)
+    until(lambda: unit("WatchdogTimestampMonotonic") != pinged, "a watchdog ping")
     machine(f"kill -STOP {pid}")
     wait_for_restart(1)
     assert "Watchdog timeout" in machine("journalctl --unit=semel")

@@ -5,7 +5,8 @@ import re
 import ssl
 
 from containers import Container
-from shell import ROOT, refused, run
+from kit import ROOT
+from shell import refused, run
 
 
 def test_it_holds_one_program_and_the_public_roots(image):

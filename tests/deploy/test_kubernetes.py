@@ -11,8 +11,9 @@ import pytest
 import yaml
 from containers import GATEWAY, fetch, trusting
 from control_plane import ControlPlane
+from kit import ROOT, Sandbox, need_tools
 from kubelet import CORE, DOMAIN, Kubelet
-from shell import ROOT, background, environment, manual, need, run, until
+from shell import environment, manual, run, until
 
 NODES = ("semel-1", "semel-2", "semel-3")
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "test-key", "AWS_SECRET_ACCESS_KEY": "test-secret"}
@@ -52,10 +53,10 @@ class Shop(BaseHTTPRequestHandler):
 
 
 def start_s3(cleanup, directory):
-    directory.mkdir()
+    box = cleanup.enter_context(Sandbox(directory))
     flags = ["-dir=.", "-ip=127.0.0.1", "-s3", f"-s3.ip.bind={GATEWAY}", "-volume.max=100", "-master.telemetry=false"]
-    background(cleanup, directory / "log", "weed", "server", *flags, "-master.volumeSizeLimitMB=16", **CREDENTIALS)
-    until("the S3 server", lambda: fetch(GATEWAY, 8333, "/"))
+    box.spawn("weed", "weed", "server", *flags, "-master.volumeSizeLimitMB=16", env=CREDENTIALS)
+    until(lambda: fetch(GATEWAY, 8333, "/"), "the S3 server")
     signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(CREDENTIALS.values())]
     for bucket in ("my-backups", "my-keyrings"):
         run("curl", "--fail-with-body", "--retry", 5, *signed, "-X", "PUT", f"http://{GATEWAY}:8333/{bucket}")
@@ -95,8 +96,8 @@ class Site:
         if incidents:
             pytest.fail("\n".join(incidents))
 
-    def until(self, what, probe):
-        return until(what, lambda: self.check() or probe())
+    def until(self, probe, what):
+        return until(lambda: self.check() or probe(), what)
 
     def nodes(self):
         return self.api.items(f"{CORE}/pods?labelSelector=app.kubernetes.io/component=node")
@@ -111,10 +112,10 @@ class Site:
         return fetch(self.network.resolve(name), 7173, path, headers=headers, tls=tls, name=name, timeout=10)
 
     def status(self, pod):
-        return json.loads(self.until(f"the status of {pod}", lambda: self.admin(pod, "/v1/status"))[1])
+        return json.loads(self.until(lambda: self.admin(pod, "/v1/status"), f"the status of {pod}")[1])
 
     def wait_until_ready(self):
-        self.until("ready nodes", lambda: all(self.admin(pod, "/readyz")[0] == 200 for pod in NODES))
+        self.until(lambda: all(self.admin(pod, "/readyz")[0] == 200 for pod in NODES), "ready nodes")
 
     def order(self, key):
         return fetch(self.network.resolve(f"semel-proxy.{DOMAIN}"), 8080, "/orders", key, {"idempotency-key": key})
@@ -122,7 +123,7 @@ class Site:
     def replay_all(self):
         before = list(self.orders)
         assert len(set(before)) == len(before) > 1
-        self.until("a replay", lambda: self.order("crash") == (201, "found"))
+        self.until(lambda: self.order("crash") == (201, "found"), "a replay")
         for key in set(before) - {"crash"}:
             assert self.order(key) == (200, f"receipt for {key}")
         assert self.orders == before
@@ -134,7 +135,7 @@ class Site:
     def kill_nodes(self):
         before = self.addresses()
         self.sh(f"kubectl -n semel delete pod --force --grace-period=0 {' '.join(NODES)}")
-        self.until("new pods", lambda: len(self.addresses() - before - {None}) == 3)
+        self.until(lambda: len(self.addresses() - before - {None}) == 3, "new pods")
 
 
 def install(site):
@@ -147,7 +148,7 @@ def install(site):
     assert [site.status(pod)["node_id"] for pod in NODES] == [1, 2, 3]
     assert len({pod["spec"]["nodeName"] for pod in site.nodes()}) == 3
     assert "level" in json.loads((site.directory / "pods/by-name/semel-1/log").read_text().splitlines()[0])
-    site.until("the disruption budget", lambda: site.may_evict("semel-1"))
+    site.until(lambda: site.may_evict("semel-1"), "the disruption budget")
 
 
 def add_proxy_and_reconciler(site):
@@ -156,11 +157,11 @@ def add_proxy_and_reconciler(site):
     site.values.update(yaml.safe_load(manual("kubernetes", "Add the proxy and the reconciler", "yaml")[0]))
     site.follow("Upgrade")
     assert site.addresses() == before
-    assert site.until("the proxy's name", lambda: site.order("first")) == (200, "receipt for first")
+    assert site.until(lambda: site.order("first"), "the proxy's name") == (200, "receipt for first")
     assert "outcome_indeterminate" in site.order("crash")[1]
     site.replay_all()
     has_snapshot = re.compile(r"^semel_backup_snapshot_age_seconds [1-9]", re.M).search
-    site.until("the first backup", lambda: any(has_snapshot(site.admin(pod, "/metrics")[1]) for pod in NODES))
+    site.until(lambda: any(has_snapshot(site.admin(pod, "/metrics")[1]) for pod in NODES), "the first backup")
     site.sh("kubectl -n semel exec semel-2 -- semel doctor")
 
 
@@ -201,7 +202,7 @@ def restart_all_at_once(site):
 
 def lose_one_volume(site):
     site.follow("Replace a lost volume")
-    site.until("the empty node", lambda: site.status("semel-2")["role"] == "waiting_for_replace")
+    site.until(lambda: site.status("semel-2")["role"] == "waiting_for_replace", "the empty node")
     assert site.order("degraded")[0] == 200
     # A 401 would keep clients from trying the other nodes.
     token = site.kubelet.secret("semel-claim")["token"].strip()
@@ -223,7 +224,7 @@ def lose_all_volumes(site):
         texts = "".join(site.admin(pod, "/metrics")[1] for pod in NODES)
         return max(map(float, re.findall(r"^semel_backup_age_seconds (\S+)", texts, re.M))) + 2 < elapsed
 
-    site.until("the backup", is_backed_up)
+    site.until(is_backed_up, "the backup")
     site.sh("helm get values semel -n semel --revision 1 -o yaml > first.yaml")
     first = yaml.safe_load_all(site.sh("helm get manifest semel -n semel --revision 1"))
     [stored_job] = [item for item in first if item and item["kind"] == "Job"]
@@ -235,7 +236,7 @@ def lose_all_volumes(site):
     def assert_uninitialized():
         for pod in NODES:
             assert site.status(pod)["cluster_id"] is None
-            assert site.until("the probe", lambda pod=pod: site.admin(pod, "/readyz"))[0] == 503
+            assert site.until(lambda pod=pod: site.admin(pod, "/readyz"), "the probe")[0] == 503
 
     assert_uninitialized()
     assert site.order("first")[0] == 503
@@ -255,7 +256,7 @@ def lose_all_volumes(site):
         copy = json.loads(re.sub(r'--not-after=[^"]+', deadline, json.dumps(stored_job)))
         copy["metadata"]["name"], copy["spec"]["backoffLimit"] = name, 0
         site.api.call("POST", JOBS, copy)
-        site.until(f"the Job {name} to fail", lambda: site.api.call("GET", f"{JOBS}/{name}")["status"].get("failed"))
+        site.until(lambda: site.api.call("GET", f"{JOBS}/{name}")["status"].get("failed"), f"the Job {name} to fail")
         assert_uninitialized()
         return next(site.directory.glob(f"pods/{name}-*/log")).read_text()
 
@@ -282,7 +283,7 @@ def reinstall_on_the_same_volumes(site):
 
 
 def test_the_manual(tmp_path, checkout, image, network):
-    need("helm", "kubectl", "weed", "curl", "jq")
+    need_tools("helm", "kubectl", "weed", "curl", "jq")
     site = Site(tmp_path, checkout, image, network)
     for stage in (
         install,

@@ -9,7 +9,8 @@ import re
 import zipfile
 
 import pytest
-from shell import CHART, ROOT, environment, need, refused, run
+from kit import ROOT, need_tools
+from shell import CHART, environment, refused, run
 
 PACKAGE = ROOT / "scripts/package"
 
@@ -41,7 +42,7 @@ def test_bad_input_changes_nothing(checkout, tmp_path, argument, message):
 
 
 def test_the_tarball_has_man_pages_and_completions(checkout, packages):
-    need("man")
+    need_tools("man")
     run("tar", "-xf", *packages.glob("*.tar.gz"), "-C", checkout)
     [share] = checkout.glob("semel-*/share")
     assert "--admin-token-file" in run("man", "-M", share / "man", "semel-cluster-init")
@@ -59,7 +60,7 @@ def test_notices_name_every_crate_and_each_text_once(tmp_path, monkeypatch):
 
 
 def test_the_unit_is_hardened():
-    need("systemd-analyze")
+    need_tools("systemd-analyze")
     report = run("systemd-analyze", "security", "--offline=true", ROOT / "deploy/systemd/semel.service")
     assert float(re.search(r"Overall exposure level for semel.service: ([\d.]+)", report)[1]) < 2
 

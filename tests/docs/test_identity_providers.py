@@ -8,6 +8,7 @@ import re
 import signal
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -15,8 +16,10 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from kit import ROOT, Node, Sandbox, until
 from mock_issuer import DISCOVERY, MockIssuer, SigningKey
-from test_jwt import BINARY, ROOT, port, until
 
 PAGE = (ROOT / "docs/operations/identity-providers.md").read_text("utf-8")
 RULE = 'subject = "billing"\npermissions = ["claim"]'
@@ -28,12 +31,20 @@ def table(issuer: str, settings: str = 'tenant = "acme"', rule: str = RULE, name
     return f"{head}{settings}\n[[auth.issuer.rule]]\n{rule}\n"
 
 
+class FlagNode(Node):
+    """Takes its identity from flags, so that `config` can be a complete file."""
+
+    def arguments(self) -> list[str]:
+        config = self.box.file("node.toml", self.config)
+        return ["serve", f"--config={config}", "--token-file=tokens.toml", f"--node-id={self.id}", *self.place_flags()]
+
+
 class IdentityProviders(unittest.TestCase):
     def setUp(self) -> None:
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.directory = Path(directory.name)
-        self.environment: dict[str, str] = {}
+        self.box = self.enterContext(Sandbox(self.directory))
         self.mock = MockIssuer()
         self.addCleanup(self.mock.close)
         self.issuer = self.mock.publish("/sso", KEY.jwk())
@@ -42,10 +53,7 @@ class IdentityProviders(unittest.TestCase):
         (self.directory / name).write_text(text, "utf-8")
 
     def semel(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [str(BINARY.resolve()), *arguments]
-        return subprocess.run(
-            command, cwd=self.directory, env=self.environment, capture_output=True, text=True, timeout=60, check=False
-        )
+        return self.box.run(*arguments, status=None)
 
     def https_mock(self) -> MockIssuer:
         self.semel("certs", "--out", "certs", "--node", "1=127.0.0.1").check_returncode()
@@ -71,28 +79,17 @@ class IdentityProviders(unittest.TestCase):
 
     def start(self, config: str, node_id: int = 1) -> str:
         """Starts a node, which later calls go to. Returns its argument for `cluster init`."""
-        client, peer, self.admin = (f"127.0.0.1:{port()}" for _ in range(3))
-        self.write("node.toml", config)
         self.write("tokens.toml", f'\ufeff[[token]]\r\ntoken="{"s" * 16}"\r\ntenant="a"\r\npermissions=["claim"]\r\n')
-        command = [str(BINARY.resolve()), "serve", "--config=node.toml", "--token-file=tokens.toml"]
-        command += [f"--node-id={node_id}", f"--data-dir=data-{node_id}"]
-        self.log_file = self.directory / f"log-{node_id}"
-        command += [f"--listen={client}", f"--peer-listen={peer}", f"--admin-listen={self.admin}"]
-        with self.log_file.open("w") as log:
-            self.node = subprocess.Popen(command, cwd=self.directory, env=self.environment, stderr=log)
-        self.addCleanup(self.node.wait)
-        self.addCleanup(self.node.kill)
-        until("the node has started", lambda: "serving" in self.log() or self.node.poll() is not None)
-        self.assertIsNone(self.node.poll(), self.log())
+        self.node = FlagNode(self.box, node_id, config).start()
         # One connection throughout, because a connection caches its last token.
-        self.connection = http.client.HTTPConnection(client, timeout=60)
+        self.connection = http.client.HTTPConnection(self.node.client, timeout=60)
         self.addCleanup(self.connection.close)
-        return f"--node={node_id}={peer},{client}"
+        return f"--node={self.node.member}"
 
     def serve(self, config: str, *others: str) -> None:
         members = [self.start(config), *others]
-        init = ["cluster", "init", f"--admin-endpoint=http://{self.admin}", *members]
-        until("the cluster is formed", lambda: self.semel(*init).returncode == 0)
+        init = ["cluster", "init", f"--admin-endpoint=http://{self.node.admin}", *members]
+        until(lambda: self.semel(*init).returncode == 0, "the cluster is formed")
         self.wait_for("s" * 16, 200)
 
     def claim(self, token: str, **members: str) -> int:
@@ -104,18 +101,18 @@ class IdentityProviders(unittest.TestCase):
             return response.status
 
     def wait_for(self, token: str, status: int) -> None:
-        until(f"status {status}", lambda: self.claim(token) == status)
+        until(lambda: self.claim(token) == status, f"status {status}")
 
     def log(self) -> str:
-        return self.log_file.read_text("utf-8")
+        return self.node.log.read_text("utf-8")
 
     def metric(self, series: str) -> int:
-        with urllib.request.urlopen(f"http://{self.admin}/metrics", timeout=60) as response:
+        with urllib.request.urlopen(f"http://{self.node.admin}/metrics", timeout=60) as response:
             return int(re.findall(rf"^semel_{re.escape(series)} (\d+)", response.read().decode(), re.M)[0])
 
     def test_the_five_configurations_on_one_node(self) -> None:
         mock = self.https_mock()
-        self.environment["SSL_CERT_FILE"] = "ca.crt"
+        self.box.env["SSL_CERT_FILE"] = "ca.crt"
         config = "".join(re.findall(r"^```toml\n(.*?)^```$", PAGE, re.M | re.S))
         config = re.sub(r'^(issuer|jwks_url) = "https://[^/"]+', rf'\1 = "{mock.url}', config, flags=re.M)
         config = config.replace("/var/run/secrets/kubernetes.io/serviceaccount/", "")
@@ -207,8 +204,8 @@ class IdentityProviders(unittest.TestCase):
         self.wait_for(self.token(new_key), 200)
         self.assertEqual(self.claim(old), 401)
         self.assertEqual(self.claim(revoked), 200)
-        self.node.send_signal(signal.SIGHUP)
-        until("the key is gone", lambda: self.metric('jwks_keys{issuer="other"}') == 0)
+        self.node.process.send_signal(signal.SIGHUP)
+        until(lambda: self.metric('jwks_keys{issuer="other"}') == 0, "the key is gone")
         self.assertEqual(self.claim(revoked), 401)
 
     def test_an_outage_at_start_up_and_later(self) -> None:
@@ -222,14 +219,14 @@ class IdentityProviders(unittest.TestCase):
         )
         token, short_lived = self.token(), self.token(iss=other)
         self.assertEqual((self.claim(token), self.metric('jwks_keys{issuer="sso"}')), (503, 0))
-        until("the failure is logged", lambda: "status 500" in self.log())
+        until(lambda: "status 500" in self.log(), "the failure is logged")
         self.mock.publish("/sso", KEY.jwk())
         self.wait_for(token, 200)
         self.wait_for(short_lived, 200)
         failures = self.metric('jwks_fetch_failures_total{issuer="sso"}')
         self.mock.tokens = {"/sso/keys": "second", "/other/keys": "second"}
         self.wait_for(short_lived, 503)
-        until("a fetch has failed", lambda: self.metric('jwks_fetch_failures_total{issuer="sso"}') > failures)
+        until(lambda: self.metric('jwks_fetch_failures_total{issuer="sso"}') > failures, "a fetch has failed")
         self.assertEqual(self.claim(token), 200)
         self.assertGreaterEqual(self.metric('jwks_age_seconds{issuer="other"}'), 2)
         self.write("token", "\ufeffsecond\r\n")
@@ -237,7 +234,7 @@ class IdentityProviders(unittest.TestCase):
 
     def test_an_empty_node_sends_clients_elsewhere(self) -> None:
         self.start(table(self.issuer))
-        until("the keys are loaded", lambda: self.metric('jwks_keys{issuer="sso"}') == 1)
+        until(lambda: self.metric('jwks_keys{issuer="sso"}') == 1, "the keys are loaded")
         tokens = [self.token(), f"semel_{'a' * 16}.{'a' * 52}", "not-a-token"]
         self.assertEqual([self.claim(token) for token in tokens], [503, 503, 401])
 
@@ -293,7 +290,7 @@ class IdentityProviders(unittest.TestCase):
     def test_issuers_from_the_environment(self) -> None:
         rule = {"claims": {"verified": True, "level": [2, 3]}, "permissions": ["claim"]}
         issuer = {"name": "sso", "issuer": self.issuer, "audience": "semel", "tenant": "acme", "age_max_s": "3h"}
-        self.environment["SEMEL_AUTH_ISSUER"] = json.dumps([issuer | {"rule": [rule]}])
+        self.box.env["SEMEL_AUTH_ISSUER"] = json.dumps([issuer | {"rule": [rule]}])
         claims: dict[str, Any] = {"verified": True, "level": 3}
         self.assertEqual(self.check("", self.token(**claims))["tenant"], "acme")
         self.assertIn("no rule matches", self.check("", self.token(**claims | {"verified": False}), 1))

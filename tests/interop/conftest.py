@@ -8,41 +8,32 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import requests
-from servers import HERE, SEMEL, WAIT_S, Servers, until
-from upstream import Upstream
+from kit import WAIT_S, Sandbox, need_tools, start_dev, start_proxy, until
+from upstream import HERE, Upstream
 
 
 @pytest.fixture(scope="session")
 def servers(tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch, Servers(tmp_path_factory.mktemp("interop")) as servers:
+    with pytest.MonkeyPatch.context() as patch, Sandbox(tmp_path_factory.mktemp("interop")) as servers:
         # The developer's own settings must not point a client at anything but these servers.
         for name in list(os.environ):
             if name.startswith(("SEMEL_", "OPENAI_", "STRIPE_")) or name.lower().endswith("_proxy"):
                 patch.delenv(name)
+        # Debian installs nginx there.
+        patch.setenv("PATH", os.environ["PATH"] + ":/usr/sbin")
+        servers.env = dict(os.environ)
         yield servers
 
 
 @pytest.fixture(scope="session")
 def store(servers):
-    ports = {name: servers.port() for name in ("listen", "peer-listen", "admin-listen")}
-    flags = [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
-    admin = servers.start(ports["admin-listen"], SEMEL, "dev", *flags)
-    until("the node to be ready", lambda: requests.get(f"{admin}/readyz", timeout=WAIT_S).ok)
-    return f"http://127.0.0.1:{ports['listen']}"
+    return start_dev(servers).url
 
 
 @pytest.fixture(scope="session")
 def proxy(servers, store):
     """A function that returns the URL of a proxy. `settings` continues the `[proxy]` table."""
-
-    @functools.cache
-    def start(upstream_url, settings="", *flags, **variables):
-        port = servers.port()
-        config = servers.file(f"{port}.toml", f"[proxy]\n{settings}\n")
-        addresses = [f"--listen=127.0.0.1:{port}", f"--endpoint={store}", f"--upstream={upstream_url}"]
-        return servers.start(port, SEMEL, "proxy", f"--config={config}", *addresses, *flags, **variables)
-
-    return start
+    return functools.cache(functools.partial(start_proxy, servers, store))
 
 
 @pytest.fixture(scope="session")
@@ -50,13 +41,14 @@ def gunicorn_url(servers):
     port = servers.port()
     flags = [f"--bind=127.0.0.1:{port}", f"--pythonpath={HERE}", "--threads=8", "--timeout=0", "--no-control-socket"]
     # The default keep-alive is only a second longer than the proxy's, which is too close for an overloaded machine.
-    return servers.start(port, sys.executable, "-m", "gunicorn", *flags, "--keep-alive=3600", "gunicorn_app:app")
+    return servers.serve(port, sys.executable, "-m", "gunicorn", *flags, "--keep-alive=3600", "gunicorn_app:app")
 
 
 @pytest.fixture(scope="session")
 def node_url(servers):
+    need_tools("node")
     port = servers.port()
-    return servers.start(port, "node", HERE / "node_server.mjs", port)
+    return servers.serve(port, "node", HERE / "node_server.mjs", port)
 
 
 def scripted(url):
@@ -101,7 +93,7 @@ def resolve_no_effect(store, key):
 
     def resolve(operation):
         record = {"operation": operation, "key": key}
-        until("the key to be indeterminate", lambda: call("get", record=record).get("state") == "indeterminate")
+        until(lambda: call("get", record=record).get("state") == "indeterminate", "the key to be indeterminate")
         version = call("get", record=record)["version"]
         verdict = {"verdict": "no_effect", "evidence": "not found", "actor": "test"}
         return call("resolve", record=record, version=version, **verdict).get("code")

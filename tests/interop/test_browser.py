@@ -2,10 +2,11 @@
 
 import gzip
 import os
+import shutil
 
 import pytest
 import requests
-from servers import WAIT_S, tool
+from kit import WAIT_S, need_tools
 from upstream import reply
 
 FLAGS = [
@@ -59,9 +60,10 @@ class Browser:
 
 @pytest.fixture(scope="module")
 def chromium(servers):
-    options = {"binary": tool("chromium"), "args": [*FLAGS, f"--user-data-dir={servers.directory / 'chromium'}"]}
+    need_tools("chromium", "chromedriver")
+    options = {"binary": shutil.which("chromium"), "args": [*FLAGS, f"--user-data-dir={servers.dir / 'chromium'}"]}
     port = servers.port()
-    browser = Browser(servers.start(port, "chromedriver", f"--port={port}"), options)
+    browser = Browser(servers.serve(port, "chromedriver", f"--port={port}"), options)
     yield browser
     browser.close()
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import pytest
 from grpc import StatusCode
-from servers import WAIT_S, until
+from kit import WAIT_S, until
 
 SEND_BYTES_MAX = 4096
 RETRY_POLICY = {
@@ -102,7 +102,7 @@ def test_a_status_that_may_precede_the_effect_counts_as_in_flight(call, shop, re
 
 
 def test_the_retry_after_a_client_deadline_gets_the_outcome(call, shop):
-    until("the handler to start", lambda: call(b"slow", timeout=0.7).exception() and shop.calls)
+    until(lambda: call(b"slow", timeout=0.7).exception() and shop.calls, "the handler to start")
     assert has_reason(call(b"slow", ("prefer", "wait=1")), "in_progress")
     shop.gate.set()
     assert call(b"slow", ("prefer", "wait=30")).result() == b"order 1"

@@ -1,6 +1,7 @@
 """nginx as a load balancer in front of the proxy, and as a gateway behind it."""
 
 import pytest
+from kit import need_tools
 from upstream import is_replay, post, reply
 
 CONFIG = """
@@ -34,11 +35,13 @@ proxy_set_header X-Request-Id $request_id;
 
 @pytest.fixture
 def nginx(servers):
+    need_tools("nginx")
+
     def start(directives, *urls):
         port = servers.port()
         pool = "".join(f"server {url.removeprefix('http://')} max_fails=0;" for url in urls)
         config = servers.file(f"{port}.conf", CONFIG.format(port=port, pool=pool, directives=directives))
-        return servers.start(port, "nginx", "-p", servers.directory, "-c", config, "-e", "stderr")
+        return servers.serve(port, "nginx", "-p", servers.dir, "-c", config, "-e", "stderr")
 
     return start
 

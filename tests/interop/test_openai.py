@@ -4,7 +4,7 @@ import json
 
 import openai
 import pytest
-from servers import WAIT_S
+from kit import WAIT_S
 from upstream import is_replay, reply
 
 EVENT_STREAM = {"Content-Type": "text/event-stream; charset=utf-8"}

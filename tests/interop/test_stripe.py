@@ -5,7 +5,7 @@ import io
 import pytest
 import requests
 import stripe
-from servers import WAIT_S
+from kit import WAIT_S
 from upstream import is_replay, reply
 
 STRIPE_ERRORS = 'errors = "stripe"'

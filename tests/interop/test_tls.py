@@ -5,8 +5,8 @@ import urllib.request
 
 import pytest
 import trustme
-from servers import HERE, WAIT_S, until
-from upstream import Upstream, post
+from kit import WAIT_S, need_tools, until
+from upstream import HERE, Upstream, post
 
 
 @pytest.fixture(scope="module")
@@ -21,8 +21,9 @@ def pem(servers):
 
 @pytest.fixture
 def secure(servers, pem):
+    need_tools("node")
     port, tls_port = servers.port(), servers.port()
-    upstream = Upstream(servers.start(port, "node", HERE / "node_server.mjs", port, tls_port, pem["cert"], pem["key"]))
+    upstream = Upstream(servers.serve(port, "node", HERE / "node_server.mjs", port, tls_port, pem["cert"], pem["key"]))
     upstream.script()
     return upstream, f"127.0.0.1:{tls_port}"
 
@@ -39,7 +40,7 @@ def test_an_untrusted_certificate_is_logged_and_leaves_the_key_free(servers, pro
     upstream, address = secure
     url = proxy(f"https://{address}")
     assert post(f"{url}/orders", key).json()["code"] == "upstream_unreachable"
-    until("the cause in the log", lambda: "UnknownIssuer" in servers.log(url))
+    until(lambda: "UnknownIssuer" in servers.log(url), "the cause in the log")
     assert post(proxy(f"https://{address}", "", f"--upstream-ca={pem['ca']}") + "/orders", key).ok
     assert len(upstream.calls) == 1
 

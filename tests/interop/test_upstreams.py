@@ -6,7 +6,7 @@ import zlib
 
 import pytest
 import requests
-from servers import SEMEL, WAIT_S, until
+from kit import SEMEL, WAIT_S, until
 from upstream import is_replay, post, reply
 
 ROUTES = """
@@ -135,9 +135,9 @@ def test_a_stuck_key_of_a_development_proxy_is_logged_and_listed(servers, node, 
     node.script(reply(503))
     port, api = servers.port(), f"127.0.0.1:{servers.port()}"
     flags = [f"--listen=127.0.0.1:{port}", f"--api-listen={api}", f"--upstream={node.url}"]
-    url = servers.start(port, SEMEL, "proxy", "--dev", *flags)
+    url = servers.serve(port, SEMEL, "proxy", "--dev", *flags)
     assert post(f"{url}/orders", key, {"X-Request-Id": "request-7"}).status_code == 503
     command = [SEMEL, "list", f"--endpoint=http://{api}", "--state=indeterminate", "--json"]
     assert "request-7" in subprocess.check_output(command, text=True, timeout=WAIT_S)
-    until("the log line", lambda: "POST /orders" in servers.log(url))
+    until(lambda: "POST /orders" in servers.log(url), "the log line")
     assert key not in servers.log(url)

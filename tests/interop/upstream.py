@@ -2,9 +2,12 @@
 
 import base64
 import json
+from pathlib import Path
 
 import requests
-from servers import WAIT_S, until
+from kit import WAIT_S, until
+
+HERE = Path(__file__).resolve().parent
 
 
 def reply(status=200, body=None, headers=None, *, chunks=None, hold=None, drop=None, early_hints=False):
@@ -49,7 +52,7 @@ class Upstream:
         return self._control("calls")
 
     def wait_for_call(self):
-        until("a request to reach the upstream", lambda: self.calls)
+        until(lambda: self.calls, "a request to reach the upstream")
 
     def _control(self, verb, body=None):
         response = requests.post(f"{self.url}/control/{verb}", json=body or {}, timeout=WAIT_S)

@@ -81,6 +81,11 @@ class Node:
         """
         return ["serve", f"--config={self.box.file(f'{self.name}.toml', config)}"]
 
+    def place_flags(self) -> list[str]:
+        """The data directory and the ports, for a subclass that writes no configuration."""
+        ports = [f"--listen={self.client}", f"--peer-listen={self.peer}", f"--admin-listen={self.admin}"]
+        return [f"--data-dir={self.name}", *ports]
+
     def launch(self, **env: str) -> Self:
         """Starts the process without waiting for it."""
         self.process = self.box.spawn(self.name, self.binary, *self.arguments(), *self.flags, env=self.env | env)
@@ -153,8 +158,7 @@ class Node:
 
 class DevNode(Node):
     def arguments(self) -> list[str]:
-        ports = [f"--listen={self.client}", f"--peer-listen={self.peer}", f"--admin-listen={self.admin}"]
-        return ["dev", f"--data-dir={self.name}", *ports]
+        return ["dev", *self.place_flags()]
 
     def token(self, name: str) -> str:
         return ""

@@ -2,53 +2,25 @@
 
 import json
 import os
-import socket
 import subprocess
 import sys
-import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import jsonschema_rs
 import pytest
 import requests
+from kit import ROOT, WAIT_S, Sandbox, start_dev
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-BINARY = os.environ.get("SEMEL_BIN") or ROOT / "target/debug/semel"
 FILE = ROOT / "crates/api/openapi.json"
 DOCUMENT = json.loads(FILE.read_text("utf-8"))
-TIMEOUT_S = 60
-
-
-@contextmanager
-def running_node(tmp_path: Path) -> Iterator[str]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        address = f"127.0.0.1:{probe.getsockname()[1]}"
-    ports = ["--listen", address, "--peer-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]
-    with subprocess.Popen(
-        [BINARY, "dev", "--data-dir", tmp_path / "data", *ports], stdout=subprocess.DEVNULL
-    ) as process:
-        try:
-            deadline = time.monotonic() + TIMEOUT_S
-            while True:
-                assert process.poll() is None and time.monotonic() < deadline, "the node did not start"
-                with suppress(requests.ConnectionError):
-                    if requests.post(f"http://{address}/v1/list", json={}, timeout=TIMEOUT_S).ok:
-                        break
-                time.sleep(0.05)
-            yield f"http://{address}"
-        finally:
-            process.kill()
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[str]:
-    with running_node(tmp_path) as url:
-        yield url
+def node(box: Sandbox) -> str:
+    return start_dev(box).url
 
 
 def closed(schema: Any) -> Any:
@@ -62,7 +34,7 @@ def validate(schema: dict[str, Any], value: Any) -> None:
 
 
 def test_the_node_serves_the_committed_document(node: str) -> None:
-    response = requests.get(f"{node}/openapi.json", timeout=TIMEOUT_S)
+    response = requests.get(f"{node}/openapi.json", timeout=WAIT_S)
     assert response.headers["content-type"] == "application/json"
     assert response.json() == DOCUMENT
 
@@ -75,7 +47,7 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
         called.add(f"/v1/{name}")
         operation = DOCUMENT["paths"][f"/v1/{name}"]["post"]
         validate(operation["requestBody"]["content"]["application/json"]["schema"], body)
-        response = requests.post(f"{node}/v1/{name}", json=body, timeout=TIMEOUT_S)
+        response = requests.post(f"{node}/v1/{name}", json=body, timeout=WAIT_S)
         assert response.ok, response.text
         validate(operation["responses"]["200"]["content"]["application/json"]["schema"], response.json())
         return response.json()
@@ -93,7 +65,7 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
     call("suspend", **owner, in_flight=True)
     assert call("claim", **claim)["answer"] == "indeterminate"
     version = call("investigate", record=record)["version"]
-    with requests.get(f"{node}/v1/watch", stream=True, timeout=TIMEOUT_S) as watch:
+    with requests.get(f"{node}/v1/watch", stream=True, timeout=WAIT_S) as watch:
         events = (json.loads(line[5:]) for line in watch.iter_lines() if line.startswith(b"data:"))
         assert list(next(events)) == ["index"]
         validate({"$ref": "#/components/schemas/Record"}, next(events))
@@ -115,12 +87,11 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
 
 
 def run_schemathesis(selection: str, directory: Path) -> subprocess.CompletedProcess[str]:
-    directory.mkdir()
     options = ["--checks=all", "--phases=examples,coverage,fuzzing", "--max-examples=10", "--seed=1"]
-    options += ["--suppress-health-check=too_slow", f"--request-timeout={TIMEOUT_S}", selection]
+    options += ["--suppress-health-check=too_slow", f"--request-timeout={WAIT_S}", selection]
     env = {**os.environ, "PYTHONPATH": str(HERE), "SCHEMATHESIS_HOOKS": "schemathesis_hooks"}
-    with running_node(directory) as url:
-        command = [sys.executable, "-m", "schemathesis.cli", "run", str(FILE), f"--url={url}", *options]
+    with Sandbox(directory) as box:
+        command = [sys.executable, "-m", "schemathesis.cli", "run", str(FILE), f"--url={start_dev(box).url}", *options]
         return subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
 
 

@@ -1,8 +1,8 @@
 import pytest
-from sandbox import Sandbox
+from deployment import Deployment
 
 
 @pytest.fixture
 def box(tmp_path):
-    with Sandbox(tmp_path) as box:
+    with Deployment(tmp_path) as box:
         yield box

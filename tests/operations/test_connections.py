@@ -1,10 +1,10 @@
 """Addresses, durations and files as people write them, and when a command may send a request again."""
 
 import json
-import urllib.request
 
 import pytest
-from sandbox import HTTP, WAIT_S, Node, until
+from deployment import Node, eventually
+from kit import SEMEL, request, start_mock
 
 
 def named(address):
@@ -36,17 +36,18 @@ def test_the_proxy_takes_units_and_reads_a_renewed_token(box):
     box.cluster()
     token, listen = box.token("t"), box.address()
     old_id = (box.dir / "t").read_text().removeprefix("semel_").split(".")[0]
-    upstream, requests = box.mock(lambda _: (201, "made"))
+    upstream, requests = start_mock(box, lambda _: (201, "made"))
     (box.dir / "p.toml").write_text(
         '[proxy]\r\ntenant.fixed = "acme"\r\n[[proxy.route]]\r\nmatch = "POST /a"\r\nlease_s = "1m30s"\r\n', "utf-8-sig"
     )
-    box.spawn("log", "proxy", f"--listen={named(listen)}", f"--upstream={named(upstream)}", "--config=p.toml", token)
+    box.spawn(
+        "proxy", SEMEL, "proxy", f"--listen={named(listen)}", f"--upstream={named(upstream)}", "--config=p.toml", token
+    )
 
     def post(key):
-        request = urllib.request.Request(f"http://{listen}/a", b"a=1", {"Idempotency-Key": key})
-        return HTTP.open(request, timeout=WAIT_S).status
+        return request(f"{listen}/a", b"a=1", headers={"Idempotency-Key": key}).status
 
-    assert until(lambda: post("first")) == 201
+    eventually(lambda: post("first") == 201)
     box.token("renewed")
     (box.dir / "renewed").replace(box.dir / "t")
     box.run("token", "revoke", old_id, "--reason=renewed")
@@ -62,8 +63,8 @@ def test_the_proxy_takes_units_and_reads_a_renewed_token(box):
     ],
 )
 def test_a_request_that_may_have_been_applied_is_not_sent_again(box, response, status, message):
-    first, at_first = box.mock(lambda _: response)
-    second, at_second = box.mock(lambda _: (200, "{}"))
+    first, at_first = start_mock(box, lambda _: response)
+    second, at_second = start_mock(box, lambda _: (200, "{}"))
     create = ["token", "create", "--permission=cluster", "--out=t", f"--endpoint={first},{second}"]
     assert message in box.run(*create, status=status, http_proxy=f"http://{second}").stderr
     assert (at_first, at_second) == (["/v1/token/create"], [])
@@ -72,8 +73,8 @@ def test_a_request_that_may_have_been_applied_is_not_sent_again(box, response, s
 
 def test_a_request_without_effect_moves_to_the_next_node(box):
     down = [box.address(), box.address()]
-    unavailable, _ = box.mock(lambda _: problem("unavailable", "none"))
-    working, requests = box.mock(lambda _: (200, "{}"))
+    unavailable, _ = start_mock(box, lambda _: problem("unavailable", "none"))
+    working, requests = start_mock(box, lambda _: (200, "{}"))
     box.run("get", "op", "k", f"--endpoint={down[0]},{unavailable},{working}")
     assert requests == ["/v1/get"]
     error = box.run("get", "op", "k", f"--endpoint={','.join(down)}", status=3).stderr

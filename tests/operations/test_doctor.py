@@ -5,7 +5,8 @@ import re
 import shutil
 from pathlib import Path
 
-from sandbox import HTTP, WAIT_S, Node, need, tls_variables, until
+from deployment import Node, eventually, tls_variables
+from kit import SEMEL, need, request, start_mock
 
 
 def doctor(box, *flags, status=1, **env):
@@ -23,7 +24,7 @@ def finds(box, patterns, *flags, **options):
             assert re.search(f"^{pattern}", report, re.M), f"{pattern}\n{report}"
         return report
 
-    return until(check)
+    return eventually(check)
 
 
 def passed(report):
@@ -66,14 +67,14 @@ def test_wrong_addresses_and_missing_permissions(box):
     finds(box, ["tokens unknown .*forbidden.*`cluster` permission"], token, "--skip=backup")
     report = finds(box, ["quorum unknown", "nodes unknown .*unauthenticated", "disks unknown"], "--token=wrong")
     assert passed(report) == {"lag", "indeterminate"}
-    node.kill().start(SEMEL_METRICS_TENANT_LABELS="true").wait("--ready")
+    node.kill().start(SEMEL_METRICS_TENANT_LABELS="true").wait_ready()
     assert not passed(doctor(box, "--token=wrong"))
 
 
 def test_two_clusters(box):
     nodes = [Node(box, number) for number in (1, 2)]
     for node in nodes:
-        node.process = box.spawn(node.log, "dev", f"--data-dir=dev-{node.id}", **node.env)
+        node.process = box.spawn(node.name, SEMEL, "dev", f"--data-dir=dev-{node.id}", env=node.env)
     finds(box, ["quorum critical .*2 different clusters"], f"--admin-endpoint={nodes[0].admin},{nodes[1].admin}")
 
 
@@ -113,7 +114,7 @@ def test_backups_and_restores(box):
     (box.dir / "continuous").touch()
     box.token("t")
     finds(box, ["backup critical .* behind"], "--max-backup-age=0s")
-    node.kill().start(SEMEL_BACKUP_URL=str(box.dir / "continuous")).wait("--ready")
+    node.kill().start(SEMEL_BACKUP_URL=str(box.dir / "continuous")).wait_ready()
     assert "backup unknown node 1 has not confirmed" in doctor(box, "--max-backup-age=1h")
     box.run("restore", "manual", "--data-dir=restored")
     node.kill().start(SEMEL_DATA_DIR="restored")
@@ -130,11 +131,11 @@ def test_an_identity_provider_that_is_down(box):
 def test_rare_faults_in_edited_responses_of_a_real_node(box):
     [node] = box.cluster()
     status = box.json("cluster", "status")
-    metrics = HTTP.open(f"http://{node.admin}/metrics", timeout=WAIT_S).read().decode()
+    metrics = request(f"{node.admin}/metrics").text
     metrics = re.sub(r"(?m)^(semel_wal_stall_seconds|semel_diverged_members) .*", r"\1 40", metrics)
     metrics = metrics.replace("semel_tls_ports", "absent") + 'semel_jwks_age_seconds{issuer="\x1b[2J"} 10800\n'
-    box.env["SEMEL_ADMIN_ENDPOINT"], _ = box.mock(
-        lambda path: (200, metrics if path == "/metrics" else json.dumps(status))
+    box.env["SEMEL_ADMIN_ENDPOINT"], _ = start_mock(
+        box, lambda path: (200, metrics if path == "/metrics" else json.dumps(status))
     )
     finds(box, ["disks critical .*40s", "recovery critical", "issuers warning .*3h", "certificates unknown .*Upgrade"])
     text = box.run("doctor", status=1).stdout
@@ -142,6 +143,6 @@ def test_rare_faults_in_edited_responses_of_a_real_node(box):
     for state, advice in [("diverged", "rollback.md"), ("unreachable", "set-address")]:
         status["members"][0]["state"] = state
         finds(box, [f"nodes critical node 1 .*{advice}"])
-    stranger, _ = box.mock(lambda _: (200, json.dumps({**status, "node_id": 2, "cluster_id": "other"})))
+    stranger, _ = start_mock(box, lambda _: (200, json.dumps({**status, "node_id": 2, "cluster_id": "other"})))
     status["members"] += [{"id": 2, "state": "ok", "admin": stranger}, {"id": 3, "state": "ok"}]
     finds(box, ["nodes unknown node 2 .*another cluster", "nodes unknown node 3 .*no known admin address"])

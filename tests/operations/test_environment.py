@@ -7,7 +7,8 @@ import ssl
 
 import pytest
 import tomllib
-from sandbox import WAIT_S, Node, tls_variables
+from deployment import Node, tls_variables
+from kit import WAIT_S
 
 
 def effective(box, *flags, **env):

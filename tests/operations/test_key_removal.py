@@ -3,7 +3,7 @@
 import signal
 
 import pytest
-from sandbox import until
+from deployment import eventually
 
 
 def keys(box):
@@ -30,15 +30,15 @@ def test_an_unused_key_can_go_although_seal_json_is_out_of_date(box, new, by_res
         node.kill().start()
     else:
         node.process.send_signal(signal.SIGHUP)
-    until(lambda: new in keys(box))
+    eventually(lambda: new in keys(box))
     # This is what a node has if it stops before it notices the rotation.
     outdated = (box.dir / "data-1/seal.json").read_text()
     box.run("keys", "rotate", f"--to={new}")
-    until(lambda: keys(box)[5]["state"] == "unused")
+    eventually(lambda: keys(box)[5]["state"] == "unused")
     node.kill()
     (box.dir / "data-1/seal.json").write_text(outdated)
     keep_only(box, new)
-    node.start().wait("--ready")
+    node.start().wait_ready()
     assert box.json("get", "op", "key", token)["labels"] == {"note": "secret"}
 
 
@@ -50,7 +50,7 @@ def test_a_node_exits_without_a_key_that_is_still_needed(box):
     keep_only(box, 6)
     assert "encryption key 5 is missing" in box.run("serve", status=2, **node.env).stderr
     (box.dir / "seal.keys").write_text(both)
-    node.start().wait("--ready")
+    node.start().wait_ready()
 
 
 def test_an_unused_key_can_go_from_a_member_that_stopped_during_the_rotation(box):
@@ -59,14 +59,14 @@ def test_an_unused_key_can_go_from_a_member_that_stopped_during_the_rotation(box
     box.run("keys", "generate", "--out=seal.keys")
     for node in nodes:
         node.process.send_signal(signal.SIGHUP)
-    until(lambda: box.run("keys", "rotate", "--to=2"))
+    eventually(lambda: box.run("keys", "rotate", "--to=2"))
     nodes[2].kill()
-    until(lambda: keys(box)[1]["state"] == "unused")
+    eventually(lambda: keys(box)[1]["state"] == "unused")
     keep_only(box, 2)
     for node in nodes:
         node.kill()
     for node in reversed(nodes):
         node.start()
     for node in nodes:
-        node.wait("--ready")
+        node.wait_ready()
     assert keys(box).keys() == {2}

@@ -10,7 +10,8 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from sandbox import WAIT_S, Node, need, until
+from deployment import Node, eventually
+from kit import SEMEL, WAIT_S, need
 
 PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_THREADS = 17, 0x4206, 0x4207, 0x40000000
 
@@ -47,13 +48,13 @@ def test_a_service_notifies_systemd_and_logs_json_without_a_cluster(box, systemd
         "proxy": [f"--endpoint={box.address()}", f"--upstream={box.address()}", f"--listen={node.client}"],
         "reconcile": [f"--endpoint={box.address()}", "--exec=true", f"--metrics-listen={node.client}"],
     }
-    process = box.spawn(node.log, command, *flags[command], SEMEL_LOG_FORMAT="json", **env, **node.env)
+    process = box.spawn(node.name, SEMEL, command, *flags[command], env={"SEMEL_LOG_FORMAT": "json", **env, **node.env})
     assert listener.recv(999).startswith(b"READY=1\nSTATUS=")
     socket.create_connection(tuple(node.client.split(":"))).close()
     assert [listener.recv(999), listener.recv(999)] == [b"WATCHDOG=1\n"] * 2
     process.terminate()
     if command != "reconcile":  # It exits at once.
-        until(lambda: listener.recv(999) == b"STOPPING=1\n")
+        eventually(lambda: listener.recv(999) == b"STOPPING=1\n")
     assert process.wait(WAIT_S) == 0
     events = [json.loads(line) for line in node.log.read_text().splitlines()]
     assert all({"timestamp", "level", "target", "fields"} <= event.keys() for event in events)
@@ -64,7 +65,7 @@ def test_the_watchdog_is_not_pinged_while_the_node_hangs(box, systemd):
     need(sys.platform == "linux", "Linux")
     listener, env = systemd
     node = box.cluster()[0].kill().start(**env)
-    until(lambda: listener.recv(999) == b"WATCHDOG=1\n")
+    eventually(lambda: listener.recv(999) == b"WATCHDOG=1\n")
     with frozen_workers(node.process.pid), pytest.raises(socket.timeout):
         listener.settimeout(0.4)
         for _ in range(1000):  # More than the socket can have queued.

@@ -1,15 +1,10 @@
 """Recovery tests against real processes. SEMEL_BIN names the binary. Needs Linux and a C compiler."""
 
-import contextlib
 import subprocess
 from pathlib import Path
 
 import pytest
 from nodes import Cluster
-
-
-def pytest_configure(config):
-    config.addinivalue_line("markers", "slow: runs only in scripts/test-long")
 
 
 @pytest.fixture(scope="session")
@@ -20,6 +15,5 @@ def faults(tmp_path_factory):
 
 
 @pytest.fixture
-def cluster(tmp_path, faults):
-    with contextlib.ExitStack() as cleanup:
-        yield Cluster(tmp_path, faults, cleanup)
+def cluster(box, faults):
+    return Cluster(box, faults)

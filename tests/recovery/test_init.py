@@ -4,7 +4,7 @@ import json
 import shutil
 
 import pytest
-from nodes import WAIT_S, wait_for
+from kit import WAIT_S, until
 
 EXPIRED = "--not-after=2020-01-01T00:00:00Z"
 
@@ -12,19 +12,19 @@ EXPIRED = "--not-after=2020-01-01T00:00:00Z"
 def test_init_waits_for_names_and_peers_and_can_be_repeated(cluster):
     a, b, c = cluster.nodes
     for node in cluster.nodes:
-        node.name = f"node-{node.id}.test"
+        node.host = f"node-{node.id}.test"
     init = a.spawn(*cluster.init(), "--timeout=80s")
     assert "is not reachable" in init.stdout.readline()
-    a.start()
-    b.start()
+    a.launch()
+    b.launch()
     cluster.resolve([a, b])
     assert any("node 3 can't be reached" in line for line in init.stdout)
     a.run(*cluster.init(), "--timeout=100ms", status=3)
     cluster.resolve([a, b, c])
-    c.start()
+    c.launch()
     assert init.wait(WAIT_S) == 0
     existing = {"cluster_id": a.status()["cluster_id"], "created": False}
-    wait_for(c.is_ready)
+    until(c.is_ready)
     assert json.loads(b.run(*cluster.init())) == existing
     assert json.loads(a.run(*cluster.init(), EXPIRED)) == existing
     assert "was not created" in a.run(*cluster.init(), "--admin-token-file=late.token")
@@ -32,18 +32,18 @@ def test_init_waits_for_names_and_peers_and_can_be_repeated(cluster):
     assert "different members" in a.run(*cluster.init()[:-1], status=1)
 
     c.kill()
-    shutil.rmtree(c.dir)
-    c.start()
-    wait_for(lambda: c.status()["role"] == "waiting_for_replace")
+    shutil.rmtree(c.data)
+    c.launch()
+    until(lambda: c.status()["role"] == "waiting_for_replace")
     assert json.loads(c.run(*cluster.init())) == existing
     a.run("replace", c.id, "--force")
     assert json.loads(c.run(*cluster.init())) == existing
 
     for node in cluster.nodes:
         node.kill()
-        shutil.rmtree(node.dir)
+        shutil.rmtree(node.data)
     for node in cluster.nodes:
-        node.start()
+        node.launch()
     for node in cluster.nodes:
         assert "semel restore" in node.run(*cluster.init(), EXPIRED, status=1)
         assert node.status()["role"] == "unformed"
@@ -53,7 +53,7 @@ def test_init_waits_for_names_and_peers_and_can_be_repeated(cluster):
 def test_init_through_all_nodes_at_once_forms_one_cluster(cluster):
     inits = [node.spawn(*cluster.init()) for node in cluster.nodes]
     for node in cluster.nodes:
-        node.start()
+        node.launch()
     outputs = [init.communicate(timeout=WAIT_S)[0] for init in inits]
     assert [init.returncode for init in inits] == [0, 0, 0], outputs
     assert len({json.loads(output[output.index("{") :])["cluster_id"] for output in outputs}) == 1

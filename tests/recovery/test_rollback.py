@@ -6,7 +6,7 @@ import signal
 import subprocess
 
 import pytest
-from nodes import BINARY, ROOT, WAIT_S, leader_of, wait_for
+from kit import ROOT, SEMEL, WAIT_S, leader_of, token, until
 
 
 def lose_key(a, b, c, restart=False, pause=False, write=lambda node: node.complete("order-7")):
@@ -18,60 +18,55 @@ def lose_key(a, b, c, restart=False, pause=False, write=lambda node: node.comple
     b.process.send_signal(signal.SIGCONT)
     if restart:
         b.kill()
-        b.start()
-        wait_for(b.is_ready)
+        b.launch()
+        until(b.is_ready)
     result = write(leader_of([a, b]))
     a.process.send_signal(signal.SIGSTOP if pause else signal.SIGKILL)
     b.kill()
     b.roll_back()
-    b.start()
-    c.start()
+    b.launch()
+    c.launch()
     return result
 
 
 def assert_detected(a, b, c):
-    wait_for(lambda: a.status()["diverged"] == sorted([b.id, c.id]))
+    until(lambda: a.status()["diverged"] == sorted([b.id, c.id]))
     for node in (b, c):
-        wait_for(lambda node=node: node.metric("semel_diverged_members") == 1)
+        until(lambda node=node: node.metric("semel_diverged_members") == 1)
         # Until the doubt is committed, writes are refused and an existing record reads as it is.
         assert node.claim("order-7")["answer"] in ("indeterminate", "in_progress")
-        wait_for(lambda node=node: node.metric("semel_in_doubt") == 1)
+        until(lambda node=node: node.metric("semel_in_doubt") == 1)
         assert node.claim("order-7")["answer"] == "indeterminate"
         assert node.view_of(a)["state"] == "diverged"
     assert not a.is_ready()
-    assert not list(a.dir.glob("quarantine-*"))
-    wait_for(lambda: "a disk was rolled back" in a.log.read_text())
+    assert not list(a.data.glob("quarantine-*"))
+    until(lambda: "a disk was rolled back" in a.log.read_text())
 
 
-def test_the_drill_after_a_leader_returns(cluster):
+def test_the_drill_after_a_leader_returns(box, cluster):
     a, b, c = cluster.form()
     fence = lose_key(a, b, c)
     b.complete("meanwhile")
-    a.start()
+    a.launch()
     assert_detected(a, b, c)
     assert "replace the node first" in b.run("end-doubt", status=1)
 
     page = (ROOT / "docs/operations/rollback.md").read_text()
     status, save, serve, resolve, finish = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
-    (cluster.root / "semel").symlink_to(BINARY)
-    for name, port in (("admin", "admin"), ("acme", "client")):
-        (cluster.root / f"{name}.token").write_text(cluster.tokens[port])
+    (cluster.root / "semel").symlink_to(SEMEL)
+    for name in ("admin", "acme"):
+        (cluster.root / f"{name}.token").write_text(token(name))
     env = {
         "PATH": f"{cluster.root}:{os.environ['PATH']}",
         "SEMEL_ENDPOINT": f"http://{b.address('client')}",
         "SEMEL_ADMIN_ENDPOINT": f"http://{b.address('admin')}",
     }
-    ports = cluster.reserve_ports()
-    values = {"/var/lib/semel": a.dir, "replace 1": f"replace {a.id}"}
-    values |= {f":{8171 + at}": f":{port}" for at, port in enumerate(ports.values())}
+    values = {"/var/lib/semel": a.data, "replace 1": f"replace {a.id}"}
+    values |= {f":{8171 + at}": f":{box.port()}" for at in range(3)}
 
     def shell(script):
         script = re.sub("|".join(values), lambda found: str(values[found[0]]), script)
-        process = subprocess.Popen(
-            ["bash", "-eo", "pipefail", "-c", script], cwd=cluster.root, env=env, text=True, stdout=subprocess.PIPE
-        )
-        cluster.cleanup.callback(process.kill)
-        return process
+        return box.spawn("sh", "bash", "-eo", "pipefail", "-c", script, env=env, stdout=subprocess.PIPE, stderr=None)
 
     def run(script):
         process = shell(script)
@@ -84,13 +79,13 @@ def test_the_drill_after_a_leader_returns(cluster):
     run(save)
     assert any("Ctrl-C" in line for line in shell("exec " + serve).stdout)
     run(resolve)
-    a.start()
-    wait_for(a.status)
+    a.launch()
+    until(a.status)
     run(finish)
     assert a.claim("order-7")["outcome"]["body"] == "cmVjZWlwdA=="
     assert a.claim("meanwhile")["answer"] == "completed"
     assert a.complete("afterwards") > fence
-    assert list(a.dir.glob("quarantine-*/wal/*.wal"))
+    assert list(a.data.glob("quarantine-*/wal/*.wal"))
     assert [node.status()["diverged"] for node in (a, b, c)] == [[], [], []]
 
 
@@ -99,7 +94,7 @@ def test_a_follower_returns_after_the_key_was_granted_again(cluster):
     fence = lose_key(a, b, c)
     second = b.claim("order-7")
     assert second["answer"] == "new", "nobody who is up can know"
-    a.start()
+    a.launch()
     assert_detected(a, b, c)
     assert b.call("renew", "order-7", fence=second["fence"])["code"] == "stale_fence"
     assert int(b.status()["position"]) > fence
@@ -107,12 +102,12 @@ def test_a_follower_returns_after_the_key_was_granted_again(cluster):
 
 def test_waiting_for_all_members_loses_nothing(cluster):
     for node in cluster.nodes:
-        node.settings = "raft.wait_for_all_members = true"
+        node.config = "raft.wait_for_all_members = true"
     b, a, c = cluster.form()
     lose_key(a, b, c)
-    wait_for(lambda: "waiting for all voters" in b.log.read_text())
+    until(lambda: "waiting for all voters" in b.log.read_text())
     assert not b.is_ready() and not c.is_ready()
-    a.start()
+    a.launch()
     assert [node.claim("order-7")["answer"] for node in (c, b, a)] == ["completed"] * 3
     assert not a.status()["in_doubt"]
 
@@ -122,7 +117,7 @@ def test_a_leader_knows_of_its_very_last_answer(cluster):
     a, b, c = cluster.form()
     assert lose_key(a, b, c, write=lambda node: node.claim("order-7"))["answer"] == "new"
     b.complete("meanwhile")
-    a.start()
+    a.launch()
     assert_detected(a, b, c)
 
 
@@ -132,13 +127,13 @@ def test_a_copy_from_an_earlier_term_is_detected_across_restarts(cluster):
     lose_key(a, b, c, restart=True)
     b.complete("meanwhile")
     for _ in range(2):
-        a.start()
+        a.launch()
         assert_detected(a, b, c)
         position = int(b.status()["position"])
         for node in (a, b, c):
             node.kill()
-        b.start()
-        c.start()
+        b.launch()
+        c.launch()
         assert 1 << 30 < position < 1 << 31, "the doubt begins once"
 
 
@@ -156,7 +151,7 @@ def test_the_new_leader_does_not_overwrite_the_lost_writes(cluster, pause, compa
     if pause:
         a.process.send_signal(signal.SIGCONT)
     else:
-        a.start()
+        a.launch()
     assert_detected(a, b, c)
     assert int(a.status()["last_log"]) < int(b.status()["purged" if compact else "last_log"])
     b.run("replace", a.id)
@@ -170,11 +165,11 @@ def test_truncating_uncommitted_entries_is_no_rollback(cluster):
     b.kill()
     c.kill()
     claim = {"record": {"operation": "pay", "key": "order-7"}, "request": {}}
-    assert a.request("client", "/v1/claim", claim)[0] in (503, 504)
+    assert a.post("claim", claim).status in (503, 504)
     a.kill()
-    b.start()
-    c.start()
+    b.launch()
+    c.launch()
     b.complete("meanwhile")
-    a.start()
+    a.launch()
     assert a.claim("order-7")["answer"] == "new"
     assert not any(node.status()["diverged"] or node.status()["in_doubt"] for node in (a, b, c))

@@ -1,13 +1,13 @@
 """A leader whose fsync hangs."""
 
-from nodes import WAIT_S, wait_for
+from kit import WAIT_S, until
 
 
 def test_a_stalled_leader_warns_and_hands_over(cluster):
     leader, heir, _ = cluster.form()
     leader.stall.touch()
     heir.complete("during")
-    wait_for(lambda: "the disk is stalled" in leader.log.read_text())
+    until(lambda: "the disk is stalled" in leader.log.read_text())
     assert leader.metric("semel_wal_stall_seconds") >= 2
     assert leader.status()["wal_stall_ms"] >= 2000
     for _ in range(2):
@@ -16,7 +16,7 @@ def test_a_stalled_leader_warns_and_hands_over(cluster):
     assert "audit log" not in leader.log.read_text()
     heir.complete("after")
     leader.stall.unlink()
-    wait_for(lambda: leader.metric("semel_wal_stall_seconds") == 0)
+    until(lambda: leader.metric("semel_wal_stall_seconds") == 0)
     assert leader.claim("after")["answer"] == "completed"
 
 
@@ -25,9 +25,9 @@ def test_a_snapshot_waits_for_entries_that_are_applied_but_not_synced(cluster):
     leader.run("snapshot")
     leader.stall.touch()
     fence = follower.complete("during")
-    wait_for(lambda: int(leader.status()["position"]) > fence)
+    until(lambda: int(leader.status()["position"]) > fence)
     snapshot = leader.spawn("snapshot")
-    wait_for(lambda: "the disk is stalled" in leader.log.read_text())
+    until(lambda: "the disk is stalled" in leader.log.read_text())
     leader.stall.unlink()
     assert snapshot.wait(WAIT_S) == 0
     assert leader.metric("semel_snapshot_position") > fence
