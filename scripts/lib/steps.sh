@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Shared by scripts/test and scripts/test-long: runs steps, and reports which failed and which were skipped.
+# Shared by scripts/test and scripts/test-long: runs steps, and reports their durations, failures and skips.
 
 target=${CARGO_TARGET_DIR:-target}
 [[ $target == /* ]] || target=$PWD/$target
@@ -7,12 +7,39 @@ export SEMEL_BIN=${SEMEL_BIN:-$target/debug/semel}
 # .ci/install puts here what it doesn't install system-wide.
 tools=${SEMEL_TOOLS:-$HOME/.cache/semel-tools}
 PATH=$tools/venv/bin:$PATH:$tools/conda/bin:$tools/ops/bin:$tools/kubernetes/bin:$tools/debian/usr/bin:/usr/sbin
-passed=0 failed=() skipped=()
+passed=0 failed=() skipped=() durations=() early=()
 
 # step COMMAND…: a failure is recorded, and later steps still run.
 step() {
+    local started=$SECONDS
     printf '\n== %s (after %d s)\n' "$*" "$SECONDS"
     if "$@"; then passed=$((passed + 1)); else failed+=("$*"); fi
+    durations+=("$(printf '%5d s  %.110s' $((SECONDS - started)) "$*")")
+}
+
+# start_early FUNCTION: runs it in the background, with the CPU time that other steps leave.
+start_early() {
+    mkdir -p "$target"
+    # A process group of its own, so that its compilers stop with it.
+    set -m
+    { sh -c 'renice -n 19 -p $PPID' >/dev/null; "$1"; } </dev/null >"$target/$1.log" 2>&1 &
+    early[$!]=$1
+    set +m
+    trap 'for pid in "${!early[@]}"; do kill -- "-$pid"; done 2>/dev/null' EXIT
+}
+
+# finish FUNCTION: gives its output and status if it was started early, and otherwise runs it.
+finish() {
+    local pid status
+    for pid in "${!early[@]}"; do
+        [[ ${early[pid]} == "$1" ]] || continue
+        wait "$pid"
+        status=$?
+        unset 'early[pid]'
+        cat "$target/$1.log"
+        return "$status"
+    done
+    "$1"
 }
 
 has() {
@@ -48,8 +75,7 @@ needs() {
 }
 
 # One optimized build serves seeds and planted bugs: a planted bug is inactive unless it is chosen.
-simulation=(--profile simulation --locked --package semel-simulation --features planted)
-simulate() { cargo run "${simulation[@]}" -- "$@"; }
+simulate() { cargo run --profile simulation --locked --package semel-simulation --features planted -- "$@"; }
 
 # run_parts "ALL PARTS" [CHOSEN…]: calls the function part_NAME for each, then prints the summary.
 run_parts() {
@@ -65,6 +91,7 @@ run_parts() {
     for part in $chosen; do "part_$part"; done
 
     printf '\n== finished after %d s\n' "$SECONDS"
+    if ((${#durations[@]})); then printf '%s\n' "${durations[@]}"; fi
     if ((${#skipped[@]})); then
         printf 'SKIPPED %s\n' "${skipped[@]}"
         if [[ ${CI:-} == true ]]; then failed+=("nothing may be skipped when CI=true"); fi
