@@ -6,7 +6,7 @@ target=${CARGO_TARGET_DIR:-target}
 export SEMEL_BIN=${SEMEL_BIN:-$target/debug/semel}
 # .ci/install puts here what it doesn't install system-wide.
 tools=${SEMEL_TOOLS:-$HOME/.cache/semel-tools}
-PATH=$tools/venv/bin:$PATH:$tools/conda/bin:$tools/ops/bin:$tools/kubernetes/bin:$tools/debian/usr/bin:/usr/sbin
+PATH=$tools/venv/bin:$PATH:$tools/conda/bin:$tools/ops/bin:$tools/go/bin:$tools/kubernetes/bin:$tools/debian/usr/bin:/usr/sbin
 passed=0 failed=() skipped=() durations=() early=()
 
 # step COMMAND…: a failure is recorded, and later steps still run.
@@ -48,6 +48,7 @@ has() {
     postgresql) scripts/with-postgres --available ;;
     python3) python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ;;
     python-packages) has python3 && python_packages ;;
+    japicmp) [[ -f $tools/java/japicmp.jar ]] ;;
     root) ((EUID == 0)) ;;
     *) command -v "$1" ;;
     esac >/dev/null 2>&1
