@@ -58,8 +58,7 @@ fn applied(engine: &dyn Engine) -> u64 {
         .map_or(0, |value| u64::from_be_bytes(value.as_ref().try_into().expect("eight bytes")))
 }
 
-/// Not a test: the process that is killed. Without the variables it has nothing to do.
-#[test]
+/// In the child process, which has the variables, this never returns.
 fn child_writes_until_it_is_killed() {
     let (Ok(kind), Ok(path)) = (env::var(KIND), env::var(PATH)) else { return };
     let kind = kind.parse().expect("a known engine");
@@ -82,7 +81,7 @@ fn child_writes_until_it_is_killed() {
 /// Lets a child write `batches` more batches and kills it in the middle of what comes next.
 fn kill_after(kind: EngineKind, path: &Path, batches: u64) {
     let mut child = Command::new(env::current_exe().expect("this binary"))
-        .args(["store::tests::crash::child_writes_until_it_is_killed", "--exact", "--nocapture", "--test-threads=1"])
+        .args([std::thread::current().name().expect("the test's name"), "--exact", "--nocapture", "--test-threads=1"])
         .env(KIND, kind.name())
         .env(PATH, path)
         .stdout(Stdio::piped())
@@ -97,6 +96,7 @@ fn kill_after(kind: EngineKind, path: &Path, batches: u64) {
 }
 
 fn killed_writers_leave_whole_batches(kind: EngineKind, rounds: u64) {
+    child_writes_until_it_is_killed();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("engine");
     let mut model: BTreeMap<Bytes, Bytes> = BTreeMap::new();
