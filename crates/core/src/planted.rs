@@ -102,6 +102,15 @@ bugs! {
     InFlightDropped = "in_flight_dropped": "An in-flight suspend is recorded as a plain one.";
     ClockStepFollowed = "clock_step_followed": "Cluster time follows a step of the wall clock.";
     TimeoutIsNotDone = "timeout_is_not_done": "The client reports an effect that timed out as one that did not happen.";
+    ResendWindowRestarted = "resend_window_restarted": "The resend window counts from the last attempt, not the first.";
+    RetryOverlaps = "retry_overlaps": "Under `retry`, the next attempt starts while the last may still be running.";
+    DoubtReleased = "doubt_released": "A further attempt's release frees a key on which an earlier attempt may have acted.";
+    MethodLoosened = "method_loosened": "A failed attempt is recovered by the method of the next claim.";
+    ReceiptAssumed = "receipt_assumed": "A missing receipt frees an attempt that promised none.";
+    ServiceIgnored = "service_ignored": "A resolver settles the records of another service.";
+    EndedSkipsWait = "ended_skips_wait": "`no_effect` is accepted as soon as the failed handler has ended.";
+    AttemptsNotCounted = "attempts_not_counted": "Failed attempts are neither spaced nor limited.";
+    LostOwnersIgnored = "lost_owners_ignored": "After a restore, `retry` does not wait for the lost cluster's owners.";
 }
 
 #[cfg(feature = "planted")]

@@ -10,9 +10,9 @@ use super::{
         ByToken, CallerCommand, Command, Deed, DoubtEnded, Entry, Init, Noted, PolicySet, RecordRef, Restored,
         TOMBSTONE_LEVEL, TenantOpened, Token, WritesEnded,
     },
-    expiry, owner,
+    expiry, extension, owner,
     policy::Effective,
-    quarantine, reconcile, rekey, reseal, sealing,
+    quarantine, reconcile, recovery, rekey, reseal, sealing,
     state::{AuditKind, Doubt, Ended, Event, Formed, State, TenantState},
     sweep, token,
 };
@@ -223,6 +223,7 @@ fn set_policy(state: &mut impl State, set: &PolicySet, at: Position, now: Time) 
         let detail = "lease_ms_default would be longer than lease_ms_max; change both in the same call";
         return Err(Refusal::invalid(detail));
     }
+    recovery::set_policy(state, set, &after, &level)?;
     level.remember(&before, &after, set.operation.is_some(), now);
     if set.operation.is_some() && known.is_none() {
         state.put_tenant(&set.tenant, TenantState { policies: tenant.policies + 1, ..(*tenant).clone() });
@@ -231,7 +232,7 @@ fn set_policy(state: &mut impl State, set: &PolicySet, at: Position, now: Time) 
     let note = audit::Note {
         kind: AuditKind::PolicySet,
         record: set.operation,
-        actor: Some(&set.actor),
+        actor: Some(&extension::actor(&set.actor)),
         detail: Some(&set.detail),
     };
     audit::append(state, Some(&set.tenant), at, now, note);

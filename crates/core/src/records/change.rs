@@ -198,6 +198,19 @@ pub(super) fn add_row(state: &mut impl State, record: &RecordRef, head: &mut Hea
     state.put_row(record, slot, Some(row));
 }
 
+/// Like [`add_row`], but replaces and counts an earlier row of the same kind, verdict and fence. Returns whether it did.
+pub(super) fn merge_row(state: &mut impl State, record: &RecordRef, head: &mut Head, row: Row) -> bool {
+    let is_same = |old: &Arc<Row>| (old.kind, old.verdict, old.fence) == (row.kind, row.verdict, row.fence);
+    let Some((slot, old)) = (0..head.rows).find_map(|slot| Some((slot, state.row(record, slot).filter(is_same)?)))
+    else {
+        add_row(state, record, head, row);
+        return false;
+    };
+    head.row_bytes = head.row_bytes - old.bytes() + row.bytes();
+    state.put_row(record, slot, Some(Row { count: old.count.saturating_add(1), ..row }));
+    true
+}
+
 /// Folds the oldest two rows of one kind into the later one, which counts both. Returns the slot and the bytes freed.
 fn fold(state: &mut impl State, record: &RecordRef, rows: &[(u8, Arc<Row>)]) -> Option<(u8, u32)> {
     rows.iter().enumerate().find_map(|(index, (slot, older))| {

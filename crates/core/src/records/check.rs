@@ -9,8 +9,10 @@ use super::{
     codec::{self, CodecError},
     command::{RecordRef, Sealed, TOMBSTONE_LEVEL},
     expiry,
+    extension::{self, Extension},
     keys::{META_ENDED, META_GLOBALS, StoreKey},
     record::{Head, Row, Stored},
+    recovery::{POLICY_PREFIX, RecoveryPolicy},
     sealing::{KeyRow, KeyTable, RingState},
     state::{AuditRow, ChainHead, Counters, Deadline, Globals, SinceList, TenantState},
 };
@@ -109,6 +111,10 @@ impl Whole {
             StoreKey::Tenant(tenant) => drop(self.tenants.insert(tenant, codec::decode(value)?)),
             StoreKey::Meta(name) if name == META_GLOBALS => self.globals = codec::decode(value)?,
             StoreKey::Meta(name) if name == META_ENDED => drop(codec::decode::<super::state::Ended>(value)?),
+            StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
+                codec::decode::<RecoveryPolicy>(value)?;
+                self.policies.entry(RecoveryPolicy::level(&name)?.0).or_default();
+            }
             StoreKey::Token(_) => drop(codec::decode::<super::command::Token>(value)?),
             key @ (StoreKey::Meta(_) | StoreKey::Ring(_) | StoreKey::DataKeys(_) | StoreKey::Closing(_)) => {
                 if let Some(row) = KeyRow::read(&key, value)? {
@@ -197,6 +203,11 @@ impl Whole {
             }
             if head.has_body() != self.bodies.contains_key(record) {
                 return Err(broken("bodies", format!("{record:?}: the head and the body's key disagree")));
+            }
+            let terms =
+                head.grant().and_then(|grant| grant.labels.as_ref()).filter(|field| extension::is_extended(field));
+            if terms.is_some_and(|field| !matches!(extension::split(field), Some((Extension::Grant(_), _)))) {
+                return Err(broken("R17", format!("{record:?}: the recovery terms cannot be read")));
             }
             let rows = self.rows.get(record);
             let slots: Vec<u8> = rows.map_or(Vec::new(), |rows| rows.keys().copied().collect());

@@ -7,12 +7,15 @@ use super::{
     answer::{Answer, ClaimAnswer, ExpiredReason, New, Phase, Reason, Replay},
     apply::effective,
     change::{add_row, change},
-    command::Claim,
+    command::{Claim, LapseRule},
+    extension,
     policy::{Effective, ExpiredClaims, Quotas},
+    reconcile::last_sent,
     record::{
         Completed, Grant, HEAD_BYTES, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing,
         Stored, fingerprint_bytes,
     },
+    recovery::{self, Declared, Recovery, Terms},
     state::State,
     sweep,
 };
@@ -36,6 +39,8 @@ enum Change {
     Fresh,
     /// The next owner of a record that lapsed.
     Takeover,
+    /// The next owner of an indeterminate record, as its `on_failure` allows.
+    Recovery,
     /// A first owner again, over an expired record.
     Again,
 }
@@ -97,13 +102,20 @@ fn decided<'a>(
                 Decided::Answer(ClaimAnswer::New(Box::new(granted(&head, grant, true))))
             } else {
                 let remaining = grant.deadline.since_ms(now).min(u64::from(grant.lease_ms));
-                let least = state.globals().formed.as_ref().map_or(0, |formed| formed.limits.retry_after_ms_min);
-                let retry_after_ms = remaining.max(u64::from(least));
-                Decided::Answer(ClaimAnswer::InProgress { retry_after_ms, since: grant.granted.at })
+                in_progress(state, grant, remaining)
             }
         }
         Standing::InProgress { lapsed: true, .. } => Decided::Change(Change::Takeover),
-        Standing::Indeterminate { since, tag, stored, .. } => {
+        Standing::Indeterminate { head, grant, since, tag, stored } => {
+            let declared = Declared::of(state, claim, policy)?;
+            if let Some(at) = declared.and_then(|declared| recovery::runs_at(state, &claim.record, head, declared, now))
+            {
+                return Ok(if now >= at {
+                    Decided::Change(Change::Recovery)
+                } else {
+                    in_progress(state, grant, at.since_ms(now))
+                });
+            }
             let reason = Reason { tag, text: stored.and_then(|stored| stored.reason.clone()) };
             let retry_after_ms = indeterminate_retry_after_ms(state, stored, now);
             Decided::Answer(ClaimAnswer::Indeterminate { since, reason, retry_after_ms })
@@ -136,6 +148,12 @@ fn replay(state: &impl State, claim: &Claim, head: &Head, done: &Completed) -> R
         done.outcome.clone().ok_or_else(|| Refusal::new(Code::Internal, "the recorded outcome is missing"))?;
     let body = if head.has_body() { state.body(&claim.record) } else { None };
     Ok(ClaimAnswer::Completed(Box::new(Replay { outcome, body, completed_at: done.completed.at })))
+}
+
+fn in_progress(state: &impl State, grant: &Grant, remaining_ms: u64) -> Decided<'static> {
+    let least = state.globals().formed.as_ref().map_or(0, |formed| formed.limits.retry_after_ms_min);
+    let retry_after_ms = remaining_ms.max(u64::from(least));
+    Decided::Answer(ClaimAnswer::InProgress { retry_after_ms, since: grant.granted.at })
 }
 
 fn too_old() -> Decided<'static> {
@@ -186,7 +204,8 @@ pub(super) fn apply(state: &mut impl State, claim: &Claim, at: Position, now: Ti
         Decided::Replay(head, done) => return replay(state, claim, head, done).map(Answer::Claim),
         Decided::Change(change) => change,
     };
-    let doubted = is_doubted(state, claim, head.as_deref(), now);
+    let declared = Declared::of(state, claim, &policy)?;
+    let doubted = !matches!(change, Change::Recovery) && is_doubted(state, claim, head.as_deref(), now);
     let moment = Moment { position: at, at: now };
     let head = admit(state, claim, head, &policy, moment)?;
     let old = head.as_ref();
@@ -210,9 +229,9 @@ pub(super) fn apply(state: &mut impl State, claim: &Claim, at: Position, now: Ti
         }
         None => remove_rows(state, claim, old),
     }
-    let grant = grant(state, claim, &policy, past.map(|head| &**head), &change, moment);
+    let grant = grant(state, claim, declared, &policy, past.map(|head| &**head), &change, moment);
     new.stored = if doubted {
-        let grant = Grant { attempt: 0, ..grant };
+        let grant = Recovery::update(&Arc::new(Grant { attempt: 0, ..grant }), |lost| lost.first_at = Time(0));
         let doubt = Indeterminate {
             since: now,
             tag: ReasonTag::Restored,
@@ -221,12 +240,16 @@ pub(super) fn apply(state: &mut impl State, claim: &Claim, at: Position, now: Ti
             investigation: None,
         };
         new.cleared = past.map_or(Position(0), |head| head.cleared);
-        Stored::Indeterminate((Arc::new(grant), Box::new(doubt)))
+        Stored::Indeterminate((grant, Box::new(doubt)))
     } else {
         Stored::InProgress(Arc::new(grant))
     };
     let stored = self::change(state, &claim.record, old, Some(new), now);
     let Some(head) = stored else { return Err(Refusal::new(Code::Internal, "the claim was not recorded")) };
+    if doubted && declared.is_some() {
+        // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
+        return apply(state, claim, at, now);
+    }
     Ok(Answer::Claim(match &head.stored {
         Stored::InProgress(grant) => ClaimAnswer::New(Box::new(granted(&head, grant, false))),
         _ => ClaimAnswer::Indeterminate {
@@ -330,30 +353,38 @@ const QUOTA_RETRY_AFTER_MS: u64 = 10_000;
 fn grant(
     state: &impl State,
     claim: &Claim,
+    declared: Option<Declared>,
     policy: &Effective,
     past: Option<&Head>,
     change: &Change,
     moment: Moment,
 ) -> Grant {
     let limits = state.globals().formed.as_ref().map(|formed| formed.limits.clone()).unwrap_or_default();
-    let lease_ms = policy.lease_ms(claim.lease_ms, &limits);
+    let lease_ms = declared.map_or_else(|| policy.lease_ms(claim.lease_ms, &limits), |declared| declared.lease_ms);
+    let before = past.and_then(Head::grant).filter(|_| matches!(change, Change::Takeover | Change::Recovery));
+    let acted = before.filter(|grant| grant.ever_begun() || matches!(change, Change::Recovery));
+    let earlier = acted.zip(past).map(|(grant, head)| (&**grant, last_sent(state.globals(), head, moment.at)));
+    let terms = Terms::granted(claim, declared, earlier, moment.at);
+    // R16: a further attempt is never staged, because a staged claim frees its key when its lease lapses.
+    let recovered = acted.filter(|_| declared.is_some());
+    let labels = extension::content(claim.labels.as_ref()).or_else(|| extension::content(recovered?.labels.as_ref()));
     let (replay_s, evidence_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
-    let before = past.and_then(Head::grant).filter(|_| matches!(change, Change::Takeover));
+    let (promised_replay_s, promised_evidence_s) = recovered.map_or((0, 0), |grant| (grant.replay_s, grant.evidence_s));
     Grant {
         granted: before.filter(|_| planted!(FenceReused)).map_or(moment, |grant| grant.granted),
         attempt: before.map_or(1, |grant| grant.attempt.saturating_add(1)),
         attempt_id: claim.attempt_id,
-        fingerprints: claim.fingerprints.clone(),
-        labels: claim.labels.clone(),
+        fingerprints: recovered.map_or(&claim.fingerprints, |grant| &grant.fingerprints).clone(),
+        labels: terms.attach(labels),
         lease_ms,
         deadline: moment.at.plus_ms(u64::from(lease_ms)),
-        on_lapse: claim.on_lapse.unwrap_or(policy.policy.on_lapse),
+        on_lapse: declared.map_or(claim.on_lapse.unwrap_or(policy.policy.on_lapse), |_| LapseRule::Hold),
         replay_s_wanted: claim.replay_s,
         evidence_s_wanted: claim.evidence_s,
-        replay_s,
-        evidence_s,
-        begun: (!claim.staged).then_some(moment),
-        begun_before: before.is_some_and(|grant| grant.ever_begun()),
+        replay_s: replay_s.max(promised_replay_s),
+        evidence_s: evidence_s.max(promised_evidence_s),
+        begun: (!claim.staged || recovered.is_some()).then_some(moment),
+        begun_before: acted.is_some(),
         checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
         actor: claim.actor.clone(),
     }

@@ -186,6 +186,7 @@ fn delete_policies(state: &mut impl State, tenant: &Tenant, max: usize) -> usize
     let found = state.policies_of(tenant, max);
     for operation in &found {
         state.put_policy(tenant, *operation, None);
+        state.put_recovery_policy(tenant, *operation, Default::default());
     }
     let operations = u32::try_from(found.iter().flatten().count()).unwrap_or(u32::MAX);
     if operations > 0

@@ -17,7 +17,9 @@ pub use super::token::{TokenCreated, TokenRevoked, TokensDropped};
 use super::{
     closing::{TenantClosed, TenantKeysDestroyed},
     codec::{Blob, tagged_values, tagged_words},
+    extension,
     policy::{Limits, Policy, PolicyPatch},
+    recovery::RECOVERY_LEVEL,
     rekey::{DataKeyAdded, DataKeyRemoved, KeyRotated, RootsRewrapped, SealingEnabled},
     reseal::Resealed,
     sealing::{SealedInit, SealedTenantOpened},
@@ -463,7 +465,7 @@ impl Command {
 
 /// The highest feature level that this release understands. Raised with every command, or field of one, that an older release
 /// can't read.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 /// The feature level that adds in-flight suspends and verdicts on abandoned records.
 pub const IN_FLIGHT_LEVEL: u32 = 3;
 /// The feature level that adds tombstones and a stricter post-restore quarantine.
@@ -475,6 +477,7 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         let is_in_flight = |owner: &OwnerCommand| matches!(owner.action, OwnerAction::SuspendInFlight(_));
         match self {
+            _ if extension::is_used_by(self) => RECOVERY_LEVEL,
             Command::Owner(owner) if is_in_flight(owner) => IN_FLIGHT_LEVEL,
             Command::ByToken(by) if matches!(&by.command, CallerCommand::Owner(owner) if is_in_flight(owner)) => {
                 IN_FLIGHT_LEVEL
@@ -574,6 +577,8 @@ tagged_values! {
         /// Seals a cluster that was formed without keys.
         SealingEnabled(Box<SealingEnabled>) = 28,
     }
+    // An older release must stop at an extended command, not apply it without its extension.
+    prefix 29 if extension::is_used_by
 }
 
 /// What one log entry holds: the leader's time and the commands of many callers. Without commands it is a tick.

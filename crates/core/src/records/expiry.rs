@@ -8,6 +8,7 @@ use super::{
     command::RecordRef,
     compact,
     record::{Completed, Head, Stored},
+    recovery::Terms,
     state::{Deadline, DeadlineKind, State},
 };
 use crate::id::{KeyedHash, Time};
@@ -35,7 +36,8 @@ pub(super) fn shrink(state: &mut impl State, record: &RecordRef, head: &Arc<Head
         forgotten: done.forgotten.or(done.outcome.is_none().then_some(done.replay_until)),
         ..**done
     };
-    rewrite(state, record, head, head.moved_to(head.version, compact::stored(grant, done)), now);
+    let grant = Terms::update(grant, |terms| terms.service = None);
+    rewrite(state, record, head, head.moved_to(head.version, compact::stored(&grant, done)), now);
 }
 
 /// Migrates the next heads after `cursor`, and schedules another step if there may be more.

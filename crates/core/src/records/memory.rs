@@ -12,9 +12,11 @@ use bytes::Bytes;
 use super::{
     codec::{self, CodecError},
     command::{RecordRef, Sealed, Token},
+    extension::encode_globals,
     keys::{META_ENDED, META_GLOBALS, StoreKey},
     policy::PolicyLevel,
     record::{Head, Row},
+    recovery::{POLICY_PREFIX, RecoveryPolicy},
     sealing::{KeyRow, KeyTable},
     state::{AuditRow, Counters, Deadline, Ended, Event, Globals, SinceList, State, TenantState},
 };
@@ -29,6 +31,7 @@ pub struct MemoryState {
     ended: Option<Ended>,
     tenants: BTreeMap<Tenant, Arc<TenantState>>,
     policies: BTreeMap<Level, Arc<PolicyLevel>>,
+    recovery: BTreeMap<Level, RecoveryPolicy>,
     heads: BTreeMap<RecordRef, Arc<Head>>,
     bodies: BTreeMap<RecordRef, Sealed>,
     rows: BTreeMap<(RecordRef, u8), Arc<Row>>,
@@ -53,7 +56,7 @@ impl MemoryState {
     /// Every key and value as they would stand in the store, in key order: the logical dump (R10).
     pub fn dump(&self) -> BTreeMap<Vec<u8>, Bytes> {
         let mut dump = BTreeMap::new();
-        dump.insert(StoreKey::Meta(META_GLOBALS.into()).encode(), codec::encode(&self.globals));
+        dump.insert(StoreKey::Meta(META_GLOBALS.into()).encode(), encode_globals(&self.globals));
         let mut add = |key: StoreKey, value: Bytes| dump.insert(key.encode(), value);
         if let Some(ended) = &self.ended {
             add(StoreKey::Meta(META_ENDED.into()), codec::encode(ended));
@@ -63,6 +66,9 @@ impl MemoryState {
         }
         for ((tenant, operation), level) in &self.policies {
             add(StoreKey::Policy(tenant.clone(), *operation), codec::encode(&**level));
+        }
+        for ((tenant, operation), policy) in &self.recovery {
+            add(RecoveryPolicy::key(tenant, *operation), codec::encode(policy));
         }
         for (record, head) in &self.heads {
             add(StoreKey::Head(record.clone()), codec::encode(&**head));
@@ -128,6 +134,9 @@ impl MemoryState {
             StoreKey::Tenant(tenant) => drop(self.tenants.insert(tenant, Arc::new(codec::decode(value)?))),
             StoreKey::Meta(name) if name == META_GLOBALS => self.globals = codec::decode(value)?,
             StoreKey::Meta(name) if name == META_ENDED => self.ended = Some(codec::decode(value)?),
+            StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
+                self.recovery.insert(RecoveryPolicy::level(&name)?, codec::decode(value)?);
+            }
             StoreKey::Meta(_) | StoreKey::Ring(_) | StoreKey::DataKeys(_) | StoreKey::Closing(_) => {
                 return Err(CodecError::Key);
             }
@@ -171,6 +180,12 @@ impl State for MemoryState {
     }
     fn put_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, level: Option<PolicyLevel>) {
         put(&mut self.policies, (tenant.clone(), operation), level.map(Arc::new));
+    }
+    fn recovery_policy(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> RecoveryPolicy {
+        self.recovery.get(&(tenant.clone(), operation)).copied().unwrap_or_default()
+    }
+    fn put_recovery_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, policy: RecoveryPolicy) {
+        put(&mut self.recovery, (tenant.clone(), operation), policy.stored());
     }
     fn head(&self, record: &RecordRef) -> Option<Arc<Head>> {
         self.heads.get(record).cloned()

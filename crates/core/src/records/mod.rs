@@ -9,6 +9,7 @@
 //! In reading order: [`command`] what is proposed · [`record`] what is stored, and how it reads · [`answer`] what is
 //! answered · `apply` the driver · `claim`, `owner`, `reconcile` the transitions · `change` heads with their indexes
 //! and counters · `sweep` what is due · `compact`, `expiry` tombstones · `quarantine` the end of a restore's doubt ·
+//! [`recovery`] what follows a failed attempt · [`extension`] fields added since feature level 5 ·
 //! [`token`] credentials · [`sealing`], [`rekey`], [`reseal`], [`closing`] the keys of a sealed
 //! cluster from their first day to their last · [`policy`] windows, limits, quotas · `audit` the chains · [`history`] the
 //! timeline · [`check`] whole-state validation · [`codec`], [`keys`] bytes (FORMAT.md) · [`state`] the trait beneath,
@@ -24,7 +25,7 @@
 //! - R3 a fence other than the current one changes nothing
 //! - R4 a completed outcome never changes
 //! - R5 within the evidence window, expired never becomes new, unless the policy in force at the claim says `run_as_new`
-//! - R6 an indeterminate record becomes claimable only by a `no_effect` verdict (or the owner's own release)
+//! - R6 an indeterminate record becomes claimable only by a `no_effect` verdict (or the owner's own release), or by R15
 //! - R7 another fingerprint is a conflict in every state of a record that exists
 //! - R8 counters equal a recount; admission holds at every position
 //! - R9 nothing of one tenant can be seen, probed, changed or counted by another
@@ -35,6 +36,19 @@
 //!   end. Indeterminate and lapsed `retake` heads have none
 //! - R13 a window promised is never shortened
 //! - R14 from feature level 4, the sweep deletes an outcome when its replay window ends
+//!
+//! From feature level 5, for records that declare `on_failure` or a service:
+//!
+//! - R15 a further attempt is a takeover: same record, request and checkpoint, and a larger fence. Under `resend` it
+//!   fits into `resend_for` from the first attempt; under `retry` it overlaps no other; under `hold` there is none
+//! - R16 once an attempt may have acted, a later attempt's release frees nothing
+//! - R17 an attempt is recovered only by the method that it declared; a missing receipt frees only `receipt` attempts
+//! - R18 a resolver settles only the records of the services that it names
+//! - R19 `no_effect` waits `effect_ms_max` for every attempt that may be in flight, even if its handler has ended, and
+//!   for a resolver that may have resent the request
+//! - R20 failed attempts are spaced by a backoff, and after `attempts_max` of them the record is held
+//! - R21 in quarantine, a key that the backup lacks counts as a failed attempt with the claim's method, whose resend
+//!   window is closed and whose handler may have run until the restore
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -50,6 +64,7 @@ pub mod codec;
 pub mod command;
 mod compact;
 mod expiry;
+pub mod extension;
 pub mod history;
 pub mod keys;
 pub mod memory;
@@ -58,6 +73,7 @@ pub mod policy;
 mod quarantine;
 mod reconcile;
 pub mod record;
+pub mod recovery;
 pub mod rekey;
 pub mod reseal;
 pub mod sealing;

@@ -10,11 +10,13 @@ use super::{
     claim::{over_quota, past_attempt},
     command::{OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, RecordRef, Sealed, TOMBSTONE_LEVEL},
     compact,
+    extension::{self, Extension},
     policy::{Effective, Oversize},
     record::{
         BodyPlace, Completed, Grant, Head, Indeterminate, Moment, Outcome, Point, ReasonTag, Row, RowKind, Standing,
         StateWord, Stored,
     },
+    recovery::{self, Ending, Recovery, Terms},
     state::{AuditKind, State},
 };
 use crate::{
@@ -30,6 +32,10 @@ pub(super) fn apply(
     now: Time,
 ) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
+    let (command, ending) = match extension::split(&command.actor) {
+        Some((Extension::Ended(()), Some(actor))) => (&OwnerCommand { actor, ..command.clone() }, Ending::Ended),
+        _ => (command, Ending::Unknown),
+    };
     let stored = state.head(&command.record);
     let standing = Standing::of(stored.as_deref(), now, state.globals());
     let stale = command.fence.0 < state.globals().fence_floor.0;
@@ -58,8 +64,8 @@ pub(super) fn apply(
         OwnerAction::Checkpoint(point) => step.checkpoint(state, point),
         OwnerAction::Complete(outcome) => step.complete(state, outcome),
         OwnerAction::Release(evidence) => step.release(state, evidence.as_ref()),
-        OwnerAction::Suspend(reason) => step.suspend(state, ReasonTag::Owner, reason.as_ref()),
-        OwnerAction::SuspendInFlight(reason) => step.suspend(state, ReasonTag::InFlight, reason.as_ref()),
+        OwnerAction::Suspend(reason) => step.suspend(state, ReasonTag::Owner, reason.as_ref(), ending),
+        OwnerAction::SuspendInFlight(reason) => step.suspend(state, ReasonTag::InFlight, reason.as_ref(), ending),
     }
 }
 
@@ -82,7 +88,10 @@ impl Step<'_> {
     /// The grant while its lease runs, for what an owner may do only then.
     fn running(&self, state: &impl State) -> Result<Grant, Refusal> {
         match Standing::of(Some(&self.stored), self.now(), state.globals()) {
-            Standing::InProgress { grant, lapsed: false, .. } => Ok((**grant).clone()),
+            Standing::InProgress { grant, lapsed: false, .. } => {
+                recovery::check_window(state, self.record(), grant, self.now())?;
+                Ok((**grant).clone())
+            }
             Standing::InProgress { .. } | Standing::Indeterminate { tag: ReasonTag::LeaseLapsed, .. } => {
                 let detail = "the lease has expired; claim again, or complete, release or suspend with this fence";
                 Err(Refusal::new(Code::LeaseLapsed, detail))
@@ -208,6 +217,15 @@ impl Step<'_> {
         let Some(grant) = self.stored.grant().filter(|_| !is_over) else {
             return Err(wrong_state(Standing::of(Some(&self.stored), self.now(), state.globals()).word()));
         };
+        if grant.begun_before
+            && let Some(recovery) = Recovery::of(grant)
+            && !planted!(DoubtReleased)
+        {
+            return Ok(match recovery.ending {
+                Ending::Released => self.unchanged(state),
+                _ => self.release_attempt(state, grant, evidence),
+            });
+        }
         let begun = grant.ever_begun();
         if begun && evidence.is_none() {
             let detail =
@@ -229,7 +247,24 @@ impl Step<'_> {
         Ok(Answer::Changed(absent()))
     }
 
-    fn suspend(&self, state: &mut impl State, tag: ReasonTag, reason: Option<&Sealed>) -> Result<Answer, Refusal> {
+    /// R16: the release speaks for this attempt alone. An earlier one may have acted, so the record stays.
+    fn release_attempt(&self, state: &mut impl State, grant: &Arc<Grant>, evidence: Option<&Sealed>) -> Answer {
+        let grant = Recovery::update(grant, |recovery| recovery.ending = Ending::Released);
+        let (since, tag) = (self.now(), ReasonTag::Owner);
+        let doubt = Indeterminate { since, tag, reason: None, check_again_at: None, investigation: None };
+        let mut head = self.with(Stored::Indeterminate((grant, Box::new(doubt))));
+        add_row(state, self.record(), &mut head, self.row(RowKind::Released, evidence.cloned()));
+        self.put(state, head)
+    }
+
+    fn suspend(
+        &self,
+        state: &mut impl State,
+        tag: ReasonTag,
+        reason: Option<&Sealed>,
+        ending: Ending,
+    ) -> Result<Answer, Refusal> {
+        let tag = if planted!(EndedSkipsWait) && ending == Ending::Ended { ReasonTag::Owner } else { tag };
         let (grant, before) = match &self.stored.stored {
             Stored::InProgress(grant) => (grant, None),
             // A repeat changes nothing, and a plain suspend cannot cancel the wait of an in-flight one.
@@ -248,7 +283,8 @@ impl Step<'_> {
             check_again_at: before.and_then(|before| before.check_again_at),
             investigation: before.and_then(|before| before.investigation.clone()),
         };
-        let mut head = self.with(Stored::Indeterminate((grant.clone(), Box::new(doubt))));
+        let grant = Recovery::update(grant, |recovery| recovery.ending = ending);
+        let mut head = self.with(Stored::Indeterminate((grant, Box::new(doubt))));
         add_row(state, self.record(), &mut head, self.row(RowKind::Suspended, reason.cloned()));
         Ok(self.put(state, head))
     }
@@ -312,7 +348,7 @@ pub(super) fn completed(
         forgotten: None,
     };
     let completed = if state.globals().has_level(TOMBSTONE_LEVEL) {
-        compact::stored(grant, done)
+        compact::stored(&Terms::update(grant, |terms| (terms.recovery, terms.request) = (None, None)), done)
     } else {
         Stored::Completed((grant.clone(), Box::new(done)))
     };

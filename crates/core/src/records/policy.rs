@@ -107,7 +107,7 @@ pub enum Patch<T> {
 }
 
 impl<T: Copy> Patch<T> {
-    fn on(self, current: Option<T>) -> Option<T> {
+    pub(super) fn on(self, current: Option<T>) -> Option<T> {
         match self {
             Patch::Keep => current,
             Patch::Clear => None,

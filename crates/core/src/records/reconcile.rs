@@ -6,14 +6,15 @@ use super::{
     answer::{Answer, Changed},
     apply::{effective, open_tenant},
     audit,
-    change::{add_row, change},
+    change::{add_row, change, merge_row},
     command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Sealed, TOMBSTONE_LEVEL, Verdict},
     owner::{absent, changed, completed, trace, wrong_state},
     record::{
         Completed, Grant, Head, Indeterminate, Investigation, Moment, ReasonTag, Resolved, Row, RowKind, Standing,
         StateWord, Stored, VerdictWord,
     },
-    state::{AuditKind, State},
+    recovery::{self, Recovery, ResolverOptions},
+    state::{AuditKind, Globals, State},
 };
 use crate::{
     id::{Fence, Position, Time},
@@ -82,6 +83,8 @@ pub(super) fn investigate(
 ) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
     let mut found = unsettled(state, &command.record, &command.by.digest, now)?;
+    let (options, by) = ResolverOptions::split(&command.by);
+    options.check_service(&found.grant)?;
     if let Some(version) = command.version {
         same_version(&found.stored, version)?;
     }
@@ -89,14 +92,29 @@ pub(super) fn investigate(
     let lease_ms = effective(state, &command.record).lease_ms(command.lease_ms, &limits);
     let running = found.doubt.investigation.as_ref().map_or(now, |own| own.deadline);
     let deadline = running.max(now.plus_ms(u64::from(lease_ms)));
-    found.doubt.investigation = Some(Investigation { by: command.by.clone(), deadline });
-    let row = row(RowKind::Investigated, at, now, Some(found.grant.fence()), &command.by.actor, None);
+    let row = row(RowKind::Investigated, at, now, Some(found.grant.fence()), &by.actor, None);
+    found.doubt.investigation = Some(Investigation { by, deadline });
+    let resend_until = || recovery::outlook(state, &command.record, &found.stored, now)?.resend_until;
+    if options.resend && resend_until().is_some_and(|until| now < until) {
+        found.grant =
+            Recovery::update(&found.grant, |recovery| recovery.sent_until = recovery.sent_until.max(Some(deadline)));
+    }
     let mut head = found.unsettled(at, found.doubt.clone());
-    add_row(state, &command.record, &mut head, row);
+    add_question(state, &command.record, &mut head, row, &options);
     match change(state, &command.record, Some(&found.stored), Some(head), now) {
         Some(head) => Ok(Answer::Investigated(head)),
         None => Err(not_found()),
     }
+}
+
+/// Adds a row that settles nothing, and returns whether it repeats an earlier one. An automatic resolver's rows carry
+/// no fence and are merged, so that they neither push the cause out of the history nor replace a person's notes.
+fn add_question(state: &mut impl State, record: &RecordRef, head: &mut Head, row: Row, by: &ResolverOptions) -> bool {
+    if by.is_automatic() {
+        return merge_row(state, record, head, Row { fence: None, ..row });
+    }
+    add_row(state, record, head, row);
+    false
 }
 
 /// Applies a verdict.
@@ -106,6 +124,8 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
         return Ok(Answer::Changed(first));
     }
     let found = unsettled(state, &command.record, &command.by.digest, now)?;
+    let (options, by) = ResolverOptions::split(&command.by);
+    options.check_service(&found.grant)?;
     same_version(&found.stored, command.version)?;
     let policy = effective(state, &command.record);
     let moment = Moment { position: at, at: now };
@@ -116,7 +136,7 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
     };
     let row = Row {
         verdict: Some(word),
-        ..row(RowKind::Resolved, at, now, Some(found.grant.fence()), &command.by.actor, Some(command.evidence.clone()))
+        ..row(RowKind::Resolved, at, now, Some(found.grant.fence()), &by.actor, Some(command.evidence.clone()))
     };
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
@@ -125,7 +145,9 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
             Head { cleared: at, ..head }
         }
         Verdict::NoEffect(()) => {
-            owner_is_out(owner_may_act_ms(state, &command.record, &found.stored, now))?;
+            if !options.has_fenced_owners(&found.grant)? {
+                owner_is_out(owner_may_act_ms(state, &command.record, &found.stored, now))?;
+            }
             trace(state, &command.record, &found.stored, row.clone(), None, moment)
         }
         Verdict::Unknown(check_again_at) => {
@@ -134,8 +156,11 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
             found.unsettled(at, doubt)
         }
     };
-    if word != VerdictWord::NoEffect {
-        add_row(state, &command.record, &mut head, row);
+    let mut is_repeat = false;
+    match word {
+        VerdictWord::Completed => add_row(state, &command.record, &mut head, row),
+        VerdictWord::Unknown => is_repeat = add_question(state, &command.record, &mut head, row, &options),
+        VerdictWord::NoEffect => {}
     }
     let kept = state.globals().formed.as_ref().map_or(1, |formed| usize::from(formed.limits.resolves_kept.max(1)));
     let to = Standing::of(Some(&head), now, state.globals()).word();
@@ -146,10 +171,12 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
     let note = audit::Note {
         kind: AuditKind::Resolved,
         record: Some(command.record.record),
-        actor: Some(&command.by.actor),
+        actor: Some(&by.actor),
         detail: Some(&command.evidence),
     };
-    audit::append(state, Some(&command.record.tenant), at, now, note);
+    if !is_repeat {
+        audit::append(state, Some(&command.record.tenant), at, now, note);
+    }
     Ok(Answer::Changed(changed(head.as_deref(), now, state)))
 }
 
@@ -167,25 +194,36 @@ fn known_request(state: &impl State, command: &Resolve, now: Time) -> Option<Cha
 
 /// How long the owner of this head may still cause an effect. `no_effect` is accepted only at 0.
 pub fn owner_may_act_ms(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> u64 {
+    // R19: earlier attempts and a resolver's resend count too.
+    let by_others = head.grant().and_then(|grant| Recovery::of(grant)?.sent_until);
+    let effect_ms = u64::from(effective(state, record).policy.effect_ms_max);
+    last_sent(state.globals(), head, now).max(by_others).map_or(0, |at| at.plus_ms(effect_ms).since_ms(now))
+}
+
+/// During a quarantine: the time of the restore, if this head comes from the backup.
+pub(super) fn restored_at(globals: &Globals, head: &Head) -> Option<Time> {
+    let doubt = globals.doubt?;
+    let is_from_backup = head.grant()?.granted.position < doubt.first_position;
+    (is_from_backup && globals.has_level(TOMBSTONE_LEVEL)).then_some(doubt.since)
+}
+
+/// The last time at which the owner of this head may have sent something. None: nothing of it is in flight.
+pub(super) fn last_sent(globals: &Globals, head: &Head, now: Time) -> Option<Time> {
     // Whatever the backup says of a record, the lost cluster may have freed it and run it again.
-    let restored_at = state.globals().doubt.and_then(|doubt| {
-        let is_from_backup = head.grant()?.granted.position < doubt.first_position;
-        (is_from_backup && state.globals().has_level(TOMBSTONE_LEVEL)).then_some(doubt.since)
-    });
-    let last_sent = match Standing::of(Some(head), now, state.globals()) {
-        Standing::Absent { .. } | Standing::Completed { .. } => return 0,
+    let restored_at = restored_at(globals, head);
+    let last_sent = match Standing::of(Some(head), now, globals) {
+        Standing::Absent { .. } | Standing::Completed { .. } => return None,
         Standing::InProgress { grant, .. } => grant.deadline,
         Standing::Indeterminate { grant, since, tag, .. } => match tag {
-            ReasonTag::Owner if restored_at.is_none() => return 0,
+            ReasonTag::Owner if restored_at.is_none() => return None,
             ReasonTag::Owner | ReasonTag::InFlight => since,
             ReasonTag::LeaseLapsed => grant.deadline,
             ReasonTag::Restored if grant.attempt == 0 => since,
             // The lease may have been renewed after the backup, up to the restore.
-            ReasonTag::Restored => grant.deadline.max(state.globals().doubt.map_or(since, |doubt| doubt.since)),
+            ReasonTag::Restored => grant.deadline.max(globals.doubt.map_or(since, |doubt| doubt.since)),
         },
     };
-    let last_sent = last_sent.max(restored_at.unwrap_or_default());
-    last_sent.plus_ms(u64::from(effective(state, record).policy.effect_ms_max)).since_ms(now)
+    Some(last_sent).max(restored_at)
 }
 
 /// Rejects `no_effect` while the owner may still act.

@@ -13,6 +13,7 @@ use super::{
         CallerCommand, Claim, Command, Forget, Investigate, OwnerAction, OwnerCommand, PolicySet, ProposedOutcome,
         Resolve, Sealed, Verdict, Wrapped,
     },
+    extension,
     sealing::{DataKey, DataKeys, Enabled, KeyRow, OuterKey, RingEntry, RingState, Sealing},
     state::{AuditKind, Event, Formed, State},
     token::{TokenCreated, TokenRevoked},
@@ -232,7 +233,7 @@ pub(super) fn admit<'a>(
     }
     let is_open = || of.is_none_or(|tenant| state.tenant(tenant).is_some_and(|opened| !opened.closed));
     match state.key_table().data.get(&of.cloned()) {
-        Some(keys) if fields.into_iter().all(|field| field.key_id == keys.current) => Ok(()),
+        Some(keys) if fields.into_iter().all(|field| extension::is_sealed_by(field, keys.current)) => Ok(()),
         _ if !is_open() => Ok(()),
         // Also where it was opened before the cluster was sealed, and has no keys yet.
         _ => Err(replaced()),

@@ -15,7 +15,9 @@ use super::{
     change::rewrite,
     codec::{Blob, tagged_values},
     command::{RecordRef, Sealed, Token},
+    extension,
     record::{BodyPlace, Grant, Head, Row, Stored},
+    recovery::{KEPT_REQUEST, Terms},
     rekey,
     state::State,
 };
@@ -158,12 +160,23 @@ struct Parts {
 impl Parts {
     fn replace(&mut self, state: &impl State, record: &RecordRef, one: &Replacement) -> Result<(), Refusal> {
         match one.place {
+            Place::Labels(()) | KEPT_REQUEST => return self.replace_in_labels(one),
             Place::RowActor(slot) | Place::RowDetail(slot) => return self.replace_in_row(state, record, slot, one),
             Place::OutcomeBody(()) if self.head.has_body() => return self.replace_body(state, record, one),
             _ => {}
         }
         let place = field_of(&mut self.head, &one.place).filter(|field| one.replaces(field)).ok_or_else(changed)?;
         *place = one.field.clone();
+        Ok(())
+    }
+
+    /// The labels and the kept request share one extended field.
+    fn replace_in_labels(&mut self, one: &Replacement) -> Result<(), Refusal> {
+        let grant = grant_of(&mut self.head.stored).ok_or_else(changed)?;
+        let (mut terms, mut labels) = (Terms::of(grant), extension::content(grant.labels.as_ref()));
+        let field = if one.place == KEPT_REQUEST { &mut terms.request } else { &mut labels };
+        *field.as_mut().filter(|field| one.replaces(field)).ok_or_else(changed)? = one.field.clone();
+        grant.labels = terms.attach(labels);
         Ok(())
     }
 
@@ -217,7 +230,6 @@ fn field_of<'a>(head: &'a mut Head, place: &Place) -> Option<&'a mut Sealed> {
     match place {
         Place::Id(()) => Some(&mut head.id),
         Place::Fingerprints(()) => Some(&mut grant_of(&mut head.stored)?.fingerprints.sealed),
-        Place::Labels(()) => grant_of(&mut head.stored)?.labels.as_mut(),
         Place::Claimer(()) => Some(&mut grant_of(&mut head.stored)?.actor),
         Place::Checkpoint(()) => Some(&mut grant_of(&mut head.stored)?.checkpoint.as_mut()?.sealed),
         Place::Reason(()) => match &mut head.stored {
@@ -239,7 +251,7 @@ fn field_of<'a>(head: &'a mut Head, place: &Place) -> Option<&'a mut Sealed> {
             },
             _ => None,
         },
-        Place::RowActor(_) | Place::RowDetail(_) => None,
+        Place::Labels(()) | Place::RowActor(_) | Place::RowDetail(_) => None,
     }
 }
 
@@ -248,7 +260,8 @@ pub fn fields(state: &impl State, record: &RecordRef, head: &Head) -> Vec<(Place
     let mut found = vec![(Place::Id(()), head.id.clone())];
     if let Some(grant) = head.grant() {
         found.push((Place::Fingerprints(()), grant.fingerprints.sealed.clone()));
-        found.extend(grant.labels.clone().map(|labels| (Place::Labels(()), labels)));
+        found.extend(extension::content(grant.labels.as_ref()).map(|labels| (Place::Labels(()), labels)));
+        found.extend(Terms::of(grant).request.map(|request| (KEPT_REQUEST, request)));
         found.push((Place::Claimer(()), grant.actor.clone()));
         found.extend(grant.checkpoint.as_ref().map(|point| (Place::Checkpoint(()), point.sealed.clone())));
     }

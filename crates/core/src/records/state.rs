@@ -14,6 +14,7 @@ use super::{
     command::{RecordRef, Sealed, Token, Wrapped},
     policy::{Limits, Policy, PolicyLevel},
     record::{Head, Row, StateWord},
+    recovery::RecoveryPolicy,
     sealing::{KeyRow, KeyTable},
 };
 use crate::id::{ClusterId, KeyedHash, LineageId, NodeId, Position, Tenant, Time};
@@ -321,6 +322,14 @@ pub trait State {
     fn policy(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> Option<Arc<PolicyLevel>>;
     /// Writes or removes a policy level.
     fn put_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, level: Option<PolicyLevel>);
+    /// The recovery settings that a policy level overrides.
+    ///
+    /// A state at feature level 5 must implement this. The default only keeps older implementations compiling.
+    fn recovery_policy(&self, _tenant: &Tenant, _operation: Option<KeyedHash>) -> RecoveryPolicy {
+        RecoveryPolicy::default()
+    }
+    /// Writes them. Empty settings remove the row.
+    fn put_recovery_policy(&mut self, _tenant: &Tenant, _operation: Option<KeyedHash>, _policy: RecoveryPolicy) {}
     /// A head.
     fn head(&self, record: &RecordRef) -> Option<Arc<Head>>;
     /// Writes or removes a head.

@@ -5,6 +5,7 @@ use semel_core::{
     records::{
         command::{RecordRef, Sealed, Token},
         record::{Head, Row, RowKind, Stored},
+        recovery::{KEPT_REQUEST, KEPT_REQUEST_FENCE},
         reseal::{self, Place, Replacement, ResealedRecord, ResealedToken},
         state::State,
     },
@@ -40,6 +41,7 @@ fn sealed_as(place: &Place, head: &Head, row: impl Fn(u8) -> Option<std::sync::A
         Place::Reason(()) => (Field::Reason, None),
         Place::OutcomeMeta(()) => (Field::OutcomeMeta, outcome()),
         Place::OutcomeBody(()) => (Field::OutcomeBody, outcome()),
+        &KEPT_REQUEST => (Field::OutcomeBody, Some(KEPT_REQUEST_FENCE)),
         Place::RowDetail(slot) => match row(*slot).map(|row| row.kind) {
             Some(RowKind::Suspended | RowKind::Forgotten) => (Field::Reason, None),
             _ => (Field::Evidence, None),

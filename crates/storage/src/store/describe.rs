@@ -11,9 +11,11 @@ use semel_core::{
         closing::Closing,
         codec::{self, CodecError},
         command::{RecordRef, Sealed, Token},
+        extension,
         keys::{META_ENABLED, META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
         policy::{Overrides, PolicyLevel, Raised},
         record::{BodyPlace, Completed, Grant, Head, Indeterminate, Moment, Row, Stored},
+        recovery::{POLICY_PREFIX, RecoveryPolicy, Terms},
         sealing::{DataKeys, Enabled, RingEntry, Sealing},
         state::{AuditRow, ChainHead, Counters, Deadline, Ended, Globals, TenantState},
     },
@@ -158,6 +160,10 @@ fn value_words(key: &StoreKey, value: &[u8], words: Words) -> Result<Words, Code
             let Enabled { position, at } = codec::decode(value)?;
             words.word("position", position).ms("at", at)
         }
+        StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
+            let RecoveryPolicy { on_failure, resend_for_s, attempts_max } = codec::decode(value)?;
+            words.opt("on_failure", on_failure).opt("resend_for_s", resend_for_s).opt("attempts_max", attempts_max)
+        }
         StoreKey::Meta(_) => words.word("bytes", value.len()),
         StoreKey::Ring(_) => {
             let RingEntry { state, at, root } = codec::decode(value)?;
@@ -229,7 +235,17 @@ fn grant(words: Words, grant: &Grant) -> Words {
     let words = if grant.is_compact() { words.moment("begun", grant.begun) } else { lease_terms(words, grant) };
     let words = words.sealed("checkpoint", grant.checkpoint.as_ref().map(|point| &point.sealed));
     let words = words.opt("checkpoint_fence", grant.checkpoint.as_ref().map(|point| point.fence));
-    words.sealed("labels", grant.labels.as_ref()).sealed("actor", Some(&grant.actor))
+    let words = words.sealed("labels", extension::content(grant.labels.as_ref()).as_ref());
+    recovery_terms(words.sealed("actor", Some(&grant.actor)), &Terms::of(grant))
+}
+
+fn recovery_terms(words: Words, terms: &Terms) -> Words {
+    let words = words.opt("service", terms.service.as_deref().map(str::escape_default));
+    let words = words.sealed("kept_request", terms.request.as_ref());
+    let Some(recovery) = terms.recovery else { return words };
+    let words = words.word("on_failure", recovery.on_failure).ms("first_at", recovery.first_at);
+    let words = words.word("resend_for_s", recovery.resend_for_s).word("earlier_failures", recovery.earlier_failures);
+    words.opt_ms("sent_until", recovery.sent_until).word("ending", recovery.ending)
 }
 
 fn lease_terms(words: Words, grant: &Grant) -> Words {

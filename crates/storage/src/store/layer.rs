@@ -70,7 +70,7 @@ pub(super) struct Layer {
     pub policies: Map<(Tenant, Option<KeyedHash>), Option<Bytes>>,
     pub tenants: Map<Tenant, ()>,
     pub tokens: BTreeMap<[u8; 10], Option<Arc<Token>>>,
-    /// Of the key table, encoded.
+    /// Of the key table and the recovery policies, encoded.
     pub keys: BTreeMap<Vec<u8>, Option<Bytes>>,
     /// Whether the end of writes changed.
     pub ended: bool,

@@ -17,9 +17,11 @@ use semel_core::{
         answer::Applied,
         codec::{self, CodecError},
         command::{Entry, RecordRef, Sealed, Token},
+        extension::encode_globals,
         keys::{self, META_ENABLED, META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
         policy::PolicyLevel,
         record::{Head, Row},
+        recovery::{POLICY_PREFIX, RecoveryPolicy},
         sealing::{KeyRow, KeyTable},
         state::{AuditRow, Counters, Deadline, Ended, Event, Globals, SinceList, State, TenantState},
     },
@@ -44,6 +46,7 @@ pub struct Overlay {
     // number of tokens.
     tenants: BTreeMap<Tenant, Arc<TenantState>>,
     policies: BTreeMap<(Tenant, Option<KeyedHash>), Arc<PolicyLevel>>,
+    recovery: BTreeMap<(Tenant, Option<KeyedHash>), RecoveryPolicy>,
     tokens: BTreeMap<[u8; 10], Arc<Token>>,
     keys: KeyTable,
     frontier: Mutex<Frontier>,
@@ -128,6 +131,13 @@ impl Overlay {
                 tokens.insert(id, Arc::new(codec::decode(&value)?));
             }
         }
+        let mut recovery = BTreeMap::new();
+        for row in engine.scan(&KeyRange::prefix(StoreKey::Meta(POLICY_PREFIX.into()).encode()))? {
+            let (key, value) = row?;
+            if let StoreKey::Meta(name) = StoreKey::decode(&key)? {
+                recovery.insert(RecoveryPolicy::level(&name)?, codec::decode(&value)?);
+            }
+        }
         let keys = key_table(&*engine)?;
         // All that was swept and is not merged away yet stands in front of it: seconds, which the first entry would else take.
         let first_due = engine.scan(&KeyRange::prefix(vec![keys::DEADLINES]))?.next().transpose()?;
@@ -143,6 +153,7 @@ impl Overlay {
             ended,
             tenants,
             policies,
+            recovery,
             tokens,
             keys,
             frontier: Mutex::new(Frontier::at(due_from)),
@@ -173,7 +184,7 @@ impl Overlay {
         let next = Layer { heads: self.active.heads.next(), ..Layer::default() };
         let layer = Arc::new(std::mem::replace(&mut self.active, next));
         self.flushing = Some(Arc::clone(&layer));
-        let mut small = vec![(StoreKey::Meta(META_GLOBALS.into()).encode(), Some(codec::encode(&self.globals)))];
+        let mut small = vec![(StoreKey::Meta(META_GLOBALS.into()).encode(), Some(encode_globals(&self.globals)))];
         if layer.ended {
             let value = self.ended.as_ref().map(codec::encode);
             small.push((StoreKey::Meta(META_ENDED.into()).encode(), value));
@@ -267,6 +278,23 @@ impl State for Overlay {
         match level {
             Some(level) => self.policies.insert(place, Arc::new(level)),
             None => self.policies.remove(&place),
+        };
+    }
+
+    fn recovery_policy(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> RecoveryPolicy {
+        if self.recovery.is_empty() {
+            return RecoveryPolicy::default();
+        }
+        self.recovery.get(&(tenant.clone(), operation)).copied().unwrap_or_default()
+    }
+
+    fn put_recovery_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, policy: RecoveryPolicy) {
+        let (level, stored) = ((tenant.clone(), operation), policy.stored());
+        self.active.keys.insert(RecoveryPolicy::key(tenant, operation).encode(), stored.as_ref().map(codec::encode));
+        self.active.bytes += 2 * ENTRY_BYTES;
+        match stored {
+            Some(policy) => self.recovery.insert(level, policy),
+            None => self.recovery.remove(&level),
         };
     }
 

@@ -8,6 +8,7 @@ use crate::{
             Claim, Command, Fingerprints, Investigate, OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint,
             Reconciler, Token, TokenCreated,
         },
+        recovery::{ClaimOptions, OnFailure},
         rekey::DataKeyAdded,
         sealing::{DataKey, tests::*},
     },
@@ -90,6 +91,31 @@ fn resealed(world: &World, longer: usize) -> ResealedRecord {
 
 fn ask(world: &mut World, resealed: ResealedRecord) -> Result<Answer, Refusal> {
     world.ask(Command::Resealed(Box::new(Resealed::Record(resealed))))
+}
+
+#[test]
+fn a_kept_request_is_encrypted_with_the_current_key_and_follows_a_rotation() {
+    let keeping = |key_id| {
+        let Command::Claim(mut claim) = claim() else { unreachable!() };
+        let request = Some(field(key_id, 20, 90));
+        claim.labels =
+            ClaimOptions { on_failure: Some(OnFailure::Retry), request, ..Default::default() }.attach(claim.labels);
+        Command::Claim(claim)
+    };
+    let mut world = World::new();
+    world.ask(init()).unwrap();
+    world.ask(opened(3, 30)).unwrap();
+    assert_eq!(world.ask(keeping(0)).unwrap_err().code, Code::Unavailable);
+    world.ask(keeping(1)).unwrap();
+    let grant = |world: &World| world.state.head(&record()).unwrap().grant().unwrap().clone();
+    let before = Terms::of(&grant(&world));
+
+    let (key, actor, detail) = (DataKey { id: 2, key: wrapped(1, 9) }, field(1, 12, 40), field(1, 13, 40));
+    world.ask(Command::DataKeyAdded(DataKeyAdded { of: Some(acme()), key, keys_max: 9, actor, detail })).unwrap();
+    let replacements = resealed(&world, 3);
+    ask(&mut world, replacements).unwrap();
+    assert_eq!(Terms::of(&grant(&world)), Terms { request: Some(field(2, 120, 93)), ..before });
+    assert_eq!(extension::content(grant(&world).labels.as_ref()), Some(field(2, 103, 53)));
 }
 
 proptest! {

@@ -8,9 +8,10 @@ use crate::{
     records::{
         answer::{Answer, Applied, Changed, ClaimAnswer, New, Reason},
         command::{RecordRef, Sealed},
-        history,
+        extension, history,
         policy::Effective,
         record::{BodyPlace, Completed, Head, Indeterminate, Point, Standing, StateWord},
+        recovery::{self, Terms},
         state::{Event, SinceList, State},
     },
     refusal::{Code, Refusal},
@@ -158,8 +159,23 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
         text(&grant.fingerprints.sealed),
         point(world, grant.checkpoint.as_ref()),
     );
-    if let Some(labels) = &grant.labels {
+    if let Some(labels) = &extension::content(grant.labels.as_ref()) {
         let _ = write!(words, " labels={}", text(labels));
+    }
+    let terms = Terms::of(grant);
+    if terms != Terms::default() {
+        let kept = terms.request.as_ref().map_or("none".to_owned(), text);
+        let _ = write!(words, " service={} kept={kept}", terms.service.as_deref().unwrap_or("none"));
+    }
+    if let Some(outlook) = recovery::outlook(&world.state, record, head, now) {
+        let next_change = recovery::next_change(&world.state, record, Some(head), now);
+        let [runs_at, until, next] =
+            [outlook.runs_at, outlook.resend_until, next_change].map(|at| at.map_or("none".to_owned(), ms));
+        let _ = write!(
+            words,
+            " on_failure={} runs_at={runs_at} resend_until={until} next_change={next}",
+            outlook.on_failure
+        );
     }
     match standing {
         Standing::InProgress { lapsed, .. } => {

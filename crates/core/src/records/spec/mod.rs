@@ -4,7 +4,8 @@
 //!
 //! In reading order: `line` the language · `world` runs lines · `answer` puts answers into words · `scripts` the scenario
 //! files of `testscripts/` · `model` the contract as a wall of ifs, with `model_policy`, `model_owner`, `model_history` ·
-//! `properties` random lines, world against model · `bytes` the formats · `tombstones` what feature level 4 stores.
+//! `properties` random lines, world against model · `bytes` the formats · `tombstones` what feature level 4 stores ·
+//! `recovery` what level 5 stores.
 
 mod answer;
 mod audit;
@@ -15,6 +16,7 @@ mod model_history;
 mod model_owner;
 mod model_policy;
 mod properties;
+mod recovery;
 mod scripts;
 mod tombstones;
 mod world;

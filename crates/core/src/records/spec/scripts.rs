@@ -28,8 +28,9 @@ fn scenarios_hold() {
             if as_told_only { &[Sweeps::AsTold] } else { &[Sweeps::AsTold, Sweeps::Never, Sweeps::Eagerly] };
         // Apart from restores, level 4 answers like level 3, also where both differ from the file's level 1.
         if !as_told_only && !text.contains("\nrestored") {
-            let [before, after] = [3, 4].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
+            let [before, after, newest] = [3, 4, 5].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
             assert_eq!(before, after, "{name}: tombstones change an answer");
+            assert_eq!(after, newest, "{name}: feature level 5 changes an answer");
         }
         for sweeps in modes {
             let run = || run(&name, &text, *sweeps, None);

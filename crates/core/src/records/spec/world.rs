@@ -17,8 +17,10 @@ use crate::{
             ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed, TenantOpened, Token, Verdict, Wrapped,
             WritesEnded,
         },
+        extension::Extension,
         memory::MemoryState,
         policy::{ExpiredClaims, Limits, LowEntropyKeys, Oversize, Patch, Policy, PolicyPatch},
+        recovery::{Basis, ClaimOptions, OnFailure, RecoveryPatch, ResolverOptions},
         state::State,
     },
 };
@@ -286,7 +288,7 @@ impl World {
                 record: self.record(line),
                 fence: Fence(self.position(line, "fence").expect("an owner's command names a fence").0),
                 action: owner_action(line),
-                actor: actor(line),
+                actor: if line.flag("ended") { Extension::Ended(()).attach(Some(actor(line))) } else { actor(line) },
             })),
         }
     }
@@ -300,6 +302,12 @@ impl World {
     fn claim(&mut self, line: &Line, number: usize) -> Claim {
         let id = line.value("id").map_or_else(|| format!("drawn-{number}"), str::to_owned);
         self.names.attempts.insert(uuid(&id), id.clone());
+        let options = ClaimOptions {
+            on_failure: line.value("on_failure").map(on_failure),
+            resend_for_s: line.length_s("resend_for"),
+            service: line.value("service").map(str::to_owned),
+            request: line.value("keep").map(sealed),
+        };
         Claim {
             record: self.record(line),
             id: sealed(&format!("{} {} {}", line.tenant(), line.operation(), line.key())),
@@ -309,7 +317,7 @@ impl World {
             staged: line.flag("staged"),
             on_lapse: line.value("on_lapse").map(|word| LapseRule::parse(word).expect("hold or retake")),
             first_sent_at: line.ms("first_sent").map(|ms| self.time(ms)),
-            labels: line.value("labels").map(sealed),
+            labels: options.attach(line.value("labels").map(sealed)),
             replay_s: line.length_s("replay"),
             evidence_s: line.length_s("evidence"),
             not_after: line.ms("not_after").map(|ms| self.time(ms)),
@@ -334,15 +342,21 @@ impl World {
     }
 
     fn policy(&self, line: &Line) -> PolicySet {
-        let mut patch = PolicyPatch::default();
+        let (mut patch, mut recovery) = Default::default();
         for (name, value) in &line.values {
-            self.patch(&mut patch, line, name, value);
+            self.patch(&mut patch, &mut recovery, line, name, value);
         }
         let operation = line.value("op").map(|_| operation(line));
-        PolicySet { tenant: tenant(line.tenant()), operation, patch, actor: actor(line), detail: sealed("patch") }
+        PolicySet {
+            tenant: tenant(line.tenant()),
+            operation,
+            patch,
+            actor: recovery.attach(actor(line)),
+            detail: sealed("patch"),
+        }
     }
 
-    fn patch(&self, patch: &mut PolicyPatch, line: &Line, name: &str, value: &str) {
+    fn patch(&self, patch: &mut PolicyPatch, recovery: &mut RecoveryPatch, line: &Line, name: &str, value: &str) {
         fn set<T>(value: &str, parse: impl FnOnce(&str) -> T) -> Patch<T> {
             if value == "none" { Patch::Clear } else { Patch::Set(parse(value)) }
         }
@@ -381,6 +395,9 @@ impl World {
             "records_max" => patch.records_max = set(value, quota(counted.records)),
             "bytes_max" => patch.bytes_max = set(value, quota(counted.bytes)),
             "indeterminate_max" => patch.indeterminate_max = set(value, quota(counted.indeterminate)),
+            "on_failure" => recovery.on_failure = set(value, on_failure),
+            "resend_for_s" => recovery.resend_for_s = set(value, length_s),
+            "attempts_max" => recovery.attempts_max = set(value, small),
             "at" | "tenant" | "op" | "by" => {}
             unknown => panic!("no field {unknown} in a policy"),
         }
@@ -455,7 +472,16 @@ fn expanded(text: &str) -> String {
 
 fn reconciler(line: &Line) -> Reconciler {
     let by = line.value("by").unwrap_or("ops");
-    Reconciler { actor: sealed(by), digest: digest("by", by) }
+    let options = ResolverOptions {
+        services: line.value("services").into_iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
+        resend: line.flag("resend"),
+        basis: line.value("basis").map(|word| Basis::parse(word).expect("receipt or adopted_receipt")),
+    };
+    Reconciler { actor: options.attach(sealed(by)), digest: digest("by", by) }
+}
+
+fn on_failure(word: &str) -> OnFailure {
+    OnFailure::parse(word).expect("hold, resend, retry or receipt")
 }
 
 fn actor(line: &Line) -> Sealed {

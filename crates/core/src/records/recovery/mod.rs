@@ -1,0 +1,42 @@
+//! Recovery after a failed attempt (feature level 5): invariants R15 to R21.
+//!
+//! A failed attempt leaves its record indeterminate under every method, so that resolvers and operators see it. The
+//! method only decides whether the next claim may take that record over. A record that declares no method follows its
+//! `on_lapse` rule instead.
+//!
+//! `settings` reads the method from the claim and the policy, `terms` is what a record stores of it, `takeover`
+//! decides the next claim, and `resolver` limits what a resolver may settle.
+
+mod resolver;
+mod settings;
+mod takeover;
+mod terms;
+
+pub use resolver::{Basis, ResolverOptions, selects};
+pub use settings::{ClaimOptions, OnFailure, POLICY_PREFIX, RecoveryPatch, RecoveryPolicy};
+pub(super) use settings::{Declared, set_policy};
+pub use takeover::{Outlook, next_change, outlook};
+pub(super) use takeover::{check_window, runs_at};
+pub use terms::{Ending, KEPT_REQUEST, KEPT_REQUEST_FENCE, Recovery, Terms};
+
+/// The feature level that adds `on_failure`, services and kept requests.
+pub const RECOVERY_LEVEL: u32 = 5;
+/// Longest service name, bytes.
+pub const SERVICE_BYTES_MAX: usize = 128;
+/// Most service patterns in one call.
+pub const SERVICES_MAX: usize = 16;
+/// Largest kept request, bytes.
+pub const KEPT_REQUEST_BYTES_MAX: usize = 64 << 10;
+
+// Replicas must agree on the numbers below, so changing one takes a new feature level.
+
+/// Failed attempts after which a record is held, unless the policy says otherwise.
+pub const ATTEMPTS_MAX_DEFAULT: u32 = 50;
+/// The default lease where attempts may overlap, ms.
+const SHORT_LEASE_MS: u32 = 5_000;
+/// Failures after which the next attempt still runs without a delay.
+const FAILURES_WITHOUT_BACKOFF: u32 = 3;
+/// The first delay between the starts of two attempts, ms. It doubles with each failure.
+const BACKOFF_MS: u64 = 250;
+/// The longest such delay, ms.
+const BACKOFF_MS_MAX: u64 = 60_000;

@@ -1,0 +1,147 @@
+//! What a record stores about its recovery.
+
+use std::sync::Arc;
+
+use bincode::{
+    Decode, Encode,
+    de::{BorrowDecode, BorrowDecoder, Decoder},
+    enc::Encoder,
+    error::{DecodeError, EncodeError},
+};
+
+use super::{ClaimOptions, Declared, OnFailure};
+use crate::{
+    id::{Fence, Time},
+    records::{
+        codec::tagged_words,
+        command::{Claim, Sealed},
+        extension::{self, Extension},
+        record::Grant,
+        reseal::Place,
+    },
+};
+
+/// The kept request's place when a record is re-encrypted. No history has a row in this slot.
+pub const KEPT_REQUEST: Place = Place::RowDetail(u8::MAX);
+/// The fence that a kept request is encrypted with. No grant has it, so it can't be swapped with an outcome.
+pub const KEPT_REQUEST_FENCE: Fence = Fence(0);
+
+/// The extension of a grant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Terms {
+    /// The service of the first attempt. Kept until the replay window ends.
+    pub service: Option<String>,
+    /// None if no method was declared, and after completion.
+    pub recovery: Option<Recovery>,
+    /// The kept request, until completion.
+    pub request: Option<Sealed>,
+}
+
+impl Terms {
+    /// The terms of a grant; empty if it has none.
+    pub fn of(grant: &Grant) -> Self {
+        match grant.labels.as_ref().and_then(extension::split) {
+            Some((Extension::Grant(terms), _)) => terms,
+            _ => Self::default(),
+        }
+    }
+
+    /// The terms of an attempt that starts at `now`. `earlier` is the grant that it takes over, if that may have acted,
+    /// with the last time at which it may have sent something.
+    pub(in crate::records) fn granted(
+        claim: &Claim,
+        declared: Option<Declared>,
+        earlier: Option<(&Grant, Option<Time>)>,
+        now: Time,
+    ) -> Self {
+        let ClaimOptions { service, request, .. } = ClaimOptions::of(claim);
+        let first = declared.map(|declared| Recovery::first(declared, now));
+        let Some((grant, last_sent)) = earlier else { return Self { service, recovery: first, request } };
+        let before = Self::of(grant);
+        let recovery = declared.map(|declared| {
+            before.recovery.unwrap_or(Recovery::first(declared, grant.granted.at)).next(declared, last_sent)
+        });
+        let recovery = if planted!(ResendWindowRestarted) { first } else { recovery };
+        Self { service: before.service, recovery, request: before.request.or(request) }
+    }
+
+    /// The `labels` of a grant with these terms.
+    pub(in crate::records) fn attach(self, labels: Option<Sealed>) -> Option<Sealed> {
+        if self == Self::default() { labels } else { Some(Extension::Grant(self).attach(labels)) }
+    }
+
+    /// Returns the grant with its terms changed. A grant without terms is returned as it is.
+    pub(in crate::records) fn update(grant: &Arc<Grant>, change: impl FnOnce(&mut Self)) -> Arc<Grant> {
+        let Some((Extension::Grant(mut terms), labels)) = grant.labels.as_ref().and_then(extension::split) else {
+            return grant.clone();
+        };
+        change(&mut terms);
+        Arc::new(Grant { labels: terms.attach(labels), ..(**grant).clone() })
+    }
+}
+
+tagged_words! {
+    /// What the owner has reported about the end of its attempt.
+    Ending {
+        /// Nothing: its handler may still be running.
+        Unknown = 1 "unknown",
+        /// Its handler has stopped, and may have acted.
+        Ended = 2 "ended",
+        /// It had no effect, but an earlier attempt may have had one.
+        Released = 3 "released",
+    }
+}
+
+/// The declared method, and what it needs to know about the attempts so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Recovery {
+    /// The method of every attempt (R17).
+    pub on_failure: OnFailure,
+    /// When the first attempt was granted; 0 if a restore has lost it.
+    pub first_at: Time,
+    /// The shortest resend window that an attempt declared, s.
+    pub resend_for_s: u32,
+    /// Earlier attempts that may have acted.
+    pub earlier_failures: u32,
+    /// The last time at which an earlier attempt or a resolver may have sent the request.
+    pub sent_until: Option<Time>,
+    /// How the current attempt ended.
+    pub ending: Ending,
+}
+
+impl Recovery {
+    /// The recovery state of a grant that declared a method.
+    pub fn of(grant: &Grant) -> Option<Self> {
+        Terms::of(grant).recovery
+    }
+
+    /// Returns the grant with its recovery state changed, if it has one.
+    pub(in crate::records) fn update(grant: &Arc<Grant>, change: impl FnMut(&mut Self)) -> Arc<Grant> {
+        Terms::update(grant, |terms| terms.recovery.iter_mut().for_each(change))
+    }
+
+    fn first(Declared { on_failure, resend_for_s, .. }: Declared, first_at: Time) -> Self {
+        Self { on_failure, first_at, resend_for_s, earlier_failures: 0, sent_until: None, ending: Ending::Unknown }
+    }
+
+    fn next(self, declared: Declared, last_sent: Option<Time>) -> Self {
+        Self {
+            resend_for_s: self.resend_for_s.min(declared.resend_for_s),
+            earlier_failures: self.failures(),
+            sent_until: self.sent_until.max(last_sent),
+            ending: Ending::Unknown,
+            ..self
+        }
+    }
+
+    /// Attempts that may have acted, including the current one.
+    pub(super) fn failures(&self) -> u32 {
+        self.earlier_failures.saturating_add(u32::from(self.ending != Ending::Released))
+    }
+
+    /// Under `resend`: when the provider may forget the key, less a margin.
+    pub(super) fn resend_until(&self, margin_ms: u64) -> Option<Time> {
+        let forgotten_at = self.first_at.plus_s(self.resend_for_s);
+        (self.on_failure == OnFailure::Resend).then_some(Time(forgotten_at.0.saturating_sub(margin_ms)))
+    }
+}

@@ -1,0 +1,90 @@
+//! What feature level 5 stores. The `recovery-…` scenarios check its answers.
+
+use super::{
+    bytes::is_golden,
+    line::Line,
+    world::{Sweeps, World},
+};
+use crate::{
+    id::hex,
+    records::{
+        codec::{self, Blob},
+        command::{Entry, Sealed},
+        extension,
+        recovery::{RECOVERY_LEVEL, RecoveryPolicy},
+        state::State,
+    },
+};
+
+/// Commands with every kind of extension.
+const EXTENDED: [&str; 8] = [
+    "policy attempts_max=9",
+    "policy op=charge on_failure=resend resend_for_s=1d",
+    "claim a op=charge service=payments keep=the-request labels=order",
+    "suspend a op=charge fence=own in_flight ended at=1s",
+    "claim a op=charge resend_for=1h",
+    "investigate a op=charge services=pay*, resend at=9s",
+    "claim b on_failure=receipt",
+    "resolve b verdict=no_effect version=now basis=receipt at=20s",
+];
+
+fn story() -> World {
+    let mut world = World::new(Sweeps::AsTold, None);
+    for line in ["raise level=5"].iter().chain(&EXTENDED) {
+        world.run(&Line::parse(line));
+    }
+    world
+}
+
+#[test]
+fn extensions_keep_their_bytes() {
+    let mut world = story();
+    world.restart_from_dump();
+    let rows = world.state.dump().into_iter().map(|(key, value)| format!("{} {}", hex(&key), hex(&value)));
+    is_golden("recovery.hex", &world.log.iter().map(|entry| hex(entry)).chain(rows).collect::<Vec<_>>());
+}
+
+#[test]
+fn extended_commands_need_feature_level_5() {
+    for entry in story().log.iter().rev().take(EXTENDED.len()) {
+        let command = (*codec::decode::<Entry>(entry).unwrap().commands[0]).clone();
+        assert_eq!(command.feature_level(), RECOVERY_LEVEL, "{command:?}");
+        assert_eq!(codec::encode(&command)[1], 29, "a tag that older releases reject");
+        assert_eq!(command.by_token([1; 10]).feature_level(), RECOVERY_LEVEL);
+    }
+}
+
+#[test]
+fn completion_deletes_the_request_and_expiry_the_service() {
+    let stored = |world: &World| {
+        ["the-request", "payments"]
+            .map(|text| world.state.dump().values().any(|value| String::from_utf8_lossy(value).contains(text)))
+    };
+    let mut world = story();
+    assert_eq!(stored(&world), [true, true]);
+    world.run(&Line::parse("complete a op=charge fence=own"));
+    assert_eq!(stored(&world), [false, true]);
+    world.run(&Line::parse("tick at=2d"));
+    assert_eq!(stored(&world), [false, false]);
+}
+
+#[test]
+fn fuzz_extensions() {
+    let heads = story().state.heads_after(None, usize::MAX);
+    let field = heads.iter().find_map(|(_, head)| head.grant()?.labels.clone()).unwrap();
+    let good = vec![field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
+    semel_fuzz::Target { name: "extensions", good, words: &[], cases: 4000 }.run(
+        |_| {},
+        |bytes| {
+            if let Some((extension, content)) =
+                extension::split(&Sealed { bytes: Blob(bytes.to_vec().into()), ..field })
+            {
+                assert_eq!(extension::split(&extension.clone().attach(content.clone())), Some((extension, content)));
+                return true;
+            }
+            let Ok((tenant, operation)) = RecoveryPolicy::level(&String::from_utf8_lossy(bytes)) else { return false };
+            assert_eq!(&RecoveryPolicy::key(&tenant, operation).encode()[1..], bytes);
+            true
+        },
+    );
+}
