@@ -4,9 +4,8 @@
 
 use libmimalloc_sys::{mi_option_get, mi_option_set_default, mi_option_t};
 pub use mimalloc::MiMalloc as Allocator;
+use semel_core::limits;
 use tokio::runtime;
-
-use crate::limits;
 
 /// `mi_option_purge_delay` of mimalloc 3: the bindings have no name for it.
 const PURGE_DELAY: mi_option_t = 15;

@@ -14,51 +14,21 @@
 pub use semel_client::{self as client, Client};
 #[doc(inline)]
 pub use semel_core::{fingerprint, id, problems, refusal};
+
 #[doc(inline)]
-pub use semel_proto as proto;
+pub use self::compat::proto;
 #[cfg(feature = "tower")]
 #[doc(inline)]
-pub use semel_proxy as proxy;
+pub use self::compat::proxy;
+#[doc(hidden)]
+pub use self::compat::*;
 
-#[cfg(feature = "server")]
-mod archive;
+mod compat;
 
-// The rest is public for the binary, the simulation and programs written against release 0.1.0.
+// Public for the binary and the benchmarks.
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod allocator;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod cli;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod config;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub mod node;
-
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use semel_api::{auth, console, http, rpc, service};
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub use semel_core::planted;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use semel_core::records;
-#[doc(hidden)]
-pub use semel_core::{json, limits};
-#[cfg(feature = "tower")]
-#[doc(hidden)]
-pub use semel_proxy as door;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use semel_raft as raft;
-#[doc(hidden)]
-pub use semel_runtime::{clock, entropy, tls, traces, unidle};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use semel_runtime::{fatal, kept, metrics, net, work};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use semel_storage::{backup, disk, seal, store, wal};

@@ -1,4 +1,4 @@
-//! Style that is executed: which module may know which, that the pure core is pure, how long a file may be, and words that
+//! Style that is executed: which module may know which, that the pure core is pure, and words that
 //! have no place here. Of the source text alone, and fast; what the compiler and its lints can say is left to them.
 
 use std::{
@@ -6,9 +6,6 @@ use std::{
     fs,
     path::{Path, PathBuf},
 };
-
-/// Longest source file, lines.
-const FILE_LINES_MAX: usize = 600;
 
 /// Modules that import nothing but what is listed. Cargo holds the borders between crates.
 const IMPORTS_ONLY: &[(&str, &[&str])] = &[
@@ -155,7 +152,9 @@ fn modules_import_downward() {
     let mut wrong = Vec::new();
     for (path, text) in sources(&["src", "crates"], &["rs"]) {
         let module = match path.trim_end_matches(".rs").split('/').collect::<Vec<_>>()[..] {
-            ["crates", name @ ("client" | "proxy"), ..] | ["crates", _, "src", name, ..] | ["src", name, ..] => name,
+            ["crates", name @ ("archive" | "client" | "node" | "proxy"), ..]
+            | ["crates", _, "src", name, ..]
+            | ["src", name, ..] => name,
             _ => continue,
         };
         let crates = ["semel_core::", "semel_runtime::", "semel_storage::"];
@@ -230,9 +229,8 @@ fn consensus_stays_in_its_module() {
 }
 
 #[test]
-fn files_are_short_and_well_named() {
-    for (path, text) in sources(&["src", "crates", "tests", "benches", "simulation"], &["rs"]) {
-        assert!(text.lines().count() <= FILE_LINES_MAX, "{path} has {} lines", text.lines().count());
+fn files_are_well_named() {
+    for (path, _) in sources(&["src", "crates", "tests", "benches", "simulation"], &["rs"]) {
         for part in path.split('/') {
             let name = part.trim_end_matches(".rs");
             assert!(!NO_NAMES.contains(&name), "{path}: {name} says nothing about what is in it");

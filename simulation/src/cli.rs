@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::{Parser, Subcommand};
 #[cfg(feature = "planted")]
-use semel::planted::Bug;
+use semel_core::planted::Bug;
 
 #[cfg(feature = "planted")]
 use crate::planted;
@@ -115,7 +115,7 @@ fn run(arguments: Arguments) -> Result<bool, NoOptions> {
         Some(Child::One { options, trace }) => return child(&options, trace),
         #[cfg(feature = "planted")]
         Some(Child::One { options, trace, bug }) => {
-            bug.into_iter().for_each(semel::planted::choose);
+            bug.into_iter().for_each(semel_core::planted::choose);
             return child(&options, trace);
         }
         #[cfg(feature = "planted")]

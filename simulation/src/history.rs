@@ -9,7 +9,9 @@ use std::{
     },
 };
 
-use semel::{client::Error, proto::v1, refusal::Effect};
+use semel_client::Error;
+use semel_core::refusal::Effect;
+use semel_proto::v1;
 
 /// Simulated time since the beginning of the run, µs.
 pub type Micros = u64;
@@ -338,7 +340,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use semel::refusal::{Code, Refusal};
+    use semel_core::refusal::{Code, Refusal};
 
     use super::*;
 

@@ -21,7 +21,7 @@ mod r14_outcomes_deleted;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use semel::{
+use semel_core::{
     id::Uuid,
     records::{
         answer::{Answer, Applied, Changed, ClaimAnswer, New},
@@ -218,7 +218,7 @@ pub fn changed(applied: &Applied) -> Option<&Changed> {
 }
 
 /// The outcome that somebody was shown, with the position that it reflects.
-pub fn shown_outcome(operation: &Operation) -> Option<(u64, &semel::proto::v1::Outcome)> {
+pub fn shown_outcome(operation: &Operation) -> Option<(u64, &semel_proto::v1::Outcome)> {
     match &operation.answered {
         Answered::Claim(_) | Answered::Record(_) => Some((operation.answered.index()?, operation.answered.outcome()?)),
         _ => None,
@@ -241,7 +241,7 @@ mod tests {
         made.claim(made::claim(&a, 3, 2), &a);
         let fence = made.claim(made::claim(&b, 4, 1), &b).expect("it is new");
         made.suspend(&b, fence);
-        made.resolve(&b, semel::records::command::Verdict::NoEffect(()), 1);
+        made.resolve(&b, semel_core::records::command::Verdict::NoEffect(()), 1);
         let fence = made.claim(made::claim(&b, 5, 1), &b).expect("it is new again");
         made.effect(&b, fence);
         made.complete(&b, fence, "done too");

@@ -6,14 +6,14 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use semel::{
+use semel_core::{
     id::Position,
     records::{
         answer::Applied,
         command::{Command, Entry},
     },
-    store::records::Observer,
 };
+use semel_storage::store::records::Observer;
 
 use crate::{
     history::{Micros, Watch},
@@ -162,7 +162,7 @@ fn too_early(level: &mut u32, command: &Command) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use semel::{
+    use semel_core::{
         id::{Tenant, Time},
         records::{
             closing::TenantKeysDestroyed,

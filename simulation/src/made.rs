@@ -4,9 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use semel::{
+use semel_core::{
     id::{ClusterId, Fence, KeyedHash, LineageId, Position, Tenant, Time, Uuid},
-    proto::v1,
     records::{
         answer::{Answer, Applied, ClaimAnswer},
         apply,
@@ -21,6 +20,7 @@ use semel::{
         state::State,
     },
 };
+use semel_proto::v1;
 
 use crate::{
     history::{Answered, Call, Name, Operation},
@@ -292,7 +292,7 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
         ClaimAnswer::New(new) => {
             told.set_answer(v1::Answer::New);
             (told.fence, told.attempt) = (Some(new.fence.0), Some(new.attempt));
-            let begun = new.phase == semel::records::answer::Phase::Begun;
+            let begun = new.phase == semel_core::records::answer::Phase::Begun;
             told.set_phase(if begun { v1::Phase::Begun } else { v1::Phase::Staged });
             (told.version, told.repeated) = (Some(new.version.0), Some(new.repeated));
             (told.lease_ms, told.lease_deadline) = (Some(new.lease_ms), Some(time(new.lease_deadline)));
@@ -329,8 +329,8 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
     (Answered::Claim(Box::new(told)), fence)
 }
 
-fn shown(state: semel::records::record::StateWord) -> v1::State {
-    use semel::records::record::StateWord;
+fn shown(state: semel_core::records::record::StateWord) -> v1::State {
+    use semel_core::records::record::StateWord;
     match state {
         StateWord::Absent => v1::State::Absent,
         StateWord::InProgress => v1::State::InProgress,
@@ -346,7 +346,7 @@ fn changed_answered(applied: &Applied) -> Answered {
     }
     let Ok(Answer::Changed(changed)) = &applied.answer else { panic!("no owner's answer: {applied:?}") };
     let begun =
-        |phase| if phase == semel::records::answer::Phase::Begun { v1::Phase::Begun } else { v1::Phase::Staged };
+        |phase| if phase == semel_core::records::answer::Phase::Begun { v1::Phase::Begun } else { v1::Phase::Staged };
     Answered::Owner(v1::OwnerAnswer {
         state: shown(changed.state).into(),
         phase: changed.phase.map(|phase| begun(phase).into()),

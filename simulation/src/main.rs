@@ -32,7 +32,7 @@ mod world;
 
 /// A run allocates all the time, on one thread.
 #[global_allocator]
-static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// `mi_option_purge_delay` of mimalloc 3; a test of the product's `allocator` holds that.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::planted::Bug;
+use semel_core::planted::Bug;
 
 use crate::{
     options::Options,

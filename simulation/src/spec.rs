@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel::{
+use semel_core::{
     id::{KeyedHash, Tenant},
     records::{
         command::{Command, PolicySet, RecordRef},

@@ -1,7 +1,7 @@
 //! The shortest timeline that shows a failure: of one record, what clients asked and were told, what the log says, and
 //! what happened outside, in simulated time.
 
-use semel::records::{
+use semel_core::records::{
     answer::{Answer, ClaimAnswer},
     command::{Command, OwnerAction, Verdict},
 };
@@ -93,7 +93,7 @@ fn asked(command: &Command) -> String {
     }
 }
 
-fn answered(answer: &Result<Answer, semel::refusal::Refusal>) -> String {
+fn answered(answer: &Result<Answer, semel_core::refusal::Refusal>) -> String {
     match answer {
         Err(refusal) => format!("refused {}", refusal.code.as_str()),
         Ok(Answer::Claim(claim)) => match claim {

@@ -12,7 +12,7 @@ use std::{
     collections::{BTreeMap, HashSet},
 };
 
-use semel::proto::v1;
+use semel_proto::v1;
 
 use self::model::Model;
 use crate::{

@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use semel::{
+use semel_core::{
     id::Uuid,
-    proto::v1,
     records::{
         command::{Command, RecordRef},
         memory::MemoryState,
@@ -16,6 +15,7 @@ use semel::{
         state::State as _,
     },
 };
+use semel_proto::v1;
 
 use crate::{
     history::{Answered, Call, Operation},
@@ -118,7 +118,7 @@ impl<'a> Witness<'a> {
         &mut self,
         spec: &mut Spec,
         command: &Command,
-        applied: &semel::records::answer::Applied,
+        applied: &semel_core::records::answer::Applied,
     ) -> Result<(), Broken> {
         let about = crate::spec::record_of(command).and_then(|record| self.names.name(record));
         let index = applied.index.0;
@@ -363,13 +363,14 @@ mod tests {
         let mut evidence = good().evidence();
         let conflict = evidence.steps.iter_mut().find(|step| {
             matches!(step.commands.first(), Some((_, applied)) if matches!(&applied.answer,
-                Ok(semel::records::answer::Answer::Claim(semel::records::answer::ClaimAnswer::Conflict { .. }))))
+                Ok(semel_core::records::answer::Answer::Claim(semel_core::records::answer::ClaimAnswer::Conflict { .. }))))
         });
         let applied = &mut conflict.expect("a conflict").commands[0].1;
-        applied.answer = Ok(semel::records::answer::Answer::Claim(semel::records::answer::ClaimAnswer::InProgress {
-            retry_after_ms: 1_000,
-            since: applied.now,
-        }));
+        applied.answer =
+            Ok(semel_core::records::answer::Answer::Claim(semel_core::records::answer::ClaimAnswer::InProgress {
+                retry_after_ms: 1_000,
+                since: applied.now,
+            }));
         assert!(checked(&evidence).is_err_and(|broken| broken.what == "contract"));
     }
 

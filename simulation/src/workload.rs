@@ -19,11 +19,8 @@ mod reconcile;
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use rand::{Rng, rngs::SmallRng};
-use semel::{
-    Client,
-    client::{Builder, Error},
-    proto::v1,
-};
+use semel_client::{Builder, Client, Error};
+use semel_proto::v1;
 
 use self::{caller::Caller, death::Mortal};
 use crate::{

@@ -28,18 +28,16 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rand::{Rng, seq::IndexedRandom};
-use semel::{
-    client::Client,
-    net::Net,
-    raft::RoleWord,
-    records::{
-        check::check,
-        command::FEATURE_LEVEL,
-        keys::{META_GLOBALS, StoreKey},
-        state::State as _,
-    },
-    store::records::{META_MARK, Records},
+use semel_client::Client;
+use semel_core::records::{
+    check::check,
+    command::FEATURE_LEVEL,
+    keys::{META_GLOBALS, StoreKey},
+    state::State as _,
 };
+use semel_raft::RoleWord;
+use semel_runtime::net::Net;
+use semel_storage::store::records::{META_MARK, Records};
 use turmoil::Sim;
 
 use self::{

@@ -7,15 +7,15 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_core::text_position::line_and_column;
-
-use super::failure::Failure;
-use crate::{
-    config::duration::Unit,
+use semel_core::{
     id::{Uuid, parse_decimal},
     json::{Json, Number},
     limits,
+    text_position::line_and_column,
 };
+use semel_runtime::duration::Unit;
+
+use super::failure::Failure;
 
 /// Which node, as whom, and how the answer is shown.
 #[derive(Clone, Debug, Args)]

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Subcommand;
+use semel_core::json::Json;
 
 use super::{
     args::{Connection, Members},
@@ -10,7 +11,6 @@ use super::{
     failure::Failure,
     show,
 };
-use crate::json::Json;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AuditCommand {
@@ -44,7 +44,7 @@ impl AuditCommand {
             let mut members = Members::default();
             members.opt_text("tenant", tenant.as_deref());
             members.text("from_seq", &from_seq.to_string());
-            members.number("page_size", crate::limits::PAGE_SIZE_MAX);
+            members.number("page_size", semel_core::limits::PAGE_SIZE_MAX);
             let page = node.post("/v1/audit", &members.json(), 0)?.json;
             if let Some(Json::Array(rows)) = page.member("events") {
                 for row in rows {

@@ -11,6 +11,23 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use clap::Args;
+use semel_archive::{Location, S3Options, Scratch, Store, snapshot, snapshot::Reservation};
+use semel_core::{
+    id::{ClusterId, LineageId, Position},
+    json::Json,
+    limits,
+    records::state::State,
+};
+use semel_storage::{
+    backup,
+    backup::{
+        BackupError, Origin,
+        manifest::{MANIFEST, Manifest, parse_digest, parse_time},
+        parts::PartsWriter,
+        ring::Ring,
+    },
+    disk::{Disk, OsDisk},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -18,23 +35,6 @@ use super::{
     call::Node,
     failure::Failure,
     progress::Progress,
-};
-use crate::{
-    archive::{
-        Location, S3Options, Scratch, Store,
-        snapshot::{self, Reservation},
-    },
-    backup::{
-        self, BackupError, Origin,
-        manifest::{MANIFEST, Manifest, parse_digest, parse_time},
-        parts::PartsWriter,
-        ring::Ring,
-    },
-    disk::{Disk, OsDisk},
-    id::{ClusterId, LineageId, Position},
-    json::Json,
-    limits,
-    records::state::State,
 };
 
 const ROUTE: &str = "/v1/admin/backup";
@@ -97,7 +97,7 @@ struct Held {
 impl Held {
     fn of(answer: &Json) -> Option<Self> {
         let text = |name| answer.member(name).and_then(Json::as_str);
-        let number = |name| text(name).and_then(crate::id::parse_decimal);
+        let number = |name| text(name).and_then(semel_core::id::parse_decimal);
         Some(Self {
             origin: Origin {
                 lineage_id: LineageId::parse(text("lineage_id")?)?,
@@ -301,7 +301,7 @@ pub(super) fn print_backup(path: &dyn std::fmt::Display, manifest: &Manifest) {
         ("cluster_id", Json::String(cluster_id.to_string())),
         ("final", Json::Bool(is_final)),
         ("bytes", Json::u64_text(manifest.bytes)),
-        ("sha256", Json::String(crate::id::hex(&manifest.sha256))),
+        ("sha256", Json::String(semel_core::id::hex(&manifest.sha256))),
     ]);
     println!("{}", told.to_text());
 }
@@ -378,7 +378,7 @@ fn written(node: &Node, id: &str) -> Result<Option<Held>, Failure> {
             progress.end();
             return Ok(Some(held));
         }
-        let done = answer.member("bytes_done").and_then(Json::as_str).and_then(crate::id::parse_decimal);
+        let done = answer.member("bytes_done").and_then(Json::as_str).and_then(semel_core::id::parse_decimal);
         progress.at(done.ok_or_else(|| {
             anyhow!("unexpected response from the node; check that it runs the same release as this command")
         })?);

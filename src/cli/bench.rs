@@ -11,6 +11,10 @@ use std::{
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
+use semel_client::{Client, Error};
+use semel_core::limits;
+use semel_proto::{v1, v1::Answer};
+use semel_runtime::entropy;
 use tokio::task::JoinSet;
 
 use super::{
@@ -18,11 +22,6 @@ use super::{
     call::secret,
     failure::Failure,
     proxy::file,
-};
-use crate::{
-    client::{Client, Error},
-    entropy, limits,
-    proto::v1::{self, Answer},
 };
 
 /// Have a service settle intents as fast as it can, and say how fast that is.

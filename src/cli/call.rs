@@ -24,10 +24,11 @@ use http::{
 use http_body_util::{BodyExt, Limited};
 use parking_lot::Mutex;
 use reqwest::{Body, RequestBuilder};
+use semel_core::{json::Json, limits};
+use semel_storage::disk::File;
 use tokio::time::{Instant, timeout};
 
 use super::{args::Connection, failure::Failure};
-use crate::{disk::File, json::Json, limits};
 
 /// How long a download may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,19 +10,18 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_runtime::key_permissions;
-
-use super::failure::Failure;
-use crate::{
+use semel_core::{id::NodeId, limits};
+use semel_node::config::Tls;
+use semel_runtime::{
     clock::{Clock, SystemClock},
-    config::Tls,
-    id::NodeId,
-    limits,
+    key_permissions,
     tls::{
         Asked, TlsError, TlsFiles,
         issue::{Authority, Issued, Subject},
     },
 };
+
+use super::failure::Failure;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -74,7 +73,7 @@ fn cluster_name(text: &str) -> Result<String, String> {
 fn node(text: &str) -> Result<NodeHosts, String> {
     let rule = || "expected N=HOST[,HOST], such as 1=10.0.0.1,node-1.example".to_owned();
     let (id, hosts) = text.split_once('=').ok_or_else(rule)?;
-    let id = crate::id::parse_decimal(id).filter(|id| *id > 0).ok_or_else(rule)?;
+    let id = semel_core::id::parse_decimal(id).filter(|id| *id > 0).ok_or_else(rule)?;
     let hosts: Vec<String> = hosts.split(',').map(|host| host.trim().to_owned()).collect();
     if hosts.iter().any(String::is_empty) { Err(rule()) } else { Ok(NodeHosts { id, hosts }) }
 }
@@ -236,8 +235,9 @@ const DEV_CLUSTER_NAME: &str = "semel";
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use semel_node::config::{Exposure, Purpose};
+
     use super::*;
-    use crate::config::{Exposure, Purpose};
 
     #[test]
     fn a_set_is_written_once_and_renewed_under_the_same_authorities() {
@@ -259,11 +259,14 @@ mod tests {
         assert_eq!(read("peers-ca.pem"), ca);
         assert_ne!(read("node-2-peer.pem"), leaf);
         // What was written is what a node takes.
-        let tls =
-            settings(&dir, 2, crate::config::Source::default().check(Purpose::Dev, Exposure::default()).unwrap().tls);
-        let role = crate::tls::Role::Peer { cluster_name: "prod".into(), node: 2 };
+        let tls = settings(
+            &dir,
+            2,
+            semel_node::config::Source::default().check(Purpose::Dev, Exposure::default()).unwrap().tls,
+        );
+        let role = semel_runtime::tls::Role::Peer { cluster_name: "prod".into(), node: 2 };
         let clock = std::sync::Arc::new(SystemClock::default());
-        crate::tls::Certificates::read(tls.peer.unwrap(), role, clock).unwrap();
+        semel_runtime::tls::Certificates::read(tls.peer.unwrap(), role, clock).unwrap();
     }
 
     #[test]

@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rustix::process::Signal;
+use semel_client::{Builder, Error};
+use semel_core::{json::Json, refusal::Code};
 use tokio::signal::unix::{self, SignalKind};
 
 use super::{args::Connection, failure::Failure, show::printable};
-use crate::{
-    client::{Builder, Error},
-    json::Json,
-    refusal::Code,
-};
 
 /// `--timeout 0s` means "do not retry", and one try still needs time.
 const DEADLINE_MIN: Duration = Duration::from_secs(1);

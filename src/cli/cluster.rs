@@ -8,6 +8,10 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use semel_core::{
+    json::{Json, Number},
+    limits,
+};
 
 use super::{
     args::{AdminConnection, Connection, Members},
@@ -15,10 +19,6 @@ use super::{
     failure::Failure,
     records::print,
     standing::Standing,
-};
-use crate::{
-    json::{Json, Number},
-    limits,
 };
 
 #[derive(Debug, Subcommand)]
@@ -161,7 +161,7 @@ pub(super) fn member(text: &str) -> Result<Member, String> {
     let rule = || "expected ID=PEER_ADDRESS,CLIENT_ADDRESS, such as 1=10.0.0.1:7172,10.0.0.1:7171".to_owned();
     let (id, addresses) = text.split_once('=').ok_or_else(rule)?;
     let (peer, client) = addresses.split_once(',').ok_or_else(rule)?;
-    let id = crate::id::parse_decimal(id).filter(|id| *id > 0).ok_or_else(rule)?;
+    let id = semel_core::id::parse_decimal(id).filter(|id| *id > 0).ok_or_else(rule)?;
     let is_address = |text: &str| text.rsplit_once(':').is_some_and(|(h, p)| !h.is_empty() && p.parse::<u16>().is_ok());
     if !is_address(peer) || !is_address(client) || client.contains(',') {
         return Err(rule());

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use case::{Case, Send, Step};
 use clap::Args;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use semel_core::json::Json;
 
 use super::{
     args::url,
     call::{Node, Written},
     failure::Failure,
 };
-use crate::json::Json;
 
 /// The published list of cases.
 const CASES: &str = include_str!("../../conformance/cases.json");

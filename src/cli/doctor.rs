@@ -14,6 +14,7 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use finding::{Finding, Status};
+use semel_runtime::clock::{Clock, SystemClock};
 use serde::Serialize;
 use survey::Survey;
 
@@ -22,7 +23,6 @@ use super::{
     failure::Failure,
     show,
 };
-use crate::clock::{Clock, SystemClock};
 
 const TIMEOUT_MS_DEFAULT: u32 = 5000;
 

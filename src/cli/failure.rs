@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
+use semel_core::{json::Json, records::token::NO_SUCH_TOKEN};
+
 use super::show::{self, printable};
-use crate::{json::Json, records::token::NO_SUCH_TOKEN};
 
 /// Why a command isn't done.
 #[derive(Debug)]
@@ -155,8 +156,9 @@ fn advice(code: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use semel_core::refusal::Code;
+
     use super::*;
-    use crate::refusal::Code;
 
     #[test]
     fn a_cause_is_said_once() {

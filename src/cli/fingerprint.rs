@@ -1,15 +1,15 @@
 //! The fingerprint of a request, and where two requests differ.
 
 use clap::Args;
+use semel_core::{
+    fingerprint::{DifferenceKind, Fingerprint as Digest, Ignore, differences},
+    json::Json,
+};
 
 use super::{
     args::read_json,
     failure::Failure,
     show::{self, printable},
-};
-use crate::{
-    fingerprint::{DifferenceKind, Fingerprint as Digest, Ignore, differences},
-    json::Json,
 };
 
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub(super) struct Fingerprint {
 
 impl Fingerprint {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let usage = |error: crate::fingerprint::Error| Failure::Usage(error.to_string());
+        let usage = |error: semel_core::fingerprint::Error| Failure::Usage(error.to_string());
         let ignore = Ignore::new(&self.ignore).map_err(usage)?;
         let first = read_json(&self.first)?;
         let digest = Digest::json_without(&first, &ignore).map_err(usage)?;

@@ -8,17 +8,18 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
-
-use super::failure::Failure;
-use crate::{
-    disk::{Disk, Lock, OsDisk},
-    entropy,
+use semel_core::{
     id::{Position, hex},
     limits,
-    raft::replay::state_at,
+};
+use semel_raft::replay::state_at;
+use semel_runtime::entropy;
+use semel_storage::{
+    disk::{Disk, Lock, OsDisk},
     store::{
         describe::describe,
-        directory::{self, EngineDirectory, EngineKind},
+        directory,
+        directory::{EngineDirectory, EngineKind},
         engine::{Engine, EngineError, KeyRange},
         memory::MemoryEngine,
         records::{OpenEngine, Records},
@@ -26,6 +27,8 @@ use crate::{
     },
     wal,
 };
+
+use super::failure::Failure;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -182,7 +185,7 @@ impl Scratch {
         // For the owner alone, before anything is in it.
         OsDisk
             .create_dir_all(&root)
-            .map_err(|error| EngineError::Directory(crate::store::engine::EngineCause::new(error)))?;
+            .map_err(|error| EngineError::Directory(semel_storage::store::engine::EngineCause::new(error)))?;
         let engine = EngineDirectory::new(&root, EngineKind::Fjall).fresh()?;
         self.made.borrow_mut().push((Arc::clone(&engine), root));
         Ok(engine)

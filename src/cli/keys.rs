@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use semel_core::{json::Json, limits};
+use semel_storage::seal::key_file::{KeyFileError, generate};
 
 use super::{
     args::{AdminConnection, Connection, Members},
@@ -10,11 +12,6 @@ use super::{
     failure::Failure,
     records::print,
     standing::Standing,
-};
-use crate::{
-    json::Json,
-    limits,
-    seal::key_file::{KeyFileError, generate},
 };
 
 #[derive(Debug, Subcommand)]

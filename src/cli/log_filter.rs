@@ -10,7 +10,7 @@ const MODULES: &[(&str, &str, &str)] = &[
     ("semel::raft", "semel_raft::storage", "log_store replay restore state_machine"),
     ("semel::raft", "semel_raft::transport", "confirmed network peer roster"),
     ("semel::raft", "semel_raft::pipeline", "barrier cluster_time forward leadership propose room"),
-    ("semel::raft", "semel_raft::running", "compaction scrub start"),
+    ("semel::raft", "semel_raft::running", "compaction membership scrub start"),
     (
         "semel::raft",
         "semel_raft::cluster",
@@ -20,6 +20,9 @@ const MODULES: &[(&str, &str, &str)] = &[
 
 /// A public path, and the module path of events that belong to it.
 const RENAMED: &[(&str, &str)] = &[
+    ("semel::archive", "semel_archive"),
+    ("semel::config", "semel_node::config"),
+    ("semel::node", "semel_node"),
     ("semel::client", "semel_client"),
     ("semel::door", "semel_proxy"),
     ("semel::proxy", "semel_proxy"),
@@ -66,7 +69,7 @@ mod tests {
 
     #[test]
     fn public_paths_select_the_events_of_the_crates_behind_them() {
-        assert_eq!(logs(&crate::config::serve_log()), [true; 3]);
+        assert_eq!(logs(&semel_node::config::serve_log()), [true; 3]);
         assert_eq!(logs("warn,semel::wal=info"), [true, false, false]);
         assert_eq!(logs("warn,semel::raft::vouch=info"), [false, true, false]);
         assert_eq!(logs("semel=info,semel::raft=warn,semel::door=off"), [true, false, false]);

@@ -3,10 +3,10 @@
 use std::{io::IsTerminal, path::Path};
 
 use clap::{Args, ValueEnum};
+use semel_node::config::{Source, serve_log};
 use tracing_subscriber::{EnvFilter, Layer, Registry, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
 use super::log_filter;
-use crate::config::{Source, serve_log};
 
 /// Overrides every other log filter.
 const LOG_VARIABLE: &str = "SEMEL_LOG";

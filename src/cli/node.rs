@@ -4,17 +4,17 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
+use semel_core::limits;
+use semel_node::{
+    Node, NodeError,
+    config::{Config, ConfigError, Environment, Exposure, Overrides, Purpose, Source, serve_log},
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     failure::Failure,
     logging::{self, Format, LogFlags},
     systemd,
-};
-use crate::{
-    config::{Config, ConfigError, Environment, Exposure, Overrides, Purpose, Source, serve_log},
-    limits,
-    node::{Node, NodeError},
 };
 
 /// What both commands can be told.
@@ -134,7 +134,7 @@ impl Serve {
         if self.config.is_none() && !misspellings.is_empty() {
             return Err(Failure::Usage(misspellings.join("\n")));
         }
-        let source = source.resolve(&environment, self.flags.overrides(self.node_id))?;
+        let source = environment.resolve(source, self.flags.overrides(self.node_id))?;
         let settings = source.settings();
         if self.print_config {
             print!("{}", settings.print());
@@ -200,12 +200,12 @@ pub(super) fn run(config: Config, at_hangup: AtHangup, started: impl FnOnce(&Con
             signal = signalled => signal,
             () = hangups => "SIGHUP",
             () = node.removed() => "this node was removed from its cluster",
-            id = node.missing_key() => {
+            id = semel_node::missing_key(&node) => {
                 let text = format!("encryption key {id} is missing and the cluster still needs it; put it back");
                 result = Err(Failure::Usage(text));
                 "an encryption key is missing"
             }
-            never = systemd::supervise(&status, async || node.ping().await) => match never {},
+            never = systemd::supervise(&status, async || semel_node::ping(&node).await) => match never {},
         };
         systemd::stopping();
         tracing::info!(reason, "stopping");

@@ -1,15 +1,13 @@
 //! Policies of a tenant and of its operations.
 
 use clap::{Args, Subcommand};
+use semel_core::json::{Json, Number};
+use semel_runtime::duration::Unit;
 
 use super::{
     args::{Connection, Members, pair},
     failure::Failure,
     records::ask,
-};
-use crate::{
-    config::duration::Unit,
-    json::{Json, Number},
 };
 
 /// Fields that are 64-bit numbers, which JSON carries as strings.

@@ -9,6 +9,21 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use semel_client::{Builder, Client};
+use semel_node::{
+    Node, World,
+    config::{Config as NodeConfig, Exposure, Overrides, Purpose, Source, dev_log, serve_log},
+};
+use semel_proxy::{
+    config::{Config, ConfigError},
+    engine,
+    inside::Inside,
+    serving::{Options, Serving},
+};
+use semel_runtime::{
+    net::{Net, TcpNet},
+    tls::Trust,
+};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -20,20 +35,6 @@ use super::{
     failure::Failure,
     logging::{self, Format, LogFlags},
     node, systemd,
-};
-use crate::{
-    Client,
-    client::Builder,
-    config::{Config as NodeConfig, Exposure, Overrides, Purpose, Source, dev_log, serve_log},
-    door::{
-        config::{Config, ConfigError},
-        engine,
-        inside::Inside,
-        serving::{Options, Serving},
-    },
-    net::{Net, TcpNet},
-    node::{Node, World},
-    tls::Trust,
 };
 
 #[derive(Debug, Args)]

@@ -6,6 +6,12 @@ mod metrics;
 mod postgres;
 
 use clap::{ArgGroup, Args};
+use semel_core::{json::Json, limits::CHECK_AGAIN_MS};
+use semel_runtime::{
+    clock::{Clock, SystemClock},
+    entropy,
+};
+use semel_storage::backup::manifest::time_text;
 
 pub(super) use self::automatic::Reconcile;
 use super::{
@@ -14,13 +20,6 @@ use super::{
     failure::Failure,
     records::{ask, print},
     show,
-};
-use crate::{
-    backup::manifest::time_text,
-    clock::{Clock, SystemClock},
-    entropy,
-    json::Json,
-    limits::CHECK_AGAIN_MS,
 };
 
 #[derive(Debug, Args)]

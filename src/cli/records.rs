@@ -1,6 +1,11 @@
 //! The commands of a record: what they are asked with, what they send, what they show.
 
 use clap::Args;
+use semel_core::{
+    id::Uuid,
+    json::{Json, Number},
+};
+use semel_runtime::entropy;
 
 use super::{
     args::{
@@ -10,11 +15,6 @@ use super::{
     call::{Answer, Node},
     failure::Failure,
     show,
-};
-use crate::{
-    entropy,
-    id::Uuid,
-    json::{Json, Number},
 };
 
 /// Prints the answer: as it came, or for people.

@@ -8,6 +8,38 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use clap::{ArgGroup, Args};
+use semel_archive::{Scratch, Store, replay, snapshot};
+use semel_core::{
+    id::{ClusterId, DiskId, Time},
+    json::Json,
+    records::{command::Sealed, sealing::OuterKey},
+};
+use semel_raft::{
+    Member as RaftMember, restore,
+    restore::{FirstCommand, Gap, RestoreError, Restoring},
+};
+use semel_runtime::{
+    clock::{Clock, SystemClock},
+    entropy,
+};
+use semel_storage::{
+    backup,
+    backup::{
+        Verified,
+        keyed::{Joining, KeyringError},
+        manifest::{MANIFEST, Manifest, parse_time, time_text},
+        ring::Ring,
+        verify::joined,
+    },
+    disk::{Disk, OsDisk},
+    seal::key_file::{KeyFile, KeySource},
+    store::{
+        engine::{EngineCause, EngineError},
+        snapshot::read::SnapshotRows,
+    },
+    wal,
+    wal::Identity,
+};
 
 use super::{
     args::{AdminConnection, Connection, Members, local_actor},
@@ -17,32 +49,6 @@ use super::{
     failure::Failure,
     progress::Progress,
     records::print,
-};
-use crate::{
-    archive::{Scratch, Store, replay, snapshot},
-    backup::{
-        self, Verified,
-        keyed::{Joining, KeyringError},
-        manifest::{MANIFEST, Manifest, parse_time, time_text},
-        ring::Ring,
-        verify::joined,
-    },
-    clock::{Clock, SystemClock},
-    disk::{Disk, OsDisk},
-    entropy,
-    id::{ClusterId, DiskId, Time},
-    json::Json,
-    raft::{
-        Member as RaftMember,
-        restore::{self, FirstCommand, Gap, RestoreError, Restoring},
-    },
-    records::{command::Sealed, sealing::OuterKey},
-    seal::key_file::{KeyFile, KeySource},
-    store::{
-        engine::{EngineCause, EngineError},
-        snapshot::read::SnapshotRows,
-    },
-    wal::{self, Identity},
 };
 
 #[derive(Debug, Args)]
@@ -271,7 +277,7 @@ impl Restore {
         let mut head = Members::default();
         head.value("nodes", Json::object(self.nodes.iter().map(|node| (node.id().to_string(), node.json()))));
         head.text("bytes", &manifest.bytes.to_string());
-        head.text("sha256", &crate::id::hex(&manifest.sha256));
+        head.text("sha256", &semel_core::id::hex(&manifest.sha256));
         head.opt_text("gap_end", self.gap_end.map(time_text).as_deref());
         head.flag("no_gap", self.no_gap);
         let ring = ring.unwrap_or_default();

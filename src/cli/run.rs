@@ -12,18 +12,15 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use semel_client::{Claim, Client, Done, Error, Operation, Verdict};
+use semel_core::{fingerprint::Fingerprint, refusal::Code};
+use semel_proto::v1;
 
 use super::{
     args::{Connection, RecordName, duration_ms, duration_s, pair},
     client::{builder, failure, millis},
     failure::Failure,
     show::printable,
-};
-use crate::{
-    client::{Claim, Client, Done, Error, Operation, Verdict},
-    fingerprint::Fingerprint,
-    proto::v1,
-    refusal::Code,
 };
 
 // Exit statuses, from sysexits.h and the shell.

@@ -1,8 +1,7 @@
 //! Answers for people: two columns for one thing, a table for many. What a terminal would obey is written out.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-
-use crate::json::Json;
+use semel_core::json::Json;
 
 /// Longest text that a cell of a table shows whole.
 const CELL_CHARS_MAX: usize = 60;

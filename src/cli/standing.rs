@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use semel_core::json::Json;
+
 use super::{
     args::Connection,
     call::{Answer, Node},
     failure::Failure,
     show,
 };
-use crate::json::Json;
 
 /// How long one node may take to say how it is.
 const STATUS_LIMIT: Duration = Duration::from_secs(3);

@@ -1,13 +1,14 @@
 //! `semel tenant`: the end of one.
 
 use clap::{Args, Subcommand};
+use semel_core::id::Uuid;
+use semel_runtime::entropy;
 
 use super::{
     args::{AdminConnection, Members, uuid},
     failure::Failure,
     keys::operate,
 };
-use crate::{entropy, id::Uuid};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TenantCommand {

@@ -7,8 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use semel_core::{id::Uuid, json::Json};
+
 use super::{args::*, *};
-use crate::{id::Uuid, json::Json};
 
 fn parse(line: &[&str]) -> Result<Command, clap::Error> {
     Cli::try_parse_from([&["semel"], line].concat()).map(|cli| cli.command)

@@ -9,6 +9,8 @@ use std::{
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use semel_api::auth::TokenText;
+use semel_core::json::Json;
 
 use super::{
     args::{Connection, Members, duration_s},
@@ -16,7 +18,6 @@ use super::{
     failure::Failure,
     records::{ask, print},
 };
-use crate::{auth::TokenText, json::Json};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenCommand {

@@ -4,13 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
+use semel_api::auth::jwt;
+use semel_node::config::{Environment, Overrides, Source};
+use semel_runtime::clock::{Clock, SystemClock};
 
 use super::{call::secret, failure::Failure, show};
-use crate::{
-    auth::jwt,
-    clock::{Clock, SystemClock},
-    config::{Environment, Overrides, Source},
-};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: semel token check --config semel.toml @access.token
@@ -31,8 +29,8 @@ pub(super) struct Check {
 impl Check {
     pub(super) fn run(self) -> Result<(), Failure> {
         let source = self.config.as_deref().map_or_else(|| Ok(Source::default()), Source::read)?;
-        let source = source.resolve(&Environment::new(std::env::vars_os()), Overrides::default())?;
-        let (rules, issuers) = (source.jwt(&source.settings().auth.jwt)?, source.issuers()?);
+        let source = Environment::new(std::env::vars_os()).resolve(source, Overrides::default())?;
+        let (rules, issuers) = semel_node::config::token_rules(&source)?;
         if rules.is_none() && issuers.is_empty() {
             let text = "no issuer is configured; pass --config with a file that has [[auth.issuer]] or [auth.jwt]";
             return Err(Failure::Usage(text.to_owned()));

@@ -6,11 +6,10 @@ use std::{env, sync::OnceLock, time::Duration};
 use opentelemetry::trace::TracerProvider;
 use opentelemetry_otlp::SpanExporter;
 use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
+use semel_runtime::traces::TARGET;
 use tokio::runtime::Runtime;
 use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
-
-use crate::traces::TARGET;
 
 /// Names the collector.
 const ENDPOINT: [&str; 2] = ["OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"];

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
+use semel_archive::snapshot;
+use semel_storage::{backup, backup::manifest::MANIFEST};
 
 use super::{
     backup::{
@@ -16,10 +18,6 @@ use super::{
     },
     failure::Failure,
     progress::Progress,
-};
-use crate::{
-    archive::snapshot,
-    backup::{self, manifest::MANIFEST},
 };
 
 #[derive(Debug, Args)]

@@ -8,11 +8,11 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy, rt::TokioExecutor};
 use semel::{
     config::{Config, Exposure, Overrides, Purpose, Source},
-    http::ToJson,
     json::Json,
     node::Node,
     proto::v1::{self, policies_client::PoliciesClient, records_client::RecordsClient},
 };
+use semel_api::http::ToJson;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,

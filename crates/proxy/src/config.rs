@@ -1,7 +1,5 @@
 //! The configuration of a proxy: one TOML file, checked whole before anything starts.
 
-#[doc(hidden)]
-pub mod duration;
 mod preset;
 mod proxy_table;
 pub(crate) mod review;
@@ -16,6 +14,8 @@ use std::{
 };
 
 use semel_core::limits;
+#[doc(hidden)]
+pub use semel_runtime::duration;
 use semel_runtime::tls::TlsFiles;
 use serde::Deserialize;
 

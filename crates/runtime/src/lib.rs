@@ -6,6 +6,8 @@
 #[cfg(feature = "server")]
 pub mod budget;
 pub mod clock;
+#[cfg(feature = "server")]
+pub mod duration;
 pub mod entropy;
 #[cfg(feature = "server")]
 pub mod fatal;

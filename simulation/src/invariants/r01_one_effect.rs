@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::records::command::{Command, LapseRule, OwnerAction, Verdict};
+use semel_core::records::command::{Command, LapseRule, OwnerAction, Verdict};
 
 use super::{Broken, Checked, Evidence, Names, changed, granted};
 use crate::{
@@ -123,13 +123,13 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
     (grants, clear)
 }
 
-fn rule(head: &semel::records::record::Head) -> LapseRule {
+fn rule(head: &semel_core::records::record::Head) -> LapseRule {
     head.grant().map_or(LapseRule::Hold, |grant| grant.on_lapse)
 }
 
 #[cfg(test)]
 mod tests {
-    use semel::records::command::Claim;
+    use semel_core::records::command::Claim;
 
     use super::*;
     use crate::made::{self, Made};
@@ -192,7 +192,7 @@ mod tests {
         // As if nobody had been asked.
         made.evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
         assert!(checked(&made).is_err());
-        made.run(Command::DoubtEnded(semel::records::command::DoubtEnded { actor: made::sealed("ops") }));
+        made.run(Command::DoubtEnded(semel_core::records::command::DoubtEnded { actor: made::sealed("ops") }));
         assert_eq!(checked(&made), Ok(()), "somebody knew better");
     }
 

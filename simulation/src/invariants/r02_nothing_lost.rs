@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::{
+use semel_core::{
     id::{Position, Uuid},
     records::{
         command::{Command, OwnerAction},
@@ -54,7 +54,7 @@ fn in_final_states(evidence: &Evidence, names: &Names) -> Checked {
             let head = state.head(record);
             // A compact record keeps the first 16 bytes of the digest.
             let found = head.as_deref().and_then(|head| match &head.stored {
-                semel::records::record::Stored::Completed(both) => Some((head.version.0, &both.1.digest[..16])),
+                semel_core::records::record::Stored::Completed(both) => Some((head.version.0, &both.1.digest[..16])),
                 _ => None,
             });
             // Past its evidence it is gone, or began a new life: a later version then.
@@ -73,7 +73,7 @@ fn is_from_the_log(operation: &Operation) -> bool {
     match (&operation.call, &operation.answered) {
         (_, Answered::Refused { .. }) => false,
         (Call::Claim(_), Answered::Claim(answer)) => {
-            answer.answer() == semel::proto::v1::Answer::New && !answer.repeated()
+            answer.answer() == semel_proto::v1::Answer::New && !answer.repeated()
         }
         (call, _) => call.fence().is_some() || matches!(call, Call::Resolve(_) | Call::Forget(_)),
     }

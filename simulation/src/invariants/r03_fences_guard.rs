@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::{records::command::Command, refusal::Code};
+use semel_core::{records::command::Command, refusal::Code};
 
 use super::{Broken, Checked, Evidence, Names, granted};
 
@@ -37,7 +37,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel::records::command::OwnerAction;
+    use semel_core::records::command::OwnerAction;
 
     use super::*;
     use crate::made::{self, Made};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::records::command::{Command, OwnerAction, ProposedOutcome, Verdict};
+use semel_core::records::command::{Command, OwnerAction, ProposedOutcome, Verdict};
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, shown_outcome};
 use crate::{history::Name, spec::said::agrees_with_body};
@@ -122,8 +122,8 @@ mod tests {
         let (mut evidence, names) = replayed();
         let refused = evidence.steps.iter_mut().find(|step| step.commands.iter().any(|(_, one)| one.answer.is_err()));
         let applied = &mut refused.expect("the other outcome").commands[0].1;
-        applied.answer = Ok(semel::records::answer::Answer::Changed(semel::records::answer::Changed {
-            state: semel::records::record::StateWord::Completed,
+        applied.answer = Ok(semel_core::records::answer::Answer::Changed(semel_core::records::answer::Changed {
+            state: semel_core::records::record::StateWord::Completed,
             phase: None,
             lease_ms: None,
             lease_deadline: None,

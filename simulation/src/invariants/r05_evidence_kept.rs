@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::records::{
+use semel_core::records::{
     command::{Command, PolicySet},
     policy::{ExpiredClaims, Patch},
 };
@@ -62,7 +62,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     Ok(())
 }
 
-type Level = (semel::id::Tenant, Option<semel::id::KeyedHash>);
+type Level = (semel_core::id::Tenant, Option<semel_core::id::KeyedHash>);
 
 fn note(set: &PolicySet, runs_again: &mut BTreeMap<Level, Option<bool>>) {
     let level = runs_again.entry((set.tenant.clone(), set.operation)).or_default();
@@ -75,7 +75,7 @@ fn note(set: &PolicySet, runs_again: &mut BTreeMap<Level, Option<bool>>) {
 
 #[cfg(test)]
 mod tests {
-    use semel::records::command::Claim;
+    use semel_core::records::command::Claim;
 
     use super::*;
     use crate::made::{self, Made};
@@ -111,7 +111,7 @@ mod tests {
         let mut evidence = made.evidence();
         let names = Names::of(&evidence).expect("one record");
         let mut other = Made::new();
-        let patch = semel::records::policy::PolicyPatch {
+        let patch = semel_core::records::policy::PolicyPatch {
             expired_claims: Patch::Set(ExpiredClaims::RunAsNew),
             ..Default::default()
         };

@@ -6,14 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel::{
-    proto::v1,
-    records::{
-        answer::{Answer, ClaimAnswer},
-        command::Command,
-        record::{StateWord, Stored},
-    },
+use semel_core::records::{
+    answer::{Answer, ClaimAnswer},
+    command::Command,
+    record::{StateWord, Stored},
 };
+use semel_proto::v1;
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_doubt};
 use crate::history::{Answered, Name};
@@ -91,7 +89,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel::records::command::{Claim, DoubtEnded, Verdict};
+    use semel_core::records::command::{Claim, DoubtEnded, Verdict};
 
     use super::*;
     use crate::made::{self, Made};

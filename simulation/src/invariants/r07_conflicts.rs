@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::records::{
+use semel_core::records::{
     answer::{Answer, ClaimAnswer, ExpiredReason},
     command::{Command, Fingerprints, RecordRef},
 };
@@ -40,9 +40,9 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     Ok(())
 }
 
-pub(super) fn is_recorded_doubt(applied: &semel::records::answer::Applied) -> bool {
+pub(super) fn is_recorded_doubt(applied: &semel_core::records::answer::Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { since, reason, .. }))
-        if *since == applied.now && reason.tag == semel::records::record::ReasonTag::Restored)
+        if *since == applied.now && reason.tag == semel_core::records::record::ReasonTag::Restored)
 }
 
 #[cfg(test)]

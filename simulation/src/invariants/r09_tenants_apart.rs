@@ -40,7 +40,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel::proto::v1;
+    use semel_proto::v1;
 
     use super::*;
     use crate::made::{self, Made};

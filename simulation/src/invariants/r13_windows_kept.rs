@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel::proto::v1;
+use semel_proto::v1;
 
 use super::{Broken, Checked, Evidence, Names};
 use crate::{

@@ -1,7 +1,7 @@
 //! R14: from feature level 4, no replica holds an outcome long after its replay window. A body without an outcome
 //! that refers to it is found by the recount.
 
-use semel::records::{command::Command, memory::MemoryState, record::Stored, state::State};
+use semel_core::records::{command::Command, memory::MemoryState, record::Stored, state::State};
 
 use super::{Broken, Checked, Evidence, Names};
 
@@ -37,7 +37,7 @@ fn swept_until(evidence: &Evidence, position: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use semel::records::command::{Claim, FeatureRaised};
+    use semel_core::records::command::{Claim, FeatureRaised};
 
     use super::*;
     use crate::made::{self, Made};

@@ -1,6 +1,6 @@
 //! Claim: the answers, in the contract's order of precedence.
 
-use semel::{
+use semel_core::{
     id::Uuid,
     records::{
         answer::ExpiredReason,
@@ -113,7 +113,8 @@ impl Spec {
                 None => self.policy_of(&claim.record.tenant, None),
                 Some(operation) => {
                     let own = self.overrides.get(&(claim.record.tenant.clone(), Some(operation)));
-                    let mut none = semel::records::policy::Policy { indeterminate_max: None, ..Default::default() };
+                    let mut none =
+                        semel_core::records::policy::Policy { indeterminate_max: None, ..Default::default() };
                     if let Some(own) = own {
                         none = none.under(own);
                     }
@@ -140,7 +141,7 @@ impl Spec {
     }
 
     /// Records of a level: as few as may count, as many as may; and how many are in doubt, likewise.
-    fn tally(&self, own: &RecordRef, operation: Option<semel::id::KeyedHash>) -> (u64, u64, (u64, u64)) {
+    fn tally(&self, own: &RecordRef, operation: Option<semel_core::id::KeyedHash>) -> (u64, u64, (u64, u64)) {
         let (mut least, mut most, mut doubtful) = (0, 0, (0, 0));
         for (of, record) in &self.records {
             let same = of.tenant == own.tenant && operation.is_none_or(|operation| operation == of.operation);

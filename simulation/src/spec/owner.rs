@@ -1,6 +1,6 @@
 //! The commands of an owner: fence, state, sizes.
 
-use semel::{
+use semel_core::{
     records::{
         command::{OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, RecordRef},
         policy::Oversize,

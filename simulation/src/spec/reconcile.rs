@@ -1,6 +1,6 @@
 //! Investigate, resolve, forget.
 
-use semel::{
+use semel_core::{
     records::{
         command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Verdict},
         record::{ReasonTag, StateWord},

@@ -1,6 +1,6 @@
 //! What a record is, and how it reads at a moment.
 
-use semel::{
+use semel_core::{
     id::Uuid,
     records::{
         command::{KeyedDigest, ProposedOutcome},

@@ -1,7 +1,6 @@
 //! Answers that can be compared: what the contract says, what stands in the log, and what a client was told.
 
-use semel::{
-    proto::v1,
+use semel_core::{
     records::{
         answer::{Answer, ClaimAnswer, ExpiredReason, Phase},
         command::{KeyedDigest, Sealed},
@@ -9,6 +8,7 @@ use semel::{
     },
     refusal::{Code, Refusal},
 };
+use semel_proto::v1;
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,7 +1,7 @@
 //! The contract as it is told here against the product's core: the same commands, drawn at random, are answered the same.
 
 use rand::{Rng, seq::IndexedRandom};
-use semel::records::{
+use semel_core::records::{
     answer::Applied,
     command::{Claim, Command, DoubtEnded, FeatureRaised, OwnerAction, Verdict},
     policy::{ExpiredClaims, Oversize, Patch, PolicyPatch},
@@ -47,12 +47,14 @@ fn the_core_answers_as_the_contract_says() {
                 0..7 => {
                     let drawn = Claim {
                         staged: rng.random(),
-                        on_lapse: *[None, Some(semel::records::command::LapseRule::Retake)].choose(rng).expect("two"),
+                        on_lapse: *[None, Some(semel_core::records::command::LapseRule::Retake)]
+                            .choose(rng)
+                            .expect("two"),
                         lease_ms: *[None, Some(50), Some(1_000), Some(2_000)].choose(rng).expect("four"),
                         evidence_s: *[None, Some(10)].choose(rng).expect("two"),
                         first_sent_at: rng
                             .random_ratio(1, 6)
-                            .then(|| semel::id::Time(made.now_ms - rng.random_range(0..20_000))),
+                            .then(|| semel_core::id::Time(made.now_ms - rng.random_range(0..20_000))),
                         ..made::claim(&name, rng.random_range(0..20), rng.random_range(1..3))
                     };
                     made.run(Command::Claim(Box::new(drawn)));
@@ -68,7 +70,7 @@ fn the_core_answers_as_the_contract_says() {
                     let verdict = match rng.random_range(0..3) {
                         0 => Verdict::Completed(made::proposed("found")),
                         1 => Verdict::NoEffect(()),
-                        _ => Verdict::Unknown(semel::id::Time(made.now_ms + 3_000)),
+                        _ => Verdict::Unknown(semel_core::id::Time(made.now_ms + 3_000)),
                     };
                     made.resolve(&name, verdict, rng.random_range(0..6));
                 }

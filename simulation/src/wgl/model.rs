@@ -1,7 +1,7 @@
 //! A record as a caller may think of it, and what each call makes of it. The lapse of a lease may come at any time.
 
 use bytes::Bytes;
-use semel::proto::v1;
+use semel_proto::v1;
 
 use crate::history::{Answered, Call};
 

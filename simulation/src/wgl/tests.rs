@@ -1,7 +1,5 @@
-use semel::{
-    proto::v1,
-    records::command::{Claim, Verdict as Found},
-};
+use semel_core::records::command::{Claim, Verdict as Found};
+use semel_proto::v1;
 
 use super::*;
 use crate::made::{self, Made};

@@ -3,7 +3,8 @@
 use std::{collections::VecDeque, future::Future, rc::Rc};
 
 use rand::{Rng, rngs::SmallRng};
-use semel::{Client, client::Error, proto::v1};
+use semel_client::{Client, Error};
+use semel_proto::v1;
 use tokio::time::Instant;
 
 use super::{REMEMBERED_MAX, Setting, draw};

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use rand::{Rng, seq::IndexedRandom};
-use semel::{limits, proto::v1};
+use semel_core::limits;
+use semel_proto::v1;
 use tokio::time::Instant;
 
 use super::{caller::Caller, draw};

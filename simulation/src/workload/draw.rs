@@ -3,10 +3,8 @@
 
 use bytes::Bytes;
 use rand::{Rng, rngs::SmallRng, seq::IndexedRandom};
-use semel::{
-    id::Uuid,
-    proto::v1::{self, OnLapse},
-};
+use semel_core::id::Uuid;
+use semel_proto::{v1, v1::OnLapse};
 
 use super::EFFECT_MS_MAX;
 use crate::{history::Name, options::Options};

@@ -1,10 +1,8 @@
 //! The library's own way: `Operation::run` with a handler that performs the effect. Its records belong to it alone.
 
 use rand::Rng;
-use semel::{
-    client::{Done, Error, Outcome, Verdict},
-    fingerprint::Fingerprint,
-};
+use semel_client::{Done, Error, Outcome, Verdict};
+use semel_core::fingerprint::Fingerprint;
 
 use super::{caller::Caller, draw};
 use crate::{

@@ -4,10 +4,8 @@
 use std::{rc::Rc, time::Duration};
 
 use rand::Rng;
-use semel::{
-    client::{Error, Finding, Outcome, Reconciler, Unresolved},
-    proto::v1,
-};
+use semel_client::{Error, Finding, Outcome, Reconciler, Unresolved};
+use semel_proto::v1;
 
 use super::{Setting, caller::Caller, draw, pause};
 use crate::{

@@ -5,10 +5,8 @@ use std::{
     time::Duration,
 };
 
-use semel::{
-    clock::{Clock, Monotonic},
-    id::Time,
-};
+use semel_core::id::Time;
+use semel_runtime::clock::{Clock, Monotonic};
 
 use super::interpose;
 

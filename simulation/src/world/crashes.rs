@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use rand::Rng;
-use semel::disk::fault::Crash;
+use semel_storage::disk::fault::Crash;
 use turmoil::Sim;
 
 use super::{

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use semel::{
+use semel_storage::{
     disk::{
         Call, Disk, DiskError, File, Lock, Mode,
         fault::{Crash, FaultDisk},

@@ -7,7 +7,7 @@ use rand::{
     rngs::SmallRng,
     seq::{IndexedRandom, IteratorRandom, SliceRandom},
 };
-use semel::disk::{
+use semel_storage::disk::{
     Call,
     fault::{Crash, Failure},
 };

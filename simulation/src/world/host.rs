@@ -9,20 +9,21 @@ use std::{
     time::Duration,
 };
 
-use semel::{
-    auth::RequestRates,
+use semel_api::auth::RequestRates;
+use semel_core::{limits, records::command::FEATURE_LEVEL};
+use semel_node::{
+    Node, World,
     config::{Access, Config, Forming, NodeLimits, RaftTimes, Requests, StoreKind, Tls},
+};
+use semel_raft::Status;
+use semel_runtime::{fatal, work};
+use semel_storage::{
     disk::fault::FaultDisk,
-    fatal, limits,
-    node::{Node, World},
-    raft::Status,
-    records::command::FEATURE_LEVEL,
     store::{
         engine::{Engine, EngineError},
         memory::MemoryEngine,
         records::{OpenEngine, Records},
     },
-    work,
 };
 use tokio::{runtime, sync::Notify};
 

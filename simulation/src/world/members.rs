@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use rand::{Rng, rngs::SmallRng, seq::IteratorRandom};
-use semel::raft::{MemberStanding, RoleWord, Status};
+use semel_raft::{MemberStanding, RoleWord, Status};
 
 use super::{faults::Asked, host::Slot};
 

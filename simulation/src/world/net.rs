@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use rand::{Rng, rngs::SmallRng};
-use semel::net::{Listener, Net, Stream};
+use semel_runtime::net::{Listener, Net, Stream};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::Sleep,

@@ -2,11 +2,9 @@
 
 use std::{io, time::Duration};
 
-use semel::{
-    backup::manifest::parse_digest,
-    json::{Fields, Json},
-    net::Net,
-};
+use semel_core::json::{Fields, Json};
+use semel_runtime::net::Net;
+use semel_storage::backup::manifest::parse_digest;
 use sha2::{Digest, Sha256};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -4,7 +4,7 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use rand::{Rng, rngs::SmallRng, seq::IteratorRandom};
-use semel::json::{Fields, Json};
+use semel_core::json::{Fields, Json};
 
 use super::{
     host::{CLIENT_PORT, Slot},

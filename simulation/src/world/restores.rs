@@ -12,12 +12,11 @@ use rand::{
     rngs::SmallRng,
     seq::{IndexedRandom, IteratorRandom},
 };
-use semel::{
+use semel_core::{id::Time, records::command::FEATURE_LEVEL};
+use semel_runtime::clock::Clock as _;
+use semel_storage::{
     backup::manifest::time_text,
-    clock::Clock as _,
     disk::fault::{Crash, FaultDisk},
-    id::Time,
-    records::command::FEATURE_LEVEL,
 };
 use turmoil::Sim;
 

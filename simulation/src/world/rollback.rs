@@ -15,7 +15,8 @@ use std::{
 };
 
 use rand::{Rng, seq::SliceRandom};
-use semel::{disk::fault::Crash, json::Json, records::state::State as _};
+use semel_core::{json::Json, records::state::State as _};
+use semel_storage::disk::fault::Crash;
 use tokio::sync::mpsc;
 
 use super::{

@@ -6,7 +6,9 @@ use std::{
     rc::Rc,
 };
 
-use semel::{clock::Clock as _, id::DiskId, raft::RoleWord};
+use semel_core::id::DiskId;
+use semel_raft::RoleWord;
+use semel_runtime::clock::Clock as _;
 
 use super::{host::Slot, interpose};
 use crate::log::Log;

@@ -7,11 +7,8 @@ use std::{
 };
 
 use rand::{Rng, rngs::SmallRng, seq::IndexedRandom};
-use semel::{
-    disk::fault::FaultDisk,
-    raft::{MemberStanding, RoleWord, Status},
-    wal::inspect,
-};
+use semel_raft::{MemberStanding, RoleWord, Status};
+use semel_storage::{disk::fault::FaultDisk, wal::inspect};
 
 use super::{
     faults::Asked,

@@ -7,14 +7,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-
-use crate::{
-    archive::{Location, S3Options, Scratch, keyring},
-    disk::OsDisk,
-    raft::replay::salvage,
-    records::state::State,
-    store::records::Records,
-};
+use semel_archive::{Location, S3Options, Scratch, keyring};
+use semel_core::records::state::State;
+use semel_raft::replay::salvage;
+use semel_storage::{disk::OsDisk, store::records::Records};
 
 /// Rebuilds the node's state in `scratch`. Only reads `dir`, so it may be a read-only mount.
 pub(super) fn state(dir: &Path, scratch: &Scratch) -> Result<Records> {

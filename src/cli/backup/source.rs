@@ -3,13 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use semel_archive::{self as archive, Catalog, Location, S3Options, Store, keyring, snapshot};
+use semel_core::id::ClusterId;
+use semel_storage::backup::{manifest::MANIFEST, ring::Ring};
 
-use crate::{
-    archive::{self, Catalog, Location, S3Options, Store, keyring, snapshot},
-    backup::{manifest::MANIFEST, ring::Ring},
-    cli::failure::Failure,
-    id::ClusterId,
-};
+use crate::cli::failure::Failure;
 
 /// Parses an argument that is a path or a URL. Not a clap parser, whose errors would repeat credentials in the URL.
 pub(in crate::cli) fn location(what: &str, argument: &Path) -> Result<Location, Failure> {

@@ -5,13 +5,11 @@ use std::{error::Error, fs, sync::Arc, time::Duration};
 use anyhow::Context;
 use reqwest::{Client, redirect, retry};
 use rustls::{ClientConfig, RootCertStore};
+use semel_runtime::tls::Trust;
 use url::Url;
 
 use super::Written;
-use crate::{
-    cli::{args::Connection, failure::Failure},
-    tls::Trust,
-};
+use crate::cli::{args::Connection, failure::Failure};
 
 #[derive(Debug)]
 pub(super) struct Endpoint {

@@ -7,23 +7,19 @@ use std::{
 
 use anyhow::anyhow;
 use clap::Args;
+use semel_core::{id::Time, json::Json, limits};
+use semel_runtime::clock::{Clock, SystemClock};
+use semel_storage::backup::manifest::parse_time;
 
 use super::{Member, RETRY_PAUSE, member, node_list};
-use crate::{
-    backup::manifest::parse_time,
-    cli::{
-        args::{AdminConnection, Connection},
-        call::{Answer, Node},
-        failure::Failure,
-        records::print,
-        show,
-        standing::Standing,
-        token::kept_or_drawn,
-    },
-    clock::{Clock, SystemClock},
-    id::Time,
-    json::Json,
-    limits,
+use crate::cli::{
+    args::{AdminConnection, Connection},
+    call::{Answer, Node},
+    failure::Failure,
+    records::print,
+    show,
+    standing::Standing,
+    token::kept_or_drawn,
 };
 
 /// The default of `--timeout` with `--wait`.

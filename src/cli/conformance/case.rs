@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use semel_runtime::entropy;
 use serde::Deserialize;
 
 use super::expect::Expect;
-use crate::entropy;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

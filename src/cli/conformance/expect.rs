@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use semel_core::json::Json;
 use serde::Deserialize;
 
 use super::Reply;
-use crate::json::Json;
 
 /// Statuses: a class such as `2xx`, or a list.
 #[derive(Debug, Deserialize)]

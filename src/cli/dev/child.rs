@@ -13,9 +13,10 @@ use rustix::{
     io::retry_on_intr,
     process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid},
 };
+use semel_core::limits;
 use tokio::sync::mpsc;
 
-use crate::{cli::failure::Failure, limits};
+use crate::cli::failure::Failure;
 
 /// A process that ended.
 pub(super) struct Ended {

@@ -11,12 +11,12 @@ use std::{
 };
 
 use anyhow::Context;
-
-use crate::{
-    cli::failure::Failure,
+use semel_core::{
     json::{Json, Number},
     limits,
 };
+
+use crate::cli::failure::Failure;
 
 /// A node of the cluster: its number and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,6 +10,14 @@ mod watching;
 use anyhow::Context;
 use clap::Args;
 use layout::{Layout, Node};
+use semel_api::auth::TokenText;
+use semel_core::{id::NodeId, limits};
+use semel_node::{
+    Node as Running,
+    config::{Access, Config, Exposure, Forming, MemberAt, NodeLimits, Overrides, Purpose, Source},
+    local_address,
+};
+use semel_storage::seal::key_file::{KeySource, generate};
 use watching::Way;
 
 use super::{
@@ -18,15 +26,6 @@ use super::{
     logging,
     node::{self, NodeFlags},
     token::kept_or_drawn,
-};
-use crate::{
-    auth::TokenText,
-    config::{Access, Config, Exposure, Forming, MemberAt, NodeLimits, Overrides, Purpose, Source},
-    id::NodeId,
-    limits,
-    node::Node as Running,
-    node::local_address,
-    seal::key_file::{KeySource, generate},
 };
 
 #[derive(Debug, Args)]
@@ -87,7 +86,7 @@ pub(super) struct Dev {
 pub(super) fn with_small_log(mut config: Config) -> Config {
     if config.limits.wal_segment_bytes == limits::WAL_SEGMENT_BYTES_DEFAULT {
         config.limits.disk_reserve = Some(config.limits.disk_reserve_bytes());
-        config.limits.wal_segment_bytes = crate::wal::Options::GROWING;
+        config.limits.wal_segment_bytes = semel_storage::wal::Options::GROWING;
     }
     config
 }
@@ -110,7 +109,7 @@ impl Dev {
                 self.make_certs(&layout, &[(config.node_id, config.listen.to_string())])?;
                 self.make_keys(&layout)?;
                 let config = Config { first_token: self.first_token(&layout)?, ..self.secured(&layout, config) };
-                let _ = logging::init(&crate::config::dev_log(), logging::Format::Text);
+                let _ = logging::init(&semel_node::config::dev_log(), logging::Format::Text);
                 node::open_many_files();
                 node::run(config, node::AtHangup::Stop, welcome)
             }
@@ -281,7 +280,7 @@ impl Dev {
             None => listed.clone(),
         };
         let config = self.member_config(layout, &node, &known)?;
-        let _ = logging::init(&crate::config::dev_log(), logging::Format::Text);
+        let _ = logging::init(&semel_node::config::dev_log(), logging::Format::Text);
         node::open_many_files();
         if self.parent.is_some() {
             return node::run(config, node::AtHangup::Stop, |_, _| {});

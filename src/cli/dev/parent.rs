@@ -4,6 +4,8 @@ use std::{io, path::Path, time::Duration};
 
 use anyhow::Context;
 use rustix::process::Signal;
+use semel_core::limits;
+use semel_storage::disk::{Disk, Lock, OsDisk};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::mpsc,
@@ -15,11 +17,7 @@ use super::{
     layout::{Layout, Node},
     watching::{self, Seen, Way},
 };
-use crate::{
-    cli::failure::Failure,
-    disk::{Disk, Lock, OsDisk},
-    limits,
-};
+use crate::cli::failure::Failure;
 
 /// A node's place: whether it runs, and when it is started again.
 struct Place {
@@ -83,7 +81,7 @@ fn lock(dir: &Path) -> Result<Box<dyn Lock>, Failure> {
     }
 }
 
-fn in_use(dir: &Path, error: crate::disk::DiskError) -> Failure {
+fn in_use(dir: &Path, error: semel_storage::disk::DiskError) -> Failure {
     if error.kind() == io::ErrorKind::WouldBlock {
         let dir = dir.display();
         return Failure::Failed(anyhow::anyhow!("the data directory {dir} is in use by another process"));

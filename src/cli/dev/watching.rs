@@ -2,16 +2,13 @@
 
 use std::{fmt, thread, time::Duration};
 
+use semel_api::auth::TokenText;
+use semel_core::{json::Json, limits};
+use semel_node::local_address;
 use tokio::sync::mpsc;
 
 use super::layout::Node;
-use crate::{
-    auth::TokenText,
-    cli::{call, failure::Failure},
-    json::Json,
-    limits,
-    node::local_address,
-};
+use crate::cli::{call, failure::Failure};
 
 /// Something that is worth a line.
 pub(super) enum Seen {

@@ -1,5 +1,7 @@
 //! Checks that compare metrics with thresholds.
 
+use semel_core::id::Time;
+
 use super::{
     finding::{
         Finding,
@@ -9,7 +11,6 @@ use super::{
     samples::Samples,
     survey::Survey,
 };
-use crate::id::Time;
 
 const CLOCK_OFFSET_S_MAX: f64 = 1.0;
 /// A disk is short of space with less than this many reserves free.

@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeSet, thread, time::Duration};
 
+use semel_core::json::Json;
+
 use super::samples::Samples;
-use crate::{
-    cli::{args::Connection, call::Node, client::millis, failure::Failure, show::member},
-    json::Json,
-};
+use crate::cli::{args::Connection, call::Node, client::millis, failure::Failure, show::member};
 
 /// Each address is probed by a thread of its own.
 const ADDRESSES_MAX: usize = 64;

@@ -1,5 +1,8 @@
 //! The check for tokens of `semel token create` that expire soon.
 
+use semel_core::{id::Time, json::Json};
+use semel_storage::backup::manifest::parse_time;
+
 use super::{
     finding::{
         Finding,
@@ -9,12 +12,7 @@ use super::{
     membership::PASS_TOKEN,
     survey::{Probe, Survey, client, items},
 };
-use crate::{
-    backup::manifest::parse_time,
-    cli::{args::Members, failure::Failure, show::member},
-    id::Time,
-    json::Json,
-};
+use crate::cli::{args::Members, failure::Failure, show::member};
 
 const PAGE_SIZE: u32 = 1000;
 const PAGES_MAX: usize = 1000;

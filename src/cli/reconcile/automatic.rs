@@ -9,27 +9,28 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use clap::{ArgGroup, Args};
+use semel_client::resolver::{HttpResolver, Options, Report, Resolver, Secret, Settler};
+use semel_core::{
+    id::{Operation, Tenant},
+    json::Json,
+    limits,
+};
+use semel_runtime::tls::Trust;
 
 use super::{
     exec::ExecResolver,
     metrics::{self, ReconcileMetrics},
     postgres::PostgresResolver,
 };
-use crate::{
-    cli::{
-        args::{Connection, duration_ms, local_actor, read_input},
-        client::{StopSignals, builder, failure, millis},
-        failure::Failure,
-        logging::{self, Format, LogFlags},
-        node,
-        show::{self, printable},
-        systemd,
-    },
-    client::resolver::{HttpResolver, Options, Report, Resolver, Secret, Settler},
-    id::{Operation, Tenant},
-    json::Json,
-    limits,
-    tls::Trust,
+use crate::cli::{
+    args::{Connection, duration_ms, local_actor, read_input},
+    client::{StopSignals, builder, failure, millis},
+    failure::Failure,
+    logging,
+    logging::{Format, LogFlags},
+    node, show,
+    show::printable,
+    systemd,
 };
 
 const CONCURRENCY_MAX: i64 = 1024;

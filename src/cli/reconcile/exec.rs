@@ -4,14 +4,13 @@ use std::{path::Path, process::Stdio};
 
 use futures_util::future::BoxFuture;
 use rustix::process::{Pid, Signal, kill_process_group};
+use semel_client::{
+    Finding, Unresolved,
+    resolver::{ANSWER_BYTES_MAX, Resolver, decode_answer, encode_question},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     process::{Child, Command},
-};
-
-use crate::client::{
-    Finding, Unresolved,
-    resolver::{ANSWER_BYTES_MAX, Resolver, decode_answer, encode_question},
 };
 
 pub(super) struct ExecResolver {

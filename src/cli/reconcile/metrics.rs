@@ -16,16 +16,17 @@ use prometheus_client::metrics::{
     gauge::Gauge,
     histogram::{Histogram, exponential_buckets},
 };
-use tokio::sync::watch;
-
-use crate::{
-    cli::failure::Failure,
-    client::resolver::{Report, Settled},
-    http::serve::{Bounds, Strangers, serve},
-    limits,
-    metrics::{self, gauge_value},
+use semel_api::http::serve::{Bounds, Strangers, serve};
+use semel_client::resolver::{Report, Settled};
+use semel_core::limits;
+use semel_runtime::{
+    metrics,
+    metrics::gauge_value,
     net::{Net, TcpNet},
 };
+use tokio::sync::watch;
+
+use crate::cli::failure::Failure;
 
 /// The result of an attempt in which a call to Semel failed.
 const ERROR: &str = "error";

@@ -6,6 +6,12 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use semel_client::{
+    Finding, Unresolved,
+    receipts::Receipts,
+    resolver::{Resolver, with_causes},
+};
+use semel_runtime::tls::Trust;
 use tokio::task::AbortHandle;
 use tokio_postgres::{
     Client, Config, NoTls,
@@ -13,15 +19,7 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::{
-    cli::{call::secret, client::failure, failure::Failure},
-    client::{
-        Finding, Unresolved,
-        receipts::Receipts,
-        resolver::{Resolver, with_causes},
-    },
-    tls::Trust,
-};
+use crate::cli::{call::secret, client::failure, failure::Failure};
 
 pub(super) struct PostgresResolver {
     config: Config,

@@ -11,6 +11,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use semel_client::{Claim, Outcome};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     process::{Child, Command},
@@ -19,10 +20,7 @@ use tokio::{
 };
 
 use super::{note, output};
-use crate::{
-    cli::client::StopSignals,
-    client::{Claim, Outcome},
-};
+use crate::cli::client::StopSignals;
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the command may run without a lease before it gets SIGTERM, and before it gets SIGKILL.

@@ -8,6 +8,9 @@ use std::{
     time::Duration,
 };
 
+use semel_client::Outcome;
+use semel_core::limits;
+use semel_proto::v1;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     process::{ChildStderr, ChildStdout},
@@ -17,7 +20,6 @@ use tokio::{
 };
 
 use super::note;
-use crate::{client::Outcome, limits, proto::v1};
 
 const STDERR_BYTES_HEADER: &str = "semel-stderr-bytes";
 const TRUNCATED_HEADER: &str = "semel-truncated";

@@ -7,11 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{super::call::Node as Door, *};
-use crate::{
+use semel_node::{
+    Node,
     config::{Config, Exposure, Forming, Overrides, Purpose, Source},
-    node::Node,
 };
+
+use super::{super::call::Node as Door, *};
 
 struct Running {
     node: Node,
@@ -253,7 +254,7 @@ fn a_backup_that_broke_off_goes_on_or_begins_anew() {
     assert_eq!(run(&format!("{line} --resume --keyring {}", out.join("ring").display())), 2, "inside the backup");
     assert_eq!(run(&format!("{line} --resume --keyring {}", ring.display())), 0);
     assert_eq!(fs::read(out.join("part-000000")).unwrap(), bytes, "it is the same backup");
-    let ring = crate::backup::ring::Ring::decode(&fs::read(ring).unwrap()).unwrap();
+    let ring = semel_storage::backup::ring::Ring::decode(&fs::read(ring).unwrap()).unwrap();
     assert_eq!((ring.lineage_id.to_string().as_str(), ring.entries.len()), (text(&held, "lineage_id"), 0));
     // Of a command that was killed before the node had written all, the name is here and nothing else.
     let begun = admin.post("/v1/admin/backup", &Json::parse(b"{}").unwrap(), 0).unwrap().json;

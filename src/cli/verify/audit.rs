@@ -4,26 +4,24 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, anyhow};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use semel_core::text_position::line_and_column;
-use sha2::{Digest, Sha256};
-
-use crate::{
-    backup::ring::Ring,
-    cli::failure::Failure,
+use semel_api::service::sealed_as;
+use semel_core::{
     id::{Tenant, hex},
     json::Json,
-    records::{
-        codec::{self, Blob},
-        command::Wrapped,
-        state::AuditRow,
-    },
+    records::{codec, codec::Blob, command::Wrapped, state::AuditRow},
+    text_position::line_and_column,
+};
+use semel_storage::{
+    backup::ring::Ring,
     seal::{
         Cipher,
         cipher::{Holder, Kind},
         key_file::{KeyFile, KeySource},
     },
-    service::sealed_as,
 };
+use sha2::{Digest, Sha256};
+
+use crate::cli::failure::Failure;
 
 /// What a whole file proves.
 #[derive(Debug, PartialEq, Eq)]
@@ -178,7 +176,7 @@ fn row(json: &Json, last: Option<&Row>, cipher: Option<&Cipher>) -> Result<Row, 
     if word("hash") != Some(hash.as_str()) {
         return Err("the hash does not match the stored bytes".to_owned());
     }
-    let (record, at) = (stored.record.map(|record| record.to_string()), crate::http::moment_text(stored.at));
+    let (record, at) = (stored.record.map(|record| record.to_string()), semel_api::http::moment_text(stored.at));
     let plain = [
         ("position", Some(stored.position.0.to_string())),
         ("at", Some(at.clone())),
@@ -237,13 +235,14 @@ fn detail(json: &Json) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::{
-        http::audit_line,
+    use semel_api::http::audit_line;
+    use semel_core::{
         id::{LineageId, Position, Time},
         records::{command::Sealed, sealing::RingState, state::AuditKind},
-        seal::{Field, Subject, key::Key, key_file::generate},
     };
+    use semel_storage::seal::{Field, Subject, key::Key, key_file::generate};
+
+    use super::*;
 
     /// An exported chain of so many rows.
     fn exported(rows: u64) -> Vec<String> {
@@ -266,7 +265,7 @@ mod tests {
         let head = format!(
             r#"{{"head":{{"tenant":"acme","seq":"{rows}","hash":"{}","at":"{}"}}}}"#,
             hex(&previous),
-            crate::http::moment_text(Time(1_700_000_000_000 + rows))
+            semel_api::http::moment_text(Time(1_700_000_000_000 + rows))
         );
         lines.push(head);
         lines
@@ -332,7 +331,7 @@ mod tests {
         let holder = Holder { lineage_id, tenant: Some(&tenant) };
         let (root, data) = (Key::draw(), Key::draw());
         let wrapped = holder.wrap(Kind::Root, &root, keys.key(1).expect("key 1"), 1);
-        let entry = crate::backup::ring::RingEntry {
+        let entry = semel_storage::backup::ring::RingEntry {
             tenant: Some(tenant.clone()),
             state: RingState::Open,
             at_ms: 1,

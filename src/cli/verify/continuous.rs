@@ -3,15 +3,11 @@
 use std::path::Path;
 
 use anyhow::anyhow;
+use semel_archive::{Catalog, Scratch, replay, verify};
+use semel_core::{id::Time, json::Json, records::state::State};
+use semel_storage::backup::manifest::time_text;
 
-use crate::{
-    archive::{Catalog, Scratch, replay, verify},
-    backup::manifest::time_text,
-    cli::{backup::source::SourceArgs, failure::Failure},
-    id::Time,
-    json::Json,
-    records::state::State,
-};
+use crate::cli::{backup::source::SourceArgs, failure::Failure};
 
 pub(super) fn verify(catalog: &Catalog, source: &SourceArgs, keyring: Option<&Path>) -> Result<(), Failure> {
     let mut report = verify::check(catalog);

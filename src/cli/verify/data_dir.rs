@@ -6,17 +6,18 @@ use std::{
 };
 
 use anyhow::Context;
-
-use crate::{
-    cli::failure::Failure,
+use semel_core::json::Json;
+use semel_storage::{
     disk::{Disk, DiskError, OsDisk},
-    json::Json,
     store::snapshot::{
         SnapshotError, SnapshotOwner,
         scrub::{VerifiedFile, in_full, verify_files},
     },
-    wal::{self, Damage, Verified, WalError},
+    wal,
+    wal::{Damage, Verified, WalError},
 };
+
+use crate::cli::failure::Failure;
 
 /// Reads the directory of a stopped node, prints what is there, and fails with everything that is not as it was written.
 pub(super) fn verify(path: &Path, as_json: bool) -> Result<(), Failure> {

@@ -1,11 +1,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use super::*;
-use crate::{
+use semel_core::id::{ClusterId, DiskId, LineageId};
+use semel_storage::{
     disk::fault::FaultDisk,
-    id::{ClusterId, DiskId, LineageId},
     store::{
         engine::{Batch, Engine},
         memory::MemoryEngine,
@@ -16,6 +14,8 @@ use crate::{
     },
     wal::{Identity, Options, Purged, Wal, WalEntry},
 };
+
+use super::*;
 
 const DIR: &str = "/node";
 

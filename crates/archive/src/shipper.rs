@@ -1,0 +1,188 @@
+//! Log shipping: the leader uploads its committed entries about once a second.
+
+use std::{
+    sync::{Arc, mpsc},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
+use semel_core::id::ClusterId;
+
+use super::{
+    Store,
+    catalog::{self, HEAD, LOG, LogName},
+    continuous::{POLL, Session, SessionState, Shared, check_not_full_backup},
+    segment::{ArchivedEntry, EntryId, SEGMENT_BYTES, Segment},
+};
+
+/// Time between uploads, and between attempts after an error.
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Entries without commands only advance time, so up to this many wait for the next upload.
+const IDLE_ENTRIES_MAX: usize = 300;
+/// Shortest time between updates of the `head` object.
+const HEAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Shortest time between log messages about a lasting failure.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// Time allowed for confirming that this node has every committed entry.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Records that two histories exist. A node whose log is purged can no longer find that out by comparing.
+const DIVERGED_MARKER: &str = "diverged";
+const DIVERGED: &str = "the backup has log entries that this cluster does not have, so its disks were rolled back or \
+     copied; nothing is uploaded. Restore from the backup, or give this cluster another \
+     `backup.url` and `backup.keyring_url`";
+
+pub(super) struct Shipper {
+    shared: Arc<Shared>,
+    cursor: Option<Cursor>,
+    reported: Option<Instant>,
+}
+
+impl Shipper {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, cursor: None, reported: None }
+    }
+
+    pub(super) fn run(mut self, stop: &mpsc::Receiver<()>) {
+        let mut pause = POLL;
+        loop {
+            let is_last = stop.recv_timeout(pause) != Err(mpsc::RecvTimeoutError::Timeout);
+            let began = Instant::now();
+            let result = self.step(is_last);
+            if self.shared.is_cancelled() {
+                return;
+            }
+            let is_active = self.cursor.is_some() || result.is_err();
+            pause = if is_active { UPLOAD_INTERVAL.saturating_sub(began.elapsed()) } else { POLL };
+            if let Err(error) = result {
+                self.shared.metrics.backup_failures.inc();
+                if self.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+                    self.reported = Some(Instant::now());
+                    tracing::error!("continuous backup: could not upload the log: {error:#}");
+                }
+            } else if is_active && self.reported.take().is_some() {
+                tracing::info!("continuous backup: log uploads work again");
+            }
+            if self.cursor.is_none() {
+                self.shared.progress.lock().session = None;
+            }
+            if is_last {
+                return;
+            }
+        }
+    }
+
+    /// One round. A node that has lost the leadership uploads once more, since there may be no next leader.
+    fn step(&mut self, is_last: bool) -> Result<()> {
+        let began = Instant::now();
+        let leads = self.shared.consensus.leads();
+        let cluster_id = self.shared.consensus.applied_cluster_id();
+        let mut cursor = match (self.cursor.take(), cluster_id) {
+            (Some(cursor), _) => cursor,
+            (None, Some(cluster_id)) if leads => self.resume(cluster_id)?,
+            (None, _) => return Ok(()),
+        };
+        if cursor.ship(&self.shared, is_last || !leads)? && leads {
+            if cursor.session.state.lock().is_restorable {
+                self.shared.progress.lock().complete_at = began;
+            }
+            self.cursor = Some(cursor);
+        }
+        Ok(())
+    }
+
+    /// Finds where the backup ends, and checks that this node's log continues it.
+    fn resume(&self, cluster_id: ClusterId) -> Result<Cursor> {
+        let shared = &self.shared;
+        let root = shared.open(&shared.config.url)?;
+        let keyring = shared.config.keyring_url.as_ref().map(|url| shared.open(url)).transpose()?;
+        check_not_full_backup(&root)?;
+        let store = root.child(cluster_id);
+        let head = catalog::head(&store)?;
+        let end = catalog::log_names(&store, head)?.last().map(|name| name.last).max(head);
+        // After the listing: whatever another leader had uploaded by then is now applied here.
+        store.wait(BARRIER_TIMEOUT, shared.consensus.read_barrier())??;
+        let mut start = None;
+        if let Some(end) = end {
+            let is_ahead = end.index > shared.consensus.records().mark().index;
+            start = if is_ahead { None } else { shared.entry_id(end.index)? };
+            if start != Some(end) {
+                let is_marked = store.children()?.iter().any(|name| name == DIVERGED_MARKER);
+                ensure!(!is_marked, DIVERGED);
+                if is_ahead || start.is_some() {
+                    store.put_marker(DIVERGED_MARKER)?;
+                    bail!(DIVERGED);
+                }
+            }
+        }
+        store.create_directory()?;
+        let start = match start {
+            Some(start) => start,
+            None => self.skip(&store, end)?,
+        };
+        let state = Mutex::new(SessionState { shipped: start.index, is_restorable: false });
+        let session = Arc::new(Session { root, keyring, cluster_id, state, ring: Mutex::default() });
+        let mut cursor =
+            Cursor { session, store, pending: Segment::after(start), head: start, head_at: Instant::now() };
+        cursor.write_head()?;
+        shared.progress.lock().session = Some(Arc::clone(&cursor.session));
+        Ok(cursor)
+    }
+
+    /// Starts at the newest entry, and records the gap after `end`. The snapshot thread then finds a snapshot missing.
+    fn skip(&self, store: &Store, end: Option<EntryId>) -> Result<EntryId> {
+        let newest = self.shared.consensus.committed_end().saturating_sub(1);
+        let last = self.shared.entry_id(newest)?.context("this node's log is empty")?;
+        if let Some(end) = end {
+            let gap = LogName { first: end.index + 1, last, is_gap: true };
+            store.child(LOG).put(&gap.to_string(), b"purged before upload\n".to_vec())?;
+            tracing::warn!(
+                first = gap.first,
+                last = last.index,
+                "continuous backup: log entries were purged before they were uploaded; a new snapshot replaces them"
+            );
+        }
+        Ok(last)
+    }
+}
+
+/// The position of a session in the log.
+struct Cursor {
+    session: Arc<Session>,
+    store: Store,
+    /// Entries that were read and not yet uploaded.
+    pending: Segment,
+    head: EntryId,
+    head_at: Instant,
+}
+
+impl Cursor {
+    /// Uploads the commands that are committed now. Returns false if some were purged first.
+    fn ship(&mut self, shared: &Shared, is_last: bool) -> Result<bool> {
+        let end = shared.consensus.committed_end();
+        shared.export_ring(&self.session)?;
+        while self.pending.next_index() < end {
+            let entries = shared.consensus.read_committed(self.pending.next_index()..end, SEGMENT_BYTES)?;
+            let Some(entries) = entries.filter(|entries| !entries.is_empty()) else { return Ok(false) };
+            let has_commands = entries.iter().flat_map(|read| &read.entry).any(|entry| !entry.commands.is_empty());
+            self.pending.entries.extend(entries.into_iter().map(ArchivedEntry::redacted));
+            if has_commands || self.pending.entries.len() >= IDLE_ENTRIES_MAX {
+                let (name, bytes) = (LogName::of(&self.pending), self.pending.encode()?);
+                let length = bytes.len() as u64;
+                self.store.child(LOG).put(&name.to_string(), bytes)?;
+                shared.metrics.backup_uploaded_bytes.inc_by(length);
+                self.pending = Segment::after(name.last);
+                self.session.state.lock().shipped = name.last.index;
+            }
+        }
+        if self.head != self.pending.previous && (is_last || self.head_at.elapsed() >= HEAD_INTERVAL) {
+            self.write_head()?;
+        }
+        Ok(true)
+    }
+
+    fn write_head(&mut self) -> Result<()> {
+        (self.head, self.head_at) = (self.pending.previous, Instant::now());
+        self.store.put(HEAD, format!("{}\n", self.head).into_bytes())
+    }
+}

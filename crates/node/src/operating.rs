@@ -1,0 +1,175 @@
+//! What operators ask of a node, as it does it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use semel_api::{
+    auth::{Caller, TokenText},
+    http::operations::{MemberAddresses, Operated, Operation, founders},
+};
+use semel_core::{
+    id::NodeId,
+    json::{Fields, Json, Number},
+    limits,
+    records::command::{Command, DoubtEnded},
+    refusal::{Code, Refusal},
+};
+use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding};
+use semel_storage::seal::{Field, Subject};
+
+use super::{Founding, form, keys::Keys};
+use crate::config::{BackupConfig, MemberAt};
+
+/// A node, operated.
+#[derive(Clone)]
+pub(super) struct Operating {
+    consensus: Consensus,
+    node_id: NodeId,
+    cluster_name: String,
+    keys: Keys,
+    backup: Option<BackupConfig>,
+}
+
+impl From<MemberAt> for Addresses {
+    fn from(MemberAt { peer, client }: MemberAt) -> Self {
+        Self { peer, client }
+    }
+}
+
+impl Operated for Operating {
+    async fn operate(&self, caller: Caller, operation: Operation) -> Result<Json, Refusal> {
+        // In a task of its own: a change goes through its steps, whether or not somebody still waits for it.
+        let this = self.clone();
+        let done = tokio::spawn(async move { this.done(&caller, operation).await }).await;
+        done.unwrap_or_else(|_| Err(Refusal::new(Code::Internal, "the change failed; see the node's log")))
+    }
+}
+
+impl Operating {
+    pub(crate) fn new(
+        consensus: Consensus,
+        node_id: NodeId,
+        cluster_name: String,
+        keys: Keys,
+        backup: Option<BackupConfig>,
+    ) -> Self {
+        Self { consensus, node_id, cluster_name, keys, backup }
+    }
+
+    async fn done(&self, caller: &Caller, operation: Operation) -> Result<Json, Refusal> {
+        let (consensus, at_most) = (&self.consensus, Duration::from_millis(limits::MEMBER_CHANGE_MS));
+        let by = caller.actor(None);
+        match operation {
+            Operation::Init { nodes, first_token } => self.init(nodes, first_token, false, false).await,
+            Operation::InitWith { nodes, first_token, wait, ignore_backup } => {
+                self.init(nodes, first_token, wait, ignore_backup).await
+            }
+            Operation::SetAddress(nodes) => {
+                let ids = Json::Array(nodes.keys().copied().map(number).collect());
+                let nodes = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
+                consensus.set_addresses(nodes, by, at_most).await.map(|()| Json::object([("updated", ids)]))
+            }
+            Operation::Add(node, at) => {
+                consensus.add(node, at.into(), by, at_most).await?;
+                // Of one that was added and promoted before, this is a repeat.
+                let members = consensus.status().members;
+                let votes = members.iter().any(|own| own.node_id == node && own.standing == MemberStanding::Voter);
+                Ok(is_now(node, if votes { "voter" } else { "learner" }))
+            }
+            Operation::Promote(node) => consensus.promote(node, by, at_most).await.map(|()| is_now(node, "voter")),
+            Operation::Remove { node, force } => {
+                consensus.remove(node, force, by, at_most).await.map(|()| is_now(node, "removed"))
+            }
+            Operation::Replace { node, at, force } => {
+                let replaced = consensus.replace(node, at.map(Addresses::from), force, by, at_most).await;
+                replaced.map(|()| is_now(node, "voter"))
+            }
+            Operation::Transfer(node) => consensus.transfer(node, by, at_most).await.map(|()| is_now(node, "leader")),
+            Operation::EndDoubt => self.end_doubt(caller).await,
+            Operation::Snapshot(node) => self.snapshot(node).await,
+            Operation::KeysStatus => self.keys.status().await,
+            Operation::RotateKeys(to) => self.keys.rotate(caller, to).await,
+            Operation::RotateDataKeys(tenant) => self.keys.rotate_data(caller, tenant).await,
+            Operation::EnableKeys => self.keys.enable(caller).await,
+            Operation::Shred(asked) => self.keys.shred(caller, asked).await,
+            Operation::TenantStatus(tenant) => self.keys.tenant_status(tenant).await,
+        }
+    }
+
+    async fn init(
+        &self,
+        nodes: BTreeMap<NodeId, MemberAddresses>,
+        first_token: Option<TokenText>,
+        wait: bool,
+        ignore_backup: bool,
+    ) -> Result<Json, Refusal> {
+        if !nodes.contains_key(&self.node_id) {
+            return Err(Refusal::invalid(format!("nodes must include this node (id {})", self.node_id)));
+        }
+        let members = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
+        if wait && let Some(cluster_id) = self.consensus.existing_cluster(&members).await? {
+            return Ok(initialized(Forming { cluster_id, created: false }));
+        }
+        if let Some(backup) = &self.backup
+            && !ignore_backup
+            && !self.consensus.has_log()
+        {
+            #[cfg(feature = "archive")]
+            semel_archive::check_unused(backup.0.clone()).await?;
+            #[cfg(not(feature = "archive"))]
+            match *backup {}
+        }
+        let founding = Founding { cluster_name: self.cluster_name.clone(), first_token };
+        match form(&self.consensus, members, &founding).await {
+            Ok(formed) => Ok(initialized(formed)),
+            // A peer is not up yet, or another init is under way.
+            Err(
+                error @ (FormError::Unreachable { .. }
+                | FormError::Unwilling { .. }
+                | FormError::Membership { .. }
+                | FormError::WaitingForReplace),
+            ) if wait => Err(Refusal::new(Code::Unavailable, error.to_string())),
+            Err(FormError::Refused(refusal)) => Err(refusal),
+            Err(error @ (FormError::Start(_) | FormError::Membership { .. })) => {
+                tracing::error!(error = &error as &dyn std::error::Error, "the cluster can't be formed");
+                Err(Refusal::new(Code::Internal, "the cluster can't be formed; see the node's log"))
+            }
+            // Also where a named node can't be reached: nothing was written, and asking again by oneself helps nobody.
+            Err(error) => Err(Refusal::new(Code::WrongState, error.to_string())),
+        }
+    }
+
+    async fn end_doubt(&self, caller: &Caller) -> Result<Json, Refusal> {
+        let cipher = self.consensus.keys().cipher(&*self.consensus.records().read(), None)?;
+        let actor = cipher.seal(Field::AuditActor, Subject::Audit, caller.actor(None).as_bytes().to_vec());
+        let applied = self.consensus.propose(Arc::new(Command::DoubtEnded(DoubtEnded { actor }))).await?;
+        applied.answer?;
+        Ok(Json::object([("index", applied.index.to_string().as_str().into())]))
+    }
+
+    async fn snapshot(&self, node: Option<NodeId>) -> Result<Json, Refusal> {
+        if let Some(node) = node.filter(|node| *node != self.node_id) {
+            let detail = format!("this is node {}; send the request to the admin port of node {node}", self.node_id);
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
+        let index = self.consensus.snapshot_now().await?;
+        Ok(Json::object([("id", number(self.node_id)), ("snapshot", index.to_string().as_str().into())]))
+    }
+}
+
+/// The nodes that a request names, as consensus takes them.
+pub(super) fn nodes_of(fields: &mut Fields) -> Result<BTreeMap<NodeId, Addresses>, Refusal> {
+    Ok(founders(fields)?.into_iter().map(|(node, at)| (node, at.into())).collect())
+}
+
+fn initialized(Forming { cluster_id, created }: Forming) -> Json {
+    Json::object([("cluster_id", cluster_id.to_string().as_str().into()), ("created", Json::Bool(created))])
+}
+
+fn number(value: u64) -> Json {
+    Json::Number(Number::parse(&value.to_string()).expect("an integer is a JSON number"))
+}
+
+/// What a member is now.
+fn is_now(node: NodeId, role: &'static str) -> Json {
+    Json::object([("id", number(node)), ("role", role.into())])
+}
