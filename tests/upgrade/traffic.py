@@ -9,10 +9,9 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import semel
-from mixed_cluster import request, until
+from kit import request, start_mock, start_proxy, until
 
 TENANTS = ("acme", "globex", "initech")
 CALLERS = (*TENANTS, "proxy")
@@ -23,38 +22,19 @@ class Traffic:
     def __init__(self, cluster):
         self.tokens = {tenant: cluster.token(tenant) for tenant in (*TENANTS, "default")}
         cluster.wait_for_replication()
-        endpoints = [f"http://{address}" for address in cluster.client.values()]
+        endpoints = [node.url for node in cluster.nodes.values()]
         self.clients = {
-            tenant: cluster.enter_context(semel.Client(endpoints, token=self.tokens[tenant])) for tenant in TENANTS
+            tenant: cluster.box.enter_context(semel.Client(endpoints, token=self.tokens[tenant])) for tenant in TENANTS
         }
         # Every caller uses the same keys, so an answer for the wrong tenant shows.
         self.finished = dict.fromkeys(CALLERS, 0)
         self.effects = {}
         self.stopping = threading.Event()
         self.workers = []
-        self.proxy = cluster.address()
-        flags = [f"--listen={self.proxy}", f"--endpoint={','.join(endpoints)}", f"--upstream={self.upstream(cluster)}"]
-        cluster.spawn("proxy", "old", "proxy", "--token=@default", *flags)
-        until("the proxy", lambda: request(self.proxy, "/"))
-
-    def upstream(self, cleanup):
-        effect = self.effect
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self):
-                body = effect("proxy", int(self.rfile.read(int(self.headers["content-length"])))).encode()
-                self.send_response(201)
-                self.send_header("content-length", len(body))
-                self.end_headers()
-                self.wfile.write(body)
-
-            def log_message(self, *_):
-                pass
-
-        server = cleanup.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
-        threading.Thread(target=server.serve_forever).start()
-        cleanup.callback(server.shutdown)
-        return f"http://127.0.0.1:{server.server_port}"
+        upstream, _ = start_mock(cluster.box, lambda path: (201, self.effect("proxy", int(path.partition("?")[2]))))
+        self.proxy = start_proxy(
+            cluster.box, ",".join(endpoints), f"http://{upstream}", "", "--token=@default.token", binary=cluster.old
+        )
 
     def effect(self, caller, number):
         receipt = uuid.uuid4().hex * (1 + number % 100)
@@ -66,9 +46,8 @@ class Traffic:
     def call(self, caller, number):
         key = f"order-{number}"
         if caller == "proxy":
-            status, body = request(self.proxy, "/orders", number, **{"idempotency-key": key})
-            assert status == 201, body
-            receipt = body.decode()
+            status, receipt, _ = request(f"{self.proxy}/orders?{number}", number, headers={"idempotency-key": key})
+            assert status == 201, receipt
         else:
             receipt = self.clients[caller].run("pay", key, lambda _: self.effect(caller, number), request=number).value
         assert self.effects[caller, number] == [receipt]
@@ -91,8 +70,8 @@ class Traffic:
 
     def raise_errors(self):
         for worker in self.workers:
-            if worker.done():
-                worker.result()
+            if worker.done() and (error := worker.exception()):
+                raise AssertionError("a client saw an error") from error
 
     def advance(self, keys=3):
         """Waits until every caller has finished this many more keys."""
@@ -102,7 +81,7 @@ class Traffic:
             self.raise_errors()
             return all(self.finished[caller] >= goal for caller, goal in goals.items())
 
-        until("the load to advance", reached)
+        until(reached, "the load to advance")
 
     def replay_finished(self, every=1):
         for caller, count in self.finished.items():
