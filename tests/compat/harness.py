@@ -11,9 +11,7 @@ import os
 import pathlib
 import re
 import shutil
-import signal
 import socket
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -21,8 +19,11 @@ import threading
 import time
 
 HERE = pathlib.Path(__file__).resolve().parent
-READY_S = 120
+sys.path.insert(0, str(HERE.parent))
+from kit import SEMEL, Sandbox, until  # noqa: E402
+
 DAY_S = 24 * 3600
+WINDOW_S = 20 * 366 * DAY_S  # the longest that a policy allows
 EDGE_S = 900  # so near to the end of a lease or a token, either answer may come: not judged
 OTHER_REQUEST = {"another": "request"}
 
@@ -73,36 +74,8 @@ def left_s(text):
 # ---- processes
 
 
-def binary():
-    if not os.environ.get("SEMEL_BIN"):
-        sys.exit("SEMEL_BIN must name the binary")
-    return str(pathlib.Path(os.environ["SEMEL_BIN"]).resolve())
-
-
-def environment():
-    return {name: value for name, value in os.environ.items() if not name.startswith("SEMEL_")}
-
-
-def cli(*argv, cwd=None):
-    got = subprocess.run(
-        [binary(), *map(str, argv)],
-        cwd=cwd,
-        env=environment(),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=180,
-    )
-    need(got.returncode == 0, f"semel {' '.join(map(str, argv[:3]))} ended with {got.returncode}: {got.stderr[-400:]}")
-    return got.stdout
-
-
-def free_ports(n):
-    with contextlib.ExitStack() as stack:
-        held = [stack.enter_context(socket.socket()) for _ in range(n)]
-        for one in held:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in held]
+def cli(*argv, cwd=HERE):
+    return Sandbox(cwd).run(*argv).stdout
 
 
 def is_free(port):
@@ -125,20 +98,22 @@ def request(port, method, path, body=None, headers=None, read=True):
 def post(port, path, value, token=None):
     """A call's JSON answer. What is refused for now and without effect (an election) is sent again."""
     headers = {"content-type": "application/json", **({"authorization": f"Bearer {token}"} if token else {})}
-    for _ in range(40):
+
+    def answered():
         answer = json.loads(request(port, "POST", path, json.dumps(value).encode(), headers)[2])
-        if not (answer.get("code") in ("unavailable", "rate_limited") and answer.get("effect") == "none"):
-            break
-        time.sleep(0.25)
-    return answer
+        refused = answer.get("code") in ("unavailable", "rate_limited") and answer.get("effect") == "none"
+        return None if refused else [answer]
+
+    return until(answered, path)[0]
 
 
 class Running:
     """`semel dev` or `semel proxy --dev` over root/data, in a process group of its own that ends with the block."""
 
-    def __init__(self, root, flags, base_port=None, upstream=None):
+    def __init__(self, root, flags, base_port=None, upstream=None, command="dev"):
         self.root, self.tokens, self.turn = pathlib.Path(root), {}, 0
-        api, peer, admin, self.proxy, self.proxy_metrics = free_ports(5)
+        self.box = Sandbox(self.root)
+        api, peer, admin, self.proxy, self.proxy_metrics = (self.box.port() for _ in range(5))
         self.apis, self.admins = [api], [admin]
         at = "127.0.0.1:{}".format
         if upstream:
@@ -160,53 +135,27 @@ class Running:
             self.apis, self.admins = [base_port + 10 * i for i in range(3)], [base_port + 10 * i + 2 for i in range(3)]
             self.argv = ["dev", "--nodes", "3", "--listen", at(base_port)]
         else:
-            self.argv = ["dev", "--listen", at(api), "--peer-listen", at(peer), "--admin-listen", at(admin)]
+            self.argv = [command, "--listen", at(api), "--peer-listen", at(peer), "--admin-listen", at(admin)]
         self.argv += ["--data-dir", "data", *flags]
 
     def __enter__(self):
-        end = time.monotonic() + READY_S
-        while len(self.apis) > 1 and not all(is_free(port + i) for port in self.apis for i in range(3)):
-            need(
-                time.monotonic() < end,
-                f"ports {self.apis[0]} to {self.admins[-1]} are in use; this cluster's data names them",
-            )
-            time.sleep(0.5)
-        with open(self.root / "log", "ab") as log:
-            self.process = subprocess.Popen(
-                [binary(), *self.argv],
-                cwd=self.root,
-                env=environment(),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
+        if len(self.apis) > 1:
+            ports = [port + i for port in self.apis for i in range(3)]
+            until(lambda: all(map(is_free, ports)), f"the ports {ports}, which this cluster's data names")
+        pages = [(port, "/readyz") for port in self.admins]
+        pages += [(self.proxy_metrics, "/metrics")] if self.argv[0] == "proxy" else []
+        self.process = self.box.spawn("semel", SEMEL, *self.argv, start_new_session=True)
         try:
-            waited = [(port, "/readyz") for port in self.admins] + (
-                [(self.proxy_metrics, "/metrics")] if self.argv[0] == "proxy" else []
-            )
-            end = time.monotonic() + READY_S
-            while waited:
-                need(
-                    self.process.poll() is None and time.monotonic() < end,
-                    f"not ready (status {self.process.poll()}): "
-                    f"{(self.root / 'log').read_text('utf-8', 'replace')[-600:]}",
-                )
-                with contextlib.suppress(OSError, http.client.HTTPException):
-                    if request(waited[0][0], "GET", waited[0][1])[0] == 200:
-                        waited.pop(0)
-                        continue
-                time.sleep(0.05)
+            self.process.until(lambda: all(request(port, "GET", path)[0] == 200 for port, path in pages), "readiness")
         except BaseException:
-            self.__exit__()
+            self.box.close()
             raise
         return self
 
     def __exit__(self, *_):
-        if self.process.returncode is None:
-            os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.wait()
-            time.sleep(0.3 if len(self.apis) > 1 else 0)
+        self.box.close()
+        if len(self.apis) > 1:
+            until(lambda: all(map(is_free, self.apis)), "the nodes to exit")
 
     def call(self, verb, body, token=None):
         """Nodes take turns. The token is the tenant's, unless one is given."""
@@ -216,6 +165,7 @@ class Running:
 
     def operate(self, *argv, node=0):
         token = ["--token", "@data/admin.token"] if (self.root / "data/admin.token").exists() else []
+        token = ["--token", self.tokens["admin"]] if "admin" in self.tokens else token
         return cli(*argv, "--admin-endpoint", f"http://127.0.0.1:{self.admins[node]}", *token, cwd=self.root)
 
     def audit(self, tenant):
@@ -223,13 +173,16 @@ class Running:
         return cli("audit", "export", "--tenant", tenant, "--endpoint", f"http://127.0.0.1:{self.apis[0]}", *token)
 
     def indeterminate(self, tenant):
-        keys, page = [], {}
+        return sorted(one["record"]["key"] for one in self.records(tenant, "indeterminate"))
+
+    def records(self, tenant, state):
+        page = {}
         while True:
-            answer = self.call("list", {"tenant": tenant, "state": "indeterminate", **page})
+            answer = self.call("list", {"tenant": tenant, "state": state, **page})
             need("records" in answer, f"list: {answer}")
-            keys += [one["record"]["key"] for one in answer["records"]]
+            yield from answer["records"]
             if not answer.get("cursor"):
-                return sorted(keys)
+                return
             page = {"cursor": answer["cursor"]}
 
 
@@ -252,6 +205,7 @@ def service(answer=lambda handler, body: (201, {}, b"the service was called")):
 
     class Handler(http.server.BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
 
         def do_POST(self):
             body = self.rfile.read(int(self.headers.get("content-length", 0)))

@@ -8,13 +8,7 @@ import time
 
 import pytest
 from harness import HERE, Running, b64, is_free, post, scratch
-
-
-def eventually(holds, what):
-    deadline = time.monotonic() + 120
-    while not holds():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.2)
+from kit import until
 
 
 def files(folder):
@@ -41,7 +35,7 @@ def complete(node, key, body, **options):
 
 def wait_for_cleanup(dirs, since):
     paths = [data / "cleanup-time" for data in dirs]
-    eventually(lambda: all(p.exists() and int(p.read_text() or 0) >= since * 1000 for p in paths), "no cleanup")
+    until(lambda: all(p.exists() and int(p.read_text() or 0) >= since * 1000 for p in paths), "the cleanup")
 
 
 def free_base_port():
@@ -75,8 +69,8 @@ def test_expired_outcomes_leave_idle_nodes_within_two_cleanups(tmp_path, store, 
             claim(cluster, "kept")
             post(admin, "/v1/admin/snapshot", {})
         for part in ("wal", "snapshots", "store"):
-            eventually(lambda p=part: all(any(contains(d / p, body) for d in dirs) for body in expired), part)
-        eventually(lambda: claim(cluster, "expired-1")["answer"] == "expired", "the replay window did not end")
+            until(lambda p=part: all(any(contains(d / p, body) for d in dirs) for body in expired), part)
+        until(lambda: claim(cluster, "expired-1")["answer"] == "expired", "the end of the replay window")
     for day in (1, 2):
         began = time.time()
         for data in dirs:
@@ -84,7 +78,7 @@ def test_expired_outcomes_leave_idle_nodes_within_two_cleanups(tmp_path, store, 
         with cluster:
             wait_for_cleanup(dirs, began)
             if day == 2:
-                eventually(lambda: not any(contains(tmp_path, body) for body in expired), "an outcome is left")
+                until(lambda: not any(contains(tmp_path, body) for body in expired), "the outcomes to go")
     # Either snapshot rebuilds a node.
     for n, data in enumerate(dirs):
         older, newer = sorted((data / "snapshots").iterdir())
@@ -101,6 +95,6 @@ def test_a_directory_of_0_1_0_is_rewritten_after_its_migration():
         with Running(root, []):
             wait_for_cleanup([data], began)
             assert [content[8] for content in files(data / "snapshots")] == [2, 2], "format versions"
-            eventually(lambda: not list(data.glob("store/*/run-0")), "the old store is left")
-            eventually(lambda: sum(map(len, files(data))) < 5 << 20, "the old log is left")
-        assert "rebuil" not in (root / "log").read_text()
+            until(lambda: not list(data.glob("store/*/run-0")), "the old store to go")
+            until(lambda: sum(map(len, files(data))) < 5 << 20, "the old log to go")
+        assert "rebuil" not in (root / "semel.log").read_text()

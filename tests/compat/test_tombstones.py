@@ -13,7 +13,8 @@ import time
 import uuid
 
 import pytest
-from harness import HERE, OTHER_REQUEST, READY_S, Running, b64, cli, digested, request, scratch
+from harness import HERE, OTHER_REQUEST, Running, b64, cli, digested, request, scratch
+from kit import until
 
 BODY_BYTES = 300
 BATCH = 50
@@ -23,13 +24,6 @@ SNAPSHOT_BYTES_MAX = 205
 def gauge(node, name):
     text = request(node.admins[0], "GET", "/metrics")[2].decode()
     return float(re.search(rf"^semel_{name} (\S+)", text, re.M)[1])
-
-
-def wait_for(condition):
-    end = time.monotonic() + READY_S
-    while not condition():
-        assert time.monotonic() < end, "timed out"
-        time.sleep(0.2)
 
 
 def completed_heads(root):
@@ -58,17 +52,17 @@ def test_an_idle_node_deletes_outcomes_and_keeps_small_tombstones():
     with scratch() as root:
         with Running(root, []) as node:
             claims, reports = claim_all(node, BATCH)
-            wait_for(lambda: gauge(node, "records") == BATCH)
+            until(lambda: gauge(node, "records") == BATCH)
             bytes_without_outcome = gauge(node, "record_bytes") / BATCH
             batch(node, "complete", reports)
             for _ in range(count // BATCH - 1):
                 batch(node, "complete", claim_all(node, BATCH)[1])
             # Reading metrics adds nothing to the log.
-            wait_for(lambda: gauge(node, "record_bytes") == count * bytes_without_outcome)
+            until(lambda: gauge(node, "record_bytes") == count * bytes_without_outcome)
             name = {"record": claims[0]["record"]}
             before = digested(node.call("get", name))
             node.operate("cluster", "snapshot")
-            wait_for(lambda: gauge(node, "snapshot_bytes") > count)
+            until(lambda: gauge(node, "snapshot_bytes") > count)
             snapshot = gauge(node, "snapshot_bytes") / count
         heads = completed_heads(root / "data")
         assert len(heads) == count and not any(" body_place=" in head for head in heads)
@@ -106,7 +100,7 @@ def test_records_of_the_first_release_are_migrated(fixture):
         before = completed_heads(root / "data")
         assert expired_outcomes(before) > 0 and all(" lease_ms=" in head for head in before)
         with Running(root, flags) as node:
-            wait_for(lambda: not any(" lease_ms=" in head for head in heads_of_a_new_backup(node)))
+            until(lambda: not any(" lease_ms=" in head for head in heads_of_a_new_backup(node)))
             after = heads_of_a_new_backup(node)
     assert expired_outcomes(after) == 0
     old, new = ({head.split()[0]: int(head.split()[1]) for head in heads} for heads in (before, after))
