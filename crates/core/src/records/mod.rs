@@ -41,14 +41,14 @@
 //!
 //! - R15 a further attempt is a takeover: same record, request and checkpoint, and a larger fence. Under `resend` it
 //!   fits into `resend_for` from the first attempt; under `retry` it overlaps no other; under `hold` there is none
-//! - R16 once an attempt may have acted, a later attempt's release frees nothing
+//! - R16 once an attempt or a resolver's resend may have acted, another attempt's release frees nothing
 //! - R17 an attempt is recovered only by the method that it declared; a missing receipt frees only `receipt` attempts
 //! - R18 a resolver settles only the records of the services that it names
 //! - R19 `no_effect` waits `effect_ms_max` for every attempt that may be in flight, even if its handler has ended, and
 //!   for a resolver that may have resent the request
 //! - R20 failed attempts are spaced by a backoff, and after `attempts_max` of them the record is held
 //! - R21 in quarantine, a key that the backup lacks counts as a failed attempt with the claim's method, whose resend
-//!   window is closed and whose handler may have run until the restore
+//!   window is closed and whose lease may have been renewed until the restore
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -89,7 +89,7 @@ impl Step<'_> {
     fn running(&self, state: &impl State) -> Result<Grant, Refusal> {
         match Standing::of(Some(&self.stored), self.now(), state.globals()) {
             Standing::InProgress { grant, lapsed: false, .. } => {
-                recovery::check_window(state, self.record(), grant, self.now())?;
+                recovery::check_window(state, self.record(), grant)?;
                 Ok((**grant).clone())
             }
             Standing::InProgress { .. } | Standing::Indeterminate { tag: ReasonTag::LeaseLapsed, .. } => {
@@ -116,7 +116,7 @@ impl Step<'_> {
     fn begin(&self, state: &mut impl State, lease_ms: Option<u32>) -> Result<Answer, Refusal> {
         let mut grant = self.running(state)?;
         let wanted = lease_ms.filter(|ms| *ms > 0);
-        let extended = wanted.is_some() && self.extend(state, &mut grant, wanted);
+        let extended = wanted.is_some() && self.extend(state, &mut grant, wanted)?;
         if grant.begun.is_some() && !extended {
             return Ok(self.unchanged(state));
         }
@@ -130,14 +130,14 @@ impl Step<'_> {
 
     fn renew(&self, state: &mut impl State, lease_ms: Option<u32>) -> Result<Answer, Refusal> {
         let mut grant = self.running(state)?;
-        if self.extend(state, &mut grant, lease_ms) {
+        if self.extend(state, &mut grant, lease_ms)? {
             return Ok(self.put(state, self.with(Stored::InProgress(Arc::new(grant)))));
         }
         Ok(self.unchanged(state))
     }
 
     /// Grants a lease of the wanted length, or of the last one: never an earlier deadline. Tells if anything changed.
-    fn extend(&self, state: &impl State, grant: &mut Grant, wanted: Option<u32>) -> bool {
+    fn extend(&self, state: &impl State, grant: &mut Grant, wanted: Option<u32>) -> Result<bool, Refusal> {
         let limits = state.globals().formed.as_ref().map(|formed| formed.limits.clone()).unwrap_or_default();
         let wanted = wanted.filter(|ms| *ms > 0).unwrap_or(grant.lease_ms);
         let lease_ms = effective(state, self.record()).lease_ms(Some(wanted), &limits);
@@ -145,7 +145,8 @@ impl Step<'_> {
         let deadline = least.max(self.now().plus_ms(u64::from(lease_ms)));
         let before = (grant.lease_ms, grant.deadline);
         (grant.lease_ms, grant.deadline) = (lease_ms, deadline);
-        before != (lease_ms, deadline)
+        recovery::check_window(state, self.record(), grant)?;
+        Ok(before != (lease_ms, deadline))
     }
 
     fn checkpoint(&self, state: &mut impl State, point: &ProposedPoint) -> Result<Answer, Refusal> {
@@ -217,8 +218,8 @@ impl Step<'_> {
         let Some(grant) = self.stored.grant().filter(|_| !is_over) else {
             return Err(wrong_state(Standing::of(Some(&self.stored), self.now(), state.globals()).word()));
         };
-        if grant.begun_before
-            && let Some(recovery) = Recovery::of(grant)
+        if let Some(recovery) = Recovery::of(grant)
+            && (grant.begun_before || recovery.sent_until.is_some())
             && !planted!(DoubtReleased)
         {
             return Ok(match recovery.ending {
@@ -247,7 +248,7 @@ impl Step<'_> {
         Ok(Answer::Changed(absent()))
     }
 
-    /// R16: the release speaks for this attempt alone. An earlier one may have acted, so the record stays.
+    /// R16: the release speaks for this attempt alone. An earlier one or a resolver may have acted, so the record stays.
     fn release_attempt(&self, state: &mut impl State, grant: &Arc<Grant>, evidence: Option<&Sealed>) -> Answer {
         let grant = Recovery::update(grant, |recovery| recovery.ending = Ending::Released);
         let (since, tag) = (self.now(), ReasonTag::Owner);

@@ -207,6 +207,15 @@ pub(super) fn restored_at(globals: &Globals, head: &Head) -> Option<Time> {
     (is_from_backup && globals.has_level(TOMBSTONE_LEVEL)).then_some(doubt.since)
 }
 
+/// R21: when the lease of an owner in the lost cluster ends, if this head declares a method and may have had one. Its
+/// lease is taken to be as long as this one's, and renewed just before the loss.
+pub(super) fn lost_lease_end(globals: &Globals, head: &Head) -> Option<Time> {
+    let (doubt, grant) = (globals.doubt?, head.grant()?);
+    let may_be_lost = grant.attempt == 0 || grant.granted.position < doubt.first_position;
+    let lease_end = doubt.gap_end.unwrap_or(doubt.since).plus_ms(u64::from(grant.lease_ms));
+    (may_be_lost && Recovery::of(grant).is_some()).then_some(lease_end.max(doubt.since))
+}
+
 /// The last time at which the owner of this head may have sent something. None: nothing of it is in flight.
 pub(super) fn last_sent(globals: &Globals, head: &Head, now: Time) -> Option<Time> {
     // Whatever the backup says of a record, the lost cluster may have freed it and run it again.
@@ -223,7 +232,7 @@ pub(super) fn last_sent(globals: &Globals, head: &Head, now: Time) -> Option<Tim
             ReasonTag::Restored => grant.deadline.max(globals.doubt.map_or(since, |doubt| doubt.since)),
         },
     };
-    Some(last_sent).max(restored_at)
+    Some(last_sent).max(restored_at).max(lost_lease_end(globals, head))
 }
 
 /// Rejects `no_effect` while the owner may still act.

@@ -9,7 +9,7 @@ use crate::{
     records::{
         apply::effective,
         command::RecordRef,
-        reconcile::{last_sent, restored_at},
+        reconcile::{last_sent, lost_lease_end, restored_at},
         record::{Grant, Head, ReasonTag, Standing},
         state::State,
     },
@@ -99,20 +99,15 @@ fn may_run_until(state: &impl State, head: &Head, tag: ReasonTag, ending: Ending
         return last_sent(globals, head, now).filter(|_| ending == Ending::Unknown && !planted!(RetryOverlaps));
     }
     // R21. The lost cluster may have started an attempt of which the backup knows nothing.
-    let stopped_at = globals.doubt.map(|doubt| doubt.since.max(doubt.gap_end.unwrap_or_default()));
+    let stopped_at = lost_lease_end(globals, head);
     let is_unknown_key = head.grant()?.attempt == 0 && stopped_at.is_some();
     stopped_at.max(last_sent(globals, head, now).filter(|_| !is_unknown_key)).filter(|_| !planted!(LostOwnersIgnored))
 }
 
-/// R15: stops a further attempt that is still running when what it sends could arrive after the provider's window.
-pub(in crate::records) fn check_window(
-    state: &impl State,
-    record: &RecordRef,
-    grant: &Grant,
-    now: Time,
-) -> Result<(), Refusal> {
+/// R15: refuses a further attempt a lease under which its request could arrive after the provider's window.
+pub(in crate::records) fn check_window(state: &impl State, record: &RecordRef, grant: &Grant) -> Result<(), Refusal> {
     let closes_at = || Recovery::of(grant)?.resend_until(effect_ms(state, record));
-    if grant.begun_before && closes_at().is_some_and(|closes_at| now >= closes_at) {
+    if grant.begun_before && closes_at().is_some_and(|closes_at| grant.deadline >= closes_at) {
         let detail =
             "the resend window has closed; send nothing more, and complete, release or suspend with this fence";
         return Err(Refusal::new(Code::LeaseLapsed, detail));
