@@ -9,7 +9,7 @@ from entry_points import PROGRAMS, WITH_POSTGRES, attempt
 from harness import HERE, cli, scratch
 from kit import ROOT, Sandbox, start_dev, start_postgres
 
-QUICK = ("proxy", "tower", "rust", "python")
+QUICK = ("proxy", "tower", "rust", "python", "wsgi")
 
 
 @pytest.fixture(scope="module", params=sorted(HERE.glob("*/keys.tar.xz")), ids=lambda path: path.parent.name)

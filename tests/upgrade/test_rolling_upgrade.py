@@ -67,17 +67,7 @@ def send_snapshot(cluster, traffic, sender, receiver):
     cluster.lead(sender)
     start = len(cluster.log(sender))
     cluster.nodes[receiver].launch().wait_ready()
-
-    def installed():
-        log = cluster.log(sender)[start:]
-        # On a busy machine the sender can miss the confirmation. The receiver then has the file and has applied it.
-        return re.search(f"{SNAPSHOT_INSTALLED} to={receiver}", log) or any(
-            list(cluster.nodes[receiver].data.glob(f"snapshots/snapshot-{index:020}-*.semel"))
-            and int(cluster.status(receiver)["applied"]) >= index
-            for index in map(int, re.findall(rf"to={receiver} index=(\d+) bytes=", log))
-        )
-
-    until(installed, "the snapshot to be installed")
+    until(lambda: re.search(f"{SNAPSHOT_INSTALLED} to={receiver}", cluster.log(sender)[start:]), "the snapshot")
 
 
 def raised_levels(cluster):
