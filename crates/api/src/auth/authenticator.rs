@@ -7,7 +7,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -33,6 +33,7 @@ use super::{
     caller::{self, Caller, Credential, Scope},
     certificate::CertifiedCaller,
     failures::Failures,
+    file_version::Seen,
     jwks::KeySetError,
     jwt::{self, JwtCallers, Provider, Rules},
     origin,
@@ -98,22 +99,6 @@ struct Tokens {
     current: ArcSwap<TokenFile>,
     /// Readings of the file that came to nothing.
     failures: AtomicU64,
-}
-
-/// What the file looked like when it was last read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
-    modified: Option<SystemTime>,
-    bytes: u64,
-    inode: u64,
-}
-
-impl Seen {
-    pub(crate) fn of(path: &Path) -> std::io::Result<Self> {
-        use std::os::unix::fs::MetadataExt;
-        let found = std::fs::metadata(path)?;
-        Ok(Self { modified: found.modified().ok(), bytes: found.len(), inode: found.ino() })
-    }
 }
 
 impl Authenticator {

@@ -3,15 +3,15 @@
 use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
-    id::{Operation, Tenant},
+    id::{Operation, Tenant, Time},
     limits,
     records::{command::Command, token},
     refusal::{Code, Refusal},
 };
 
 use super::{
-    jwt::Proof,
-    permission::{Method, Needs, Permissions},
+    jwks::Key,
+    permission::{Method, Needs, Permission, Permissions},
 };
 
 /// The tenant of an open node's requests that name none.
@@ -62,6 +62,15 @@ pub(super) enum Credential {
     Certificate,
     /// A JSON Web Token.
     Jwt(Proof),
+}
+
+/// What is needed to check a verified token again: its key and its expiry.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Proof {
+    /// An index into `JwtCallers::providers`, or `None` for `[auth.jwt]`.
+    pub provider: Option<usize>,
+    pub key: Arc<Key>,
+    pub ends: Time,
 }
 
 impl std::fmt::Debug for Credential {
@@ -145,7 +154,7 @@ impl Caller {
         let allowed = match method.needs() {
             Needs::Nothing | Needs::Credential => true,
             Needs::AnyOf(needed) => self.permissions.meets(needed),
-            Needs::FirstContact => self.permissions.has(super::Permission::Cluster),
+            Needs::FirstContact => self.permissions.has(Permission::Cluster),
         };
         allowed.then_some(()).ok_or_else(forbidden)
     }

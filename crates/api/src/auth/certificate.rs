@@ -1,7 +1,5 @@
 //! Callers by certificate: whom the configuration names, by exactly one name of theirs.
 
-use std::sync::Arc;
-
 use semel_core::limits;
 use semel_runtime::net::Shown;
 
@@ -91,8 +89,7 @@ impl CertifiedCaller {
     fn caller(&self) -> Caller {
         let (San::Uri(name) | San::Dns(name)) = &self.san;
         let actor: String = format!("certificate:{name}").chars().take(limits::ACTOR_BYTES_MAX).collect();
-        let Grant { scope, operations, permissions } = self.grant.clone();
-        Caller { scope, actor: Arc::from(actor), operations, permissions, credential: Some(Credential::Certificate) }
+        self.grant.clone().into_caller(actor, Credential::Certificate)
     }
 }
 

@@ -3,7 +3,7 @@
 use semel_core::id::{IdError, Tenant};
 
 use super::{
-    caller::{Operations, PatternError, Scope},
+    caller::{Caller, Credential, Operations, PatternError, Scope},
     permission::{Permission, Permissions},
 };
 
@@ -33,6 +33,12 @@ pub(super) struct Grant {
 }
 
 impl Grant {
+    /// The caller that has this grant through `credential`.
+    pub(super) fn into_caller(self, actor: String, credential: Credential) -> Caller {
+        let Self { scope, operations, permissions } = self;
+        Caller { scope, actor: actor.into(), operations, permissions, credential: Some(credential) }
+    }
+
     /// The grant of these words.
     pub(crate) fn parse(
         tenant: Option<&str>,

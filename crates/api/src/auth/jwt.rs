@@ -14,14 +14,7 @@ mod settings;
 mod source;
 mod tenants;
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use basic::BasicIssuer;
 use cache::KeyCache;
@@ -35,47 +28,13 @@ use semel_core::{id::Time, json::Json};
 use semel_runtime::metrics::Metrics;
 #[doc(hidden)]
 pub use settings::IssuerSettings;
+pub use settings::Rules;
 
 use super::{
-    authenticator::Seen,
-    caller::{Caller, Credential},
-    grant::Grant,
-    jwks::{Key, KeySetError},
+    caller::{Caller, Credential, Proof},
+    file_version::Seen,
+    jwks::KeySetError,
 };
-
-/// Whose tokens are taken, and what is read from them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
-    /// The keys (RFC 7517).
-    pub jwks_file: PathBuf,
-    /// Who must have issued a token (`iss`).
-    pub issuer: String,
-    /// For whom (`aud`).
-    pub audience: String,
-    /// The claim that names the tenant.
-    pub tenant_claim: String,
-    /// The claim with the permissions.
-    pub permissions_claim: String,
-    /// The claim with the patterns of operations.
-    pub operations_claim: String,
-    /// How long after its issue (`iat`) a token is taken at most.
-    pub age_max: Duration,
-}
-
-/// What is needed to check a verified token again: its key and its expiry.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct Proof {
-    /// An index into `JwtCallers::providers`, or `None` for `[auth.jwt]`.
-    provider: Option<usize>,
-    key: Arc<Key>,
-    ends: Time,
-}
-
-impl Proof {
-    fn into_caller(self, actor: String, Grant { scope, operations, permissions }: Grant) -> Caller {
-        Caller { scope, actor: actor.into(), operations, permissions, credential: Some(Credential::Jwt(self)) }
-    }
-}
 
 /// All configured issuers, with their keys.
 pub(super) struct JwtCallers {
@@ -125,7 +84,8 @@ impl JwtCallers {
         let (provider, keys) = &self.providers[at];
         let (claims, key) = Claims::verify(token, |id| keys.find(id))?;
         let (grant, ends) = provider.grant(&claims, now)?;
-        Ok(Proof { provider: Some(at), key, ends }.into_caller(provider.actor(claims.subject()?), grant))
+        Ok(grant
+            .into_caller(provider.actor(claims.subject()?), Credential::Jwt(Proof { provider: Some(at), key, ends })))
     }
 
     /// Tokens of `[auth.jwt]` can name any tenant, so a collision with another issuer can't be found at start-up.

@@ -9,6 +9,7 @@ pub mod authenticator;
 pub mod caller;
 pub mod certificate;
 mod failures;
+mod file_version;
 mod grant;
 mod jwks;
 pub mod jwt;

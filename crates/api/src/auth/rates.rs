@@ -4,7 +4,7 @@
 use semel_core::refusal::Refusal;
 use semel_runtime::settings::RequestRates;
 
-use super::Caller;
+use super::caller::Caller;
 use crate::admission::rate::RateLimiter;
 
 #[doc(hidden)]

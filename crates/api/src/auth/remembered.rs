@@ -9,7 +9,7 @@ use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::Caller;
+use super::caller::Caller;
 
 /// Of one connection; stands among the extensions of its requests.
 #[derive(Default)]

@@ -15,7 +15,6 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use semel_core::limits;
@@ -195,12 +194,9 @@ impl Entry {
             return Err(TokenFileError::Token { entry });
         }
         let grant = Grant::parse(text.tenant.as_deref(), &text.operations, &text.permissions);
-        let Grant { scope, operations, permissions } =
-            grant.map_err(|source| TokenFileError::Grant { entry, source })?;
+        let grant = grant.map_err(|source| TokenFileError::Grant { entry, source })?;
         let digest = digest(text.token.as_bytes());
-        let credential = Some(Credential::File { digest, reading });
-        let actor: Arc<str> = format!("file:{entry}").into();
-        Ok(Self { digest, caller: Caller { scope, actor, operations, permissions, credential } })
+        Ok(Self { digest, caller: grant.into_caller(format!("file:{entry}"), Credential::File { digest, reading }) })
     }
 }
 

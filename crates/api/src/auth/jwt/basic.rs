@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 use semel_core::{id::Time, limits};
 use serde::Deserialize;
 
-use super::{Proof, Rules, claims::Claims, error::JwtError, source::read_file};
+use super::{claims::Claims, error::JwtError, settings::Rules, source::read_file};
 use crate::auth::{
-    authenticator::Seen,
-    caller::Caller,
+    caller::{Caller, Credential, Proof},
+    file_version::Seen,
     grant::Grant,
     jwks::{Key, KeySet, KeySetError, Origin},
 };
@@ -49,7 +49,7 @@ impl BasicIssuer {
         let permissions: Vec<String> = required(&claims, &rules.permissions_claim)?;
         // A grant with a tenant can't have the `cluster` permission.
         let grant = Grant::parse(Some(tenant), &operations, &permissions)?;
-        Ok(Proof { provider: None, key, ends }.into_caller(actor, grant))
+        Ok(grant.into_caller(actor, Credential::Jwt(Proof { provider: None, key, ends })))
     }
 
     pub(super) fn has_key(&self, key: &Arc<Key>) -> bool {

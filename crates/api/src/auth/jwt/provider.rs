@@ -10,16 +10,15 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Rules,
     claims::Claims,
     error::JwtError,
     limits,
     rules::{self, Access, Conditions, Rule},
-    settings::IssuerSettings,
+    settings::{IssuerSettings, Rules},
     source::KeySource,
     tenants::TenantMap,
 };
-use crate::auth::{Scope, grant::Grant};
+use crate::auth::{caller::Scope, grant::Grant};
 
 /// One validated `[[auth.issuer]]` table.
 #[derive(Clone, Debug, PartialEq, Eq)]

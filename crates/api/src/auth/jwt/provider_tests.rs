@@ -1,6 +1,6 @@
 //! Properties of the mapping, and the key cache's timing. tests/docs/test_identity_providers.py tests the whole.
 
-use std::{cell::Cell, collections::BTreeSet};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use proptest::prelude::*;
 use tokio::time::sleep;

@@ -10,7 +10,10 @@ use super::{
     limits::EXPLAINED_CLAIMS_MAX,
     settings::RuleSettings,
 };
-use crate::auth::{Permission, Permissions, caller::Operations};
+use crate::auth::{
+    caller::Operations,
+    permission::{Permission, Permissions},
+};
 
 /// Claims that must each have one of the listed values.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! `[[auth.issuer]]` as it is written. docs/operations/identity-providers.md describes the keys.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -39,4 +39,23 @@ pub(super) struct RuleSettings {
     pub claims: Option<BTreeMap<String, Value>>,
     pub operations: Option<Vec<String>>,
     pub permissions: Vec<String>,
+}
+
+/// Whose tokens are taken, and what is read from them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// The keys (RFC 7517).
+    pub jwks_file: PathBuf,
+    /// Who must have issued a token (`iss`).
+    pub issuer: String,
+    /// For whom (`aud`).
+    pub audience: String,
+    /// The claim that names the tenant.
+    pub tenant_claim: String,
+    /// The claim with the permissions.
+    pub permissions_claim: String,
+    /// The claim with the patterns of operations.
+    pub operations_claim: String,
+    /// How long after its issue (`iat`) a token is taken at most.
+    pub age_max: Duration,
 }

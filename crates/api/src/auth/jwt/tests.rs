@@ -1,6 +1,6 @@
 //! Tokens that are good, and everything that makes one none.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use semel_core::{id::Tenant, limits};
 
