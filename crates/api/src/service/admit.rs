@@ -1,23 +1,25 @@
 //! Applies [admission control](crate::admission) to each kind of call.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use semel_core::{
     id::Position,
     limits,
-    records::{command::RecordRef, policy::Effective, state::State},
     refusal::{Code, Refusal},
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    Log, Service,
+    Log,
     answer::BatchAnswer,
+    batch::Batch,
+    claim::Claims,
+    replica::Replica,
     request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, RecordName},
 };
 use crate::{
-    admission::{rate::WAIT_MAX, shedding::Admitted, work},
-    auth::{Caller, RequestRates},
+    admission::rate::{RateLimiter, WAIT_MAX},
+    auth::Caller,
 };
 
 /// The longest delay for an owner, whose lease is running. Its tenant's next claims make up the difference.
@@ -53,75 +55,46 @@ impl ClaimRequest {
     }
 }
 
-impl<L: Log> Service<L> {
-    /// Waits until load shedding lets a claim run. Hold the result until the claim is answered; a claim that may wait
-    /// for an owner holds nothing.
-    ///
-    /// # Errors
-    /// `rate_limited` under overload.
-    pub async fn admit(&self, caller: &Caller, request: &mut ClaimRequest) -> Result<Option<Admitted<'_>>, Refusal> {
-        // A claim for another tenant fails authorization later.
-        let Ok(tenant) = caller.tenant(request.record.tenant.as_ref()) else { return Ok(None) };
-        let received = Instant::now();
-        let admitted = self.shedder.enter(tenant).await?;
-        request.has_waited(received.elapsed());
-        Ok((request.wait_ms == 0).then_some(admitted))
-    }
+/// Delays the requests of a tenant that floods the node.
+pub(super) struct Throttle<L> {
+    pub replica: Arc<Replica<L>>,
+    pub limiter: Arc<RateLimiter>,
+}
 
-    /// Counts a request against the node's configured limits.
-    #[doc(hidden)]
-    pub fn check_request_rate(&self, caller: &Caller, rates: RequestRates) -> Result<(), Refusal> {
-        self.limiter.check_request(caller, rates)
-    }
-
-    /// Counts a claim against its operation's `claims_per_s`, or else its tenant's.
-    pub(super) fn check_claim_rate(&self, record: &RecordRef, policy: &Effective) -> Result<(), Refusal> {
-        let Some(per_s) = policy.policy.claims_per_s else { return Ok(()) };
-        let own = self.records.read().policy(&record.tenant, Some(record.operation));
-        let operation = own.and_then(|level| level.overrides.claims_per_s).map(|_| record.operation);
-        self.limiter.check_claim(&record.tenant, operation, per_s, Instant::now())
-    }
-
-    /// Waits for the work budget if this record's outcome is large.
-    pub(super) async fn turn_to_read(&self, record: &RecordRef) -> Option<work::Exclusive> {
-        let bytes = self.records.read().head(record)?.separate_body()?;
-        // Boxed to keep the future of every other read small.
-        if bytes as usize > limits::WRITTEN_FREELY_BYTES_MAX { Some(Box::pin(work::exclusive()).await) } else { None }
-    }
-
-    /// How many requests the throttle has delayed since the last call.
-    pub fn take_count_of_slowed(&self) -> u64 {
-        self.limiter.take_throttled()
-    }
-
+impl<L: Log> Throttle<L> {
     /// Counts requests and returns their delay. A caller cannot charge another tenant.
     fn wait_of(&self, caller: &Caller, record: &RecordName, calls: usize) -> Option<Duration> {
         self.limiter.throttle(&caller.tenant(record.tenant.as_ref()).ok()?, calls, Instant::now())
     }
 
     /// Delays a request if its tenant is throttled, and returns the delay. A revoked credential ends the wait.
-    pub(super) async fn throttle(&self, caller: &Caller, record: &RecordName) -> Result<Duration, Refusal> {
+    pub(super) async fn request(&self, caller: &Caller, record: &RecordName) -> Result<Duration, Refusal> {
         let Some(wait) = self.wait_of(caller, record, 1) else { return Ok(Duration::ZERO) };
         let until = Instant::now() + wait;
         while Instant::now() < until {
             sleep_until(until.min(Instant::now() + Duration::from_millis(limits::STREAM_JUDGED_MS))).await;
-            self.judge(caller, None)?;
+            self.replica.judge(caller, None)?;
         }
         if wait < WAIT_MAX { Ok(wait) } else { Err(over_limit()) }
     }
 
-    pub(super) async fn throttle_owner(&self, caller: &Caller, request: &OwnerRequest) {
+    pub(super) async fn owner(&self, caller: &Caller, request: &OwnerRequest) {
         if let Some(wait) = self.wait_of(caller, &request.record, owner_calls(request)) {
             sleep(wait.min(OWNER_WAIT_MAX)).await;
         }
     }
 
     /// Runs a batch, a few items at a time if its tenant is throttled.
-    pub(super) async fn throttle_batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {
+    pub(super) async fn batch(
+        &self,
+        claims: &Claims<L>,
+        caller: &Caller,
+        request: BatchRequest,
+    ) -> Result<BatchAnswer, Refusal> {
         // A forbidden first item must not exempt the others.
         let first = request.items.iter().flatten().find(|item| caller.tenant(item.record().tenant.as_ref()).is_ok());
         let wait = first.and_then(|first| self.wait_of(caller, first.record(), item_calls(&request.items)));
-        let Some(wait) = wait else { return self.do_batch(caller, request).await };
+        let Some(wait) = wait else { return Batch::run(claims, caller, request).await };
         let received = Instant::now();
         let has_owner = request.items.iter().any(|item| matches!(item, Ok(Command::Owner(_))));
         let longest = if has_owner { OWNER_WAIT_MAX } else { WAIT_MAX };
@@ -141,7 +114,7 @@ impl<L: Log> Service<L> {
                     _ => {}
                 }
             }
-            let part = self.do_batch(caller, BatchRequest { items }).await?;
+            let part = Batch::run(claims, caller, BatchRequest { items }).await?;
             answer.items.extend(part.items);
             answer.index = answer.index.max(part.index);
         }

@@ -15,43 +15,44 @@ use sha2::{Digest, Sha256};
 use super::{
     Log,
     answer::{AuditAnswer, AuditEvent, AuditHead},
-    node::Service,
+    replica::Replica,
     request::AuditRequest,
 };
 use crate::auth::{Caller, Method, Scope, caller::forbidden};
 
-impl<L: Log> Service<L> {
-    pub(super) async fn do_audit(&self, caller: &Caller, request: AuditRequest) -> Result<AuditAnswer, Refusal> {
-        let tenant = caller.authorize_tokens(Method::Audit, request.tenant.as_ref())?;
-        // A chain tells of a tenant's every operation.
-        if matches!(caller.scope(), Scope::Tenant(_)) && !caller.allows_every_operation() {
-            return Err(forbidden());
-        }
-        self.log.barrier().await?;
-        self.judge(caller, tenant.as_ref())?;
-        let state = self.records.read();
-        let globals = state.globals();
-        let index = globals.position;
-        let Some(chain) = chain_of(&*state, tenant.as_ref()) else {
-            return Ok(AuditAnswer { events: Vec::new(), head: None, next_seq: None, index });
-        };
-        let cipher = self.tenants.keys().cipher(&*state, tenant.as_ref())?;
-        let audit_s = globals.formed.as_ref().map_or(u32::MAX, |formed| formed.limits.audit_s);
-        let first = request.from_seq.max(chain.first_kept);
-        let end = first.saturating_add(u64::from(request.page_size)).min(chain.sequence + 1);
-        // Past their time, swept or not.
-        let is_kept = |at: Time| globals.time < at.plus_s(audit_s);
-        let rows = (first..end).filter_map(|seq| Some((seq, state.audit_row(tenant.as_ref(), seq)?)));
-        let rows: Vec<_> = rows.filter(|(_, row)| is_kept(row.at)).collect();
-        let newest = state.audit_row(tenant.as_ref(), chain.sequence).map(|row| row.at);
-        let keys = state.key_table().data.get(&tenant);
-        let data_keys =
-            keys.map_or_else(Vec::new, |keys| keys.keys.iter().map(|key| (key.id, key.key.clone())).collect());
-        drop(state);
-        let events = rows.iter().map(|(seq, row)| event(*seq, row, &cipher)).collect();
-        let head = AuditHead { tenant, seq: chain.sequence, hash: chain.hash, at: newest, data_keys };
-        Ok(AuditAnswer { events, head: Some(head), next_seq: (end <= chain.sequence).then_some(end), index })
+pub(super) async fn audit(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: AuditRequest,
+) -> Result<AuditAnswer, Refusal> {
+    let tenant = caller.authorize_tokens(Method::Audit, request.tenant.as_ref())?;
+    // A chain tells of a tenant's every operation.
+    if matches!(caller.scope(), Scope::Tenant(_)) && !caller.allows_every_operation() {
+        return Err(forbidden());
     }
+    replica.log.barrier().await?;
+    replica.judge(caller, tenant.as_ref())?;
+    let state = replica.records.read();
+    let globals = state.globals();
+    let index = globals.position;
+    let Some(chain) = chain_of(&*state, tenant.as_ref()) else {
+        return Ok(AuditAnswer { events: Vec::new(), head: None, next_seq: None, index });
+    };
+    let cipher = replica.tenants.keys().cipher(&*state, tenant.as_ref())?;
+    let audit_s = globals.formed.as_ref().map_or(u32::MAX, |formed| formed.limits.audit_s);
+    let first = request.from_seq.max(chain.first_kept);
+    let end = first.saturating_add(u64::from(request.page_size)).min(chain.sequence + 1);
+    // Past their time, swept or not.
+    let is_kept = |at: Time| globals.time < at.plus_s(audit_s);
+    let rows = (first..end).filter_map(|seq| Some((seq, state.audit_row(tenant.as_ref(), seq)?)));
+    let rows: Vec<_> = rows.filter(|(_, row)| is_kept(row.at)).collect();
+    let newest = state.audit_row(tenant.as_ref(), chain.sequence).map(|row| row.at);
+    let keys = state.key_table().data.get(&tenant);
+    let data_keys = keys.map_or_else(Vec::new, |keys| keys.keys.iter().map(|key| (key.id, key.key.clone())).collect());
+    drop(state);
+    let events = rows.iter().map(|(seq, row)| event(*seq, row, &cipher)).collect();
+    let head = AuditHead { tenant, seq: chain.sequence, hash: chain.hash, at: newest, data_keys };
+    Ok(AuditAnswer { events, head: Some(head), next_seq: (end <= chain.sequence).then_some(end), index })
 }
 
 fn chain_of(state: &impl State, tenant: Option<&Tenant>) -> Option<ChainHead> {

@@ -15,9 +15,10 @@ use tokio::{task::yield_now, time::Instant};
 use super::{
     Log,
     answer::{BatchAnswer, ItemAnswer},
-    claim::{Decided, Look},
-    node::{Passed, Service, Target, at},
-    owner::{changed, no_record, owner_command},
+    claim::{Claims, Decided, Look},
+    owner::{changed, no_record, owner_command, require_support},
+    read,
+    replica::{Passed, Target, at},
     request::{BatchRequest, ClaimRequest, Command, OwnerKind},
 };
 use crate::auth::{Caller, Method, caller::unauthenticated};
@@ -38,7 +39,9 @@ enum Step {
 }
 
 /// A batch under way.
-struct Batch {
+pub(super) struct Batch<'a, L> {
+    claims: &'a Claims<L>,
+    caller: &'a Caller,
     began: Instant,
     /// Of the items so far; none for those in `waiting`.
     answers: Vec<Option<Result<ItemAnswer, Refusal>>>,
@@ -48,7 +51,7 @@ struct Batch {
     passed: Passed,
 }
 
-impl Batch {
+impl<'a, L: Log> Batch<'a, L> {
     /// Refuses to go on without a quorum: each item would wait for one anew, and the batch last for minutes.
     fn may_go_on(&self) -> Result<(), Refusal> {
         let is_undecided = |answer: &Result<_, Refusal>| {
@@ -61,15 +64,18 @@ impl Batch {
         }
         Ok(())
     }
-}
 
-impl<L: Log> Service<L> {
-    pub(super) async fn do_batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {
+    pub(super) async fn run(
+        claims: &'a Claims<L>,
+        caller: &'a Caller,
+        request: BatchRequest,
+    ) -> Result<BatchAnswer, Refusal> {
         caller.permit(Method::Batch)?;
         let answers = Vec::with_capacity(request.items.len());
-        let mut batch = Batch { began: Instant::now(), answers, waiting: Vec::new(), passed: Passed::default() };
+        let mut batch =
+            Self { claims, caller, began: Instant::now(), answers, waiting: Vec::new(), passed: Passed::default() };
         for (place, item) in request.items.into_iter().enumerate() {
-            let answer = match self.item(caller, &mut batch, item).await {
+            let answer = match batch.item(item).await {
                 Ok(Step::Propose(item, command)) => {
                     batch.waiting.push((place, item, Arc::new(caller.commands(command))));
                     None
@@ -83,87 +89,86 @@ impl<L: Log> Service<L> {
                 yield_now().await;
             }
         }
-        self.propose_items(caller, &mut batch).await;
+        batch.propose_items().await;
         let items: Vec<_> = batch.answers.into_iter().flatten().collect();
-        let index = items.iter().filter_map(index_of).max().unwrap_or_else(|| self.position());
+        let index = items.iter().filter_map(index_of).max().unwrap_or_else(|| claims.replica.position());
         Ok(BatchAnswer { items, index })
     }
 
-    async fn item(&self, caller: &Caller, batch: &mut Batch, item: Result<Command, Refusal>) -> Result<Step, Refusal> {
+    async fn item(&mut self, item: Result<Command, Refusal>) -> Result<Step, Refusal> {
         let command = item?;
         if matches!(command, Command::Get(_)) {
             // It sees those before it: they are proposed and answered first.
-            self.propose_items(caller, batch).await;
+            self.propose_items().await;
         }
-        batch.may_go_on()?;
+        self.may_go_on()?;
         match command {
             Command::Get(get) => {
-                let record = self.do_get(caller, get, &mut batch.passed).await?;
+                let record = read::get(&self.claims.replica, self.caller, get, &mut self.passed).await?;
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
-            Command::Claim(claim) => self.claim_item(caller, batch, &claim).await,
-            Command::Owner(owner) => self.owner_item(caller, owner).await,
+            Command::Claim(claim) => self.claim_item(&claim).await,
+            Command::Owner(owner) => self.owner_item(owner).await,
         }
     }
 
     /// A claim of a batch: answered from the state where it changes nothing, and no item before it is still to.
-    async fn claim_item(&self, caller: &Caller, batch: &mut Batch, request: &ClaimRequest) -> Result<Step, Refusal> {
-        let (target, draft) = self.prepare_claim(caller, request).await?;
+    async fn claim_item(&mut self, request: &ClaimRequest) -> Result<Step, Refusal> {
+        let (target, draft) = self.claims.prepare_claim(self.caller, request).await?;
         let attempt_id = draft.attempt_id();
-        let is_read = batch.waiting.is_empty() && !self.seems_new(&draft);
-        let looked = if is_read { self.look(caller, &draft, &mut batch.passed).await } else { Ok(Look::Propose) };
+        let is_read = self.waiting.is_empty() && !self.claims.seems_new(&draft);
+        let looked =
+            if is_read { self.claims.look(self.caller, &draft, &mut self.passed).await } else { Ok(Look::Propose) };
         let decided = match looked {
             Ok(Look::Propose) => {
-                let command = records::command::Command::Claim(draft.sealed(caller, &target));
+                let command = records::command::Command::Claim(draft.sealed(self.caller, &target));
                 return Ok(Step::Propose(Item::Claim(target, attempt_id), command));
             }
             Ok(Look::Answer(decided)) => Ok(decided),
             Err(refusal) => Err(refusal),
         };
-        Ok(Step::Answer(ItemAnswer::Claim(self.claim_answer(caller, &target, attempt_id, decided)?)))
+        Ok(Step::Answer(ItemAnswer::Claim(self.claims.claim_answer(self.caller, &target, attempt_id, decided)?)))
     }
 
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.
-    async fn owner_item(&self, caller: &Caller, request: Box<super::request::OwnerRequest>) -> Result<Step, Refusal> {
+    async fn owner_item(&self, request: Box<super::request::OwnerRequest>) -> Result<Step, Refusal> {
         let kind = request.action.kind();
-        let id = self.authorize(caller, kind.method(), request.record)?;
-        let Some(target) = self.known_target(id).await? else { return Err(at(self.position(), no_record())) };
-        self.require_support(&request.action).await?;
-        Ok(Step::Propose(Item::Owner(kind), owner_command(caller, &target, request.fence, request.action)))
+        let id = self.claims.replica.authorize(self.caller, kind.method(), request.record)?;
+        let Some(target) = self.claims.replica.known_target(id).await? else {
+            return Err(at(self.claims.replica.position(), no_record()));
+        };
+        require_support(&self.claims.replica, &request.action).await?;
+        Ok(Step::Propose(Item::Owner(kind), owner_command(self.caller, &target, request.fence, request.action)))
     }
 
-    async fn propose_items(&self, caller: &Caller, batch: &mut Batch) {
-        if batch.waiting.is_empty() {
+    async fn propose_items(&mut self) {
+        if self.waiting.is_empty() {
             return;
         }
         let (items, commands): (Vec<_>, Vec<_>) =
-            batch.waiting.drain(..).map(|(place, item, command)| ((place, item), command)).unzip();
-        let applied = match batch.may_go_on() {
-            Ok(()) => self.log.propose(commands).await,
+            self.waiting.drain(..).map(|(place, item, command)| ((place, item), command)).unzip();
+        let applied = match self.may_go_on() {
+            Ok(()) => self.claims.replica.log.propose(commands).await,
             Err(refusal) => vec![Err(refusal); commands.len()],
         };
         // A follower that is far behind answers before it has applied them.
-        batch.passed = Passed::default();
+        self.passed = Passed::default();
         for ((place, item), applied) in items.into_iter().zip(applied) {
-            batch.answers[place] = Some(self.item_answer(caller, item, applied));
+            self.answers[place] = Some(self.item_answer(item, applied));
         }
     }
 
-    fn item_answer(
-        &self,
-        caller: &Caller,
-        item: Item,
-        applied: Result<Applied, Refusal>,
-    ) -> Result<ItemAnswer, Refusal> {
+    fn item_answer(&self, item: Item, applied: Result<Applied, Refusal>) -> Result<ItemAnswer, Refusal> {
         if let Ok(Applied { answer: Err(refusal), .. }) = &applied
             && refusal.code == Code::Unauthenticated
         {
             return Err(unauthenticated());
         }
         match item {
-            Item::Claim(target, attempt_id) => {
-                self.claim_answer(caller, &target, attempt_id, applied.and_then(Decided::of)).map(ItemAnswer::Claim)
-            }
+            Item::Claim(target, attempt_id) => self
+                .claims
+                .claim_answer(self.caller, &target, attempt_id, applied.and_then(Decided::of))
+                .map(ItemAnswer::Claim),
             Item::Owner(kind) => applied.and_then(changed).map(|answer| ItemAnswer::Owner(kind, answer)),
         }
     }

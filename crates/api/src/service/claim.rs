@@ -1,6 +1,6 @@
 //! Claims: decided from the state where they change nothing, in the log where they might; with waiting in between.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use semel_core::{
     id::{Position, RecordId, Time, Uuid, is_guessable_key},
@@ -21,12 +21,15 @@ use super::{
     Log, Seen,
     answer::{ClaimAnswer, Found, New, Reason, Replay},
     draft::Draft,
-    node::{Passed, Service, Target, at, mismatch},
+    replica::{Passed, Replica, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
     view,
-    waiters::Waiter,
+    waiters::{Waiter, Waiters},
 };
-use crate::auth::{Caller, Method};
+use crate::{
+    admission::rate::RateLimiter,
+    auth::{Caller, Method},
+};
 
 /// What became of a claim: at which position, and when.
 pub(super) struct Decided {
@@ -60,7 +63,14 @@ fn cut_off() -> Refusal {
     Refusal::new(Code::Unavailable, "this node has lost contact with its cluster; retry on another node")
 }
 
-impl<L: Log> Service<L> {
+pub(super) struct Claims<L> {
+    pub replica: Arc<Replica<L>>,
+    pub waiters: Arc<Waiters>,
+    pub seen: Arc<Seen>,
+    pub limiter: Arc<RateLimiter>,
+}
+
+impl<L: Log> Claims<L> {
     pub(super) async fn do_claim(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
         // Boxed, here and below: a future is as large as the largest that it may await, and thousands may wait.
         match request.wait_ms {
@@ -87,7 +97,7 @@ impl<L: Log> Service<L> {
                 prepared => break prepared?,
             }
         };
-        let wait_ms_max = self.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
+        let wait_ms_max = self.replica.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
         let decided = self.claim_waiting(caller, &target, &claim, until(wait_ms_max)).await;
         self.claim_answer(caller, &target, claim.attempt_id(), decided)
     }
@@ -101,12 +111,12 @@ impl<L: Log> Service<L> {
         let not_after = match request.ttl_ms {
             // Used up in a flood (a request's own 0 is none): the log would still take it within the same millisecond.
             Some(0) => Some(Time(0)),
-            Some(ttl_ms) => Some(self.log.time().await?.plus_ms(u64::from(ttl_ms))),
+            Some(ttl_ms) => Some(self.replica.log.time().await?.plus_ms(u64::from(ttl_ms))),
             None => None,
         };
-        let id = self.authorize(caller, Method::Claim, request.record.clone())?;
-        let target = self.target_or_open(id).await?;
-        let policy = self.policy(&target.record.tenant, Some(target.record.operation));
+        let id = self.replica.authorize(caller, Method::Claim, request.record.clone())?;
+        let target = self.replica.target_or_open(id).await?;
+        let policy = self.replica.policy(&target.record.tenant, Some(target.record.operation));
         if let Err(refusal) = admit_key(&target.id, &policy, &self.seen)
             && !Box::pin(self.is_recorded(&target.record)).await?
         {
@@ -117,18 +127,26 @@ impl<L: Log> Service<L> {
         Ok((target, claim))
     }
 
+    /// Counts a claim against its operation's `claims_per_s`, or else its tenant's.
+    fn check_claim_rate(&self, record: &RecordRef, policy: &Effective) -> Result<(), Refusal> {
+        let Some(per_s) = policy.policy.claims_per_s else { return Ok(()) };
+        let own = self.replica.records.read().policy(&record.tenant, Some(record.operation));
+        let operation = own.and_then(|level| level.overrides.claims_per_s).map(|_| record.operation);
+        self.limiter.check_claim(&record.tenant, operation, per_s, Instant::now())
+    }
+
     /// Whether there is a record. One that was made under an older policy answers its retries: whoever was told that the
     /// key is bad would take another one, and run again.
     async fn is_recorded(&self, record: &RecordRef) -> Result<bool, Refusal> {
-        self.settle(record, &mut Passed::default()).await?;
-        let state = self.records.read();
+        self.replica.settle(record, &mut Passed::default()).await?;
+        let state = self.replica.records.read();
         let head = state.head(record);
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
     async fn claim_at_once(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
         if planted!(ReplayFromStaleFollower) {
-            let state = self.records.read();
+            let state = self.replica.records.read();
             if let Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_))) = claim.decide(&*state) {
                 return Ok(Decided { index: state.globals().position, now: state.globals().time, answer });
             }
@@ -143,17 +161,17 @@ impl<L: Log> Service<L> {
 
     /// Whether it would change the state as it is here. Then it is spared the barrier: it is decided in the log anyway.
     pub(super) fn seems_new(&self, claim: &Draft<'_>) -> bool {
-        claim.would_change(&*self.records.read())
+        claim.would_change(&*self.replica.records.read())
     }
 
     async fn claim_in_log(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
-        let applied = self.propose_by(caller, Command::Claim(claim.sealed(caller, target))).await?;
+        let applied = self.replica.propose_by(caller, Command::Claim(claim.sealed(caller, target))).await?;
         Decided::of(applied)
     }
 
     /// Decides a claim from the linearizable state, at applied time.
     pub(super) async fn look(&self, caller: &Caller, claim: &Draft<'_>, passed: &mut Passed) -> Result<Look, Refusal> {
-        let now = self.settle(claim.record(), passed).await?;
+        let now = self.replica.settle(claim.record(), passed).await?;
         self.look_here(caller, claim, now).await
     }
 
@@ -161,8 +179,8 @@ impl<L: Log> Service<L> {
     /// and has `seen` a position behind it; no later one is older than its call. An earlier one can come back, where this node puts
     /// its directory aside.
     pub(super) async fn outcome_here(&self, caller: &Caller, claim: &Draft<'_>, seen: Position) -> Option<Decided> {
-        let now = self.log.now();
-        if self.next_change(claim.record()).is_some_and(|due| due <= now) {
+        let now = self.replica.log.now();
+        if self.replica.next_change(claim.record()).is_some_and(|due| due <= now) {
             return None;
         }
         let Ok(Look::Answer(decided)) = self.look_here(caller, claim, now).await else { return None };
@@ -171,9 +189,9 @@ impl<L: Log> Service<L> {
 
     /// Decides a claim from the state as it is here.
     async fn look_here(&self, caller: &Caller, claim: &Draft<'_>, now: Time) -> Result<Look, Refusal> {
-        self.judge(caller, Some(&claim.record().tenant))?;
-        let _turn = self.turn_to_read(claim.record()).await;
-        let state = self.records.read();
+        self.replica.judge(caller, Some(&claim.record().tenant))?;
+        let _turn = self.replica.turn_to_read(claim.record()).await;
+        let state = self.replica.records.read();
         let globals = state.globals();
         match claim.decide(&*state) {
             Ok(Decision::Answer(mut answer)) => {
@@ -275,7 +293,7 @@ impl<L: Log> Service<L> {
             if has_changed || look_at >= until {
                 return Ok(());
             }
-            self.judge(caller, None)?;
+            self.replica.judge(caller, None)?;
             if self.is_cut_off_for(caller) {
                 return Err(cut_off());
             }
@@ -284,7 +302,7 @@ impl<L: Log> Service<L> {
 
     /// Whether waiting here leads to nothing: nobody can be heard to lead, or that the caller's token was revoked.
     fn is_cut_off_for(&self, caller: &Caller) -> bool {
-        self.log.is_cut_off() || (caller.token_id().is_some() && self.log.is_out_of_touch())
+        self.replica.log.is_cut_off() || (caller.token_id().is_some() && self.replica.log.is_out_of_touch())
     }
 
     /// Whether it is worth waiting for a leader.
@@ -304,8 +322,8 @@ impl<L: Log> Service<L> {
 
     /// When the record changes by itself next, on this node's clock.
     fn lapse_of(&self, claim: &Draft<'_>) -> Option<Instant> {
-        let due = self.next_change(claim.record())?;
-        let left_ms = due.since_ms(self.log.now()).clamp(limits::LAPSE_POLL_MS_MIN, limits::LAPSE_POLL_MS_MAX);
+        let due = self.replica.next_change(claim.record())?;
+        let left_ms = due.since_ms(self.replica.log.now()).clamp(limits::LAPSE_POLL_MS_MIN, limits::LAPSE_POLL_MS_MAX);
         Some(Instant::now() + Duration::from_millis(left_ms))
     }
 
@@ -403,19 +421,5 @@ fn admit_key(id: &RecordId, policy: &Effective, seen: &Seen) -> Result<(), Refus
             Ok(())
         }
         _ => Ok(()),
-    }
-}
-
-#[cfg(feature = "test-util")]
-impl<L: Log> Service<L> {
-    /// Whether a waiting claim that last saw position `seen` would be answered without a read barrier.
-    pub async fn has_local_outcome(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
-        let (_, claim) = self.prepare_claim(caller, request).await.expect("the test's claim is valid");
-        self.outcome_here(caller, &claim, seen).await.is_some()
-    }
-
-    /// The last applied position.
-    pub fn applied_position(&self) -> Position {
-        self.position()
     }
 }

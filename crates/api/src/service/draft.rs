@@ -17,7 +17,7 @@ use semel_core::{
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
 
-use super::{node::Target, request::ClaimRequest};
+use super::{replica::Target, request::ClaimRequest};
 use crate::auth::Caller;
 
 /// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].

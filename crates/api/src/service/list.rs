@@ -19,7 +19,7 @@ use super::{
     answer::{ListAnswer, Record},
     cursor::{Cursor, Place, invalid},
     names::Names,
-    node::Service,
+    replica::Replica,
     request::ListRequest,
     view,
 };
@@ -39,99 +39,101 @@ struct Question<'a> {
 /// The records that one step examines, in order, each with the place behind it.
 type Examined = Vec<(RecordRef, Option<Arc<Head>>, Place)>;
 
-impl<L: Log> Service<L> {
-    pub(super) async fn do_list(&self, caller: &Caller, request: ListRequest) -> Result<ListAnswer, Refusal> {
-        caller.permit(Method::List)?;
-        let tenant = caller.tenant(request.tenant.as_ref())?;
-        if let Some(operation) = request.operation.as_ref().filter(|operation| !caller.allows(operation)) {
-            caller.authorize(Method::List, request.tenant.as_ref(), operation)?;
-        }
-        self.log.barrier().await?;
-        self.judge(caller, Some(&tenant))?;
-        let Some(names) = self.names_of(&tenant)? else {
-            if request.cursor.is_some() {
-                return Err(invalid());
-            }
-            return Ok(ListAnswer { records: Vec::new(), cursor: None, index: self.position() });
-        };
-        self.sweep_what_is_due().await?;
-        self.page(caller, &request, &tenant, &names).await
+pub(super) async fn list(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: ListRequest,
+) -> Result<ListAnswer, Refusal> {
+    caller.permit(Method::List)?;
+    let tenant = caller.tenant(request.tenant.as_ref())?;
+    if let Some(operation) = request.operation.as_ref().filter(|operation| !caller.allows(operation)) {
+        caller.authorize(Method::List, request.tenant.as_ref(), operation)?;
     }
+    replica.log.barrier().await?;
+    replica.judge(caller, Some(&tenant))?;
+    let Some(names) = replica.names_of(&tenant)? else {
+        if request.cursor.is_some() {
+            return Err(invalid());
+        }
+        return Ok(ListAnswer { records: Vec::new(), cursor: None, index: replica.position() });
+    };
+    sweep_what_is_due(replica).await?;
+    page(replica, caller, &request, &tenant, &names).await
+}
 
-    /// Has everything written down that was due when this was asked: the since index then holds states as read.
-    async fn sweep_what_is_due(&self) -> Result<(), Refusal> {
-        let asked = self.log.now();
-        while self.records.due_by(asked).is_some() {
-            // Each tick writes down a bounded number, oldest first; a time just above the applied one makes a new entry.
-            let next = asked.max(self.applied_time().plus_ms(1));
-            self.log.tick_to(next).await?;
-        }
-        // States that change by themselves without a deadline entry (replay windows before feature level 4) are read at applied time.
-        if self.applied_time() < asked { self.log.tick_to(asked).await } else { Ok(()) }
+/// Has everything written down that was due when this was asked: the since index then holds states as read.
+async fn sweep_what_is_due(replica: &Replica<impl Log>) -> Result<(), Refusal> {
+    let asked = replica.log.now();
+    while replica.records.due_by(asked).is_some() {
+        // Each tick writes down a bounded number, oldest first; a time just above the applied one makes a new entry.
+        let next = asked.max(replica.applied_time().plus_ms(1));
+        replica.log.tick_to(next).await?;
     }
+    // States that change by themselves without a deadline entry (replay windows before feature level 4) are read at applied time.
+    if replica.applied_time() < asked { replica.log.tick_to(asked).await } else { Ok(()) }
+}
 
-    async fn page(
-        &self,
-        caller: &Caller,
-        request: &ListRequest,
-        tenant: &Tenant,
-        names: &Names,
-    ) -> Result<ListAnswer, Refusal> {
-        let filter = question_bytes(request);
-        let cursor = request.cursor.as_ref().map(|text| Cursor::parse(text, names, &filter)).transpose()?;
-        let (index, now) = {
-            let state = self.records.read();
-            (state.globals().position, state.globals().time)
-        };
-        let question = Question {
-            caller,
-            request,
-            operation: request.operation.as_ref().map(|operation| names.operation(operation)),
-            before: request.older_than_ms.map(|ms| Time(now.0.saturating_sub(u64::from(ms)))),
-        };
-        let mut last = cursor.map(|cursor| cursor.place);
-        let (mut records, mut left) = (Vec::new(), limits::PAGE_EXAMINED_MAX);
-        while left > 0 {
-            let _turn = work::exclusive().await;
-            let max = left.min(limits::PAGE_STEP_RECORDS);
-            let (globals, examined, reached) = self.step(tenant, &question, last.clone(), max)?;
-            // Also where it has met only what was removed.
-            left -= max;
-            for (record, head, place) in examined {
-                if records.len() >= request.page_size as usize {
-                    let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
-                    return Ok(ListAnswer { records, cursor, index });
-                }
-                last = Some(place);
-                let (Some(head), of) = (head, (names, &record)) else { continue };
-                let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
-                records.extend(shown.filter(|shown| question.fits(shown)));
+async fn page(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: &ListRequest,
+    tenant: &Tenant,
+    names: &Names,
+) -> Result<ListAnswer, Refusal> {
+    let filter = question_bytes(request);
+    let cursor = request.cursor.as_ref().map(|text| Cursor::parse(text, names, &filter)).transpose()?;
+    let (index, now) = {
+        let state = replica.records.read();
+        (state.globals().position, state.globals().time)
+    };
+    let question = Question {
+        caller,
+        request,
+        operation: request.operation.as_ref().map(|operation| names.operation(operation)),
+        before: request.older_than_ms.map(|ms| Time(now.0.saturating_sub(u64::from(ms)))),
+    };
+    let mut last = cursor.map(|cursor| cursor.place);
+    let (mut records, mut left) = (Vec::new(), limits::PAGE_EXAMINED_MAX);
+    while left > 0 {
+        let _turn = work::exclusive().await;
+        let max = left.min(limits::PAGE_STEP_RECORDS);
+        let (globals, examined, reached) = step(replica, tenant, &question, last.clone(), max)?;
+        // Also where it has met only what was removed.
+        left -= max;
+        for (record, head, place) in examined {
+            if records.len() >= request.page_size as usize {
+                let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
+                return Ok(ListAnswer { records, cursor, index });
             }
-            last = reached;
-            if last.is_none() {
-                break;
-            }
+            last = Some(place);
+            let (Some(head), of) = (head, (names, &record)) else { continue };
+            let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
+            records.extend(shown.filter(|shown| question.fits(shown)));
         }
-        let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
-        Ok(ListAnswer { records, cursor, index })
+        last = reached;
+        if last.is_none() {
+            break;
+        }
     }
+    let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
+    Ok(ListAnswer { records, cursor, index })
+}
 
-    /// The next records behind a place as they are now, and where it goes on, if it does. What is sealed is opened without the
-    /// state: whoever applies commands waits for it.
-    fn step(
-        &self,
-        tenant: &Tenant,
-        question: &Question<'_>,
-        after: Option<Place>,
-        max: usize,
-    ) -> Result<(Globals, Examined, Option<Place>), Refusal> {
-        let state = self.records.read();
-        let (mut examined, reached) = examine(&state, tenant, question, after, max)?;
-        for (record, head, _) in &mut examined {
-            *head = head.take().or_else(|| state.head(record));
-        }
-        Ok((state.globals().clone(), examined, reached))
+/// The next records behind a place as they are now, and where it goes on, if it does. What is sealed is opened without the
+/// state: whoever applies commands waits for it.
+fn step(
+    replica: &Replica<impl Log>,
+    tenant: &Tenant,
+    question: &Question<'_>,
+    after: Option<Place>,
+    max: usize,
+) -> Result<(Globals, Examined, Option<Place>), Refusal> {
+    let state = replica.records.read();
+    let (mut examined, reached) = examine(&state, tenant, question, after, max)?;
+    for (record, head, _) in &mut examined {
+        *head = head.take().or_else(|| state.head(record));
     }
+    Ok((state.globals().clone(), examined, reached))
 }
 
 impl Question<'_> {

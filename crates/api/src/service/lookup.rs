@@ -9,7 +9,7 @@ use semel_core::{
     refusal::Refusal,
 };
 
-use super::{Log, names::Names, node::Service};
+use super::{Log, names::Names, replica::Replica};
 use crate::{
     admission::work,
     auth::{Caller, Method},
@@ -31,50 +31,52 @@ pub struct KeyQuery {
     pub key: Key,
 }
 
-impl<L: Log> Service<L> {
-    pub(super) async fn do_find_key(&self, caller: &Caller, query: KeyQuery) -> Result<Vec<RecordId>, Refusal> {
-        let KeyQuery { tenant, principal, operation, key } = query;
-        caller.permit(Method::List)?;
-        let tenant = caller.tenant(tenant.as_ref())?;
-        self.log.barrier().await?;
-        self.judge(caller, Some(&tenant))?;
-        let Some(names) = self.names_of(&tenant)? else { return Ok(Vec::new()) };
-        let operations = match operation {
-            Some(operation) => vec![operation],
-            None => self.operations(&tenant, &names).await?,
-        };
-        let mut found = Vec::new();
-        for operation in operations {
-            let _turn = work::exclusive().await;
-            let id = RecordId { tenant: tenant.clone(), principal: principal.clone(), operation, key: key.clone() };
-            if caller.allows(&id.operation) && self.has_history(&names.record(&id).0) {
-                found.push(id);
+pub(super) async fn find_key(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    query: KeyQuery,
+) -> Result<Vec<RecordId>, Refusal> {
+    let KeyQuery { tenant, principal, operation, key } = query;
+    caller.permit(Method::List)?;
+    let tenant = caller.tenant(tenant.as_ref())?;
+    replica.log.barrier().await?;
+    replica.judge(caller, Some(&tenant))?;
+    let Some(names) = replica.names_of(&tenant)? else { return Ok(Vec::new()) };
+    let operations = match operation {
+        Some(operation) => vec![operation],
+        None => operations(replica, &tenant, &names).await?,
+    };
+    let mut found = Vec::new();
+    for operation in operations {
+        let _turn = work::exclusive().await;
+        let id = RecordId { tenant: tenant.clone(), principal: principal.clone(), operation, key: key.clone() };
+        if caller.allows(&id.operation) && has_history(replica, &names.record(&id).0) {
+            found.push(id);
+        }
+    }
+    found.sort_by(|a, b| a.operation.as_str().cmp(b.operation.as_str()));
+    Ok(found)
+}
+
+async fn operations(replica: &Replica<impl Log>, tenant: &Tenant, names: &Names) -> Result<Vec<Operation>, Refusal> {
+    let (mut operations, mut after) = (Vec::new(), None);
+    for _ in 0..SEEKS_MAX {
+        let _turn = work::exclusive().await;
+        let mut next = replica.records.read().heads(tenant, None, after.as_ref(), 1);
+        after = match next.found.pop() {
+            Some((record, head)) => {
+                operations.push(names.opened_id(&record, &head.id)?.operation);
+                Some(RecordRef { record: KeyedHash([u8::MAX; 16]), ..record })
             }
-        }
-        found.sort_by(|a, b| a.operation.as_str().cmp(b.operation.as_str()));
-        Ok(found)
+            None if next.reached.is_some() => next.reached,
+            None => break,
+        };
     }
+    Ok(operations)
+}
 
-    async fn operations(&self, tenant: &Tenant, names: &Names) -> Result<Vec<Operation>, Refusal> {
-        let (mut operations, mut after) = (Vec::new(), None);
-        for _ in 0..SEEKS_MAX {
-            let _turn = work::exclusive().await;
-            let mut next = self.records.read().heads(tenant, None, after.as_ref(), 1);
-            after = match next.found.pop() {
-                Some((record, head)) => {
-                    operations.push(names.opened_id(&record, &head.id)?.operation);
-                    Some(RecordRef { record: KeyedHash([u8::MAX; 16]), ..record })
-                }
-                None if next.reached.is_some() => next.reached,
-                None => break,
-            };
-        }
-        Ok(operations)
-    }
-
-    fn has_history(&self, record: &RecordRef) -> bool {
-        let state = self.records.read();
-        let (head, globals) = (state.head(record), state.globals());
-        !matches!(Standing::of(head.as_deref(), globals.time, globals), Standing::Absent { trace: None })
-    }
+fn has_history(replica: &Replica<impl Log>, record: &RecordRef) -> bool {
+    let state = replica.records.read();
+    let (head, globals) = (state.head(record), state.globals());
+    !matches!(Standing::of(head.as_deref(), globals.time, globals), Standing::Absent { trace: None })
 }

@@ -1,40 +1,152 @@
-//! The service as the doors call it.
+//! The service: builds its components and dispatches each call to them.
 
-use semel_core::{
-    id::{ClusterId, RecordId},
-    refusal::Refusal,
+use std::{
+    num::NonZeroU32,
+    sync::{Arc, Weak},
 };
 
-use super::{Calls, Changes, KeyQuery, Log, Service, StreamPlace, answer::*, node::Passed, request::*};
-use crate::auth::Caller;
+use semel_core::{
+    id::Position,
+    records::{
+        command::{Entry, RecordRef},
+        state::{Event, State},
+    },
+};
+use semel_storage::{
+    seal::Keychain,
+    store::{
+        overlay::Overlay,
+        records::{Listener, Records},
+    },
+};
+use tokio::time::Instant;
+
+use super::{
+    admit::Throttle,
+    claim::Claims,
+    events::Events,
+    replica::{Passed, Replica},
+    tenants::Tenants,
+    waiters::Waiters,
+    *,
+};
+use crate::{
+    admission::{rate::RateLimiter, shedding::Shedder},
+    auth::RequestRates,
+};
+
+/// The calls of one node.
+pub struct Service<L> {
+    replica: Arc<Replica<L>>,
+    claims: Claims<L>,
+    throttle: Throttle<L>,
+    shedder: Shedder,
+    events: Arc<Events>,
+    streams: Arc<Streams>,
+    /// What was turned away, for people to see.
+    pub seen: Arc<Seen>,
+}
+
+impl<L: Log> Service<L> {
+    /// The calls over this log and the state that it makes, whose sealed fields these keys open. A tenant's flood is slowed to
+    /// `flood_per_s` calls a second while another tenant calls.
+    pub fn new(log: Arc<L>, records: Arc<Records>, keys: Arc<Keychain>, flood_per_s: NonZeroU32) -> Self {
+        let limiter = Arc::new(RateLimiter::new(flood_per_s));
+        let waiters = Arc::new(Waiters::new());
+        let events = Arc::new(Events::default());
+        let (tenants, seen) = (Arc::new(Tenants::new(Arc::clone(&records), keys)), Arc::new(Seen::default()));
+        let hearing = Hearing {
+            waiters: Arc::clone(&waiters),
+            events: Arc::clone(&events),
+            tenants: Arc::downgrade(&tenants),
+            seen: Arc::clone(&seen),
+            limiter: Arc::clone(&limiter),
+        };
+        records.listen(Arc::new(hearing));
+        let replica = Arc::new(Replica { log, records, tenants });
+        let throttle = Throttle { replica: Arc::clone(&replica), limiter: Arc::clone(&limiter) };
+        let claims = Claims { replica: Arc::clone(&replica), waiters, seen: Arc::clone(&seen), limiter };
+        Self { replica, claims, throttle, shedder: Shedder::new(), events, streams: Arc::default(), seen }
+    }
+
+    /// How many claims wait now.
+    pub fn waiting(&self) -> usize {
+        self.claims.waiters.count()
+    }
+
+    /// How many watch indeterminate records now.
+    pub fn watching(&self) -> usize {
+        self.events.listeners()
+    }
+
+    /// Waits until load shedding lets a claim run. Hold the result until the claim is answered; a claim that may wait
+    /// for an owner holds nothing.
+    ///
+    /// # Errors
+    /// `rate_limited` under overload.
+    pub async fn admit(&self, caller: &Caller, request: &mut ClaimRequest) -> Result<Option<Admitted<'_>>, Refusal> {
+        // A claim for another tenant fails authorization later.
+        let Ok(tenant) = caller.tenant(request.record.tenant.as_ref()) else { return Ok(None) };
+        let received = Instant::now();
+        let admitted = self.shedder.enter(tenant).await?;
+        request.has_waited(received.elapsed());
+        Ok((request.wait_ms == 0).then_some(admitted))
+    }
+
+    /// Counts a request against the node's configured limits.
+    #[doc(hidden)]
+    pub fn check_request_rate(&self, caller: &Caller, rates: RequestRates) -> Result<(), Refusal> {
+        self.throttle.limiter.check_request(caller, rates)
+    }
+
+    /// How many requests the throttle has delayed since the last call.
+    pub fn take_count_of_slowed(&self) -> u64 {
+        self.throttle.limiter.take_throttled()
+    }
+
+    /// Whether a waiting claim that last saw position `seen` would be answered without a read barrier.
+    #[cfg(feature = "test-util")]
+    pub async fn has_local_outcome(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
+        let (_, claim) = self.claims.prepare_claim(caller, request).await.expect("the test's claim is valid");
+        self.claims.outcome_here(caller, &claim, seen).await.is_some()
+    }
+
+    /// The last applied position.
+    #[cfg(feature = "test-util")]
+    pub fn applied_position(&self) -> Position {
+        self.replica.position()
+    }
+}
+
+/// Calls that need only the replica.
+macro_rules! stateless {
+    ($($module:ident::$call:ident($Request:ty) -> $Answer:ty $(, throttled by $record:ident)?;)*) => {$(
+        async fn $call(&self, caller: &Caller, request: $Request) -> Result<$Answer, Refusal> {
+            $(self.throttle.request(caller, &request.$record).await?;)?
+            $module::$call(&self.replica, caller, request).await
+        }
+    )*};
+}
 
 impl<L: Log> Calls for Service<L> {
     async fn claim(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
-        let waited = self.throttle(caller, &request.record).await?;
+        let waited = self.throttle.request(caller, &request.record).await?;
         request.has_waited(waited);
-        self.do_claim(caller, &request).await
+        self.claims.do_claim(caller, &request).await
     }
 
     async fn owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
-        self.throttle_owner(caller, &request).await;
-        self.do_owner(caller, request).await
+        self.throttle.owner(caller, &request).await;
+        owner::owner(&self.replica, caller, request).await
     }
 
     async fn get(&self, caller: &Caller, request: GetRequest) -> Result<Record, Refusal> {
-        self.throttle(caller, &request.record).await?;
-        self.do_get(caller, request, &mut Passed::default()).await
+        self.throttle.request(caller, &request.record).await?;
+        read::get(&self.replica, caller, request, &mut Passed::default()).await
     }
 
     async fn batch(&self, caller: &Caller, request: BatchRequest) -> Result<BatchAnswer, Refusal> {
-        self.throttle_batch(caller, request).await
-    }
-
-    async fn list(&self, caller: &Caller, request: ListRequest) -> Result<ListAnswer, Refusal> {
-        self.do_list(caller, request).await
-    }
-
-    async fn find_key(&self, caller: &Caller, query: KeyQuery) -> Result<Vec<RecordId>, Refusal> {
-        self.do_find_key(caller, query).await
+        self.throttle.batch(&self.claims, caller, request).await
     }
 
     async fn investigate(&self, caller: &Caller, request: InvestigateRequest) -> Result<Record, Refusal> {
@@ -46,55 +158,30 @@ impl<L: Log> Calls for Service<L> {
         caller: &Caller,
         request: InvestigateRequest,
     ) -> Result<(Record, Option<u64>), Refusal> {
-        self.throttle(caller, &request.record).await?;
-        self.do_investigate(caller, request).await.map(|(record, wait_ms)| (record, Some(wait_ms)))
-    }
-
-    async fn resolve(&self, caller: &Caller, request: ResolveRequest) -> Result<OwnerAnswer, Refusal> {
-        self.throttle(caller, &request.record).await?;
-        self.do_resolve(caller, request).await
-    }
-
-    async fn forget(&self, caller: &Caller, request: ForgetRequest) -> Result<OwnerAnswer, Refusal> {
-        self.throttle(caller, &request.record).await?;
-        self.do_forget(caller, request).await
-    }
-
-    async fn history(&self, caller: &Caller, request: HistoryRequest) -> Result<HistoryAnswer, Refusal> {
-        self.throttle(caller, &request.record).await?;
-        self.do_history(caller, request).await
+        self.throttle.request(caller, &request.record).await?;
+        reconcile::investigate(&self.replica, caller, request).await.map(|(record, wait_ms)| (record, Some(wait_ms)))
     }
 
     async fn watch(&self, caller: &Caller, request: WatchRequest) -> Result<Changes, Refusal> {
-        self.do_watch(caller, request).await
+        watch::watch(&self.replica, &self.events, caller, request).await
     }
 
-    async fn create_token(&self, caller: &Caller, request: CreateTokenRequest) -> Result<TokenAnswer, Refusal> {
-        self.do_create_token(caller, request).await
-    }
-
-    async fn list_tokens(&self, caller: &Caller, request: ListTokensRequest) -> Result<ListTokensAnswer, Refusal> {
-        self.do_list_tokens(caller, request).await
-    }
-
-    async fn revoke_token(&self, caller: &Caller, request: RevokeTokenRequest) -> Result<TokenAnswer, Refusal> {
-        self.do_revoke_token(caller, request).await
-    }
-
-    async fn get_policy(&self, caller: &Caller, request: GetPolicyRequest) -> Result<PolicyAnswer, Refusal> {
-        self.do_get_policy(caller, request).await
-    }
-
-    async fn set_policy(&self, caller: &Caller, request: SetPolicyRequest) -> Result<PolicyAnswer, Refusal> {
-        self.do_set_policy(caller, request).await
-    }
-
-    async fn audit(&self, caller: &Caller, request: AuditRequest) -> Result<AuditAnswer, Refusal> {
-        self.do_audit(caller, request).await
+    stateless! {
+        list::list(ListRequest) -> ListAnswer;
+        lookup::find_key(KeyQuery) -> Vec<RecordId>;
+        reconcile::resolve(ResolveRequest) -> OwnerAnswer, throttled by record;
+        reconcile::forget(ForgetRequest) -> OwnerAnswer, throttled by record;
+        read::history(HistoryRequest) -> HistoryAnswer, throttled by record;
+        token::create_token(CreateTokenRequest) -> TokenAnswer;
+        token::list_tokens(ListTokensRequest) -> ListTokensAnswer;
+        token::revoke_token(RevokeTokenRequest) -> TokenAnswer;
+        policy::get_policy(GetPolicyRequest) -> PolicyAnswer;
+        policy::set_policy(SetPolicyRequest) -> PolicyAnswer;
+        audit::audit(AuditRequest) -> AuditAnswer;
     }
 
     fn end_waits(&self) {
-        self.waiters.end();
+        self.claims.waiters.end();
     }
 
     fn stream(&self, caller: &Caller) -> Result<Option<StreamPlace>, Refusal> {
@@ -102,10 +189,50 @@ impl<L: Log> Calls for Service<L> {
     }
 
     fn leading(&self) -> Result<(), Refusal> {
-        self.log.leading()
+        self.replica.log.leading()
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
-        self.formed_as()
+        self.replica.formed_as()
+    }
+}
+
+/// Takes note of what an entry changed.
+struct Hearing {
+    waiters: Arc<Waiters>,
+    events: Arc<Events>,
+    /// They hold the records, which hold this.
+    tenants: Weak<Tenants>,
+    seen: Arc<Seen>,
+    limiter: Arc<RateLimiter>,
+}
+
+impl Listener for Hearing {
+    fn applied(&self, touched: Vec<RecordRef>, events: Vec<(Position, Event)>, state: &Overlay) {
+        self.waiters.wake(&touched);
+        for (_, event) in &events {
+            match event {
+                Event::Closed(tenant) => {
+                    self.tenants.upgrade().into_iter().for_each(|tenants| tenants.forget(tenant));
+                    self.seen.forget(tenant);
+                    self.waiters.wake_tenant(tenant);
+                }
+                Event::Rekeyed(of) => {
+                    self.tenants.upgrade().into_iter().for_each(|tenants| tenants.rekeyed(state, of.as_ref()));
+                }
+                Event::Indeterminate(_) | Event::Gone(..) | Event::DoubtEnded => {}
+            }
+        }
+        self.events.add(events, state.globals().position);
+    }
+
+    fn logged(&self, entry: &Entry) {
+        self.limiter.logged(entry, Instant::now());
+    }
+
+    fn replaced(&self, state: &Overlay) {
+        self.tenants.upgrade().into_iter().for_each(|tenants| tenants.replaced(state));
+        state.key_table().closings.keys().for_each(|tenant| self.waiters.wake_tenant(tenant));
+        self.events.wake(state.globals().position);
     }
 }

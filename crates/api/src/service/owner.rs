@@ -1,7 +1,6 @@
 //! The commands of an owner.
 
 use semel_core::{
-    id::Position,
     planted,
     records::{
         answer::{Answer, Applied, Changed},
@@ -17,7 +16,7 @@ use std::time::Duration;
 use super::{
     Log,
     answer::OwnerAnswer,
-    node::{Service, Target, at, mismatch},
+    replica::{Replica, Target, at, mismatch},
     request::{OwnerAction, OwnerRequest},
 };
 use crate::auth::Caller;
@@ -26,16 +25,12 @@ use crate::auth::Caller;
 const LEVEL_POLL: Duration = Duration::from_millis(100);
 const LEVEL_POLLS_MAX: u32 = 30;
 
-/// What a changed record answers.
-pub(super) fn owner_answer(index: Position, changed: Changed) -> OwnerAnswer {
-    let Changed { state, phase, lease_ms, lease_deadline, version } = changed;
-    OwnerAnswer { state, phase, lease_ms, lease_deadline, version, index }
-}
-
 /// The answer of a command that changes a record.
 pub(super) fn changed(applied: Applied) -> Result<OwnerAnswer, Refusal> {
     match applied.answer? {
-        Answer::Changed(changed) => Ok(owner_answer(applied.index, changed)),
+        Answer::Changed(Changed { state, phase, lease_ms, lease_deadline, version }) => {
+            Ok(OwnerAnswer { state, phase, lease_ms, lease_deadline, version, index: applied.index })
+        }
         other => Err(mismatch(&other)),
     }
 }
@@ -46,50 +41,42 @@ pub(super) fn no_record() -> Refusal {
     Refusal::new(Code::StaleFence, detail)
 }
 
-impl<L: Log> Service<L> {
-    pub(super) async fn do_owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
-        match self.prepare_owner(caller, request).await? {
-            Some(command) => changed(self.propose_by(caller, command).await?),
-            None => Err(at(self.position(), no_record())),
+/// Runs an owner's command. One that can only meet an absent record costs no log entry.
+pub(super) async fn owner(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: Box<OwnerRequest>,
+) -> Result<OwnerAnswer, Refusal> {
+    let id = replica.authorize(caller, request.action.kind().method(), request.record)?;
+    let Some(target) = replica.known_target(id).await? else { return Err(at(replica.position(), no_record())) };
+    if !replica.is_known(&target) {
+        Box::pin(replica.log.barrier()).await?;
+        replica.judge(caller, Some(&target.record.tenant))?;
+        if !replica.is_known(&target) {
+            return Err(at(replica.position(), no_record()));
         }
     }
+    require_support(replica, &request.action).await?;
+    let command = owner_command(caller, &target, request.fence, request.action);
+    changed(replica.propose_by(caller, command).await?)
+}
 
-    /// Judges an owner's command; none where it can only meet an absent record: a stranger's fence costs no log entry.
-    pub(super) async fn prepare_owner(
-        &self,
-        caller: &Caller,
-        request: Box<OwnerRequest>,
-    ) -> Result<Option<Command>, Refusal> {
-        let id = self.authorize(caller, request.action.kind().method(), request.record)?;
-        let Some(target) = self.known_target(id).await? else { return Ok(None) };
-        if !self.is_known(&target) {
-            Box::pin(self.log.barrier()).await?;
-            self.judge(caller, Some(&target.record.tenant))?;
-            if !self.is_known(&target) {
-                return Ok(None);
-            }
-        }
-        self.require_support(&request.action).await?;
-        Ok(Some(owner_command(caller, &target, request.fence, request.action)))
+/// Rejects an in-flight suspend until every voter supports it. The code is the one that a 0.1.0 node gives, so
+/// clients handle both cases alike. Storing a plain suspend instead would allow an immediate `no_effect`.
+pub(super) async fn require_support(replica: &Replica<impl Log>, action: &OwnerAction) -> Result<(), Refusal> {
+    let level = || replica.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
+    if !matches!(action, OwnerAction::SuspendInFlight { .. }) || level() >= IN_FLIGHT_LEVEL {
+        return Ok(());
     }
-
-    /// Rejects an in-flight suspend until every voter supports it. The code is the one that a 0.1.0 node gives, so
-    /// clients handle both cases alike. Storing a plain suspend instead would allow an immediate `no_effect`.
-    pub(super) async fn require_support(&self, action: &OwnerAction) -> Result<(), Refusal> {
-        let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
-        if !matches!(action, OwnerAction::SuspendInFlight { .. }) || level() >= IN_FLIGHT_LEVEL {
-            return Ok(());
-        }
-        Box::pin(self.log.barrier()).await?;
-        // A new cluster stays at level 1 until its first status poll.
-        for _ in (0..LEVEL_POLLS_MAX).take_while(|_| level() == 1) {
-            Box::pin(tokio::time::sleep(LEVEL_POLL)).await;
-        }
-        if level() >= IN_FLIGHT_LEVEL {
-            return Ok(());
-        }
-        Err(Refusal::invalid("in_flight is not supported until every node is upgraded; let the lease expire instead"))
+    Box::pin(replica.log.barrier()).await?;
+    // A new cluster stays at level 1 until its first status poll.
+    for _ in (0..LEVEL_POLLS_MAX).take_while(|_| level() == 1) {
+        Box::pin(tokio::time::sleep(LEVEL_POLL)).await;
     }
+    if level() >= IN_FLIGHT_LEVEL {
+        return Ok(());
+    }
+    Err(Refusal::invalid("in_flight is not supported until every node is upgraded; let the lease expire instead"))
 }
 
 /// The command of an owner as it is proposed.

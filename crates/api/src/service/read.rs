@@ -4,10 +4,10 @@ use semel_core::{
     id::Position,
     planted,
     records::{
-        history::{self, HistoryEvent as StoredEvent, history},
+        history::{self, HistoryEvent as StoredEvent},
         state::State,
     },
-    refusal::{Code, Refusal},
+    refusal::Refusal,
 };
 use semel_storage::seal::Field;
 
@@ -15,73 +15,72 @@ use super::{
     Log,
     answer::{HistoryAnswer, HistoryEvent, Record},
     cursor::{Cursor, Place},
-    node::{Passed, Service, Target, at},
+    replica::{Passed, Replica, Target, not_found},
     request::{GetRequest, HistoryRequest},
     view,
 };
 use crate::auth::{Caller, Method};
 
-impl<L: Log> Service<L> {
-    /// Reads a record from the linearizable state.
-    pub(super) async fn do_get(
-        &self,
-        caller: &Caller,
-        request: GetRequest,
-        passed: &mut Passed,
-    ) -> Result<Record, Refusal> {
-        let GetRequest { record, with_outcome } = request;
-        let id = self.authorize(caller, Method::Get, record)?;
-        if with_outcome {
-            caller.permit(Method::GetOutcome)?;
-        }
-        let not_found = |index| {
-            at(index, Refusal::new(Code::NotFound, "record not found; check the tenant, principal, operation and key"))
-        };
-        let Some(target) = self.known_target(id).await? else { return Err(not_found(self.position())) };
-        self.settle(&target.record, passed).await?;
-        self.judge(caller, Some(&target.record.tenant))?;
-        let _turn = if with_outcome { self.turn_to_read(&target.record).await } else { None };
-        let (globals, head, body) = {
-            let state = self.records.read();
-            let Some(head) = state.head(&target.record) else { return Err(not_found(state.globals().position)) };
-            let body = if with_outcome && head.has_body() { state.body(&target.record) } else { None };
-            (state.globals().clone(), head, body)
-        };
-        // What is sealed is opened without the state: whoever applies commands would wait for it.
-        let (index, now) = (globals.position, globals.time);
-        let now = if planted!(FollowerJudgesLease) { now.max(self.log.now()) } else { now };
-        let (names, of, body) = (&target.names, &target.record, body.as_ref());
-        let record = view::record(&globals, (names, of), &head, now, index, with_outcome, body)?;
-        record.ok_or_else(|| not_found(index))
+/// Reads a record from the linearizable state.
+pub(super) async fn get(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: GetRequest,
+    passed: &mut Passed,
+) -> Result<Record, Refusal> {
+    let GetRequest { record, with_outcome } = request;
+    let id = replica.authorize(caller, Method::Get, record)?;
+    if with_outcome {
+        caller.permit(Method::GetOutcome)?;
     }
+    let Some(target) = replica.known_target(id).await? else { return Err(not_found(replica.position())) };
+    replica.settle(&target.record, passed).await?;
+    replica.judge(caller, Some(&target.record.tenant))?;
+    let _turn = if with_outcome { replica.turn_to_read(&target.record).await } else { None };
+    let (globals, head, body) = {
+        let state = replica.records.read();
+        let Some(head) = state.head(&target.record) else { return Err(not_found(state.globals().position)) };
+        let body = if with_outcome && head.has_body() { state.body(&target.record) } else { None };
+        (state.globals().clone(), head, body)
+    };
+    // What is sealed is opened without the state: whoever applies commands would wait for it.
+    let (index, now) = (globals.position, globals.time);
+    let now = if planted!(FollowerJudgesLease) { now.max(replica.log.now()) } else { now };
+    let (names, of, body) = (&target.names, &target.record, body.as_ref());
+    let record = view::record(&globals, (names, of), &head, now, index, with_outcome, body)?;
+    record.ok_or_else(|| not_found(index))
+}
 
-    pub(super) async fn do_history(&self, caller: &Caller, request: HistoryRequest) -> Result<HistoryAnswer, Refusal> {
-        let id = self.authorize(caller, Method::History, request.record)?;
-        let Some(target) = self.known_target(id).await? else {
-            return Ok(HistoryAnswer { events: Vec::new(), cursor: None, index: self.position() });
-        };
-        self.settle(&target.record, &mut Passed::default()).await?;
-        self.judge(caller, Some(&target.record.tenant))?;
-        let filter = target.record.record.0.to_vec();
-        let skip = match &request.cursor {
-            Some(text) => match Cursor::parse(text, &target.names, &filter)?.place {
-                Place::Event(skip) => usize::try_from(skip).unwrap_or(usize::MAX),
-                _ => return Err(super::cursor::invalid()),
-            },
-            None => 0,
-        };
-        let state = self.records.read();
-        let (index, now) = (state.globals().position, state.globals().time);
-        let head = state.head(&target.record);
-        let rows = head.as_ref().map_or_else(Vec::new, |head| state.rows(&target.record, head));
-        let events = history(head.as_deref(), &rows, now, state.globals());
-        drop(state);
-        let page = request.page_size as usize;
-        let more = events.len() > skip.saturating_add(page);
-        let shown = events.iter().skip(skip).take(page).map(|event| shown(&target, event)).collect::<Result<_, _>>()?;
-        let next = Cursor { place: Place::Event((skip + page) as u64), filter: &filter };
-        Ok(HistoryAnswer { events: shown, cursor: more.then(|| next.encode(&target.names)), index })
-    }
+pub(super) async fn history(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: HistoryRequest,
+) -> Result<HistoryAnswer, Refusal> {
+    let id = replica.authorize(caller, Method::History, request.record)?;
+    let Some(target) = replica.known_target(id).await? else {
+        return Ok(HistoryAnswer { events: Vec::new(), cursor: None, index: replica.position() });
+    };
+    replica.settle(&target.record, &mut Passed::default()).await?;
+    replica.judge(caller, Some(&target.record.tenant))?;
+    let filter = target.record.record.0.to_vec();
+    let skip = match &request.cursor {
+        Some(text) => match Cursor::parse(text, &target.names, &filter)?.place {
+            Place::Event(skip) => usize::try_from(skip).unwrap_or(usize::MAX),
+            _ => return Err(super::cursor::invalid()),
+        },
+        None => 0,
+    };
+    let state = replica.records.read();
+    let (index, now) = (state.globals().position, state.globals().time);
+    let head = state.head(&target.record);
+    let rows = head.as_ref().map_or_else(Vec::new, |head| state.rows(&target.record, head));
+    let events = history::history(head.as_deref(), &rows, now, state.globals());
+    drop(state);
+    let page = request.page_size as usize;
+    let more = events.len() > skip.saturating_add(page);
+    let shown = events.iter().skip(skip).take(page).map(|event| shown(&target, event)).collect::<Result<_, _>>()?;
+    let next = Cursor { place: Place::Event((skip + page) as u64), filter: &filter };
+    Ok(HistoryAnswer { events: shown, cursor: more.then(|| next.encode(&target.names)), index })
 }
 
 fn shown(of: &Target, event: &StoredEvent) -> Result<HistoryEvent, Refusal> {

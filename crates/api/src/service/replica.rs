@@ -1,92 +1,31 @@
-//! The service: the calls over the replicated log and the state that it makes.
+//! This node's copy of the replicated state, with the log that changes it and the keys that decrypt it.
 
-use std::{
-    num::NonZeroU32,
-    sync::{Arc, Weak},
-};
+use std::sync::Arc;
 
 use semel_core::{
     id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time},
-    planted,
+    limits, planted,
     records::{
         answer::{Answer, Applied},
-        command::{Command, Entry, RecordRef},
+        closing::is_closed,
+        command::{Command, RecordRef},
         effective_of,
         policy::Effective,
         record::Standing,
-        state::{Event, State},
+        state::State,
     },
     refusal::{Code, Refusal},
 };
-use semel_storage::{
-    seal::Keychain,
-    store::{
-        overlay::Overlay,
-        records::{Listener, Records},
+use semel_storage::store::records::Records;
+
+use super::{Log, names::Names, request::RecordName, tenants::Tenants};
+use crate::{
+    admission::work,
+    auth::{
+        Caller, Method,
+        caller::{forbidden, unauthenticated},
     },
 };
-
-use super::{
-    Log, Streams, events::Events, names::Names, request::RecordName, seen::Seen, tenants::Tenants, waiters::Waiters,
-};
-use crate::{
-    admission::{rate::RateLimiter, shedding::Shedder},
-    auth::{Caller, Method},
-};
-
-/// The calls of one node.
-pub struct Service<L> {
-    pub(super) log: Arc<L>,
-    pub(super) records: Arc<Records>,
-    pub(super) waiters: Arc<Waiters>,
-    pub(super) events: Arc<Events>,
-    /// What was turned away, for people to see.
-    pub seen: Arc<Seen>,
-    pub(super) tenants: Arc<Tenants>,
-    pub(super) streams: Arc<Streams>,
-    pub(super) limiter: Arc<RateLimiter>,
-    pub(super) shedder: Shedder,
-}
-
-/// Takes note of what an entry changed.
-struct Hearing {
-    waiters: Arc<Waiters>,
-    events: Arc<Events>,
-    /// They hold the records, which hold this.
-    tenants: Weak<Tenants>,
-    seen: Arc<Seen>,
-    limiter: Arc<RateLimiter>,
-}
-
-impl Listener for Hearing {
-    fn applied(&self, touched: Vec<RecordRef>, events: Vec<(Position, Event)>, state: &Overlay) {
-        self.waiters.wake(&touched);
-        for (_, event) in &events {
-            match event {
-                Event::Closed(tenant) => {
-                    self.tenants.upgrade().into_iter().for_each(|tenants| tenants.forget(tenant));
-                    self.seen.forget(tenant);
-                    self.waiters.wake_tenant(tenant);
-                }
-                Event::Rekeyed(of) => {
-                    self.tenants.upgrade().into_iter().for_each(|tenants| tenants.rekeyed(state, of.as_ref()));
-                }
-                Event::Indeterminate(_) | Event::Gone(..) | Event::DoubtEnded => {}
-            }
-        }
-        self.events.add(events, state.globals().position);
-    }
-
-    fn logged(&self, entry: &Entry) {
-        self.limiter.logged(entry, tokio::time::Instant::now());
-    }
-
-    fn replaced(&self, state: &Overlay) {
-        self.tenants.upgrade().into_iter().for_each(|tenants| tenants.replaced(state));
-        state.key_table().closings.keys().for_each(|tenant| self.waiters.wake_tenant(tenant));
-        self.events.wake(state.globals().position);
-    }
-}
 
 /// A record that a call names, found under its tenant's keys.
 pub(super) struct Target {
@@ -107,36 +46,13 @@ impl Target {
 #[derive(Default)]
 pub(super) struct Passed(Option<(Time, Position)>);
 
-impl<L: Log> Service<L> {
-    /// The calls over this log and the state that it makes, whose sealed fields these keys open. A tenant's flood is slowed to
-    /// `flood_per_s` calls a second while another tenant calls.
-    pub fn new(log: Arc<L>, records: Arc<Records>, keys: Arc<Keychain>, flood_per_s: NonZeroU32) -> Self {
-        let limiter = Arc::new(RateLimiter::new(flood_per_s));
-        let waiters = Arc::new(Waiters::new());
-        let events = Arc::new(Events::default());
-        let (tenants, seen) = (Arc::new(Tenants::new(Arc::clone(&records), keys)), Arc::new(Seen::default()));
-        let hearing = Hearing {
-            waiters: Arc::clone(&waiters),
-            events: Arc::clone(&events),
-            tenants: Arc::downgrade(&tenants),
-            seen: Arc::clone(&seen),
-            limiter: Arc::clone(&limiter),
-        };
-        records.listen(Arc::new(hearing));
-        let (streams, shedder) = (Arc::default(), Shedder::new());
-        Self { log, records, waiters, events, seen, tenants, limiter, streams, shedder }
-    }
+pub(super) struct Replica<L> {
+    pub log: Arc<L>,
+    pub records: Arc<Records>,
+    pub tenants: Arc<Tenants>,
+}
 
-    /// How many claims wait now.
-    pub fn waiting(&self) -> usize {
-        self.waiters.count()
-    }
-
-    /// How many watch indeterminate records now.
-    pub fn watching(&self) -> usize {
-        self.events.listeners()
-    }
-
+impl<L: Log> Replica<L> {
     /// The cluster that answers; none while it isn't formed.
     pub(super) fn formed_as(&self) -> Option<ClusterId> {
         self.records.read().globals().formed.as_ref().map(|formed| formed.cluster_id)
@@ -146,6 +62,32 @@ impl<L: Log> Service<L> {
     pub(super) fn authorize(&self, caller: &Caller, method: Method, name: RecordName) -> Result<RecordId, Refusal> {
         let tenant = caller.authorize(method, name.tenant.as_ref(), &name.operation)?;
         Ok(name.within(tenant))
+    }
+
+    /// Refuses whoever has shown a token that is none any more, and whatever concerns a tenant that is closed, as far as this
+    /// node knows.
+    pub(super) fn judge(&self, caller: &Caller, tenant: Option<&Tenant>) -> Result<(), Refusal> {
+        let state = self.records.read();
+        if tenant.is_some_and(|tenant| is_closed(&*state, tenant)) {
+            return Err(forbidden());
+        }
+        let Some(id) = caller.token_id() else { return Ok(()) };
+        // Where nothing is applied, time goes on all the same.
+        let now = self.log.now().max(state.globals().time);
+        let is_good = state.token(&id).is_some_and(|token| token.is_good(now));
+        if is_good { Ok(()) } else { Err(unauthenticated()) }
+    }
+
+    /// Whether anything stands under this record's hash, as far as this node knows.
+    pub(super) fn is_known(&self, target: &Target) -> bool {
+        self.records.read().head(&target.record).is_some()
+    }
+
+    /// Waits for the work budget if this record's outcome is large.
+    pub(super) async fn turn_to_read(&self, record: &RecordRef) -> Option<work::Exclusive> {
+        let bytes = self.records.read().head(record)?.separate_body()?;
+        // Boxed to keep the future of every other read small.
+        if bytes as usize > limits::WRITTEN_FREELY_BYTES_MAX { Some(Box::pin(work::exclusive()).await) } else { None }
     }
 
     /// The keys of a tenant that is open; none where it never was.
@@ -200,7 +142,7 @@ impl<L: Log> Service<L> {
         let applied = self.propose(caller.commands(command)).await?;
         match &applied.answer {
             // One body for each refusal, wherever it came from.
-            Err(refusal) if refusal.code == Code::Unauthenticated => Err(crate::auth::caller::unauthenticated()),
+            Err(refusal) if refusal.code == Code::Unauthenticated => Err(unauthenticated()),
             _ => Ok(applied),
         }
     }
@@ -254,4 +196,8 @@ pub(super) fn mismatch(answer: &Answer) -> Refusal {
 /// Refuses as from the log: with the position at which it was decided.
 pub(super) fn at(index: Position, refusal: Refusal) -> Refusal {
     Refusal { index: Some(index), ..refusal }
+}
+
+pub(super) fn not_found(index: Position) -> Refusal {
+    at(index, Refusal::new(Code::NotFound, "record not found; check the tenant, principal, operation and key"))
 }

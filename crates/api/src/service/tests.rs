@@ -12,7 +12,7 @@ use semel_storage::seal::{self, Cipher, Field};
 use super::{
     draft::Draft,
     names::Names,
-    node::Target,
+    replica::Target,
     request::{ClaimRequest, Labels, RecordName},
 };
 use crate::auth::Caller;

@@ -20,7 +20,7 @@ use super::{
     answer::{Record, WatchAnswer},
     events,
     list::lists,
-    node::Service,
+    replica::Replica,
     request::WatchRequest,
     tenants::Tenants,
     view,
@@ -60,32 +60,35 @@ impl Whole {
     }
 }
 
-impl<L: Log> Service<L> {
-    pub(super) async fn do_watch(&self, caller: &Caller, request: WatchRequest) -> Result<Changes, Refusal> {
-        caller.permit(Method::WatchIndeterminate)?;
-        let tenant = caller.tenant(request.tenant.as_ref())?;
-        if let Some(operation) = &request.operation {
-            caller.authorize(Method::WatchIndeterminate, request.tenant.as_ref(), operation)?;
-        }
-        self.log.barrier().await?;
-        self.judge(caller, Some(&tenant))?;
-        let more = self.events.listen();
-        let position = self.position();
-        let resumed = request.from_index.filter(|from| *from <= position && self.events.after(*from).is_some());
-        let watcher = Watcher {
-            caller: caller.clone(),
-            tenant,
-            operation: request.operation,
-            records: Arc::clone(&self.records),
-            tenants: Arc::clone(&self.tenants),
-            events: Arc::clone(&self.events),
-            more,
-            told: resumed.unwrap_or(position),
-            ready: VecDeque::new(),
-            whole: resumed.is_none().then(|| Whole::new(position)),
-        };
-        Ok(Box::pin(stream::try_unfold(watcher, Watcher::next)))
+pub(super) async fn watch(
+    replica: &Replica<impl Log>,
+    events: &Arc<events::Events>,
+    caller: &Caller,
+    request: WatchRequest,
+) -> Result<Changes, Refusal> {
+    caller.permit(Method::WatchIndeterminate)?;
+    let tenant = caller.tenant(request.tenant.as_ref())?;
+    if let Some(operation) = &request.operation {
+        caller.authorize(Method::WatchIndeterminate, request.tenant.as_ref(), operation)?;
     }
+    replica.log.barrier().await?;
+    replica.judge(caller, Some(&tenant))?;
+    let more = events.listen();
+    let position = replica.position();
+    let resumed = request.from_index.filter(|from| *from <= position && events.after(*from).is_some());
+    let watcher = Watcher {
+        caller: caller.clone(),
+        tenant,
+        operation: request.operation,
+        records: Arc::clone(&replica.records),
+        tenants: Arc::clone(&replica.tenants),
+        events: Arc::clone(events),
+        more,
+        told: resumed.unwrap_or(position),
+        ready: VecDeque::new(),
+        whole: resumed.is_none().then(|| Whole::new(position)),
+    };
+    Ok(Box::pin(stream::try_unfold(watcher, Watcher::next)))
 }
 
 impl Watcher {
