@@ -20,21 +20,31 @@ pub mod auth {
 }
 
 pub mod console {
-    pub use semel_api::console::{Console, Options};
+    pub use semel_api::{compat::Console, console::Options};
 }
 
 pub mod http {
-    pub use semel_api::http::{Lingering, admin, client, moment_text, operations, problem, serve};
+    pub use semel_api::http::{Lingering, admin, moment_text, operations, problem, serve};
+
+    pub mod client {
+        pub use semel_api::{
+            compat::Clients,
+            http::client::{name_cluster, served},
+        };
+    }
 }
 
 pub mod rpc {
-    pub use semel_api::rpc::{Door, answer, codec, generated, request, status};
+    pub use semel_api::{
+        compat::rpc::{Door, generated},
+        rpc::{answer, codec, request, status},
+    };
 }
 
 pub mod service {
-    pub use semel_api::service::{
-        Admitted, Calls, Changes, Conflict, KeyQuery, Log, Seen, Service, StreamPlace, Streams, answer, heavy, request,
-        sealed_as, token,
+    pub use semel_api::{
+        compat::service::{Calls, Changes, answer, request},
+        service::{Admitted, Conflict, KeyQuery, Log, Seen, Service, StreamPlace, Streams, heavy, sealed_as, token},
     };
 }
 

@@ -5,6 +5,7 @@
 
 mod admission;
 pub mod auth;
+pub mod compat;
 pub mod console;
 pub mod http;
 pub mod rpc;

@@ -212,7 +212,7 @@ impl Calls for NodeCalls {
     async fn claim_in_line(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let began = Instant::now();
         let shed = |refusal: &Refusal| self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
-        let _admitted = self.service.admit(caller, &mut request).await.inspect_err(shed)?;
+        let _admitted = self.service.admit_claim(caller, &mut request).await.inspect_err(shed)?;
         self.claim(caller, request).await
     }
 

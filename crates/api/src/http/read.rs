@@ -7,7 +7,7 @@ use semel_core::{
     json::{FieldError, Fields, Json},
     refusal::Refusal,
 };
-use semel_proto::v1;
+use semel_proto::wire;
 
 use super::{envelope::Envelope, moment, words::Words};
 use crate::{
@@ -44,9 +44,9 @@ fn fields(envelope: &Envelope<'_>) -> Result<Fields, Refusal> {
     Ok(Fields::new(json)?)
 }
 
-fn record(fields: &mut Fields) -> Read<Option<v1::RecordId>> {
+fn record(fields: &mut Fields) -> Read<Option<wire::RecordId>> {
     let Some(mut own) = fields.opt_object("record")? else { return Ok(None) };
-    let id = v1::RecordId {
+    let id = wire::RecordId {
         tenant: own.opt_string_or_empty("tenant")?,
         principal: own.opt_string_or_empty("principal")?,
         operation: own.opt_string_or_empty("operation")?.unwrap_or_default(),
@@ -83,7 +83,7 @@ fn strings(fields: &mut Fields, name: &'static str) -> Read<Vec<String>> {
     items.into_iter().map(string).collect()
 }
 
-fn fingerprints(fields: &mut Fields) -> Read<Vec<v1::Fingerprint>> {
+fn fingerprints(fields: &mut Fields) -> Read<Vec<wire::Fingerprint>> {
     let mut read = Vec::new();
     for mut own in fields.opt_objects("fingerprints")?.unwrap_or_default() {
         let scheme = own.u32("scheme")?;
@@ -93,14 +93,14 @@ fn fingerprints(fields: &mut Fields) -> Read<Vec<v1::Fingerprint>> {
             Err(_) => return Err(own.unfit("digest", "a string of 64 lower-case hexadecimal digits", "that string")),
         };
         own.finish()?;
-        read.push(v1::Fingerprint { scheme, digest });
+        read.push(wire::Fingerprint { scheme, digest });
     }
     Ok(read)
 }
 
-fn outcome(fields: &mut Fields) -> Read<Option<v1::Outcome>> {
+fn outcome(fields: &mut Fields) -> Read<Option<wire::Outcome>> {
     let Some(mut own) = fields.opt_object("outcome")? else { return Ok(None) };
-    let outcome = v1::Outcome {
+    let outcome = wire::Outcome {
         status: own.opt_i32("status")?,
         headers: own.opt_strings("headers")?.unwrap_or_default().into_iter().collect(),
         content_type: own.opt_string_or_empty("content_type")?,
@@ -129,13 +129,13 @@ impl Message for Suspend {
     }
 }
 
-impl Message for v1::ClaimRequest {
+impl Message for wire::ClaimRequest {
     fn restore(&mut self, envelope: &Envelope<'_>) {
         envelope.restore(None, &mut self.request);
     }
 
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = v1::ClaimRequest {
+        let message = wire::ClaimRequest {
             record: record(&mut fields)?,
             fingerprints: fingerprints(&mut fields)?,
             // Null too is a request. It goes on as text, so that both doors hash it by one path.
@@ -145,7 +145,7 @@ impl Message for v1::ClaimRequest {
             lease_ms: fields.opt_u32("lease_ms")?,
             wait_ms: fields.opt_u32("wait_ms")?,
             staged: fields.opt_bool("staged")?,
-            on_lapse: word::<v1::OnLapse>(&mut fields, "on_lapse")?,
+            on_lapse: word::<wire::OnLapse>(&mut fields, "on_lapse")?,
             labels: fields.opt_strings("labels")?.unwrap_or_default().into_iter().collect(),
             first_sent_at: time(&mut fields, "first_sent_at")?,
             replay_s: fields.opt_u32("replay_s")?,
@@ -160,10 +160,10 @@ impl Message for v1::ClaimRequest {
 /// Declares how a message is read: its fields in order, each by what reads it.
 macro_rules! messages {
     ($($Message:ident { $($field:ident: $read:expr),* $(,)? })*) => {$(
-        impl Message for v1::$Message {
+        impl Message for wire::$Message {
             fn read(mut fields: Fields) -> Read<Self> {
                 let f = &mut fields;
-                let message = v1::$Message { $($field: { let read: fn(&mut Fields) -> Read<_> = $read; read(f)? }),* };
+                let message = wire::$Message { $($field: { let read: fn(&mut Fields) -> Read<_> = $read; read(f)? }),* };
                 fields.finish()?;
                 Ok(message)
             }
@@ -195,7 +195,7 @@ messages! {
     ListRequest {
         tenant: |f| f.opt_string_or_empty("tenant"),
         principal: |f| f.opt_string_or_empty("principal"),
-        state: |f| word::<v1::State>(f, "state"),
+        state: |f| word::<wire::State>(f, "state"),
         operation: |f| f.opt_string_or_empty("operation"),
         older_than_ms: |f| f.opt_u32("older_than_ms"),
         page_size: |f| f.opt_u32("page_size"),
@@ -210,7 +210,7 @@ messages! {
     ResolveRequest {
         record: record,
         version: |f| f.opt_u64_text("version"),
-        verdict: |f| Ok(word::<v1::Verdict>(f, "verdict")?.unwrap_or_default()),
+        verdict: |f| Ok(word::<wire::Verdict>(f, "verdict")?.unwrap_or_default()),
         outcome: outcome,
         check_again_at: |f| time(f, "check_again_at"),
         actor: |f| f.opt_string_or_empty("actor"),
@@ -231,12 +231,12 @@ messages! {
         lease_ms_default: |f| f.opt_u32("lease_ms_default"),
         lease_ms_max: |f| f.opt_u32("lease_ms_max"),
         wait_ms_max: |f| f.opt_u32("wait_ms_max"),
-        on_lapse: |f| word::<v1::OnLapse>(f, "on_lapse"),
+        on_lapse: |f| word::<wire::OnLapse>(f, "on_lapse"),
         replay_s: |f| f.opt_u32("replay_s"),
         evidence_s: |f| f.opt_u32("evidence_s"),
         outcome_bytes_max: |f| f.opt_u32("outcome_bytes_max"),
-        oversize: |f| word::<v1::Oversize>(f, "oversize"),
-        expired_claims: |f| word::<v1::ExpiredClaims>(f, "expired_claims"),
+        oversize: |f| word::<wire::Oversize>(f, "oversize"),
+        expired_claims: |f| word::<wire::ExpiredClaims>(f, "expired_claims"),
         records_max: |f| f.opt_u64_text("records_max"),
         bytes_max: |f| f.opt_u64_text("bytes_max"),
         indeterminate_max: |f| f.opt_u64_text("indeterminate_max"),
@@ -246,7 +246,7 @@ messages! {
         evidence_s_max: |f| f.opt_u32("evidence_s_max"),
         checkpoint_bytes_max: |f| f.opt_u32("checkpoint_bytes_max"),
         effect_ms_max: |f| f.opt_u32("effect_ms_max"),
-        low_entropy_keys: |f| word::<v1::LowEntropyKeys>(f, "low_entropy_keys"),
+        low_entropy_keys: |f| word::<wire::LowEntropyKeys>(f, "low_entropy_keys"),
     }
 }
 
@@ -254,9 +254,9 @@ fn text(fields: &mut Fields, name: &'static str) -> Read<String> {
     Ok(fields.opt_string_or_empty(name)?.unwrap_or_default())
 }
 
-impl Message for v1::CreateTokenRequest {
+impl Message for wire::CreateTokenRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = v1::CreateTokenRequest {
+        let message = wire::CreateTokenRequest {
             tenant: fields.opt_string_or_empty("tenant")?,
             operations: strings(&mut fields, "operations")?,
             permissions: strings(&mut fields, "permissions")?,
@@ -270,9 +270,9 @@ impl Message for v1::CreateTokenRequest {
     }
 }
 
-impl Message for v1::ListTokensRequest {
+impl Message for wire::ListTokensRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = v1::ListTokensRequest {
+        let message = wire::ListTokensRequest {
             tenant: fields.opt_string_or_empty("tenant")?,
             page_size: fields.opt_u32("page_size")?,
             cursor: fields.opt_string_or_empty("cursor")?,
@@ -282,9 +282,9 @@ impl Message for v1::ListTokensRequest {
     }
 }
 
-impl Message for v1::RevokeTokenRequest {
+impl Message for wire::RevokeTokenRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = v1::RevokeTokenRequest {
+        let message = wire::RevokeTokenRequest {
             token_id: fields.opt_string_or_empty("token_id")?.unwrap_or_default(),
             reason: fields.opt_string_or_empty("reason")?.unwrap_or_default(),
         };
@@ -293,9 +293,9 @@ impl Message for v1::RevokeTokenRequest {
     }
 }
 
-impl Message for v1::SetPolicyRequest {
+impl Message for wire::SetPolicyRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let mut message = v1::SetPolicyRequest {
+        let mut message = wire::SetPolicyRequest {
             tenant: fields.opt_string_or_empty("tenant")?,
             operation: fields.opt_string_or_empty("operation")?,
             remove: strings(&mut fields, "remove")?,
@@ -311,7 +311,7 @@ impl Message for v1::SetPolicyRequest {
                     known.is_none()
                 });
                 let own = Fields::at(fields.path_of("policy"), Json::Object(members))?;
-                message.policy = Some(v1::Policy::read(own)?);
+                message.policy = Some(wire::Policy::read(own)?);
             }
             Some(other) => return Err(fields.unfit("policy", "an object", other.kind_name())),
         }
@@ -333,7 +333,7 @@ pub(super) fn audit(body: &[u8]) -> Result<AuditRequest, Refusal> {
     Ok(AuditRequest { tenant, from_seq, page_size })
 }
 
-type Command = v1::item::Command;
+type Command = wire::item::Command;
 type ReadCommand = fn(Fields) -> Read<Command>;
 
 /// How the body of each kind of item is read.
@@ -355,7 +355,7 @@ const KINDS: &[(&str, ReadCommand)] = &[
 ///
 /// # Errors
 /// `invalid_argument` for the whole batch, where an item isn't exactly one known kind.
-pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<v1::Item, Refusal>>, Refusal> {
+pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<wire::Item, Refusal>>, Refusal> {
     let envelope = Envelope::split(body)?;
     let mut fields = fields(&envelope)?;
     let items = fields.opt_objects("items")?.unwrap_or_default();
@@ -364,7 +364,7 @@ pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<v1::Item, Refusal>>,
     in_steps(items.into_iter().enumerate().map(|(index, fields)| item(index, fields, &envelope))).await
 }
 
-fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Result<v1::Item, Refusal>, Refusal> {
+fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Result<wire::Item, Refusal>, Refusal> {
     let mut found = None;
     for (name, read) in KINDS {
         match fields.opt_value(name) {
@@ -379,7 +379,7 @@ fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Res
     if let Ok(Command::Claim(claim)) = &mut command {
         envelope.restore(Some(index), &mut claim.request);
     }
-    Ok(command.map(|command| v1::Item { command: Some(command) }).map_err(Into::into))
+    Ok(command.map(|command| wire::Item { command: Some(command) }).map_err(Into::into))
 }
 
 #[cfg(test)]

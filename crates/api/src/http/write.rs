@@ -9,7 +9,7 @@ use semel_core::{
     json::{Json, Number},
     records::command::Wrapped,
 };
-use semel_proto::v1;
+use semel_proto::wire;
 
 use super::{moment, words};
 use crate::service::answer::{AuditAnswer, AuditEvent, AuditHead};
@@ -62,7 +62,7 @@ fn list<M: ToJson>(messages: &[M]) -> Json {
     Json::Array(messages.iter().map(M::to_json).collect())
 }
 
-impl ToJson for v1::RecordId {
+impl ToJson for wire::RecordId {
     fn to_json(&self) -> Json {
         Json::object([
             ("tenant", text(self.tenant.as_ref())),
@@ -73,19 +73,19 @@ impl ToJson for v1::RecordId {
     }
 }
 
-impl ToJson for v1::Fingerprint {
+impl ToJson for wire::Fingerprint {
     fn to_json(&self) -> Json {
         Json::object([("scheme", self.scheme.into()), ("digest", hex(&self.digest).into())])
     }
 }
 
-impl ToJson for v1::CheckpointData {
+impl ToJson for wire::CheckpointData {
     fn to_json(&self) -> Json {
         Json::object([("name", self.name.as_str().into()), ("data", bytes(&self.data))])
     }
 }
 
-impl ToJson for v1::Outcome {
+impl ToJson for wire::Outcome {
     fn to_json(&self) -> Json {
         Json::object([
             ("status", self.status.into()),
@@ -98,55 +98,55 @@ impl ToJson for v1::Outcome {
     }
 }
 
-fn body_bytes(outcome: Option<&v1::Outcome>) -> usize {
+fn body_bytes(outcome: Option<&wire::Outcome>) -> usize {
     outcome.and_then(|outcome| outcome.body.as_ref()).map_or(0, |body| body.len())
 }
 
-impl ToJson for v1::ClaimAnswer {
+impl ToJson for wire::ClaimAnswer {
     fn outcome_bytes(&self) -> usize {
         body_bytes(self.outcome.as_ref())
     }
 
     /// The fields of what was answered, and those alone.
     fn to_json(&self) -> Json {
-        let mut members = vec![("answer", word::<v1::Answer>(Some(self.answer)))];
+        let mut members = vec![("answer", word::<wire::Answer>(Some(self.answer)))];
         match self.answer() {
-            v1::Answer::New => members.extend(grant(self)),
-            v1::Answer::InProgress => {
+            wire::Answer::New => members.extend(grant(self)),
+            wire::Answer::InProgress => {
                 members.extend([("retry_after_ms", self.retry_after_ms.into()), ("since", time(self.since.as_ref()))])
             }
-            v1::Answer::Completed => members.extend([
+            wire::Answer::Completed => members.extend([
                 ("replayed", self.replayed.into()),
                 ("stale", self.stale.into()),
                 ("not_stored", self.not_stored.into()),
                 ("outcome", opt(self.outcome.as_ref())),
                 ("completed_at", time(self.completed_at.as_ref())),
             ]),
-            v1::Answer::Conflict => {
-                members.extend([("state", word::<v1::State>(self.state)), ("since", time(self.since.as_ref()))]);
+            wire::Answer::Conflict => {
+                members.extend([("state", word::<wire::State>(self.state)), ("since", time(self.since.as_ref()))]);
             }
-            v1::Answer::Indeterminate => members.extend([
+            wire::Answer::Indeterminate => members.extend([
                 ("since", time(self.since.as_ref())),
                 ("reason", text(self.reason.as_ref())),
                 ("retry_after_ms", self.retry_after_ms.into()),
             ]),
-            v1::Answer::Expired => members.extend([
+            wire::Answer::Expired => members.extend([
                 ("reason", text(self.reason.as_ref())),
                 ("completed_at", time(self.completed_at.as_ref())),
                 ("evidence_until", time(self.evidence_until.as_ref())),
             ]),
-            v1::Answer::Unspecified => {}
+            wire::Answer::Unspecified => {}
         }
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)
     }
 }
 
-fn grant(answer: &v1::ClaimAnswer) -> [(&'static str, Json); 9] {
+fn grant(answer: &wire::ClaimAnswer) -> [(&'static str, Json); 9] {
     [
         ("fence", opt_number(answer.fence)),
         ("attempt", answer.attempt.into()),
-        ("phase", word::<v1::Phase>(answer.phase)),
+        ("phase", word::<wire::Phase>(answer.phase)),
         ("version", opt_number(answer.version)),
         ("repeated", answer.repeated.into()),
         ("lease_ms", answer.lease_ms.into()),
@@ -156,11 +156,11 @@ fn grant(answer: &v1::ClaimAnswer) -> [(&'static str, Json); 9] {
     ]
 }
 
-impl ToJson for v1::OwnerAnswer {
+impl ToJson for wire::OwnerAnswer {
     fn to_json(&self) -> Json {
         Json::object([
-            ("state", word::<v1::State>(Some(self.state))),
-            ("phase", word::<v1::Phase>(self.phase)),
+            ("state", word::<wire::State>(Some(self.state))),
+            ("phase", word::<wire::Phase>(self.phase)),
             ("lease_ms", self.lease_ms.into()),
             ("lease_deadline", time(self.lease_deadline.as_ref())),
             ("version", opt_number(self.version)),
@@ -169,13 +169,13 @@ impl ToJson for v1::OwnerAnswer {
     }
 }
 
-impl ToJson for v1::Investigation {
+impl ToJson for wire::Investigation {
     fn to_json(&self) -> Json {
         Json::object([("actor", self.actor.as_str().into()), ("deadline", time(self.deadline.as_ref()))])
     }
 }
 
-impl ToJson for v1::Record {
+impl ToJson for wire::Record {
     fn outcome_bytes(&self) -> usize {
         body_bytes(self.outcome.as_ref())
     }
@@ -183,11 +183,11 @@ impl ToJson for v1::Record {
     fn to_json(&self) -> Json {
         Json::object([
             ("record", opt(self.record.as_ref())),
-            ("state", word::<v1::State>(Some(self.state))),
+            ("state", word::<wire::State>(Some(self.state))),
             ("version", number(self.version)),
             ("fence", number(self.fence)),
             ("attempt", self.attempt.into()),
-            ("phase", word::<v1::Phase>(self.phase)),
+            ("phase", word::<wire::Phase>(self.phase)),
             ("attempt_id", text(self.attempt_id.as_ref())),
             ("fingerprints", list(&self.fingerprints)),
             ("lease_deadline", time(self.lease_deadline.as_ref())),
@@ -202,13 +202,13 @@ impl ToJson for v1::Record {
             ("downstream_key", self.downstream_key.as_str().into()),
             ("investigation", opt(self.investigation.as_ref())),
             ("check_again_at", time(self.check_again_at.as_ref())),
-            ("on_lapse", word::<v1::OnLapse>(self.on_lapse)),
+            ("on_lapse", word::<wire::OnLapse>(self.on_lapse)),
             ("index", number(self.index)),
         ])
     }
 }
 
-impl ToJson for v1::ListAnswer {
+impl ToJson for wire::ListAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("records", list(&self.records)),
@@ -218,12 +218,12 @@ impl ToJson for v1::ListAnswer {
     }
 }
 
-impl ToJson for v1::HistoryEvent {
+impl ToJson for wire::HistoryEvent {
     fn to_json(&self) -> Json {
         Json::object([
             ("at", time(self.at.as_ref())),
             ("index", number(self.index)),
-            ("kind", word::<v1::HistoryKind>(Some(self.kind))),
+            ("kind", word::<wire::HistoryKind>(Some(self.kind))),
             ("actor", text(self.actor.as_ref())),
             ("fence", opt_number(self.fence)),
             ("detail", text(self.detail.as_ref())),
@@ -231,7 +231,7 @@ impl ToJson for v1::HistoryEvent {
     }
 }
 
-impl ToJson for v1::HistoryAnswer {
+impl ToJson for wire::HistoryAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("events", list(&self.events)),
@@ -241,23 +241,23 @@ impl ToJson for v1::HistoryAnswer {
     }
 }
 
-impl ToJson for v1::WatchGone {
+impl ToJson for wire::WatchGone {
     fn to_json(&self) -> Json {
         Json::object([
             ("record", opt(self.record.as_ref())),
-            ("state", word::<v1::State>(Some(self.state))),
+            ("state", word::<wire::State>(Some(self.state))),
             ("index", number(self.index)),
         ])
     }
 }
 
-impl ToJson for v1::Refused {
+impl ToJson for wire::Refused {
     fn to_json(&self) -> Json {
         Json::object([
             ("code", self.code.as_str().into()),
             ("detail", self.detail.as_str().into()),
             ("retryable", self.retryable.into()),
-            ("effect", word::<v1::Effect>(Some(self.effect))),
+            ("effect", word::<wire::Effect>(Some(self.effect))),
             ("retry_after_ms", self.retry_after_ms.into()),
             ("attempt_id", text(self.attempt_id.as_ref())),
             ("index", opt_number(self.index)),
@@ -266,16 +266,16 @@ impl ToJson for v1::Refused {
     }
 }
 
-impl ToJson for v1::Leader {
+impl ToJson for wire::Leader {
     fn to_json(&self) -> Json {
         let id = semel_core::json::Number::parse(&self.id.to_string()).expect("an integer is a JSON number");
         Json::object([("id", Json::Number(id)), ("endpoint", self.endpoint.as_str().into())])
     }
 }
 
-impl ToJson for v1::ItemAnswer {
+impl ToJson for wire::ItemAnswer {
     fn outcome_bytes(&self) -> usize {
-        use v1::item_answer::Answer as Wire;
+        use wire::item_answer::Answer as Wire;
         match &self.answer {
             Some(Wire::Claim(own)) => own.outcome_bytes(),
             Some(Wire::Get(own)) => own.outcome_bytes(),
@@ -284,7 +284,7 @@ impl ToJson for v1::ItemAnswer {
     }
 
     fn to_json(&self) -> Json {
-        use v1::item_answer::Answer as Wire;
+        use wire::item_answer::Answer as Wire;
         let member = match &self.answer {
             Some(Wire::Claim(own)) => ("claim", own.to_json()),
             Some(Wire::Begin(own)) => ("begin", own.to_json()),
@@ -301,7 +301,7 @@ impl ToJson for v1::ItemAnswer {
     }
 }
 
-impl ToJson for v1::BatchAnswer {
+impl ToJson for wire::BatchAnswer {
     fn outcome_bytes(&self) -> usize {
         self.items.iter().map(ToJson::outcome_bytes).sum()
     }
@@ -311,18 +311,18 @@ impl ToJson for v1::BatchAnswer {
     }
 }
 
-impl ToJson for v1::Policy {
+impl ToJson for wire::Policy {
     fn to_json(&self) -> Json {
         Json::object([
             ("lease_ms_default", self.lease_ms_default.into()),
             ("lease_ms_max", self.lease_ms_max.into()),
             ("wait_ms_max", self.wait_ms_max.into()),
-            ("on_lapse", word::<v1::OnLapse>(self.on_lapse)),
+            ("on_lapse", word::<wire::OnLapse>(self.on_lapse)),
             ("replay_s", self.replay_s.into()),
             ("evidence_s", self.evidence_s.into()),
             ("outcome_bytes_max", self.outcome_bytes_max.into()),
-            ("oversize", word::<v1::Oversize>(self.oversize)),
-            ("expired_claims", word::<v1::ExpiredClaims>(self.expired_claims)),
+            ("oversize", word::<wire::Oversize>(self.oversize)),
+            ("expired_claims", word::<wire::ExpiredClaims>(self.expired_claims)),
             ("records_max", opt_number(self.records_max)),
             ("bytes_max", opt_number(self.bytes_max)),
             ("indeterminate_max", opt_number(self.indeterminate_max)),
@@ -332,12 +332,12 @@ impl ToJson for v1::Policy {
             ("evidence_s_max", self.evidence_s_max.into()),
             ("checkpoint_bytes_max", self.checkpoint_bytes_max.into()),
             ("effect_ms_max", self.effect_ms_max.into()),
-            ("low_entropy_keys", word::<v1::LowEntropyKeys>(self.low_entropy_keys)),
+            ("low_entropy_keys", word::<wire::LowEntropyKeys>(self.low_entropy_keys)),
         ])
     }
 }
 
-impl ToJson for v1::PolicyAnswer {
+impl ToJson for wire::PolicyAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("policy", opt(self.policy.as_ref())),
@@ -351,7 +351,7 @@ fn texts(items: &[String]) -> Json {
     Json::Array(items.iter().map(|item| Json::from(item.as_str())).collect())
 }
 
-impl ToJson for v1::TokenAnswer {
+impl ToJson for wire::TokenAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("token_id", self.token_id.as_str().into()),
@@ -366,7 +366,7 @@ impl ToJson for v1::TokenAnswer {
     }
 }
 
-impl ToJson for v1::TokenInfo {
+impl ToJson for wire::TokenInfo {
     fn to_json(&self) -> Json {
         Json::object([
             ("token_id", self.token_id.as_str().into()),
@@ -435,7 +435,7 @@ impl ToJson for AuditAnswer {
     }
 }
 
-impl ToJson for v1::ListTokensAnswer {
+impl ToJson for wire::ListTokensAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("tokens", list(&self.tokens)),

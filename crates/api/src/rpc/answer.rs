@@ -12,7 +12,7 @@ use semel_core::{
     },
     refusal::Refusal,
 };
-use semel_proto::v1;
+use semel_proto::wire;
 
 use crate::{
     auth::Permissions,
@@ -29,41 +29,41 @@ pub(crate) fn time(time: Time) -> Timestamp {
     Timestamp { seconds, nanos }
 }
 
-fn state(word: StateWord) -> v1::State {
+fn state(word: StateWord) -> wire::State {
     match word {
-        StateWord::Absent => v1::State::Absent,
-        StateWord::InProgress => v1::State::InProgress,
-        StateWord::Indeterminate => v1::State::Indeterminate,
-        StateWord::Completed => v1::State::Completed,
-        StateWord::Expired => v1::State::Expired,
+        StateWord::Absent => wire::State::Absent,
+        StateWord::InProgress => wire::State::InProgress,
+        StateWord::Indeterminate => wire::State::Indeterminate,
+        StateWord::Completed => wire::State::Completed,
+        StateWord::Expired => wire::State::Expired,
     }
 }
 
 fn phase(phase: Phase) -> i32 {
     match phase {
-        Phase::Staged => v1::Phase::Staged.into(),
-        Phase::Begun => v1::Phase::Begun.into(),
+        Phase::Staged => wire::Phase::Staged.into(),
+        Phase::Begun => wire::Phase::Begun.into(),
     }
 }
 
 fn on_lapse(rule: LapseRule) -> i32 {
     match rule {
-        LapseRule::Hold => v1::OnLapse::Hold.into(),
-        LapseRule::Retake => v1::OnLapse::Retake.into(),
+        LapseRule::Hold => wire::OnLapse::Hold.into(),
+        LapseRule::Retake => wire::OnLapse::Retake.into(),
     }
 }
 
-fn fingerprint(own: Fingerprint) -> v1::Fingerprint {
-    v1::Fingerprint { scheme: own.scheme(), digest: own.digest().to_vec().into() }
+fn fingerprint(own: Fingerprint) -> wire::Fingerprint {
+    wire::Fingerprint { scheme: own.scheme(), digest: own.digest().to_vec().into() }
 }
 
-fn checkpoint(point: Checkpoint) -> v1::CheckpointData {
-    v1::CheckpointData { name: point.name.as_str().to_owned(), data: point.data.0 }
+fn checkpoint(point: Checkpoint) -> wire::CheckpointData {
+    wire::CheckpointData { name: point.name.as_str().to_owned(), data: point.data.0 }
 }
 
-impl From<Outcome> for v1::Outcome {
+impl From<Outcome> for wire::Outcome {
     fn from(outcome: Outcome) -> Self {
-        v1::Outcome {
+        wire::Outcome {
             status: Some(outcome.status),
             headers: outcome.headers.as_map().clone(),
             content_type: outcome.content_type,
@@ -74,22 +74,22 @@ impl From<Outcome> for v1::Outcome {
     }
 }
 
-impl From<ClaimAnswer> for v1::ClaimAnswer {
+impl From<ClaimAnswer> for wire::ClaimAnswer {
     fn from(claim: ClaimAnswer) -> Self {
-        let mut m = v1::ClaimAnswer {
+        let mut m = wire::ClaimAnswer {
             attempt_id: claim.attempt_id.hyphenated(),
             index: claim.index.0,
-            ..v1::ClaimAnswer::default()
+            ..wire::ClaimAnswer::default()
         };
         match claim.found {
             Found::New(new) => grant(&mut m, *new),
             Found::InProgress { retry_after_ms, since } => {
-                m.set_answer(v1::Answer::InProgress);
+                m.set_answer(wire::Answer::InProgress);
                 m.retry_after_ms = Some(retry_after_ms);
                 m.since = Some(time(since));
             }
             Found::Completed(replay) => {
-                m.set_answer(v1::Answer::Completed);
+                m.set_answer(wire::Answer::Completed);
                 m.replayed = Some(true);
                 m.stale = Some(replay.stale);
                 m.not_stored = Some(replay.outcome.body.is_none());
@@ -97,18 +97,18 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
                 m.outcome = Some(replay.outcome.into());
             }
             Found::Conflict { state: found, since } => {
-                m.set_answer(v1::Answer::Conflict);
+                m.set_answer(wire::Answer::Conflict);
                 m.set_state(state(found));
                 m.since = Some(time(since));
             }
             Found::Indeterminate { since, reason, retry_after_ms } => {
-                m.set_answer(v1::Answer::Indeterminate);
+                m.set_answer(wire::Answer::Indeterminate);
                 m.since = Some(time(since));
                 m.reason = Some(reason.0);
                 m.retry_after_ms = Some(retry_after_ms);
             }
             Found::Expired { reason, completed_at, evidence_until } => {
-                m.set_answer(v1::Answer::Expired);
+                m.set_answer(wire::Answer::Expired);
                 m.reason = Some(reason.as_str().to_owned());
                 m.completed_at = completed_at.map(time);
                 m.evidence_until = evidence_until.map(time);
@@ -118,8 +118,8 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
     }
 }
 
-fn grant(m: &mut v1::ClaimAnswer, new: New) {
-    m.set_answer(v1::Answer::New);
+fn grant(m: &mut wire::ClaimAnswer, new: New) {
+    m.set_answer(wire::Answer::New);
     m.fence = Some(new.fence.0);
     m.attempt = Some(new.attempt);
     m.phase = Some(phase(new.phase));
@@ -131,9 +131,9 @@ fn grant(m: &mut v1::ClaimAnswer, new: New) {
     m.checkpoint = new.checkpoint.map(checkpoint);
 }
 
-impl From<OwnerAnswer> for v1::OwnerAnswer {
+impl From<OwnerAnswer> for wire::OwnerAnswer {
     fn from(answer: OwnerAnswer) -> Self {
-        v1::OwnerAnswer {
+        wire::OwnerAnswer {
             state: state(answer.state).into(),
             phase: answer.phase.map(phase),
             lease_ms: answer.lease_ms,
@@ -144,9 +144,9 @@ impl From<OwnerAnswer> for v1::OwnerAnswer {
     }
 }
 
-impl From<Record> for v1::Record {
+impl From<Record> for wire::Record {
     fn from(record: Record) -> Self {
-        v1::Record {
+        wire::Record {
             record: Some(record.id.into()),
             state: state(record.state).into(),
             version: record.version.0,
@@ -167,7 +167,7 @@ impl From<Record> for v1::Record {
             downstream_key: record.downstream_key,
             investigation: record
                 .investigation
-                .map(|own| v1::Investigation { actor: own.actor, deadline: Some(time(own.deadline)) }),
+                .map(|own| wire::Investigation { actor: own.actor, deadline: Some(time(own.deadline)) }),
             check_again_at: record.check_again_at.map(time),
             on_lapse: record.on_lapse.map(on_lapse),
             index: record.index.0,
@@ -176,8 +176,8 @@ impl From<Record> for v1::Record {
 }
 
 /// The message of one item's answer.
-pub(crate) fn item(answer: Result<ItemAnswer, Refusal>) -> v1::ItemAnswer {
-    use v1::item_answer::Answer as Wire;
+pub(crate) fn item(answer: Result<ItemAnswer, Refusal>) -> wire::ItemAnswer {
+    use wire::item_answer::Answer as Wire;
     let answer = match answer {
         Ok(ItemAnswer::Claim(claim)) => Wire::Claim(claim.into()),
         Ok(ItemAnswer::Get(record)) => Wire::Get((*record).into()),
@@ -191,25 +191,25 @@ pub(crate) fn item(answer: Result<ItemAnswer, Refusal>) -> v1::ItemAnswer {
         },
         Err(refusal) => Wire::Refused(refusal.into()),
     };
-    v1::ItemAnswer { answer: Some(answer) }
+    wire::ItemAnswer { answer: Some(answer) }
 }
 
-impl From<BatchAnswer> for v1::BatchAnswer {
+impl From<BatchAnswer> for wire::BatchAnswer {
     fn from(batch: BatchAnswer) -> Self {
-        v1::BatchAnswer { items: batch.items.into_iter().map(item).collect(), index: batch.index.0 }
+        wire::BatchAnswer { items: batch.items.into_iter().map(item).collect(), index: batch.index.0 }
     }
 }
 
-impl From<ListAnswer> for v1::ListAnswer {
+impl From<ListAnswer> for wire::ListAnswer {
     fn from(page: ListAnswer) -> Self {
         let records = page.records.into_iter().map(Into::into).collect();
-        v1::ListAnswer { records, cursor: page.cursor, index: page.index.0 }
+        wire::ListAnswer { records, cursor: page.cursor, index: page.index.0 }
     }
 }
 
-impl From<HistoryAnswer> for v1::HistoryAnswer {
+impl From<HistoryAnswer> for wire::HistoryAnswer {
     fn from(page: HistoryAnswer) -> Self {
-        let event = |event: HistoryEvent| v1::HistoryEvent {
+        let event = |event: HistoryEvent| wire::HistoryEvent {
             at: Some(time(event.at)),
             index: event.index.0,
             kind: history_kind(event.kind).into(),
@@ -218,25 +218,25 @@ impl From<HistoryAnswer> for v1::HistoryAnswer {
             detail: event.detail,
         };
         let events = page.events.into_iter().map(event).collect();
-        v1::HistoryAnswer { events, cursor: page.cursor, index: page.index.0 }
+        wire::HistoryAnswer { events, cursor: page.cursor, index: page.index.0 }
     }
 }
 
 /// A kind by its word. The schema knows all of [`HISTORY_KINDS`]; a test holds it to that.
-fn history_kind(word: &str) -> v1::HistoryKind {
+fn history_kind(word: &str) -> wire::HistoryKind {
     let name = format!("HISTORY_KIND_{}", word.to_ascii_uppercase());
-    v1::HistoryKind::from_str_name(&name).unwrap_or(v1::HistoryKind::Unspecified)
+    wire::HistoryKind::from_str_name(&name).unwrap_or(wire::HistoryKind::Unspecified)
 }
 
-impl From<WatchAnswer> for v1::WatchAnswer {
+impl From<WatchAnswer> for wire::WatchAnswer {
     fn from(change: WatchAnswer) -> Self {
         let index = change.index.0;
-        let gone = |(id, now): (RecordId, StateWord)| v1::WatchGone {
+        let gone = |(id, now): (RecordId, StateWord)| wire::WatchGone {
             record: Some(id.into()),
             state: state(now).into(),
             index,
         };
-        v1::WatchAnswer {
+        wire::WatchAnswer {
             index,
             reset: change.reset,
             indeterminate: change.indeterminate.into_iter().map(Into::into).collect(),
@@ -248,28 +248,28 @@ impl From<WatchAnswer> for v1::WatchAnswer {
 
 fn oversize(own: Oversize) -> i32 {
     match own {
-        Oversize::Reject => v1::Oversize::Reject.into(),
-        Oversize::DigestOnly => v1::Oversize::DigestOnly.into(),
+        Oversize::Reject => wire::Oversize::Reject.into(),
+        Oversize::DigestOnly => wire::Oversize::DigestOnly.into(),
     }
 }
 
 fn expired_claims(own: ExpiredClaims) -> i32 {
     match own {
-        ExpiredClaims::Reject => v1::ExpiredClaims::Reject.into(),
-        ExpiredClaims::RunAsNew => v1::ExpiredClaims::RunAsNew.into(),
+        ExpiredClaims::Reject => wire::ExpiredClaims::Reject.into(),
+        ExpiredClaims::RunAsNew => wire::ExpiredClaims::RunAsNew.into(),
     }
 }
 
 fn low_entropy_keys(own: LowEntropyKeys) -> i32 {
     match own {
-        LowEntropyKeys::Allow => v1::LowEntropyKeys::Allow.into(),
-        LowEntropyKeys::Warn => v1::LowEntropyKeys::Warn.into(),
-        LowEntropyKeys::Refuse => v1::LowEntropyKeys::Refuse.into(),
+        LowEntropyKeys::Allow => wire::LowEntropyKeys::Allow.into(),
+        LowEntropyKeys::Warn => wire::LowEntropyKeys::Warn.into(),
+        LowEntropyKeys::Refuse => wire::LowEntropyKeys::Refuse.into(),
     }
 }
 
-fn effective(policy: Policy) -> v1::Policy {
-    v1::Policy {
+fn effective(policy: Policy) -> wire::Policy {
+    wire::Policy {
         lease_ms_default: Some(policy.lease_ms_default),
         lease_ms_max: Some(policy.lease_ms_max),
         wait_ms_max: Some(policy.wait_ms_max),
@@ -292,8 +292,8 @@ fn effective(policy: Policy) -> v1::Policy {
     }
 }
 
-fn overrides(own: Overrides) -> v1::Policy {
-    v1::Policy {
+fn overrides(own: Overrides) -> wire::Policy {
+    wire::Policy {
         lease_ms_default: own.lease_ms_default,
         lease_ms_max: own.lease_ms_max,
         wait_ms_max: own.wait_ms_max,
@@ -316,9 +316,9 @@ fn overrides(own: Overrides) -> v1::Policy {
     }
 }
 
-impl From<PolicyAnswer> for v1::PolicyAnswer {
+impl From<PolicyAnswer> for wire::PolicyAnswer {
     fn from(answer: PolicyAnswer) -> Self {
-        v1::PolicyAnswer {
+        wire::PolicyAnswer {
             policy: Some(effective(answer.policy)),
             overrides: Some(overrides(answer.overrides)),
             index: answer.index.0,
@@ -330,9 +330,9 @@ fn words(permissions: Permissions) -> Vec<String> {
     permissions.each().map(|permission| permission.as_str().to_owned()).collect()
 }
 
-impl From<TokenAnswer> for v1::TokenAnswer {
+impl From<TokenAnswer> for wire::TokenAnswer {
     fn from(TokenAnswer { info, token, index }: TokenAnswer) -> Self {
-        v1::TokenAnswer {
+        wire::TokenAnswer {
             token_id: info.token_id,
             token: token.map(|token| token.reveal()),
             tenant: info.tenant.map(|tenant| tenant.as_str().to_owned()),
@@ -345,9 +345,9 @@ impl From<TokenAnswer> for v1::TokenAnswer {
     }
 }
 
-impl From<TokenInfo> for v1::TokenInfo {
+impl From<TokenInfo> for wire::TokenInfo {
     fn from(info: TokenInfo) -> Self {
-        v1::TokenInfo {
+        wire::TokenInfo {
             token_id: info.token_id,
             tenant: info.tenant.map(|tenant| tenant.as_str().to_owned()),
             permissions: words(info.permissions),
@@ -362,9 +362,9 @@ impl From<TokenInfo> for v1::TokenInfo {
     }
 }
 
-impl From<ListTokensAnswer> for v1::ListTokensAnswer {
+impl From<ListTokensAnswer> for wire::ListTokensAnswer {
     fn from(answer: ListTokensAnswer) -> Self {
         let tokens = answer.tokens.into_iter().map(Into::into).collect();
-        v1::ListTokensAnswer { tokens, cursor: answer.cursor, index: answer.index.0 }
+        wire::ListTokensAnswer { tokens, cursor: answer.cursor, index: answer.index.0 }
     }
 }

@@ -5,7 +5,7 @@ use std::{future::ready, sync::Arc};
 
 use http::{HeaderMap, Response, header};
 use semel_core::limits;
-use semel_proto::v1;
+use semel_proto::wire;
 use semel_runtime::kept::Account;
 use tonic::{
     Status, Streaming,
@@ -25,7 +25,7 @@ use crate::{
     service::{Calls, request::ClaimRequest},
 };
 
-type ClaimCodec = RequestCodec<v1::ClaimAnswer, v1::ClaimRequest>;
+type ClaimCodec = RequestCodec<wire::ClaimAnswer, wire::ClaimRequest>;
 
 /// Whether a call's messages are not compressed. Others are for the generated server to refuse.
 pub(crate) fn is_plain(head: &HeaderMap) -> bool {
@@ -46,13 +46,13 @@ impl<C: Calls> Door<C> {
 
 /// The request that a message makes, once it is its turn.
 pub(super) fn judged(
-    message: v1::ClaimRequest,
+    message: wire::ClaimRequest,
     account: &Arc<Account>,
 ) -> impl Future<Output = Result<Box<ClaimRequest>, Status>> {
     in_turn(Documents::of_claim(&message), account, || ready(message.try_into().map(Box::new)))
 }
 
-async fn only_message(body: Body) -> Result<v1::ClaimRequest, Status> {
+async fn only_message(body: Body) -> Result<wire::ClaimRequest, Status> {
     let decoder = ClaimCodec::default().decoder();
     let mut messages = Streaming::new_request(decoder, body, None, Some(limits::REQUEST_BYTES_MAX));
     let message = messages.message().await?;
@@ -61,7 +61,7 @@ async fn only_message(body: Body) -> Result<v1::ClaimRequest, Status> {
     message.ok_or_else(super::no_message)
 }
 
-fn response(answer: v1::ClaimAnswer) -> Response<Body> {
+fn response(answer: wire::ClaimAnswer) -> Response<Body> {
     let (encoder, messages) = (ClaimCodec::default().encoder(), tokio_stream::once(Ok(answer)));
     let body = Body::new(EncodeBody::new_server(encoder, messages, None, Default::default(), None));
     Response::builder().header(header::CONTENT_TYPE, GRPC_CONTENT_TYPE).body(body).expect("one constant field is valid")

@@ -18,8 +18,8 @@ mod tokens;
 
 /// The server's side of the services in package `semel.v1`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rustdoc::all)]
-pub mod generated {
-    include!(concat!(env!("OUT_DIR"), "/semel.v1.rs"));
+pub mod server {
+    include!(concat!(env!("OUT_DIR"), "/wire/semel.v1.rs"));
 }
 
 use std::{
@@ -28,13 +28,13 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt, stream};
-use generated::{policies_server::PoliciesServer, records_server::RecordsServer, tokens_server::TokensServer};
 use health::NodeHealth;
 use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
 use semel_proto::DESCRIPTOR;
+use server::{policies_server::PoliciesServer, records_server::RecordsServer, tokens_server::TokensServer};
 use tokio::{
     sync::watch,
     time::{Interval, MissedTickBehavior, interval, timeout},
@@ -43,6 +43,7 @@ use tonic::{Status, service::Routes};
 use tonic_health::pb::health_server::HealthServer;
 use tonic_types::StatusExt;
 
+pub use crate::compat::rpc::generated;
 use crate::{
     auth::{Authenticator, Caller},
     service::{

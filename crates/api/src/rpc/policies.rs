@@ -1,9 +1,9 @@
 //! The service `semel.v1.Policies` over [`Calls`].
 
-use semel_proto::v1;
+use semel_proto::wire;
 use tonic::{Request, Response, Status};
 
-use super::{Door, generated::policies_server::Policies, records::parts, status::status};
+use super::{Door, records::parts, server::policies_server::Policies, status::status};
 use crate::service::{
     Calls,
     request::{GetPolicyRequest, SetPolicyRequest},
@@ -11,14 +11,14 @@ use crate::service::{
 
 #[tonic::async_trait]
 impl<C: Calls> Policies for Door<C> {
-    async fn get(&self, request: Request<v1::GetPolicyRequest>) -> Result<Response<v1::PolicyAnswer>, Status> {
+    async fn get(&self, request: Request<wire::GetPolicyRequest>) -> Result<Response<wire::PolicyAnswer>, Status> {
         let (caller, message) = parts(request)?;
         let request = GetPolicyRequest::try_from(message).map_err(status)?;
         let answer = self.calls.get_policy(&caller, request).await.map_err(status)?;
         Ok(Response::new(answer.into()))
     }
 
-    async fn set(&self, request: Request<v1::SetPolicyRequest>) -> Result<Response<v1::PolicyAnswer>, Status> {
+    async fn set(&self, request: Request<wire::SetPolicyRequest>) -> Result<Response<wire::PolicyAnswer>, Status> {
         let (caller, message) = parts(request)?;
         let request = SetPolicyRequest::try_from(message).map_err(status)?;
         let answer = self.calls.set_policy(&caller, request).await.map_err(status)?;

@@ -4,15 +4,15 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt, stream};
 use semel_core::refusal::Refusal;
-use semel_proto::{frames, v1};
+use semel_proto::{frames, wire};
 use semel_runtime::{kept::Account, net::Retires};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Door, NoForward, OWNER_MAY_ACT_MS, claim,
     documents::{Documents, in_turn},
-    generated::records_server::Records,
     request::{Suspend, whole_batch},
+    server::records_server::Records,
     session,
     status::status,
 };
@@ -49,51 +49,54 @@ pub(super) fn parts<M>(request: Request<M>) -> Result<(Arc<Caller>, M), Status> 
 #[tonic::async_trait]
 impl<C: Calls> Records for Door<C> {
     type SessionStream = Messages<frames::Answers>;
-    type ListStream = Messages<v1::ListAnswer>;
-    type WatchIndeterminateStream = Messages<v1::WatchAnswer>;
+    type ListStream = Messages<wire::ListAnswer>;
+    type WatchIndeterminateStream = Messages<wire::WatchAnswer>;
 
-    async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
+    async fn claim(&self, request: Request<wire::ClaimRequest>) -> Result<Response<wire::ClaimAnswer>, Status> {
         let (account, (caller, message)) = (account(&request), parts(request)?);
         let request = claim::judged(message, &account).await?;
         Ok(Response::new(self.judged_claim(&caller, request).await.map_err(status)?.into()))
     }
 
-    async fn begin(&self, request: Request<v1::BeginRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn begin(&self, request: Request<wire::BeginRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn renew(&self, request: Request<wire::RenewRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn checkpoint(&self, request: Request<v1::CheckpointRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn checkpoint(
+        &self,
+        request: Request<wire::CheckpointRequest>,
+    ) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn complete(&self, request: Request<v1::CompleteRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn complete(&self, request: Request<wire::CompleteRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn release(&self, request: Request<v1::ReleaseRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn release(&self, request: Request<wire::ReleaseRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn suspend(&self, request: Request<v1::SuspendRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn suspend(&self, request: Request<wire::SuspendRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
     async fn suspend_in_flight(
         &self,
-        request: Request<v1::SuspendRequest>,
-    ) -> Result<Response<v1::OwnerAnswer>, Status> {
+        request: Request<wire::SuspendRequest>,
+    ) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request.map(|message| Suspend { message, in_flight: true }), OwnerRequest, owner)
     }
 
-    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Record>, Status> {
+    async fn get(&self, request: Request<wire::GetRequest>) -> Result<Response<wire::Record>, Status> {
         answer!(self, request, GetRequest, get)
     }
 
-    async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<v1::BatchAnswer>, Status> {
+    async fn batch(&self, request: Request<wire::BatchRequest>) -> Result<Response<wire::BatchAnswer>, Status> {
         let (account, (caller, batch)) = (account(&request), parts(request)?);
         let documents = batch.items.iter().map(Documents::of_item).sum();
         let request = in_turn(documents, &account, || whole_batch(batch)).await?;
@@ -111,7 +114,7 @@ impl<C: Calls> Records for Door<C> {
         session::open(self.clone(), caller, forwards, (retires, account), frames).map(Response::new).map_err(status)
     }
 
-    async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, request: Request<wire::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
         let (caller, message) = parts(request)?;
         let request = ListRequest::try_from(message).map_err(status)?;
         // The first page before the stream: a list that is refused is refused as any other call.
@@ -121,7 +124,7 @@ impl<C: Calls> Records for Door<C> {
         Ok(Response::new(Box::pin(pages.map(|page| page.map(Into::into).map_err(status)))))
     }
 
-    async fn investigate(&self, request: Request<v1::InvestigateRequest>) -> Result<Response<v1::Record>, Status> {
+    async fn investigate(&self, request: Request<wire::InvestigateRequest>) -> Result<Response<wire::Record>, Status> {
         let (caller, message) = parts(request)?;
         let request = InvestigateRequest::try_from(message).map_err(status)?;
         let (record, wait_ms) = self.calls.investigate_with_wait(&caller, request).await.map_err(status)?;
@@ -132,21 +135,21 @@ impl<C: Calls> Records for Door<C> {
         Ok(response)
     }
 
-    async fn resolve(&self, request: Request<v1::ResolveRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn resolve(&self, request: Request<wire::ResolveRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, ResolveRequest, resolve)
     }
 
-    async fn forget(&self, request: Request<v1::ForgetRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
+    async fn forget(&self, request: Request<wire::ForgetRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, ForgetRequest, forget)
     }
 
-    async fn history(&self, request: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryAnswer>, Status> {
+    async fn history(&self, request: Request<wire::HistoryRequest>) -> Result<Response<wire::HistoryAnswer>, Status> {
         answer!(self, request, HistoryRequest, history)
     }
 
     async fn watch_indeterminate(
         &self,
-        request: Request<v1::WatchRequest>,
+        request: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchIndeterminateStream>, Status> {
         let (caller, message) = parts(request)?;
         let request = WatchRequest::try_from(message).map_err(status)?;

@@ -20,7 +20,7 @@ use semel_core::{
     limits, planted,
     refusal::{Code, Refusal},
 };
-use semel_proto::{frames, v1};
+use semel_proto::{frames, wire};
 use semel_runtime::{
     kept::{Account, Share},
     net::Retires,
@@ -180,7 +180,7 @@ impl<C: Calls> Session<C> {
         for frames::Command { id, item, traceparent } in frame.items {
             let parent = traces::named(traceparent.as_deref());
             let share = self.account.keep(limits::REQUEST_KEPT_BYTES + item.len());
-            let item: v1::Item = codec::decode_part(item)?;
+            let item: wire::Item = codec::decode_part(item)?;
             let documents = Documents::of_item(&item);
             let _waiting = documents.may_wait().then(|| self.account.keep(documents.around));
             let turn = work::parsing(documents.json).await;
@@ -299,7 +299,7 @@ impl<C: Calls> Session<C> {
                     if let Some(turn) = turn {
                         self.pass(turn);
                     }
-                    let item = frames::Answer::new(id, &answer::item(answer));
+                    let item = frames::Answer { id, answer: answer::item(answer).encode_to_vec().into() };
                     bytes += item.encoded_len();
                     items.push(item);
                 }

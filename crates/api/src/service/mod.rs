@@ -210,6 +210,6 @@ pub trait Calls: Send + Sync + 'static {
 }
 
 /// What keeps no tokens answers so.
-fn no_tokens() -> Refusal {
+pub(crate) fn no_tokens() -> Refusal {
     Refusal::new(Code::Unavailable, "this server does not manage tokens")
 }

@@ -84,7 +84,11 @@ impl<L: Log> Service<L> {
     ///
     /// # Errors
     /// `rate_limited` under overload.
-    pub async fn admit(&self, caller: &Caller, request: &mut ClaimRequest) -> Result<Option<Admitted<'_>>, Refusal> {
+    pub async fn admit_claim(
+        &self,
+        caller: &Caller,
+        request: &mut ClaimRequest,
+    ) -> Result<Option<Admitted<'_>>, Refusal> {
         // A claim for another tenant fails authorization later.
         let Ok(tenant) = caller.tenant(request.record.tenant.as_ref()) else { return Ok(None) };
         let received = Instant::now();
@@ -106,7 +110,7 @@ impl<L: Log> Service<L> {
 
     /// Whether a waiting claim that last saw position `seen` would be answered without a read barrier.
     #[cfg(feature = "test-util")]
-    pub async fn has_local_outcome(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
+    pub(crate) async fn is_answered_locally(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
         let (_, claim) = self.claims.prepare_claim(caller, request).await.expect("the test's claim is valid");
         self.claims.outcome_here(caller, &claim, seen).await.is_some()
     }

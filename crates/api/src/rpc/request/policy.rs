@@ -8,7 +8,7 @@ use semel_core::{
     },
     refusal::Refusal,
 };
-use semel_proto::v1;
+use semel_proto::wire;
 
 type Checked<T> = Result<T, Refusal>;
 
@@ -33,36 +33,36 @@ where
     }
 }
 
-fn on_lapse(word: v1::OnLapse) -> Option<LapseRule> {
+fn on_lapse(word: wire::OnLapse) -> Option<LapseRule> {
     match word {
-        v1::OnLapse::Unspecified => None,
-        v1::OnLapse::Hold => Some(LapseRule::Hold),
-        v1::OnLapse::Retake => Some(LapseRule::Retake),
+        wire::OnLapse::Unspecified => None,
+        wire::OnLapse::Hold => Some(LapseRule::Hold),
+        wire::OnLapse::Retake => Some(LapseRule::Retake),
     }
 }
 
-fn oversize(word: v1::Oversize) -> Option<Oversize> {
+fn oversize(word: wire::Oversize) -> Option<Oversize> {
     match word {
-        v1::Oversize::Unspecified => None,
-        v1::Oversize::Reject => Some(Oversize::Reject),
-        v1::Oversize::DigestOnly => Some(Oversize::DigestOnly),
+        wire::Oversize::Unspecified => None,
+        wire::Oversize::Reject => Some(Oversize::Reject),
+        wire::Oversize::DigestOnly => Some(Oversize::DigestOnly),
     }
 }
 
-fn expired_claims(word: v1::ExpiredClaims) -> Option<ExpiredClaims> {
+fn expired_claims(word: wire::ExpiredClaims) -> Option<ExpiredClaims> {
     match word {
-        v1::ExpiredClaims::Unspecified => None,
-        v1::ExpiredClaims::Reject => Some(ExpiredClaims::Reject),
-        v1::ExpiredClaims::RunAsNew => Some(ExpiredClaims::RunAsNew),
+        wire::ExpiredClaims::Unspecified => None,
+        wire::ExpiredClaims::Reject => Some(ExpiredClaims::Reject),
+        wire::ExpiredClaims::RunAsNew => Some(ExpiredClaims::RunAsNew),
     }
 }
 
-fn low_entropy_keys(word: v1::LowEntropyKeys) -> Option<LowEntropyKeys> {
+fn low_entropy_keys(word: wire::LowEntropyKeys) -> Option<LowEntropyKeys> {
     match word {
-        v1::LowEntropyKeys::Unspecified => None,
-        v1::LowEntropyKeys::Allow => Some(LowEntropyKeys::Allow),
-        v1::LowEntropyKeys::Warn => Some(LowEntropyKeys::Warn),
-        v1::LowEntropyKeys::Refuse => Some(LowEntropyKeys::Refuse),
+        wire::LowEntropyKeys::Unspecified => None,
+        wire::LowEntropyKeys::Allow => Some(LowEntropyKeys::Allow),
+        wire::LowEntropyKeys::Warn => Some(LowEntropyKeys::Warn),
+        wire::LowEntropyKeys::Refuse => Some(LowEntropyKeys::Refuse),
     }
 }
 
@@ -84,7 +84,7 @@ macro_rules! fields {
         pub(crate) const FIELDS: &[&str] = &[$(stringify!($field)),*];
 
         /// The changes that these fields and removals make.
-        pub(super) fn patch($m: v1::Policy, removed: &[String]) -> Checked<PolicyPatch> {
+        pub(super) fn patch($m: wire::Policy, removed: &[String]) -> Checked<PolicyPatch> {
             let mut patch = PolicyPatch { $($field: $read.map_or(Patch::Keep, Patch::Set),)* };
             for name in removed {
                 match name.as_str() {

@@ -1,0 +1,180 @@
+//! The requests and answers of release 0.2.0.
+
+use semel_core::refusal::Refusal;
+
+pub use super::calls::{Calls, Changes};
+
+/// Declares a released struct and its conversions. Added fields get their default in one direction, and are dropped in
+/// the other.
+macro_rules! frozen {
+    ($($(#[$meta:meta])? $Name:ident { $($field:ident: $Type:ty $(=> $convert:ident)?,)* } added { $($added:ident),* })*) => {$(
+        #[derive(Clone, Debug, PartialEq)]
+        $(#[$meta])?
+        pub struct $Name { $(pub $field: $Type,)* }
+
+        impl From<$Name> for current::$Name {
+            fn from($Name { $($field,)* }: $Name) -> Self {
+                $($(let $field = super::$convert($field);)?)*
+                Self { $($field,)* $($added: Default::default(),)* }
+            }
+        }
+
+        impl From<current::$Name> for $Name {
+            fn from(current::$Name { $($field,)* .. }: current::$Name) -> Self {
+                $($(let $field = super::$convert($field);)?)*
+                Self { $($field,)* }
+            }
+        }
+    )*};
+}
+
+/// Converts between a released enum and the current one, in both directions.
+macro_rules! variants {
+    ($Name:ident $arms:tt) => {
+        variants!([$Name] [current::$Name] $arms);
+        variants!([current::$Name] [$Name] $arms);
+    };
+    ([$From:ty] [$To:ty] { $($Variant:ident $fields:tt => $values:tt,)* }) => {
+        impl From<$From> for $To {
+            fn from(value: $From) -> Self {
+                type Source = $From;
+                match value { $(Source::$Variant $fields => Self::$Variant $values,)* }
+            }
+        }
+    };
+}
+
+fn each<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
+    items.into_iter().map(B::from).collect()
+}
+
+fn each_ok<A, B: From<A>>(items: Vec<Result<A, Refusal>>) -> Vec<Result<B, Refusal>> {
+    items.into_iter().map(|item| item.map(B::from)).collect()
+}
+
+pub mod request {
+    use semel_core::{
+        fingerprint::Fingerprint,
+        id::{Fence, Operation, Position, Principal, Tenant, Time, Uuid},
+        records::{command::LapseRule, policy::PolicyPatch, record::StateWord},
+        refusal::Refusal,
+    };
+
+    pub use crate::service::request::*;
+    use crate::{auth::Method, service::request as current};
+
+    frozen! {
+        #[derive(Eq)] ClaimRequest {
+            record: RecordName, fingerprints: Vec<Fingerprint>, attempt_id: Option<Uuid>, lease_ms: Option<u32>,
+            wait_ms: u32, staged: bool, on_lapse: Option<LapseRule>, labels: Labels, first_sent_at: Option<Time>,
+            replay_s: Option<u32>, evidence_s: Option<u32>, ttl_ms: Option<u32>,
+        } added {}
+        #[derive(Eq)] OwnerRequest {
+            record: RecordName, fence: Fence, action: OwnerAction,
+        } added {}
+        #[derive(Eq)] BatchRequest {
+            items: Vec<Result<Command, Refusal>> => each_ok,
+        } added {}
+        #[derive(Eq)] ListRequest {
+            tenant: Option<Tenant>, principal: Option<Principal>, state: Option<StateWord>,
+            operation: Option<Operation>, older_than_ms: Option<u32>, page_size: u32, cursor: Option<String>,
+        } added {}
+        #[derive(Eq)] InvestigateRequest {
+            record: RecordName, lease_ms: Option<u32>, actor: Option<Actor>, version: Option<Position>,
+        } added {}
+        #[derive(Eq)] ResolveRequest {
+            record: RecordName, version: Position, verdict: Verdict, actor: Option<Actor>, evidence: Statement,
+            request_id: Option<Uuid>,
+        } added {}
+        #[derive(Eq)] SetPolicyRequest {
+            tenant: Option<Tenant>, operation: Option<Operation>, patch: PolicyPatch,
+        } added {}
+    }
+
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub enum Command {
+        Claim(Box<ClaimRequest>),
+        Owner(Box<OwnerRequest>),
+        Get(GetRequest),
+    }
+
+    variants!(Command {
+        Claim(claim) => (Box::new((*claim).into())),
+        Owner(owner) => (Box::new((*owner).into())),
+        Get(get) => (get),
+    });
+
+    impl Command {
+        pub fn record(&self) -> &RecordName {
+            match self {
+                Command::Claim(claim) => &claim.record,
+                Command::Owner(owner) => &owner.record,
+                Command::Get(get) => &get.record,
+            }
+        }
+
+        pub fn method(&self) -> Method {
+            current::Command::from(self.clone()).method()
+        }
+    }
+}
+
+pub mod answer {
+    use semel_core::{
+        fingerprint::Fingerprint,
+        id::{Fence, Position, RecordId, Time, Uuid},
+        records::{
+            answer::Phase,
+            command::LapseRule,
+            policy::{Overrides, Policy},
+            record::StateWord,
+        },
+        refusal::Refusal,
+    };
+
+    pub use crate::service::answer::*;
+    use crate::service::{
+        answer as current,
+        request::{Checkpoint, Labels, OwnerKind},
+    };
+
+    frozen! {
+        ClaimAnswer {
+            attempt_id: Uuid, index: Position, found: Found,
+        } added {}
+        Record {
+            id: RecordId, state: StateWord, version: Position, fence: Fence, attempt: u32, phase: Option<Phase>,
+            attempt_id: Uuid, fingerprints: Vec<Fingerprint>, lease_deadline: Option<Time>, since: Time,
+            reason: Option<Reason>, checkpoint: Option<Checkpoint>, labels: Labels, outcome: Option<Outcome>,
+            completed_at: Option<Time>, replay_until: Option<Time>, evidence_until: Option<Time>,
+            downstream_key: String, investigation: Option<Investigation>, check_again_at: Option<Time>,
+            on_lapse: Option<LapseRule>, index: Position,
+        } added {}
+        BatchAnswer {
+            items: Vec<Result<ItemAnswer, Refusal>> => each_ok, index: Position,
+        } added {}
+        ListAnswer {
+            records: Vec<Record> => each, cursor: Option<String>, index: Position,
+        } added {}
+        WatchAnswer {
+            index: Position, reset: bool, indeterminate: Vec<Record> => each, gone: Vec<(RecordId, StateWord)>,
+            more: bool,
+        } added {}
+        PolicyAnswer {
+            policy: Policy, overrides: Overrides, index: Position,
+        } added {}
+    }
+
+    #[derive(Clone, Debug, PartialEq)]
+    pub enum ItemAnswer {
+        Claim(ClaimAnswer),
+        Owner(OwnerKind, OwnerAnswer),
+        Get(Box<Record>),
+    }
+
+    variants!(ItemAnswer {
+        Claim(claim) => (claim.into()),
+        Owner(kind, answer) => (kind, answer),
+        Get(record) => (Box::new((*record).into())),
+    });
+}
