@@ -17,16 +17,16 @@ use semel::{
     },
     refusal::Refusal,
     seal::Keychain,
-    service::{
-        Calls, Log, Service,
-        answer::Found,
-        request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
-    },
     store::{
         memory::MemoryEngine,
         records::{Mark, Records},
     },
     wal::{Identity, Options, Wal, WalEntry},
+};
+use semel_api::service::{
+    Calls, Log, Service,
+    answer::Found,
+    request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
 };
 
 use crate::cycle::{Bench, COMMANDS_PER_ENTRY, Node, Target};
@@ -176,7 +176,7 @@ fn calls(times: u64) {
                 body: Payload(Bytes::from_static(&[b'x'; 300])),
                 valid_until: None,
             };
-            let request = OwnerRequest { record, fence, action: OwnerAction::Complete(outcome) };
+            let request = OwnerRequest { record, fence, action: OwnerAction::Complete(outcome), ended: false };
             service.owner(&caller, request.into()).await.expect("the claim is held");
         }
     });
@@ -202,6 +202,7 @@ async fn claim(
         replay_s: None,
         evidence_s: None,
         ttl_ms: None,
+        recovery: Default::default(),
     };
     match service.claim(caller, Box::new(request)).await.map(|answer| answer.found) {
         Ok(Found::New(new)) => new.fence,

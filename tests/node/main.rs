@@ -8,6 +8,7 @@ mod measured;
 mod node;
 mod rates;
 mod reconciling;
+mod recovery;
 mod sealed_tokens;
 mod service;
 mod tokens;

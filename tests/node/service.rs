@@ -1,6 +1,7 @@
 //! Claims that wait while the leader changes: a real log whose leader comes and goes by the test's word.
 
 mod batches;
+mod recovery;
 mod removed;
 
 use std::{

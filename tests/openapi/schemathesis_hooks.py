@@ -16,7 +16,13 @@ BEYOND_THE_SCHEMA = re.compile(
             "a token must expire between",
             "evidence_s would be shorter than replay_s",
             "lease_ms_default would be longer than lease_ms_max",
+            "on_failure=resend",
+            "but one attempt may take",
+            # Concerns the JSON inside a string.
+            "kept_request must be a string that holds JSON",
             # Compares values with each other.
+            "on_failure replaces on_lapse",
+            "ended needs an in-flight suspend",
             "evidence_s must not be below replay_s",
             "each scheme may be given once",
             "two names that differ only in case",

@@ -78,6 +78,12 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
     assert call("claim", **claim)["answer"] == "expired"
     call("history", record=record)
     call("policy/set", policy={"records_max": "5", "replay_s": None})
+    call("policy/set", policy={"on_failure": "resend", "resend_for_s": 86400})
+    record = {"operation": "charge", "key": "resent"}
+    new = call("claim", record=record, request=1, service="shop", kept_request="{}")
+    call("suspend", record=record, fence=new["fence"], in_flight=True, ended=True)
+    assert call("investigate", record=record, services=["sh*"], resend=True)["resend_ms_left"] > 0
+    assert call("open-keys", downstream_keys=[new["downstream_key"]])["open"]
     token = call("token/create", tenant="acme", permissions=["claim"], operations=["*"])
     call("token/revoke", token_id=token["token_id"], reason="test")
     for name in ["list", "policy/get", "token/list"]:

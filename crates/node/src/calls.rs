@@ -14,6 +14,7 @@ use semel_api::{
     service::{
         Calls, Changes, KeyQuery, Log, Service, StreamPlace,
         answer::*,
+        recovery::{OpenKeysAnswer, OpenKeysRequest},
         request::{Command as Item, *},
     },
 };
@@ -145,7 +146,7 @@ impl NodeCalls {
 
     fn count<T>(
         &self,
-        method: Method,
+        method: impl Into<&'static str>,
         began: Instant,
         answer: &Result<T, Refusal>,
         word: impl FnOnce(&T) -> &'static str,
@@ -184,7 +185,7 @@ fn item_method(item: &Result<Item, Refusal>) -> Method {
 
 /// Calls that differ in their types alone: asked of the service, and counted.
 macro_rules! counted {
-    ($($call:ident($Request:ty) -> $Answer:ty, $Method:ident;)*) => {
+    ($($call:ident($Request:ty) -> $Answer:ty, $label:expr;)*) => {
         $(async fn $call(&self, caller: &Caller, request: $Request) -> Result<$Answer, Refusal> {
             let began = Instant::now();
             let answer = match self.service.check_request_rate(caller, self.rates) {
@@ -192,7 +193,7 @@ macro_rules! counted {
                 Ok(()) => Box::pin(self.service.$call(caller, request)).await,
                 Err(refusal) => Err(refusal),
             };
-            self.count(Method::$Method, began, &answer, |_| "ok");
+            self.count($label, began, &answer, |_| "ok");
             answer
         })*
     };
@@ -257,21 +258,22 @@ impl Calls for NodeCalls {
     }
 
     counted! {
-        get(GetRequest) -> Record, Get;
-        list(ListRequest) -> ListAnswer, List;
-        find_key(KeyQuery) -> Vec<RecordId>, List;
-        investigate(InvestigateRequest) -> Record, Investigate;
-        investigate_with_wait(InvestigateRequest) -> (Record, Option<u64>), Investigate;
-        resolve(ResolveRequest) -> OwnerAnswer, Resolve;
-        forget(ForgetRequest) -> OwnerAnswer, Forget;
-        history(HistoryRequest) -> HistoryAnswer, History;
-        watch(WatchRequest) -> Changes, WatchIndeterminate;
-        get_policy(GetPolicyRequest) -> PolicyAnswer, GetPolicy;
-        set_policy(SetPolicyRequest) -> PolicyAnswer, SetPolicy;
-        create_token(CreateTokenRequest) -> TokenAnswer, CreateToken;
-        list_tokens(ListTokensRequest) -> ListTokensAnswer, ListTokens;
-        revoke_token(RevokeTokenRequest) -> TokenAnswer, RevokeToken;
-        audit(AuditRequest) -> AuditAnswer, Audit;
+        get(GetRequest) -> Record, Method::Get;
+        list(ListRequest) -> ListAnswer, Method::List;
+        find_key(KeyQuery) -> Vec<RecordId>, Method::List;
+        investigate(InvestigateRequest) -> Record, Method::Investigate;
+        investigate_with_wait(InvestigateRequest) -> (Record, Option<u64>), Method::Investigate;
+        resolve(ResolveRequest) -> OwnerAnswer, Method::Resolve;
+        open_keys(OpenKeysRequest) -> OpenKeysAnswer, "OpenKeys";
+        forget(ForgetRequest) -> OwnerAnswer, Method::Forget;
+        history(HistoryRequest) -> HistoryAnswer, Method::History;
+        watch(WatchRequest) -> Changes, Method::WatchIndeterminate;
+        get_policy(GetPolicyRequest) -> PolicyAnswer, Method::GetPolicy;
+        set_policy(SetPolicyRequest) -> PolicyAnswer, Method::SetPolicy;
+        create_token(CreateTokenRequest) -> TokenAnswer, Method::CreateToken;
+        list_tokens(ListTokensRequest) -> ListTokensAnswer, Method::ListTokens;
+        revoke_token(RevokeTokenRequest) -> TokenAnswer, Method::RevokeToken;
+        audit(AuditRequest) -> AuditAnswer, Method::Audit;
     }
 
     fn end_waits(&self) {

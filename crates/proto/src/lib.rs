@@ -5,6 +5,7 @@
 
 mod convert;
 pub mod frames;
+mod options;
 
 use std::marker::PhantomData;
 

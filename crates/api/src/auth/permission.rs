@@ -229,18 +229,35 @@ methods! {
     ReflectionAlpha "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" "" Needs::Credential;
 }
 
+/// RPCs that share a row of the table, because the released enum cannot gain variants.
+const RPC_ALIASES: [(&str, Method); 6] = [
+    ("/semel.v1.Records/SuspendInFlight", Method::Suspend),
+    ("/semel.v1.Records/ClaimWithOptions", Method::Claim),
+    ("/semel.v1.Records/InvestigateWithOptions", Method::Investigate),
+    ("/semel.v1.Records/ResolveWithOptions", Method::Resolve),
+    ("/semel.v1.Records/OpenKeys", Method::OPEN_KEYS),
+    ("/semel.v1.Policies/SetWithOptions", Method::SetPolicy),
+];
+
 impl Method {
+    /// The row whose permission `OpenKeys` needs.
+    pub(crate) const OPEN_KEYS: Self = Self::Investigate;
+
     /// The method of this RPC path. None: not in the table, and so denied.
     pub fn of_grpc(path: &str) -> Option<Self> {
-        // Both kinds of suspend share a permission, an HTTP route and a metric label.
-        let path = if path == "/semel.v1.Records/SuspendInFlight" { Method::Suspend.grpc() } else { path };
-        Self::ALL.iter().copied().find(|method| !path.is_empty() && method.grpc() == path)
+        let mut rpcs = Self::ALL.iter().map(|method| (method.grpc(), *method)).chain(RPC_ALIASES);
+        rpcs.find(|(own, _)| !path.is_empty() && *own == path).map(|(_, method)| method)
     }
 
     /// The method of this HTTP method and path. None: not in the table, and so denied.
     pub fn of_route(verb: &str, path: &str) -> Option<Self> {
         let is_this = |route: &str| route.strip_suffix(path).and_then(|before| before.strip_suffix(' ')) == Some(verb);
-        Self::ALL.iter().copied().find(|method| is_this(method.route()))
+        Self::routes().find(|(route, _)| is_this(route)).map(|(_, method)| method)
+    }
+
+    /// Every HTTP route, with its row of the table.
+    pub(crate) fn routes() -> impl Iterator<Item = (&'static str, Self)> {
+        Self::ALL.iter().map(|method| (method.route(), *method)).chain([("POST /v1/open-keys", Self::OPEN_KEYS)])
     }
 }
 

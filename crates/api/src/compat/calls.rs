@@ -228,3 +228,19 @@ impl<L: Log> Service<L> {
         self.is_answered_locally(caller, &request.clone().into(), seen).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use semel_proto::wire;
+
+    use super::*;
+
+    #[test]
+    fn a_released_implementation_never_gets_a_request_without_its_options() {
+        for (services, is_served) in [(Vec::new(), true), (vec!["shop".to_owned()], false)] {
+            let message = wire::ListRequest { services, ..Default::default() };
+            let request = current::request::ListRequest::try_from(message).unwrap();
+            assert_eq!(downgrade::<_, ListRequest>(request).is_ok(), is_served);
+        }
+    }
+}

@@ -68,27 +68,27 @@ pub mod request {
             record: RecordName, fingerprints: Vec<Fingerprint>, attempt_id: Option<Uuid>, lease_ms: Option<u32>,
             wait_ms: u32, staged: bool, on_lapse: Option<LapseRule>, labels: Labels, first_sent_at: Option<Time>,
             replay_s: Option<u32>, evidence_s: Option<u32>, ttl_ms: Option<u32>,
-        } added {}
+        } added { recovery }
         #[derive(Eq)] OwnerRequest {
             record: RecordName, fence: Fence, action: OwnerAction,
-        } added {}
+        } added { ended }
         #[derive(Eq)] BatchRequest {
             items: Vec<Result<Command, Refusal>> => each_ok,
         } added {}
         #[derive(Eq)] ListRequest {
             tenant: Option<Tenant>, principal: Option<Principal>, state: Option<StateWord>,
             operation: Option<Operation>, older_than_ms: Option<u32>, page_size: u32, cursor: Option<String>,
-        } added {}
+        } added { services }
         #[derive(Eq)] InvestigateRequest {
             record: RecordName, lease_ms: Option<u32>, actor: Option<Actor>, version: Option<Position>,
-        } added {}
+        } added { resolver }
         #[derive(Eq)] ResolveRequest {
             record: RecordName, version: Position, verdict: Verdict, actor: Option<Actor>, evidence: Statement,
             request_id: Option<Uuid>,
-        } added {}
+        } added { resolver }
         #[derive(Eq)] SetPolicyRequest {
             tenant: Option<Tenant>, operation: Option<Operation>, patch: PolicyPatch,
-        } added {}
+        } added { recovery }
     }
 
     #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,7 +141,7 @@ pub mod answer {
     frozen! {
         ClaimAnswer {
             attempt_id: Uuid, index: Position, found: Found,
-        } added {}
+        } added { recovery }
         Record {
             id: RecordId, state: StateWord, version: Position, fence: Fence, attempt: u32, phase: Option<Phase>,
             attempt_id: Uuid, fingerprints: Vec<Fingerprint>, lease_deadline: Option<Time>, since: Time,
@@ -149,7 +149,7 @@ pub mod answer {
             completed_at: Option<Time>, replay_until: Option<Time>, evidence_until: Option<Time>,
             downstream_key: String, investigation: Option<Investigation>, check_again_at: Option<Time>,
             on_lapse: Option<LapseRule>, index: Position,
-        } added {}
+        } added { recovery }
         BatchAnswer {
             items: Vec<Result<ItemAnswer, Refusal>> => each_ok, index: Position,
         } added {}
@@ -162,7 +162,7 @@ pub mod answer {
         } added {}
         PolicyAnswer {
             policy: Policy, overrides: Overrides, index: Position,
-        } added {}
+        } added { recovery, recovery_overrides }
     }
 
     #[derive(Clone, Debug, PartialEq)]

@@ -97,6 +97,7 @@ pub(super) fn reason(record: &Record) -> Option<&str> {
         "owner" => "Suspended by its owner",
         "in_flight" => "Suspended while the request was in flight",
         "lease_lapsed" | "abandoned" => "The lease expired before an outcome was recorded",
+        "earlier_attempt" => "The last attempt had no effect, but an earlier one may have",
         "restored" => "The cluster was restored from a backup",
         text => text,
     })

@@ -15,6 +15,7 @@ use super::{
     history,
     html::{hidden, key_link, labels, operation, reason, relative, state, state_of, table},
     page::Page,
+    recovery::next_step,
     resolve::{is_abandoned, is_resolvable},
     search::{Results, STATES, Search},
     session::Session,
@@ -95,6 +96,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
         html! {
             div.prose {
                 @if let Some(reason) = reason(record) { div { (reason) } }
+                @if let Some(step) = next_step(record, self.node.time()) { div { span.hint { "Next: " } (step) } }
+                @if let Some(service) = &record.recovery.service { div.hint { "Service: " (service) } }
+                @if record.attempt > 0 { div.hint { "Attempts: " (record.attempt) } }
                 @if let Some(answer) = answer { div { span.hint { "Last answer: " } (answer) } }
                 @if let Some(point) = &record.checkpoint { div.hint { "Last checkpoint: " (point.name.as_str()) } }
                 @if blocked > 0 { div.hint { "Blocked retries: " (units::count(blocked)) } }
@@ -111,7 +115,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
     html! {
         p.hint {
-            "Requests with an unknown outcome, oldest first. Their retries are blocked until they are resolved. "
+            "Requests with an unknown outcome, oldest first. Each waits for a safe retry or to be resolved. "
             "See also "
             a href=(form.link("/console/records", &["tenant"], &[("state", "abandoned")])) { "abandoned records" } "."
         }

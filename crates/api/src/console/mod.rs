@@ -5,7 +5,8 @@
 //!
 //! - Requests: `guard` (host and origin checks), `session`, `form`.
 //! - Rendering: `page` (layout), `html` (shared markup), `units`.
-//! - Records: `search` and `list`; `record` and `history`; `resolve`, `bulk` and `pending` (two-person approval).
+//! - Records: `search` and `list`; `record`, `recovery` and `history`; `resolve`, `bulk` and `pending` (two-person
+//!   approval).
 //! - Other pages: `events`, `live`, `nodes`, `tenants`.
 
 mod bulk;
@@ -20,6 +21,7 @@ mod nodes;
 mod page;
 mod pending;
 mod record;
+mod recovery;
 mod resolve;
 mod search;
 mod session;

@@ -16,6 +16,7 @@ use super::{
     html::{fact, hidden, labels, reason, state, state_of, timestamp},
     page::Page,
     pending::Waiting,
+    recovery::next_step,
     resolve::{is_abandoned, is_resolvable, proposal, verdict_fields},
     session::Session,
     units,
@@ -85,6 +86,9 @@ fn summary(record: Option<&Record>) -> &'static str {
             "The owner stopped responding, and the request may have taken effect. The next retry takes it over."
         }
         StateWord::InProgress => "The key is claimed and no outcome has been recorded yet.",
+        StateWord::Indeterminate if record.and_then(|record| record.recovery.outlook?.runs_at).is_some() => {
+            "It is not known whether the request took effect. A retry can take it over."
+        }
         StateWord::Indeterminate => {
             "It is not known whether the request took effect. Retries are blocked until it is resolved."
         }
@@ -137,12 +141,16 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
         ("Since", Some(record.since)),
         ("Lease deadline", record.lease_deadline),
         ("Next check", record.check_again_at),
+        ("Resend until", record.recovery.outlook.and_then(|outlook| outlook.resend_until)),
         ("Completed", record.completed_at),
         ("Replayed until", record.replay_until),
         ("Kept until", record.evidence_until),
     ];
     html! {
+        @if let Some(service) = &record.recovery.service { (fact("Service", service)) }
         @if let Some(reason) = reason(record) { (fact("Reason", reason)) }
+        @if let Some(outlook) = record.recovery.outlook { (fact("On failure", outlook.on_failure.as_str())) }
+        @if let Some(step) = next_step(record, now) { (fact("Next", step)) }
         @if !record.labels.is_empty() { (fact("Labels", labels(record))) }
         (fact("Downstream key", html! { code { (record.downstream_key) } }))
         dt { "Attempt" }
@@ -157,6 +165,11 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
         }
         @if let Some(point) = &record.checkpoint {
             dt { "Last checkpoint" } dd { (point.name.as_str()) ", " (content(&point.data.0, may_read)) }
+        }
+        @if let Some(request) = &record.recovery.kept_request {
+            (fact("Kept request", content(&request.0, may_read)))
+        } @else if record.recovery.has_kept_request {
+            (fact("Kept request", "Hidden: requires the read_outcomes permission"))
         }
         @if let Some(outcome) = &record.outcome {
             dt { "Outcome" }

@@ -96,8 +96,15 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 ResolveRequest { evidence, ..request }
             }
             Decision::New { verdict, evidence, request_id } => {
-                let request =
-                    ResolveRequest { record: id.clone().into(), version, verdict, actor: None, evidence, request_id };
+                let request = ResolveRequest {
+                    record: id.clone().into(),
+                    version,
+                    verdict,
+                    actor: None,
+                    evidence,
+                    request_id,
+                    resolver: Default::default(),
+                };
                 if self.two_person {
                     // Only records that exist take up room among the pending verdicts.
                     self.calls.get(caller, GetRequest { record: id.clone().into(), with_outcome: false }).await?;
@@ -120,6 +127,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             lease_ms: Some(limits::CONSOLE_INVESTIGATION_MS),
             actor: None,
             version: Some(form.version()?),
+            resolver: Default::default(),
         };
         let record = self.calls.investigate(&session.caller, request).await?;
         Ok(to(&address("/console/record", &record.id)))

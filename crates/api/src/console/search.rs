@@ -73,6 +73,7 @@ impl Search {
             older_than_ms: form.number("older_than_ms")?,
             page_size: if is_scan { limits::PAGE_SIZE_MAX } else { limits::CONSOLE_PAGE_ROWS },
             cursor: form.given("cursor").map(str::to_owned),
+            services: Vec::new(),
         };
         Ok(Self { list, only_abandoned, key: Key::parse(text).ok(), phrase: normalized(text) })
     }

@@ -75,6 +75,7 @@ fn record(with_outcome: bool) -> Record {
         check_again_at: None,
         on_lapse: None,
         index: Position(12),
+        recovery: Default::default(),
     }
 }
 

@@ -151,6 +151,10 @@ impl Message for wire::ClaimRequest {
             replay_s: fields.opt_u32("replay_s")?,
             evidence_s: fields.opt_u32("evidence_s")?,
             ttl_ms: fields.opt_u32("ttl_ms")?,
+            on_failure: word::<wire::OnFailure>(&mut fields, "on_failure")?,
+            resend_for_s: fields.opt_u32("resend_for_s")?,
+            service: fields.opt_string_or_empty("service")?,
+            kept_request: fields.opt_string_or_empty("kept_request")?,
         };
         fields.finish()?;
         Ok(message)
@@ -190,6 +194,7 @@ messages! {
         record: record,
         fence: |f| f.opt_u64_text("fence"),
         reason: |f| f.opt_string_or_empty("reason"),
+        ended: |f| f.opt_bool("ended"),
     }
     GetRequest { record: record, with_outcome: |f| f.opt_bool("with_outcome") }
     ListRequest {
@@ -200,12 +205,15 @@ messages! {
         older_than_ms: |f| f.opt_u32("older_than_ms"),
         page_size: |f| f.opt_u32("page_size"),
         cursor: |f| f.opt_string_or_empty("cursor"),
+        services: |f| strings(f, "services"),
     }
     InvestigateRequest {
         record: record,
         lease_ms: |f| f.opt_u32("lease_ms"),
         actor: |f| f.opt_string_or_empty("actor"),
         version: |f| f.opt_u64_text("version"),
+        services: |f| strings(f, "services"),
+        resend: |f| f.opt_bool("resend"),
     }
     ResolveRequest {
         record: record,
@@ -216,7 +224,10 @@ messages! {
         actor: |f| f.opt_string_or_empty("actor"),
         evidence: |f| text(f, "evidence"),
         request_id: |f| f.opt_string_or_empty("request_id"),
+        services: |f| strings(f, "services"),
+        basis: |f| word::<wire::Basis>(f, "basis"),
     }
+    OpenKeysRequest { downstream_keys: |f| strings(f, "downstream_keys") }
     ForgetRequest { record: record, reason: |f| f.opt_string_or_empty("reason") }
     HistoryRequest {
         record: record,
@@ -247,6 +258,9 @@ messages! {
         checkpoint_bytes_max: |f| f.opt_u32("checkpoint_bytes_max"),
         effect_ms_max: |f| f.opt_u32("effect_ms_max"),
         low_entropy_keys: |f| word::<wire::LowEntropyKeys>(f, "low_entropy_keys"),
+        on_failure: |f| word::<wire::OnFailure>(f, "on_failure"),
+        resend_for_s: |f| f.opt_u32("resend_for_s"),
+        attempts_max: |f| f.opt_u32("attempts_max"),
     }
 }
 
@@ -338,7 +352,7 @@ type ReadCommand = fn(Fields) -> Read<Command>;
 
 /// How the body of each kind of item is read.
 const KINDS: &[(&str, ReadCommand)] = &[
-    ("claim", |f| Message::read(f).map(Command::Claim)),
+    ("claim", |f| wire::ClaimRequest::read(f).map(Command::from)),
     ("begin", |f| Message::read(f).map(Command::Begin)),
     ("renew", |f| Message::read(f).map(Command::Renew)),
     ("checkpoint", |f| Message::read(f).map(Command::Checkpoint)),
@@ -376,7 +390,7 @@ fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Res
     fields.finish()?;
     let (name, read, body) = found.ok_or_else(no_command)?;
     let mut command = Fields::at(format!("items[{index}].{name}"), body).and_then(read);
-    if let Ok(Command::Claim(claim)) = &mut command {
+    if let Ok(Command::Claim(claim) | Command::ClaimWithOptions(claim)) = &mut command {
         envelope.restore(Some(index), &mut claim.request);
     }
     Ok(command.map(|command| wire::Item { command: Some(command) }).map_err(Into::into))

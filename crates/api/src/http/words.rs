@@ -32,6 +32,9 @@ words! {
     }
     Phase { "staged" Staged, "begun" Begun }
     OnLapse { "hold" Hold, "retake" Retake }
+    OnFailure { "hold" Hold, "resend" Resend, "retry" Retry, "receipt" Receipt }
+    Next { "retry" Retry, "resolve" Resolve }
+    Basis { "receipt" Receipt, "adopted_receipt" AdoptedReceipt }
     Verdict { "completed" Completed, "no_effect" NoEffect, "unknown" Unknown }
     Effect { "none" None, "unknown" Unknown }
     Oversize { "reject" Reject, "digest_only" DigestOnly }
@@ -64,6 +67,9 @@ mod tests {
         whole("STATE", wire::State::as_str_name);
         whole("PHASE", wire::Phase::as_str_name);
         whole("ON_LAPSE", wire::OnLapse::as_str_name);
+        whole("ON_FAILURE", wire::OnFailure::as_str_name);
+        whole("NEXT", wire::Next::as_str_name);
+        whole("BASIS", wire::Basis::as_str_name);
         whole("VERDICT", wire::Verdict::as_str_name);
         whole("EFFECT", wire::Effect::as_str_name);
         whole("OVERSIZE", wire::Oversize::as_str_name);

@@ -62,6 +62,11 @@ fn list<M: ToJson>(messages: &[M]) -> Json {
     Json::Array(messages.iter().map(M::to_json).collect())
 }
 
+/// Members added after release 0.2.0 are left out instead of null, so that other answers stay as they were.
+fn if_set<const N: usize>(members: [(&'static str, Json); N]) -> impl Iterator<Item = (&'static str, Json)> {
+    members.into_iter().filter(|(_, value)| *value != Json::Null)
+}
+
 impl ToJson for wire::RecordId {
     fn to_json(&self) -> Json {
         Json::object([
@@ -137,6 +142,10 @@ impl ToJson for wire::ClaimAnswer {
             ]),
             wire::Answer::Unspecified => {}
         }
+        members.extend(if_set([
+            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
+            ("recovering", self.recovering.into()),
+        ]));
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)
     }
@@ -177,11 +186,11 @@ impl ToJson for wire::Investigation {
 
 impl ToJson for wire::Record {
     fn outcome_bytes(&self) -> usize {
-        body_bytes(self.outcome.as_ref())
+        body_bytes(self.outcome.as_ref()) + self.kept_request().len()
     }
 
     fn to_json(&self) -> Json {
-        Json::object([
+        let members = [
             ("record", opt(self.record.as_ref())),
             ("state", word::<wire::State>(Some(self.state))),
             ("version", number(self.version)),
@@ -204,7 +213,18 @@ impl ToJson for wire::Record {
             ("check_again_at", time(self.check_again_at.as_ref())),
             ("on_lapse", word::<wire::OnLapse>(self.on_lapse)),
             ("index", number(self.index)),
-        ])
+        ];
+        let recovery = [
+            ("service", text(self.service.as_ref())),
+            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
+            ("next", word::<wire::Next>(self.next)),
+            ("next_at", time(self.next_at.as_ref())),
+            ("resend_until", time(self.resend_until.as_ref())),
+            ("has_kept_request", self.has_kept_request.into()),
+            ("kept_request", text(self.kept_request.as_ref())),
+            ("resend_ms_left", self.resend_ms_left.into()),
+        ];
+        Json::object(members.into_iter().chain(if_set(recovery)))
     }
 }
 
@@ -215,6 +235,12 @@ impl ToJson for wire::ListAnswer {
             ("cursor", text(self.cursor.as_ref())),
             ("index", number(self.index)),
         ])
+    }
+}
+
+impl ToJson for wire::OpenKeysAnswer {
+    fn to_json(&self) -> Json {
+        Json::object([("open", texts(&self.open)), ("index", number(self.index))])
     }
 }
 
@@ -313,7 +339,7 @@ impl ToJson for wire::BatchAnswer {
 
 impl ToJson for wire::Policy {
     fn to_json(&self) -> Json {
-        Json::object([
+        let members = [
             ("lease_ms_default", self.lease_ms_default.into()),
             ("lease_ms_max", self.lease_ms_max.into()),
             ("wait_ms_max", self.wait_ms_max.into()),
@@ -333,7 +359,13 @@ impl ToJson for wire::Policy {
             ("checkpoint_bytes_max", self.checkpoint_bytes_max.into()),
             ("effect_ms_max", self.effect_ms_max.into()),
             ("low_entropy_keys", word::<wire::LowEntropyKeys>(self.low_entropy_keys)),
-        ])
+        ];
+        let recovery = [
+            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
+            ("resend_for_s", self.resend_for_s.into()),
+            ("attempts_max", self.attempts_max.into()),
+        ];
+        Json::object(members.into_iter().chain(if_set(recovery)))
     }
 }
 

@@ -9,6 +9,7 @@ use semel_core::{
         command::LapseRule,
         policy::{ExpiredClaims, LowEntropyKeys, Overrides, Oversize, Policy},
         record::StateWord,
+        recovery::{ATTEMPTS_MAX_DEFAULT, OnFailure, RecoveryPolicy},
     },
     refusal::Refusal,
 };
@@ -18,6 +19,7 @@ use crate::{
     auth::Permissions,
     service::{
         answer::*,
+        recovery::{OpenKeysAnswer, RecordRecovery},
         request::{Checkpoint, OwnerKind},
     },
 };
@@ -53,6 +55,15 @@ fn on_lapse(rule: LapseRule) -> i32 {
     }
 }
 
+fn on_failure(method: OnFailure) -> i32 {
+    match method {
+        OnFailure::Hold => wire::OnFailure::Hold.into(),
+        OnFailure::Resend => wire::OnFailure::Resend.into(),
+        OnFailure::Retry => wire::OnFailure::Retry.into(),
+        OnFailure::Receipt => wire::OnFailure::Receipt.into(),
+    }
+}
+
 fn fingerprint(own: Fingerprint) -> wire::Fingerprint {
     wire::Fingerprint { scheme: own.scheme(), digest: own.digest().to_vec().into() }
 }
@@ -79,6 +90,8 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
         let mut m = wire::ClaimAnswer {
             attempt_id: claim.attempt_id.hyphenated(),
             index: claim.index.0,
+            on_failure: claim.recovery.map(|recovery| on_failure(recovery.on_failure)),
+            recovering: claim.recovery.map(|recovery| recovery.recovering),
             ..wire::ClaimAnswer::default()
         };
         match claim.found {
@@ -146,6 +159,8 @@ impl From<OwnerAnswer> for wire::OwnerAnswer {
 
 impl From<Record> for wire::Record {
     fn from(record: Record) -> Self {
+        let RecordRecovery { service, outlook, has_kept_request, kept_request, resend_ms_left } = record.recovery;
+        let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
         wire::Record {
             record: Some(record.id.into()),
             state: state(record.state).into(),
@@ -171,7 +186,21 @@ impl From<Record> for wire::Record {
             check_again_at: record.check_again_at.map(time),
             on_lapse: record.on_lapse.map(on_lapse),
             index: record.index.0,
+            service,
+            on_failure: outlook.map(|outlook| on_failure(outlook.on_failure)),
+            next: failed.map(|outlook| outlook.runs_at.map_or(wire::Next::Resolve, |_| wire::Next::Retry).into()),
+            next_at: failed.and_then(|outlook| outlook.runs_at).map(time),
+            resend_until: outlook.and_then(|outlook| outlook.resend_until).map(time),
+            has_kept_request: has_kept_request.then_some(true),
+            kept_request: kept_request.map(|text| String::from_utf8_lossy(&text.0).into_owned()),
+            resend_ms_left: resend_ms_left.map(|ms| u32::try_from(ms).unwrap_or(u32::MAX)),
         }
+    }
+}
+
+impl From<OpenKeysAnswer> for wire::OpenKeysAnswer {
+    fn from(OpenKeysAnswer { open, index }: OpenKeysAnswer) -> Self {
+        Self { open, index: index.0 }
     }
 }
 
@@ -268,7 +297,7 @@ fn low_entropy_keys(own: LowEntropyKeys) -> i32 {
     }
 }
 
-fn effective(policy: Policy) -> wire::Policy {
+fn effective(policy: Policy, recovery: RecoveryPolicy) -> wire::Policy {
     wire::Policy {
         lease_ms_default: Some(policy.lease_ms_default),
         lease_ms_max: Some(policy.lease_ms_max),
@@ -289,10 +318,13 @@ fn effective(policy: Policy) -> wire::Policy {
         checkpoint_bytes_max: Some(policy.checkpoint_bytes_max),
         effect_ms_max: Some(policy.effect_ms_max),
         low_entropy_keys: Some(low_entropy_keys(policy.low_entropy_keys)),
+        on_failure: recovery.on_failure.map(on_failure),
+        resend_for_s: recovery.resend_for_s,
+        attempts_max: recovery.attempts_max.or(recovery.on_failure.and(Some(ATTEMPTS_MAX_DEFAULT))),
     }
 }
 
-fn overrides(own: Overrides) -> wire::Policy {
+fn overrides(own: Overrides, recovery: RecoveryPolicy) -> wire::Policy {
     wire::Policy {
         lease_ms_default: own.lease_ms_default,
         lease_ms_max: own.lease_ms_max,
@@ -313,14 +345,17 @@ fn overrides(own: Overrides) -> wire::Policy {
         checkpoint_bytes_max: own.checkpoint_bytes_max,
         effect_ms_max: own.effect_ms_max,
         low_entropy_keys: own.low_entropy_keys.map(low_entropy_keys),
+        on_failure: recovery.on_failure.map(on_failure),
+        resend_for_s: recovery.resend_for_s,
+        attempts_max: recovery.attempts_max,
     }
 }
 
 impl From<PolicyAnswer> for wire::PolicyAnswer {
     fn from(answer: PolicyAnswer) -> Self {
         wire::PolicyAnswer {
-            policy: Some(effective(answer.policy)),
-            overrides: Some(overrides(answer.overrides)),
+            policy: Some(effective(answer.policy, answer.recovery)),
+            overrides: Some(overrides(answer.overrides, answer.recovery_overrides)),
             index: answer.index.0,
         }
     }

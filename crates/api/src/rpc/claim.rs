@@ -18,6 +18,7 @@ use super::{
     Door,
     codec::RequestCodec,
     documents::{Documents, in_turn},
+    request::needs_method,
     status::status,
 };
 use crate::{
@@ -33,11 +34,17 @@ pub(crate) fn is_plain(head: &HeaderMap) -> bool {
 }
 
 impl<C: Calls> Door<C> {
-    /// Answers the call `Claim` with this body, which [`is_plain`].
-    pub(crate) async fn claim_call(self, caller: Arc<Caller>, account: Arc<Account>, body: Body) -> Response<Body> {
+    /// Answers `Claim` or `ClaimWithOptions` with this body, which [`is_plain`].
+    pub(crate) async fn claim_call(
+        self,
+        caller: Arc<Caller>,
+        account: Arc<Account>,
+        body: Body,
+        with_options: bool,
+    ) -> Response<Body> {
         let answer = async {
             // Boxed, so that its room is given back before the claim waits.
-            let request = Box::pin(async { judged(only_message(body).await?, &account).await }).await?;
+            let request = Box::pin(async { judged(only_message(body, with_options).await?, &account).await }).await?;
             self.judged_claim(&caller, request).await.map_err(status)
         };
         answer.await.map_or_else(Status::into_http, |answer| response(answer.into()))
@@ -52,12 +59,15 @@ pub(super) fn judged(
     in_turn(Documents::of_claim(&message), account, || ready(message.try_into().map(Box::new)))
 }
 
-async fn only_message(body: Body) -> Result<wire::ClaimRequest, Status> {
+async fn only_message(body: Body, with_options: bool) -> Result<wire::ClaimRequest, Status> {
     let decoder = ClaimCodec::default().decoder();
     let mut messages = Streaming::new_request(decoder, body, None, Some(limits::REQUEST_BYTES_MAX));
     let message = messages.message().await?;
     // Nothing is claimed for a call that breaks off.
     messages.trailers().await?;
+    if !with_options && message.as_ref().is_some_and(wire::ClaimRequest::has_options) {
+        return Err(status(needs_method("ClaimWithOptions")));
+    }
     message.ok_or_else(super::no_message)
 }
 

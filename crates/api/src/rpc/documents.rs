@@ -30,13 +30,13 @@ const fn pairs(count: usize) -> usize {
 impl Documents {
     pub(crate) fn of_claim(claim: &wire::ClaimRequest) -> Self {
         let lists = size_of_val(&*claim.fingerprints) + size_of_val(&*claim.ignore);
-        let json = claim.request.as_ref().map_or(0, |request| request.len());
+        let json = claim.request.as_ref().map_or(0, |request| request.len()) + claim.kept_request().len();
         Self { json, around: size_of::<wire::Item>() + lists + pairs(claim.labels.len()) }
     }
 
     pub(crate) fn of_item(item: &wire::Item) -> Self {
         let headers = match &item.command {
-            Some(Command::Claim(claim)) => return Self::of_claim(claim),
+            Some(Command::Claim(claim) | Command::ClaimWithOptions(claim)) => return Self::of_claim(claim),
             Some(Command::Complete(complete)) => complete.outcome.as_ref().map_or(0, |outcome| outcome.headers.len()),
             _ => 0,
         };

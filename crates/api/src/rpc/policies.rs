@@ -3,7 +3,7 @@
 use semel_proto::wire;
 use tonic::{Request, Response, Status};
 
-use super::{Door, records::parts, server::policies_server::Policies, status::status};
+use super::{Door, records::parts, request::needs_method, server::policies_server::Policies, status::status};
 use crate::service::{
     Calls,
     request::{GetPolicyRequest, SetPolicyRequest},
@@ -19,6 +19,16 @@ impl<C: Calls> Policies for Door<C> {
     }
 
     async fn set(&self, request: Request<wire::SetPolicyRequest>) -> Result<Response<wire::PolicyAnswer>, Status> {
+        if request.get_ref().has_options() {
+            return Err(status(needs_method("SetWithOptions")));
+        }
+        self.set_with_options(request).await
+    }
+
+    async fn set_with_options(
+        &self,
+        request: Request<wire::SetPolicyRequest>,
+    ) -> Result<Response<wire::PolicyAnswer>, Status> {
         let (caller, message) = parts(request)?;
         let request = SetPolicyRequest::try_from(message).map_err(status)?;
         let answer = self.calls.set_policy(&caller, request).await.map_err(status)?;

@@ -11,14 +11,14 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     Door, NoForward, OWNER_MAY_ACT_MS, claim,
     documents::{Documents, in_turn},
-    request::{Suspend, whole_batch},
+    request::{Suspend, needs_method, whole_batch},
     server::records_server::Records,
     session,
     status::status,
 };
 use crate::{
     auth::Caller,
-    service::{Calls, answer::ListAnswer, request::*},
+    service::{Calls, answer::ListAnswer, recovery::OpenKeysRequest, request::*},
 };
 
 /// Messages of a stream.
@@ -53,6 +53,16 @@ impl<C: Calls> Records for Door<C> {
     type WatchIndeterminateStream = Messages<wire::WatchAnswer>;
 
     async fn claim(&self, request: Request<wire::ClaimRequest>) -> Result<Response<wire::ClaimAnswer>, Status> {
+        if request.get_ref().has_options() {
+            return Err(status(needs_method("ClaimWithOptions")));
+        }
+        self.claim_with_options(request).await
+    }
+
+    async fn claim_with_options(
+        &self,
+        request: Request<wire::ClaimRequest>,
+    ) -> Result<Response<wire::ClaimAnswer>, Status> {
         let (account, (caller, message)) = (account(&request), parts(request)?);
         let request = claim::judged(message, &account).await?;
         Ok(Response::new(self.judged_claim(&caller, request).await.map_err(status)?.into()))
@@ -125,6 +135,16 @@ impl<C: Calls> Records for Door<C> {
     }
 
     async fn investigate(&self, request: Request<wire::InvestigateRequest>) -> Result<Response<wire::Record>, Status> {
+        if request.get_ref().has_options() {
+            return Err(status(needs_method("InvestigateWithOptions")));
+        }
+        self.investigate_with_options(request).await
+    }
+
+    async fn investigate_with_options(
+        &self,
+        request: Request<wire::InvestigateRequest>,
+    ) -> Result<Response<wire::Record>, Status> {
         let (caller, message) = parts(request)?;
         let request = InvestigateRequest::try_from(message).map_err(status)?;
         let (record, wait_ms) = self.calls.investigate_with_wait(&caller, request).await.map_err(status)?;
@@ -136,7 +156,24 @@ impl<C: Calls> Records for Door<C> {
     }
 
     async fn resolve(&self, request: Request<wire::ResolveRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+        if request.get_ref().has_options() {
+            return Err(status(needs_method("ResolveWithOptions")));
+        }
+        self.resolve_with_options(request).await
+    }
+
+    async fn resolve_with_options(
+        &self,
+        request: Request<wire::ResolveRequest>,
+    ) -> Result<Response<wire::OwnerAnswer>, Status> {
         answer!(self, request, ResolveRequest, resolve)
+    }
+
+    async fn open_keys(
+        &self,
+        request: Request<wire::OpenKeysRequest>,
+    ) -> Result<Response<wire::OpenKeysAnswer>, Status> {
+        answer!(self, request, OpenKeysRequest, open_keys)
     }
 
     async fn forget(&self, request: Request<wire::ForgetRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {

@@ -8,14 +8,18 @@ use semel_core::{
     fingerprint::{Body, Fingerprint, Ignore, SCHEME},
     id::{Fence, IdError, Key, Operation, Position, Principal, Tenant, Time, Uuid},
     limits,
-    records::{command::LapseRule, record::StateWord},
+    records::{command::LapseRule, record::StateWord, recovery::ResolverOptions},
     refusal::Refusal,
 };
 use semel_proto::wire;
 
-use crate::{admission::work::in_steps, service::request::*};
+use crate::{
+    admission::work::in_steps,
+    service::{recovery::ClaimRecovery, request::*},
+};
 
 mod policy;
+mod recovery;
 mod token;
 pub(crate) use policy::FIELDS as POLICY_FIELDS;
 
@@ -171,6 +175,12 @@ impl TryFrom<wire::ClaimRequest> for ClaimRequest {
             replay_s: m.replay_s,
             evidence_s: m.evidence_s,
             ttl_ms: positive(m.ttl_ms),
+            recovery: ClaimRecovery {
+                on_failure: recovery::on_failure(m.on_failure)?,
+                resend_for_s: m.resend_for_s,
+                service: m.service.map(recovery::service).transpose()?,
+                kept_request: m.kept_request.map(recovery::kept_request).transpose()?,
+            },
             // Last, because it is the dear one.
             fingerprints: fingerprints(m.fingerprints, m.request, &m.ignore)?,
             record,
@@ -183,7 +193,7 @@ impl TryFrom<wire::BeginRequest> for OwnerRequest {
 
     fn try_from(m: wire::BeginRequest) -> Checked<Self> {
         let action = OwnerAction::Begin { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action })
+        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false })
     }
 }
 
@@ -192,7 +202,7 @@ impl TryFrom<wire::RenewRequest> for OwnerRequest {
 
     fn try_from(m: wire::RenewRequest) -> Checked<Self> {
         let action = OwnerAction::Renew { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action })
+        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false })
     }
 }
 
@@ -203,7 +213,7 @@ impl TryFrom<wire::CheckpointRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let name = CheckpointName::parse("name", m.name)?;
         let action = OwnerAction::Checkpoint(Checkpoint { name, data: Payload(m.data.unwrap_or_default()) });
-        Ok(OwnerRequest { record, fence, action })
+        Ok(OwnerRequest { record, fence, action, ended: false })
     }
 }
 
@@ -213,7 +223,7 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
     fn try_from(m: wire::CompleteRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let action = OwnerAction::Complete(outcome(m.outcome.ok_or_else(|| missing("outcome"))?)?);
-        Ok(OwnerRequest { record, fence, action })
+        Ok(OwnerRequest { record, fence, action, ended: false })
     }
 }
 
@@ -223,7 +233,7 @@ impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
     fn try_from(m: wire::ReleaseRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let evidence = m.evidence.map(evidence).transpose()?;
-        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence } })
+        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence }, ended: false })
     }
 }
 
@@ -231,8 +241,11 @@ impl TryFrom<wire::SuspendRequest> for OwnerRequest {
     type Error = Refusal;
 
     fn try_from(m: wire::SuspendRequest) -> Checked<Self> {
+        if m.ended() {
+            return Err(Refusal::invalid("ended needs an in-flight suspend; set in_flight, or call SuspendInFlight"));
+        }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        Ok(OwnerRequest { record, fence, action: OwnerAction::Suspend { reason: reason(m.reason)? } })
+        Ok(OwnerRequest { record, fence, action: OwnerAction::Suspend { reason: reason(m.reason)? }, ended: false })
     }
 }
 
@@ -250,7 +263,12 @@ impl TryFrom<Suspend> for OwnerRequest {
             return m.try_into();
         }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        Ok(OwnerRequest { record, fence, action: OwnerAction::SuspendInFlight { reason: reason(m.reason)? } })
+        Ok(OwnerRequest {
+            record,
+            fence,
+            action: OwnerAction::SuspendInFlight { reason: reason(m.reason)? },
+            ended: m.ended == Some(true),
+        })
     }
 }
 
@@ -283,7 +301,10 @@ impl TryFrom<wire::Item> for Command {
         use wire::item::Command as Wire;
         let owner = |request: Checked<OwnerRequest>| request.map(Box::new).map(Command::Owner);
         match m.command {
-            Some(Wire::Claim(m)) => ClaimRequest::try_from(m).map(Box::new).map(Command::Claim),
+            Some(Wire::Claim(m)) if m.has_options() => Err(needs_method("claim_with_options")),
+            Some(Wire::Claim(m) | Wire::ClaimWithOptions(m)) => {
+                ClaimRequest::try_from(m).map(Box::new).map(Command::Claim)
+            }
             Some(Wire::Begin(m)) => owner(m.try_into()),
             Some(Wire::Renew(m)) => owner(m.try_into()),
             Some(Wire::Checkpoint(m)) => owner(m.try_into()),
@@ -295,6 +316,11 @@ impl TryFrom<wire::Item> for Command {
             None => Err(no_command()),
         }
     }
+}
+
+/// Rejects options sent by a gRPC method on which an older server would ignore them.
+pub(super) fn needs_method(name: &str) -> Refusal {
+    Refusal::invalid(format!("send this request as {name}, so that an older server cannot ignore its options"))
 }
 
 /// What an item without exactly one known command is refused with.
@@ -363,6 +389,7 @@ impl TryFrom<wire::ListRequest> for ListRequest {
             state: state(m.state)?,
             operation: operation(m.operation)?,
             older_than_ms: m.older_than_ms,
+            services: recovery::services(m.services)?,
             page_size: page_size(m.page_size),
             cursor: cursor(m.cursor)?,
         })
@@ -378,6 +405,11 @@ impl TryFrom<wire::InvestigateRequest> for InvestigateRequest {
             lease_ms: positive(m.lease_ms),
             actor: actor(m.actor)?,
             version: m.version.map(Position),
+            resolver: ResolverOptions {
+                services: recovery::services(m.services)?,
+                resend: m.resend == Some(true),
+                basis: None,
+            },
         })
     }
 }
@@ -414,6 +446,11 @@ impl TryFrom<wire::ResolveRequest> for ResolveRequest {
             actor: actor(m.actor)?,
             evidence: evidence(m.evidence)?,
             request_id: uuid("request_id", m.request_id)?,
+            resolver: ResolverOptions {
+                services: recovery::services(m.services)?,
+                resend: false,
+                basis: recovery::basis(m.basis)?,
+            },
         })
     }
 }
@@ -458,11 +495,9 @@ impl TryFrom<wire::SetPolicyRequest> for SetPolicyRequest {
     type Error = Refusal;
 
     fn try_from(m: wire::SetPolicyRequest) -> Checked<Self> {
-        Ok(SetPolicyRequest {
-            tenant: tenant(m.tenant)?,
-            operation: operation(m.operation)?,
-            patch: policy::patch(m.policy.unwrap_or_default(), &m.remove)?,
-        })
+        let (tenant, operation) = (tenant(m.tenant)?, operation(m.operation)?);
+        let (patch, recovery) = policy::patch(m.policy.unwrap_or_default(), &m.remove)?;
+        Ok(SetPolicyRequest { tenant, operation, patch, recovery })
     }
 }
 

@@ -11,12 +11,16 @@ use semel_core::{
         command::{LapseRule, Wrapped},
         policy::{Overrides, Policy},
         record::StateWord,
+        recovery::RecoveryPolicy,
         state::AuditKind,
     },
     refusal::Refusal,
 };
 
-use super::request::{Checkpoint, Headers, Labels, OwnerKind, Payload, RecordName};
+use super::{
+    recovery::{GrantRecovery, RecordRecovery},
+    request::{Checkpoint, Headers, Labels, OwnerKind, Payload, RecordName},
+};
 use crate::auth::{Permissions, TokenText};
 
 /// The answer to a claim.
@@ -28,6 +32,8 @@ pub struct ClaimAnswer {
     pub index: Position,
     /// What was found.
     pub found: Found,
+    /// Set for a grant with a declared recovery method.
+    pub recovery: Option<GrantRecovery>,
 }
 
 /// What a claim found.
@@ -203,6 +209,8 @@ pub struct Record {
     pub on_lapse: Option<LapseRule>,
     /// The position that the answer reflects.
     pub index: Position,
+    /// Its service and its recovery state.
+    pub recovery: RecordRecovery,
 }
 
 /// Who looks into an indeterminate record.
@@ -326,6 +334,10 @@ pub struct PolicyAnswer {
     pub overrides: Overrides,
     /// The position that the answer reflects.
     pub index: Position,
+    /// The recovery settings in force.
+    pub recovery: RecoveryPolicy,
+    /// The recovery settings of exactly this level.
+    pub recovery_overrides: RecoveryPolicy,
 }
 
 /// A token, without its secret.

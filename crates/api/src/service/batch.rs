@@ -137,8 +137,11 @@ impl<'a, L: Log> Batch<'a, L> {
         let Some(target) = self.claims.replica.known_target(id).await? else {
             return Err(at(self.claims.replica.position(), no_record()));
         };
-        require_support(&self.claims.replica, &request.action).await?;
-        Ok(Step::Propose(Item::Owner(kind), owner_command(self.caller, &target, request.fence, request.action)))
+        require_support(&self.claims.replica, &request.action, request.ended).await?;
+        Ok(Step::Propose(
+            Item::Owner(kind),
+            owner_command(self.caller, &target, request.fence, request.action, request.ended),
+        ))
     }
 
     async fn propose_items(&mut self) {

@@ -11,6 +11,7 @@ use semel_core::{
         command::{Command, RecordRef},
         policy::{Effective, LowEntropyKeys},
         record::Standing,
+        recovery::Recovery,
         state::State,
     },
     refusal::{Code, Refusal},
@@ -21,6 +22,7 @@ use super::{
     Log, Seen,
     answer::{ClaimAnswer, Found, New, Reason, Replay},
     draft::Draft,
+    recovery::{ClaimRecovery, GrantRecovery},
     replica::{Passed, Replica, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
     view,
@@ -116,6 +118,9 @@ impl<L: Log> Claims<L> {
         };
         let id = self.replica.authorize(caller, Method::Claim, request.record.clone())?;
         let target = self.replica.target_or_open(id).await?;
+        if request.recovery != ClaimRecovery::default() {
+            self.replica.require_recovery("on_failure, resend_for_s, service and kept_request").await?;
+        }
         let policy = self.replica.policy(&target.record.tenant, Some(target.record.operation));
         if let Err(refusal) = admit_key(&target.id, &policy, &self.seen)
             && !Box::pin(self.is_recorded(&target.record)).await?
@@ -218,13 +223,18 @@ impl<L: Log> Claims<L> {
             if let Some(waiter) = &mut waiter {
                 Waiter::mark_seen(waiter);
             }
+            let mut wake_by = until;
             match Box::pin(self.try_in_turn(caller, target, claim, waiter.as_ref())).await {
                 Ok(Some(decided)) => {
-                    let goes_on = matches!(decided.answer, answer::ClaimAnswer::InProgress { .. });
-                    if !goes_on || !self.may_wait(until) {
+                    let answer::ClaimAnswer::InProgress { retry_after_ms, .. } = decided.answer else {
+                        return Ok(decided);
+                    };
+                    if !self.may_wait(until) {
                         return Ok(decided);
                     }
                     seen = decided.index;
+                    // A takeover becomes due without a write to the record, perhaps before `lapse_of` looks.
+                    wake_by = until.min(Instant::now() + Duration::from_millis(retry_after_ms));
                 }
                 Ok(None) => {}
                 // Not by the table of waiters: handing on the turn to propose counts as a change there.
@@ -238,7 +248,7 @@ impl<L: Log> Claims<L> {
                 // Entered first, then looked again: what changes in between is not missed.
                 None => waiter = Some(self.waiters.enter(claim.record())?),
                 Some(waiter) => {
-                    let wake_at = self.lapse_of(claim).map_or(until, |lapse| lapse.min(until));
+                    let wake_at = self.lapse_of(claim).map_or(wake_by, |lapse| lapse.min(wake_by));
                     self.changed(caller, waiter, wake_at).await?;
                     if let Some(decided) = Box::pin(self.outcome_here(caller, claim, seen)).await {
                         return Ok(decided);
@@ -336,7 +346,8 @@ impl<L: Log> Claims<L> {
         decided: Result<Decided, Refusal>,
     ) -> Result<ClaimAnswer, Refusal> {
         let answer = decided.and_then(|Decided { index, now, answer }| {
-            Ok(ClaimAnswer { attempt_id, index, found: self.found(caller, target, now, answer)? })
+            let recovery = recovery_of(&answer);
+            Ok(ClaimAnswer { attempt_id, index, recovery, found: self.found(caller, target, now, answer)? })
         });
         answer.map_err(|refusal| match refusal.code {
             // One body, wherever it was found out.
@@ -374,6 +385,12 @@ impl<L: Log> Claims<L> {
             }
         })
     }
+}
+
+fn recovery_of(answer: &answer::ClaimAnswer) -> Option<GrantRecovery> {
+    let answer::ClaimAnswer::New(new) = answer else { return None };
+    let grant = new.head.grant()?;
+    Some(GrantRecovery { on_failure: Recovery::of(grant)?.on_failure, recovering: grant.begun_before })
 }
 
 fn granted(target: &Target, new: answer::New) -> Result<New, Refusal> {

@@ -9,6 +9,7 @@ use semel_core::{
         codec,
         command::{Claim, Fingerprints, RecordRef, Sealed},
         decide,
+        recovery::ClaimOptions,
         state::State,
         would_change,
     },
@@ -39,7 +40,7 @@ impl<'a> Draft<'a> {
             staged: request.staged,
             on_lapse: request.on_lapse,
             first_sent_at: request.first_sent_at,
-            labels: None,
+            labels: method_of(request).attach(None),
             replay_s: request.replay_s,
             evidence_s: request.evidence_s,
             not_after,
@@ -87,7 +88,15 @@ impl<'a> Draft<'a> {
         claim.id = names.seal(Field::Id, record, joined.clone());
         claim.fingerprints.sealed = names.seal(Field::Fingerprints, record, codec::encode(&shown));
         claim.actor = names.text(Field::Actor, record, caller.actor(None));
-        claim.labels = (!labels.is_empty()).then(|| names.seal(Field::Labels, record, codec::encode(&labels)));
+        let labels = (!labels.is_empty()).then(|| names.seal(Field::Labels, record, codec::encode(&labels)));
+        let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
+        claim.labels = ClaimOptions { service: request.recovery.service.clone(), request: kept, ..method_of(request) }
+            .attach(labels);
         claim
     }
+}
+
+/// The options that a decision depends on.
+fn method_of(ClaimRequest { recovery, .. }: &ClaimRequest) -> ClaimOptions {
+    ClaimOptions { on_failure: recovery.on_failure, resend_for_s: recovery.resend_for_s, ..ClaimOptions::default() }
 }

@@ -77,8 +77,9 @@ impl Events {
         }
     }
 
-    /// Has everybody look again.
-    pub(crate) fn wake(&self, position: Position) {
+    /// The state was replaced by a snapshot, so the changes up to `position` are unknown.
+    pub(crate) fn reset(&self, position: Position) {
+        *self.ring.lock() = Ring { changes: VecDeque::new(), forgotten_to: Some(position) };
         self.seen.send_replace(position);
     }
 

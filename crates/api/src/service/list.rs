@@ -1,13 +1,12 @@
 //! Lists: a page examines a bounded number of records and may be short; only the absence of a cursor ends a list.
 
-use std::sync::Arc;
-
 use semel_core::{
     id::{KeyedHash, RecordId, Tenant, Time, join, join_absent},
     limits,
     records::{
         command::RecordRef,
-        record::{Head, StateWord},
+        record::StateWord,
+        recovery::selects,
         state::{Globals, SinceList, State},
     },
     refusal::Refusal,
@@ -21,7 +20,7 @@ use super::{
     names::Names,
     replica::Replica,
     request::ListRequest,
-    view,
+    view::{self, Loaded},
 };
 use crate::{
     admission::work,
@@ -37,7 +36,7 @@ struct Question<'a> {
 }
 
 /// The records that one step examines, in order, each with the place behind it.
-type Examined = Vec<(RecordRef, Option<Arc<Head>>, Place)>;
+type Examined = Vec<(RecordRef, Option<Loaded>, Place)>;
 
 pub(super) async fn list(
     replica: &Replica<impl Log>,
@@ -131,7 +130,7 @@ fn step(
     let state = replica.records.read();
     let (mut examined, reached) = examine(&state, tenant, question, after, max)?;
     for (record, head, _) in &mut examined {
-        *head = head.take().or_else(|| state.head(record));
+        *head = head.take().or_else(|| Loaded::read(&*state, record));
     }
     Ok((state.globals().clone(), examined, reached))
 }
@@ -143,6 +142,7 @@ impl Question<'_> {
             && self.request.principal.as_ref().is_none_or(|wanted| wanted == principal)
             && self.request.operation.as_ref().is_none_or(|wanted| wanted == operation)
             && self.before.is_none_or(|before| record.since < before)
+            && selects(&self.request.services, record.recovery.service.as_deref())
             && self.caller.allows(operation)
     }
 }
@@ -166,7 +166,8 @@ fn examine(
         let place = |record: &RecordRef| Place::Head { operation: record.operation, record: record.record };
         let examined = heads.found.into_iter().map(|(record, head)| {
             let place = place(&record);
-            (record, Some(head), place)
+            let loaded = Loaded::new(state, &record, head, state.globals().time);
+            (record, Some(loaded), place)
         });
         return Ok((examined.collect(), heads.reached.as_ref().map(place)));
     }
@@ -222,5 +223,6 @@ fn question_bytes(request: &ListRequest) -> Vec<u8> {
             None => join_absent(&mut bytes),
         }
     }
+    request.services.iter().for_each(|service| join(&mut bytes, service.as_bytes()));
     bytes
 }

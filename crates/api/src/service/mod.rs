@@ -22,10 +22,12 @@ mod lookup;
 mod mac;
 mod names;
 mod node;
+mod open_keys;
 mod owner;
 mod policy;
 mod read;
 mod reconcile;
+pub mod recovery;
 mod replica;
 pub mod request;
 mod seen;
@@ -48,6 +50,7 @@ pub use log::Log;
 #[doc(hidden)]
 pub use lookup::KeyQuery;
 pub use node::Service;
+use recovery::{OpenKeysAnswer, OpenKeysRequest};
 use request::*;
 pub use seen::{Conflict, Seen};
 use semel_core::{
@@ -129,6 +132,14 @@ pub trait Calls: Send + Sync + 'static {
         caller: &Caller,
         request: ResolveRequest,
     ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
+    /// Which downstream keys belong to an open record, in any tenant.
+    fn open_keys(
+        &self,
+        _caller: &Caller,
+        _request: OpenKeysRequest,
+    ) -> impl Future<Output = Result<OpenKeysAnswer, Refusal>> + Send {
+        std::future::ready(Err(Refusal::new(Code::NotFound, "this server cannot list open keys")))
+    }
     /// Erases an outcome early.
     fn forget(
         &self,

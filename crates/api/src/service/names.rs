@@ -11,6 +11,7 @@ use semel_core::{
     records::{
         codec::{self, Blob},
         command::{KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
+        recovery::KEPT_REQUEST_FENCE,
     },
     refusal::{Code, Refusal},
 };
@@ -145,6 +146,11 @@ impl Names {
             digest,
             body_bytes,
         }
+    }
+
+    /// A kept request, encrypted.
+    pub(crate) fn kept_request(&self, record: &RecordRef, text: &request::Payload) -> Sealed {
+        self.cipher.seal_fenced(Field::OutcomeBody, subject(record), KEPT_REQUEST_FENCE, text.0.clone())
     }
 
     /// The provider's idempotency key: the same for every attempt and every life of an identity.

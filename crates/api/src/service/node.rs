@@ -170,6 +170,10 @@ impl<L: Log> Calls for Service<L> {
         watch::watch(&self.replica, &self.events, caller, request).await
     }
 
+    async fn open_keys(&self, caller: &Caller, request: OpenKeysRequest) -> Result<OpenKeysAnswer, Refusal> {
+        open_keys::open_keys(&self.replica, &self.events, caller, request).await
+    }
+
     stateless! {
         list::list(ListRequest) -> ListAnswer;
         lookup::find_key(KeyQuery) -> Vec<RecordId>;
@@ -237,6 +241,6 @@ impl Listener for Hearing {
     fn replaced(&self, state: &Overlay) {
         self.tenants.upgrade().into_iter().for_each(|tenants| tenants.replaced(state));
         state.key_table().closings.keys().for_each(|tenant| self.waiters.wake_tenant(tenant));
-        self.events.wake(state.globals().position);
+        self.events.reset(state.globals().position);
     }
 }

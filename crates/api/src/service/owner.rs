@@ -5,13 +5,11 @@ use semel_core::{
     records::{
         answer::{Answer, Applied, Changed},
         command::{self, Command, IN_FLIGHT_LEVEL, OwnerCommand},
-        state::State,
+        extension::Extension,
     },
     refusal::{Code, Refusal},
 };
 use semel_storage::seal::Field;
-
-use std::time::Duration;
 
 use super::{
     Log,
@@ -20,10 +18,6 @@ use super::{
     request::{OwnerAction, OwnerRequest},
 };
 use crate::auth::Caller;
-
-/// How often, and how many times, an in-flight suspend checks whether a new cluster has raised its feature level.
-const LEVEL_POLL: Duration = Duration::from_millis(100);
-const LEVEL_POLLS_MAX: u32 = 30;
 
 /// The answer of a command that changes a record.
 pub(super) fn changed(applied: Applied) -> Result<OwnerAnswer, Refusal> {
@@ -56,24 +50,22 @@ pub(super) async fn owner(
             return Err(at(replica.position(), no_record()));
         }
     }
-    require_support(replica, &request.action).await?;
-    let command = owner_command(caller, &target, request.fence, request.action);
+    require_support(replica, &request.action, request.ended).await?;
+    let command = owner_command(caller, &target, request.fence, request.action, request.ended);
     changed(replica.propose_by(caller, command).await?)
 }
 
 /// Rejects an in-flight suspend until every voter supports it. The code is the one that a 0.1.0 node gives, so
 /// clients handle both cases alike. Storing a plain suspend instead would allow an immediate `no_effect`.
-pub(super) async fn require_support(replica: &Replica<impl Log>, action: &OwnerAction) -> Result<(), Refusal> {
-    let level = || replica.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
-    if !matches!(action, OwnerAction::SuspendInFlight { .. }) || level() >= IN_FLIGHT_LEVEL {
-        return Ok(());
+pub(super) async fn require_support(
+    replica: &Replica<impl Log>,
+    action: &OwnerAction,
+    ended: bool,
+) -> Result<(), Refusal> {
+    if ended {
+        return replica.require_recovery("ended").await;
     }
-    Box::pin(replica.log.barrier()).await?;
-    // A new cluster stays at level 1 until its first status poll.
-    for _ in (0..LEVEL_POLLS_MAX).take_while(|_| level() == 1) {
-        Box::pin(tokio::time::sleep(LEVEL_POLL)).await;
-    }
-    if level() >= IN_FLIGHT_LEVEL {
+    if !matches!(action, OwnerAction::SuspendInFlight { .. }) || replica.reaches_level(IN_FLIGHT_LEVEL).await? {
         return Ok(());
     }
     Err(Refusal::invalid("in_flight is not supported until every node is upgraded; let the lease expire instead"))
@@ -85,6 +77,7 @@ pub(super) fn owner_command(
     target: &Target,
     fence: semel_core::id::Fence,
     action: OwnerAction,
+    ended: bool,
 ) -> Command {
     let Target { names, record, .. } = target;
     let action = match action {
@@ -103,5 +96,6 @@ pub(super) fn owner_command(
         }
     };
     let actor = names.text(Field::Actor, record, caller.actor(None));
+    let actor = if ended { Extension::Ended(()).attach(Some(actor)) } else { actor };
     Command::Owner(Box::new(OwnerCommand { record: record.clone(), fence, action, actor }))
 }

@@ -1,14 +1,17 @@
 //! Reading and changing policies.
 
+use std::fmt::Display;
+
 use semel_core::{
     id::{KeyedHash, Position, Tenant},
     records::{
         answer::Answer,
         command::{Command, PolicySet},
-        policy::{Effective, Overrides},
+        policy::{Effective, Overrides, Patch},
+        recovery::{RecoveryPatch, RecoveryPolicy},
         state::State,
     },
-    refusal::Refusal,
+    refusal::{Code, Refusal},
 };
 use semel_storage::seal::{Field, Subject};
 
@@ -44,19 +47,28 @@ pub(super) async fn set_policy(
     let tenant = caller.authorize_policy(Method::SetPolicy, request.tenant.as_ref(), request.operation.as_ref())?;
     let names = replica.names_or_open(&tenant).await?;
     let operation = request.operation.as_ref().map(|operation| names.operation(operation));
-    let changes = request.patch.text();
+    if request.recovery != RecoveryPatch::default() {
+        replica.require_recovery("on_failure, resend_for_s and attempts_max").await?;
+    }
+    let changes = changes(&request);
     let detail = match &request.operation {
         Some(operation) => format!("{operation}: {changes}"),
         None => changes,
     };
+    let actor = names.cipher().seal(Field::AuditActor, Subject::Audit, caller.actor(None).as_bytes().to_vec());
     let set = PolicySet {
         tenant: tenant.clone(),
         operation,
         patch: request.patch,
-        actor: names.cipher().seal(Field::AuditActor, Subject::Audit, caller.actor(None).as_bytes().to_vec()),
+        actor: request.recovery.attach(actor),
         detail: names.cipher().seal(Field::AuditDetail, Subject::Audit, detail.into_bytes()),
     };
     let applied = replica.propose_by(caller, Command::PolicySet(Box::new(set))).await?;
+    // The answer is read from the local state, and a follower may be behind.
+    if applied.answer.is_ok() && replica.position() < applied.index {
+        let detail = "the policy was changed but could not be read back; send the request again";
+        replica.log.barrier().await.map_err(|_| Refusal::new(Code::ResultUnknown, detail))?;
+    }
     match applied.answer? {
         Answer::Policy(effective) => Ok(policy_answer(replica, &tenant, operation, *effective, applied.index)),
         other => Err(mismatch(&other)),
@@ -70,7 +82,33 @@ fn policy_answer(
     effective: Effective,
     index: Position,
 ) -> PolicyAnswer {
-    let level = replica.records.read().policy(tenant, operation);
+    let state = replica.records.read();
+    let level = state.policy(tenant, operation);
     let overrides = level.map_or_else(Overrides::default, |level| level.overrides.clone());
-    PolicyAnswer { policy: effective.policy, overrides, index }
+    PolicyAnswer {
+        policy: effective.policy,
+        overrides,
+        index,
+        recovery: RecoveryPolicy::effective(&*state, tenant, operation),
+        recovery_overrides: state.recovery_policy(tenant, operation),
+    }
+}
+
+/// The changes as text, for the audit log.
+fn changes(SetPolicyRequest { patch, recovery, .. }: &SetPolicyRequest) -> String {
+    fn text(name: &str, patch: Patch<impl Display>) -> String {
+        match patch {
+            Patch::Keep => String::new(),
+            Patch::Clear => format!("{name} = default"),
+            Patch::Set(value) => format!("{name} = {value}"),
+        }
+    }
+    let mut changes = vec![
+        patch.text(),
+        text("on_failure", recovery.on_failure),
+        text("resend_for_s", recovery.resend_for_s),
+        text("attempts_max", recovery.attempts_max),
+    ];
+    changes.retain(|change| !change.is_empty());
+    changes.join(", ")
 }

@@ -41,7 +41,7 @@ pub(super) async fn get(
         let state = replica.records.read();
         let Some(head) = state.head(&target.record) else { return Err(not_found(state.globals().position)) };
         let body = if with_outcome && head.has_body() { state.body(&target.record) } else { None };
-        (state.globals().clone(), head, body)
+        (state.globals().clone(), view::Loaded::new(&*state, &target.record, head, state.globals().time), body)
     };
     // What is sealed is opened without the state: whoever applies commands would wait for it.
     let (index, now) = (globals.position, globals.time);

@@ -1,14 +1,15 @@
 //! Investigate, resolve, forget.
 
 use semel_core::{
-    id::{Fence, Position},
+    id::{Fence, Position, Time},
     records::{
         answer::Answer,
         command::{self, Command, Forget, Investigate, Resolve},
         owner_may_act_ms,
+        recovery::{Basis, RECOVERY_LEVEL, Recovery, ResolverOptions, selects},
         state::State,
     },
-    refusal::Refusal,
+    refusal::{Code, Refusal},
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
@@ -23,11 +24,37 @@ use super::{
 };
 use crate::auth::{Caller, Method, Scope};
 
-fn reconciler(target: &Target, actor: &str) -> command::Reconciler {
+fn reconciler(target: &Target, actor: &str, options: ResolverOptions) -> command::Reconciler {
     command::Reconciler {
-        actor: target.names.text(Field::Actor, &target.record, actor),
+        actor: options.attach(target.names.text(Field::Actor, &target.record, actor)),
         digest: target.names.actor(actor),
     }
+}
+
+/// The options to propose. Until the cluster supports them, no record has a service or a recovery method. So they are
+/// evaluated here, and resolvers keep working during an upgrade.
+async fn supported(replica: &Replica<impl Log>, options: &ResolverOptions) -> Result<ResolverOptions, Refusal> {
+    if *options == ResolverOptions::default() || replica.reaches_level(RECOVERY_LEVEL).await? {
+        return Ok(options.clone());
+    }
+    check_service(options, None)?;
+    if options.basis == Some(Basis::Receipt) {
+        let detail = "the attempt did not declare on_failure=receipt, so a missing receipt does not show that it had no \
+             effect; upgrade every node to 0.3.0 first, and check this record's effect itself";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
+    Ok(ResolverOptions::default())
+}
+
+fn check_service(options: &ResolverOptions, service: Option<&str>) -> Result<(), Refusal> {
+    let detail = "the record's service is not in services; add \"\" to include records without a service";
+    selects(&options.services, service).then_some(()).ok_or_else(|| Refusal::new(Code::WrongState, detail))
+}
+
+/// For how long a resolver may resend: within the window, and only while the store accounts for it (`sent_until`).
+fn resend_ms_left(record: &Record, sent_until: Option<Time>, now: Time) -> Option<u64> {
+    let until = record.recovery.outlook?.resend_until?.min(record.investigation.as_ref()?.deadline).min(sent_until?);
+    Some(until.since_ms(now)).filter(|ms| *ms > 0)
 }
 
 /// The record of a call that finds nothing where a tenant was never opened.
@@ -43,11 +70,13 @@ pub(super) async fn investigate(
     let id = replica.authorize(caller, Method::Investigate, request.record)?;
     let target = known(replica, id).await?;
     let actor = caller.actor(request.actor.as_ref().map(|actor| actor.as_str()));
+    let options = supported(replica, &request.resolver).await?;
+    let (may_resend, is_checked_by_store) = (options.resend, options == request.resolver);
     let investigate = Investigate {
         record: target.record.clone(),
         lease_ms: request.lease_ms,
         version: request.version,
-        by: reconciler(&target, actor),
+        by: reconciler(&target, actor, options),
     };
     let applied = replica.propose_by(caller, Command::Investigate(Box::new(investigate))).await?;
     let (index, now) = (applied.index, applied.now);
@@ -56,8 +85,19 @@ pub(super) async fn investigate(
         other => return Err(mismatch(&other)),
     };
     let state = replica.records.read();
-    let record = view::record(state.globals(), (&target.names, &target.record), &head, now, index, false, None)?;
-    Ok((record.ok_or_else(|| not_found(index))?, owner_may_act_ms(&*state, &target.record, &head, now)))
+    let (globals, wait_ms) = (state.globals().clone(), owner_may_act_ms(&*state, &target.record, &head, now));
+    let sent_until = head.grant().and_then(|grant| Recovery::of(grant)?.sent_until).filter(|_| may_resend);
+    let loaded = view::Loaded::new(&*state, &target.record, head, now);
+    drop(state);
+    let may_read = caller.permit(Method::GetOutcome).is_ok();
+    let record = view::record(&globals, (&target.names, &target.record), &loaded, now, index, may_read, None)?;
+    let mut record = record.ok_or_else(|| not_found(index))?;
+    if !is_checked_by_store {
+        // The feature level may have risen since `supported` looked.
+        check_service(&request.resolver, record.recovery.service.as_deref())?;
+    }
+    record.recovery.resend_ms_left = resend_ms_left(&record, sent_until, now);
+    Ok((record, wait_ms))
 }
 
 pub(super) async fn resolve(
@@ -81,11 +121,13 @@ pub(super) async fn resolve(
         Verdict::NoEffect => command::Verdict::NoEffect(()),
         Verdict::Unknown { check_again_at } => command::Verdict::Unknown(*check_again_at),
     };
+    let basis = request.resolver.basis.filter(|_| request.verdict == Verdict::NoEffect);
+    let options = supported(replica, &ResolverOptions { basis, ..request.resolver }).await?;
     let resolve = Resolve {
         record: target.record.clone(),
         version: request.version,
         verdict,
-        by: reconciler(&target, caller.actor(named)),
+        by: reconciler(&target, caller.actor(named), options),
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };

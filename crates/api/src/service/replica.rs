@@ -1,6 +1,6 @@
 //! This node's copy of the replicated state, with the log that changes it and the keys that decrypt it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use semel_core::{
     id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time},
@@ -11,7 +11,7 @@ use semel_core::{
         command::{Command, RecordRef},
         effective_of,
         policy::Effective,
-        record::Standing,
+        recovery::{self, RECOVERY_LEVEL},
         state::State,
     },
     refusal::{Code, Refusal},
@@ -26,6 +26,10 @@ use crate::{
         caller::{forbidden, unauthenticated},
     },
 };
+
+/// How often, and how many times, a call checks whether a new cluster has raised its feature level.
+const LEVEL_POLL: Duration = Duration::from_millis(100);
+const LEVEL_POLLS_MAX: u32 = 30;
 
 /// A record that a call names, found under its tenant's keys.
 pub(super) struct Target {
@@ -155,20 +159,45 @@ impl<L: Log> Replica<L> {
             Some((now, position)) if position <= self.position() => now,
             _ => passed.0.insert((self.log.barrier().await?, self.position())).0,
         };
-        match self.next_change(record) {
+        // One change can lead to another: a lease lapses, and then a takeover becomes due.
+        let mut reached = Time(0);
+        while let Some(due) = self.next_change(record).filter(|due| reached < *due && *due <= now)
+            && !planted!(FollowerJudgesLease)
+        {
             // Boxed: what happens seldom must not make the future of every call large.
-            Some(due) if due <= now && !planted!(FollowerJudgesLease) => {
-                Box::pin(self.log.tick_to(due)).await.map(|()| now)
-            }
-            _ => Ok(now),
+            Box::pin(self.log.tick_to(due)).await?;
+            reached = due;
         }
+        Ok(now)
     }
 
     /// When a record, as it stands at the applied time, changes by itself next.
     pub(super) fn next_change(&self, record: &RecordRef) -> Option<Time> {
         let state = self.records.read();
         let applied = state.globals().time;
-        Standing::of(state.head(record).as_deref(), applied, state.globals()).next_change(applied)
+        recovery::next_change(&*state, record, state.head(record).as_deref(), applied)
+    }
+
+    /// Whether the cluster has reached a feature level. `false` is linearizable.
+    pub(super) async fn reaches_level(&self, wanted: u32) -> Result<bool, Refusal> {
+        let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
+        if level() >= wanted {
+            return Ok(true);
+        }
+        Box::pin(self.log.barrier()).await?;
+        // A new cluster stays at level 1 until its first status poll.
+        for _ in (0..LEVEL_POLLS_MAX).take_while(|_| level() == 1) {
+            Box::pin(tokio::time::sleep(LEVEL_POLL)).await;
+        }
+        Ok(level() >= wanted)
+    }
+
+    /// Rejects the named recovery options until every node supports them.
+    pub(super) async fn require_recovery(&self, options: &str) -> Result<(), Refusal> {
+        if self.reaches_level(RECOVERY_LEVEL).await? {
+            return Ok(());
+        }
+        Err(Refusal::invalid(format!("this cluster does not support {options} yet; upgrade every node to 0.3.0 first")))
     }
 
     /// The policies that hold for an operation.

@@ -8,10 +8,16 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     limits,
-    records::{command::LapseRule, policy::PolicyPatch, record::StateWord},
+    records::{
+        command::LapseRule,
+        policy::PolicyPatch,
+        record::StateWord,
+        recovery::{RecoveryPatch, ResolverOptions},
+    },
     refusal::Refusal,
 };
 
+use super::recovery::ClaimRecovery;
 use crate::auth::{Method, Permissions, TokenText, caller::Operations};
 
 /// Names a record as a request does: the tenant may be left to the credential.
@@ -259,6 +265,8 @@ pub struct ClaimRequest {
     pub evidence_s: Option<u32>,
     /// How long after its receipt the claim may still be applied, ms, never 0. None: however long.
     pub ttl_ms: Option<u32>,
+    /// How the key recovers from a failure.
+    pub recovery: ClaimRecovery,
 }
 
 /// What an owner does with its record.
@@ -358,6 +366,8 @@ pub struct OwnerRequest {
     pub fence: Fence,
     /// What to do.
     pub action: OwnerAction,
+    /// With an in-flight suspend: the handler is known to have stopped.
+    pub ended: bool,
 }
 
 /// Reads a record.
@@ -424,6 +434,8 @@ pub struct ListRequest {
     pub page_size: u32,
     /// Where the page before ended, as it was given out; not yet checked.
     pub cursor: Option<String>,
+    /// Only records of these services. Empty: all.
+    pub services: Vec<String>,
 }
 
 /// Takes up an indeterminate record.
@@ -437,6 +449,8 @@ pub struct InvestigateRequest {
     pub actor: Option<Actor>,
     /// Only if the record still has this version.
     pub version: Option<Position>,
+    /// What an automatic resolver adds.
+    pub resolver: ResolverOptions,
 }
 
 /// What a reconciler found out.
@@ -468,6 +482,8 @@ pub struct ResolveRequest {
     pub evidence: Statement,
     /// The same again gets the first answer. None: one is made up.
     pub request_id: Option<Uuid>,
+    /// What an automatic resolver adds.
+    pub resolver: ResolverOptions,
 }
 
 /// Erases an outcome early.
@@ -519,6 +535,8 @@ pub struct SetPolicyRequest {
     pub operation: Option<Operation>,
     /// The fields that change, each within what any policy can allow.
     pub patch: PolicyPatch,
+    /// The recovery settings that change.
+    pub recovery: RecoveryPatch,
 }
 
 /// Reads an audit chain.

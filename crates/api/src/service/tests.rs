@@ -5,15 +5,16 @@ use std::sync::Arc;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, LineageId, Operation, Principal, Tenant, Uuid},
-    records::codec,
+    records::{codec, extension},
 };
 use semel_storage::seal::{self, Cipher, Field};
 
 use super::{
     draft::Draft,
     names::Names,
+    recovery::ClaimRecovery,
     replica::Target,
-    request::{ClaimRequest, Labels, RecordName},
+    request::{ClaimRequest, Labels, Payload, RecordName},
 };
 use crate::auth::Caller;
 
@@ -43,15 +44,17 @@ fn nothing_of_a_draft_is_proposed_in_clear() {
         replay_s: None,
         evidence_s: None,
         ttl_ms: None,
+        recovery: ClaimRecovery { kept_request: Some(Payload("[\"kept-secret\"]".into())), ..ClaimRecovery::default() },
     };
     let caller = Caller::open();
     let target = Target::under(Arc::clone(&names), request.record.clone().within(tenant));
     let claim = Draft::of(&target, &request, None).sealed(&caller, &target);
     let proposed = codec::encode(&claim);
+    assert!(!String::from_utf8_lossy(&proposed).contains("kept-secret"));
     for (field, sealed, clear) in [
         (Field::Id, &claim.id, &target.joined[..]),
         (Field::Fingerprints, &claim.fingerprints.sealed, request.fingerprints[0].digest()),
-        (Field::Labels, claim.labels.as_ref().unwrap(), b"for-nobody"),
+        (Field::Labels, &extension::content(claim.labels.as_ref()).unwrap(), b"for-nobody"),
         (Field::Actor, &claim.actor, caller.actor(None).as_bytes()),
     ] {
         let shows = |bytes: &[u8]| bytes.windows(clear.len()).any(|window| window == clear);

@@ -1,5 +1,7 @@
 //! From what is stored to what is shown: sealed fields opened, states as read.
 
+use std::sync::Arc;
+
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Position, Time},
@@ -7,8 +9,10 @@ use semel_core::{
         answer::Phase,
         codec::Blob,
         command::{RecordRef, Sealed},
+        extension,
         record::{self, BodyPlace, Head, Point, ReasonTag, Standing},
-        state::Globals,
+        recovery::{self, Ending, KEPT_REQUEST_FENCE, Outlook, Terms},
+        state::{Globals, State},
     },
     refusal::{Code, Refusal},
 };
@@ -17,8 +21,26 @@ use semel_storage::seal::Field;
 use super::{
     answer::{Investigation, Outcome, Reason, Record},
     names::{self, Names, OutcomeMeta},
+    recovery::RecordRecovery,
     request::{Checkpoint, CheckpointName, Labels, Payload},
 };
+
+/// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.
+pub(super) struct Loaded {
+    head: Arc<Head>,
+    outlook: Option<Outlook>,
+}
+
+impl Loaded {
+    pub(super) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
+        Self { outlook: recovery::outlook(state, record, &head, now), head }
+    }
+
+    /// The record at the applied time.
+    pub(super) fn read(state: &impl State, record: &RecordRef) -> Option<Self> {
+        Some(Self::new(state, record, state.head(record)?, state.globals().time))
+    }
+}
 
 /// The words for why a record is indeterminate: the owner's, or the tag's.
 pub(super) fn reason(names: &Names, of: &RecordRef, tag: ReasonTag, text: Option<&Sealed>) -> Result<String, Refusal> {
@@ -63,7 +85,7 @@ pub(super) fn outcome(
 pub(super) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    head: &Head,
+    Loaded { head, outlook }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
@@ -73,14 +95,17 @@ pub(super) fn record(
     let (Some((_, grant)), Some(since)) = (standing.present(), standing.since()) else { return Ok(None) };
     let id = names.opened_id(of, &head.id)?;
     let shown: Vec<(u32, [u8; 32])> = names.opened(Field::Fingerprints, of, &grant.fingerprints.sealed)?;
-    let labels = match &grant.labels {
+    let labels = match &extension::content(grant.labels.as_ref()) {
         Some(labels) => {
             let pairs: Vec<(String, String)> = names.opened(Field::Labels, of, labels)?;
             Labels::parse(pairs.into_iter().collect())?
         }
         None => Labels::default(),
     };
+    let terms = Terms::of(grant);
+    let was_released = terms.recovery.is_some_and(|recovery| recovery.ending == Ending::Released);
     let (doubt, why) = match standing {
+        Standing::Indeterminate { stored, .. } if was_released => (stored, Some(Reason("earlier_attempt".to_owned()))),
         Standing::Indeterminate { tag, stored, .. } => {
             let text = stored.and_then(|stored| stored.reason.as_ref());
             (stored, Some(Reason(reason(names, of, tag, text)?)))
@@ -134,5 +159,17 @@ pub(super) fn record(
         check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),
         index,
+        recovery: recovery_of((names, of), terms, *outlook, with_outcome)?,
     }))
+}
+
+fn recovery_of(
+    (names, of): (&Names, &RecordRef),
+    Terms { service, request, .. }: Terms,
+    outlook: Option<Outlook>,
+    with_request: bool,
+) -> Result<RecordRecovery, Refusal> {
+    let open = |sealed| names.open_fenced(Field::OutcomeBody, of, KEPT_REQUEST_FENCE, sealed).map(Payload);
+    let kept_request = request.as_ref().filter(|_| with_request).map(open).transpose()?;
+    Ok(RecordRecovery { service, outlook, has_kept_request: request.is_some(), kept_request, resend_ms_left: None })
 }

@@ -141,7 +141,7 @@ impl Watcher {
             at_list += 1;
         }
         let (more, globals) = (at_list < lists.len(), state.globals().clone());
-        let heads: Vec<_> = page.iter().map(|((_, record), _)| (record, state.head(record))).collect();
+        let heads: Vec<_> = page.iter().map(|((_, record), _)| (record, view::Loaded::read(&*state, record))).collect();
         drop(state);
         let mut indeterminate = Vec::with_capacity(page.len());
         for (record, head) in heads {
@@ -182,7 +182,7 @@ impl Watcher {
                     continue;
                 }
                 // As the record is now: what came of it since is told at its own position.
-                let Some(head) = state.head(&change.record) else { continue };
+                let Some(head) = view::Loaded::read(&*state, &change.record) else { continue };
                 let shown = view::record(state.globals(), (names, &change.record), &head, now, index, false, None)?;
                 let is_one =
                     |shown: &Record| shown.state == StateWord::Indeterminate && self.wants(&shown.id.operation);

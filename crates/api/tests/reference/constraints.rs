@@ -1,7 +1,10 @@
 //! The server's validation rules for requests, which protobuf cannot express. `tests/openapi` checks them against a node.
 
-use semel_api::auth::Permission;
-use semel_core::limits::*;
+use semel_api::{auth::Permission, service::recovery::OPEN_KEYS_MAX};
+use semel_core::{
+    limits::*,
+    records::recovery::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
+};
 use serde_json::{Value, json};
 
 fn text(min: usize, max: usize) -> Value {
@@ -29,6 +32,14 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "reason" | "note") => text(0, STATEMENT_BYTES_MAX),
         (_, "evidence") => text(1, STATEMENT_BYTES_MAX),
         (_, "attempt_id" | "request_id") => json!({"format": "uuid"}),
+        (_, "service") => json!({"minLength": 1, "maxLength": SERVICE_BYTES_MAX, "pattern": "^[!-)+-~]*$"}),
+        (_, "services") => {
+            json!({"maxItems": SERVICES_MAX, "items": {"pattern": format!("^[!-)+-~]{{0,{SERVICE_BYTES_MAX}}}[*]?$")}})
+        }
+        (_, "kept_request") => json!({"minLength": 1, "maxLength": KEPT_REQUEST_BYTES_MAX}),
+        (_, "downstream_keys") => json!({"maxItems": OPEN_KEYS_MAX}),
+        ("Policy", "resend_for_s" | "attempts_max") => range(1, u32::MAX),
+        ("Policy", "on_failure") => json!({"$ref": null, "type": "string", "enum": ["hold", "resend", "retry"]}),
         (_, "cursor") => json!({"minLength": 1}),
         (_, "scheme") => json!({"minimum": 1}),
         (_, "fingerprints") => json!({"maxItems": FINGERPRINTS_MAX, "uniqueItems": true}),

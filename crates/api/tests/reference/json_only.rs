@@ -34,7 +34,7 @@ pub(crate) fn members(schema: &str) -> Value {
             "minimum": 0,
             "description": "Only from `investigate`: how long until `no_effect` is accepted. 0 means now.",
         }}),
-        "Item" => json!({"suspend_in_flight": null}),
+        "Item" => json!({"suspend_in_flight": null, "claim_with_options": null}),
         _ => json!({}),
     };
     json!({"properties": members})
@@ -91,7 +91,7 @@ pub(crate) fn add_to(schemas: &mut Schemas<'_>) {
             ("tenant", nullable(string()), "Null in the cluster's own log."),
             ("record_hash", nullable(string()), "The keyed hash of the record or operation concerned."),
             ("actor", nullable(string()), "Who did it."),
-            ("detail", detail, "The evidence, reason or change, in the member `text`."),
+            ("detail", detail, "The justification, reason or change, in the member `text`."),
             ("previous", string(), "The hash of the previous entry, in hex."),
             ("hash", string(), "The SHA-256 of `row`, in hex."),
             ("row", reference("Base64"), "The entry as stored."),

@@ -1,11 +1,11 @@
 //! The generated tables of the reference pages.
 
-use semel_api::auth::Method;
+use semel_api::{auth::Method, http::client::routes};
 use serde_json::Value;
 
 use crate::{
     descriptors::{Descriptors, short},
-    openapi::{permissions, routes},
+    openapi::permissions,
     schemas::is_required,
 };
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use semel_api::auth::{Method, Permission, permission::Needs};
+use semel_api::{
+    auth::{Method, Permission, permission::Needs},
+    http::client::routes,
+};
 use semel_core::refusal::Code;
 use serde_json::{Value, json};
 
@@ -12,12 +15,6 @@ use crate::{
     json_only,
     schemas::{Direction, Schemas, reference},
 };
-
-/// The routes of the client port, each with its verb and path.
-pub(crate) fn routes() -> impl Iterator<Item = (Method, &'static str, &'static str)> {
-    let served = Method::ALL.iter().filter(|method| semel_api::http::client::served(**method));
-    served.filter_map(|method| method.route().split_once(' ').map(|(verb, path)| (*method, verb, path)))
-}
 
 pub(crate) fn permissions(method: Method) -> String {
     let Needs::AnyOf(needed) = method.needs() else { return "that of each command".to_owned() };
@@ -30,7 +27,7 @@ pub(crate) fn document(proto: &Descriptors) -> Value {
     json_only::add_to(&mut schemas);
     let mut paths = json!({});
     for (method, verb, path) in routes() {
-        paths[path][verb.to_lowercase()] = operation(&mut schemas, method);
+        paths[path][verb.to_lowercase()] = operation(&mut schemas, method, path);
     }
     let mut named = json!(schemas.named);
     named.sort_all_objects();
@@ -75,9 +72,13 @@ fn errors() -> BTreeMap<u16, Vec<&'static str>> {
     errors
 }
 
-fn operation(schemas: &mut Schemas<'_>, method: Method) -> Value {
+fn operation(schemas: &mut Schemas<'_>, method: Method, path: &str) -> Value {
+    let (name, grpc) = match path {
+        "/v1/open-keys" => ("OpenKeys", "/semel.v1.Records/OpenKeys"),
+        _ => (method.as_str(), method.grpc()),
+    };
     let proto = schemas.proto;
-    let (comment, mut operation) = match (method, proto.rpcs().find(|rpc| rpc.path == method.grpc())) {
+    let (comment, mut operation) = match (method, proto.rpcs().find(|rpc| rpc.path == grpc)) {
         (Method::Audit, _) => {
             ("Reads a page of an audit log.".to_owned(), call(reference("AuditRequest"), reference("AuditAnswer")))
         }
@@ -88,7 +89,6 @@ fn operation(schemas: &mut Schemas<'_>, method: Method) -> Value {
         }
         (_, None) => panic!("{method:?} has no RPC; describe it in json_only.rs"),
     };
-    let name = method.as_str();
     operation["operationId"] = (name[..1].to_lowercase() + &name[1..]).into();
     operation["summary"] = comment.split('.').next().into();
     operation["description"] = format!("{comment}\n\nPermission: {}.", permissions(method)).into();

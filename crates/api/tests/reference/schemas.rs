@@ -52,17 +52,18 @@ impl Schemas<'_> {
         let mut schema = json!({"type": "object", "description": proto.comment(&[MESSAGE, at])});
         let mut required = Vec::new();
         for (number, field) in proto.file.message_type[at].field.iter().enumerate() {
+            let comment = proto.comment(&[MESSAGE, at, MEMBER, number]);
             let mut member = self.field(name, field, direction);
             if direction == Direction::Request {
                 merge(&mut member, constraints::field(name, field.name()));
             } else if field.proto3_optional() {
                 member = nullable(member);
-                // A claim's answer has only the members of its kind.
-                required.extend((name != "ClaimAnswer").then_some(field.name()));
+                // A claim's answer has only the members of its kind, and later additions appear only if set.
+                required.extend((name != "ClaimAnswer" && !comment.contains(" Since ")).then_some(field.name()));
             } else if field.oneof_index.is_none() {
                 required.push(field.name());
             }
-            member["description"] = proto.comment(&[MESSAGE, at, MEMBER, number]).into();
+            member["description"] = comment.into();
             schema["properties"][field.name()] = member;
         }
         if !required.is_empty() {

@@ -163,6 +163,7 @@ async fn every_field_of_a_claim() {
         replay_s: Some(3),
         evidence_s: Some(4),
         ttl_ms: Some(5),
+        ..Default::default()
     };
     let (asked, _) = alike!(server, "/v1/claim", json, records.claim(message));
     let [Asked::Claim(claim)] = &asked[..] else { panic!("{asked:?}") };
@@ -218,8 +219,12 @@ async fn every_command_of_an_owner() {
     alike!(server, "/v1/release", with("k", f), records.release(release(None)));
     let json = with("k", &format!(r#"{f},"evidence":"nothing was sent""#));
     alike!(server, "/v1/release", json, records.release(release(Some("nothing was sent"))));
-    let suspend =
-        |reason: Option<&str>| wire::SuspendRequest { record: id("k"), fence, reason: reason.map(Into::into) };
+    let suspend = |reason: Option<&str>| wire::SuspendRequest {
+        record: id("k"),
+        fence,
+        reason: reason.map(Into::into),
+        ended: None,
+    };
     alike!(server, "/v1/suspend", with("k", &format!(r#"{f},"reason":"""#)), records.suspend(suspend(None)));
     let json = with("k", &format!(r#"{f},"reason":"time-out""#));
     alike!(server, "/v1/suspend", json, records.suspend(suspend(Some("time-out"))));
@@ -267,6 +272,7 @@ async fn reads_and_verdicts() {
         lease_ms: Some(60_000),
         actor: Some("ops@example".into()),
         version: Some(8),
+        ..Default::default()
     };
     alike!(server, "/v1/investigate", json, records.investigate(message));
 
@@ -387,6 +393,7 @@ async fn lists_by_page() {
         older_than_ms: Some(7),
         page_size: Some(5000),
         cursor: None,
+        services: Vec::new(),
     };
     let mut pages = server.records.clone().list(message).await.unwrap().into_inner();
     let mut seen = Vec::new();

@@ -180,6 +180,7 @@ pub(crate) fn record(whole: bool) -> Record {
         check_again_at: whole.then_some(Time(18)),
         on_lapse: whole.then_some(LapseRule::Retake),
         index: Position(99),
+        recovery: Default::default(),
     }
 }
 
@@ -190,10 +191,15 @@ impl Calls for Scripted {
         let key = request.record.key.as_str();
         if key == "waits" && request.wait_ms > 0 {
             self.completed.notified().await;
-            return Ok(ClaimAnswer { attempt_id: attempt(), index: Position(98), found: found("completed") });
+            return Ok(ClaimAnswer {
+                attempt_id: attempt(),
+                index: Position(98),
+                recovery: Default::default(),
+                found: found("completed"),
+            });
         }
         let key = if key == "waits" { "in_progress" } else { key };
-        Ok(ClaimAnswer { attempt_id: attempt(), index: Position(97), found: found(key) })
+        Ok(ClaimAnswer { attempt_id: attempt(), index: Position(97), recovery: Default::default(), found: found(key) })
     }
 
     async fn owner(&self, _: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
@@ -301,13 +307,25 @@ impl Calls for Scripted {
     async fn get_policy(&self, _: &Caller, request: GetPolicyRequest) -> Result<PolicyAnswer, Refusal> {
         self.note(Asked::GetPolicy(request));
         let overrides = Overrides { oversize: Some(Oversize::DigestOnly), ..Overrides::default() };
-        Ok(PolicyAnswer { policy: Policy::default().under(&overrides), overrides, index: Position(103) })
+        Ok(PolicyAnswer {
+            policy: Policy::default().under(&overrides),
+            overrides,
+            index: Position(103),
+            recovery: Default::default(),
+            recovery_overrides: Default::default(),
+        })
     }
 
     async fn set_policy(&self, _: &Caller, request: SetPolicyRequest) -> Result<PolicyAnswer, Refusal> {
         let overrides = request.patch.on(&Overrides { replay_s: Some(1), ..Overrides::default() });
         self.note(Asked::SetPolicy(request));
-        Ok(PolicyAnswer { policy: Policy::default().under(&overrides), overrides, index: Position(104) })
+        Ok(PolicyAnswer {
+            policy: Policy::default().under(&overrides),
+            overrides,
+            index: Position(104),
+            recovery: Default::default(),
+            recovery_overrides: Default::default(),
+        })
     }
 
     fn leading(&self) -> Result<(), Refusal> {

@@ -5,6 +5,7 @@ use semel_core::{
     records::{
         command::LapseRule,
         policy::{ExpiredClaims, LowEntropyKeys, Oversize, Patch, PolicyPatch},
+        recovery::RecoveryPatch,
     },
     refusal::Refusal,
 };
@@ -79,25 +80,26 @@ fn remove<T>(field: &str, patch: &mut Patch<T>) -> Checked<()> {
 
 /// Declares the fields once: how each is read, and that each can be removed by its name.
 macro_rules! fields {
-    ($m:ident; $($field:ident = $read:expr;)*) => {
+    ($m:ident; $([$patch:ident: $Patch:ident] $($field:ident = $read:expr;)*)*) => {
         /// The names of a policy's fields.
-        pub(crate) const FIELDS: &[&str] = &[$(stringify!($field)),*];
+        pub(crate) const FIELDS: &[&str] = &[$($(stringify!($field),)*)*];
 
         /// The changes that these fields and removals make.
-        pub(super) fn patch($m: wire::Policy, removed: &[String]) -> Checked<PolicyPatch> {
-            let mut patch = PolicyPatch { $($field: $read.map_or(Patch::Keep, Patch::Set),)* };
+        pub(super) fn patch($m: wire::Policy, removed: &[String]) -> Checked<($($Patch),*)> {
+            $(let mut $patch = $Patch { $($field: $read.map_or(Patch::Keep, Patch::Set),)* };)*
             for name in removed {
                 match name.as_str() {
-                    $(stringify!($field) => remove(stringify!($field), &mut patch.$field)?,)*
+                    $($(stringify!($field) => remove(stringify!($field), &mut $patch.$field)?,)*)*
                     _ => return Err(Refusal::invalid("remove contains an unknown policy field")),
                 }
             }
-            Ok(patch)
+            Ok(($($patch),*))
         }
     };
 }
 
 fields! { m;
+    [patch: PolicyPatch]
     lease_ms_default = bounded("lease_ms_default", m.lease_ms_default, limits::LEASE_MS_MIN, limits::LEASE_MS_LIMIT)?;
     lease_ms_max = bounded("lease_ms_max", m.lease_ms_max, limits::LEASE_MS_MIN, limits::LEASE_MS_LIMIT)?;
     wait_ms_max = bounded("wait_ms_max", m.wait_ms_max, 0, limits::WAIT_MS_LIMIT)?;
@@ -117,4 +119,8 @@ fields! { m;
     bytes_max = m.bytes_max;
     indeterminate_max = m.indeterminate_max;
     claims_per_s = m.claims_per_s;
+    [recovery: RecoveryPatch]
+    on_failure = super::recovery::on_failure(m.on_failure)?;
+    resend_for_s = bounded("resend_for_s", m.resend_for_s, 1, u32::MAX)?;
+    attempts_max = bounded("attempts_max", m.attempts_max, 1, u32::MAX)?;
 }

@@ -159,7 +159,12 @@ fn what_a_caller_says_is_shown_by_no_request() {
         name: "planted-name".into(),
         data: Some(b"planted-data".as_slice().into()),
     };
-    let suspend = wire::SuspendRequest { record: record.clone(), fence: Some(7), reason: statement("planted-reason") };
+    let suspend = wire::SuspendRequest {
+        record: record.clone(),
+        fence: Some(7),
+        reason: statement("planted-reason"),
+        ended: None,
+    };
     let token = wire::CreateTokenRequest {
         operations: vec!["POST *".into()],
         permissions: vec!["claim".into()],
