@@ -6,10 +6,13 @@ mod cache;
 mod claims;
 mod crypto;
 mod error;
+mod file;
 pub(super) mod limits;
 mod provider;
 mod rejections;
 mod rules;
+#[cfg(feature = "jwks-url")]
+mod server;
 mod settings;
 mod source;
 mod tenants;

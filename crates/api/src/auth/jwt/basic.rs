@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use semel_core::{id::Time, limits};
 use serde::Deserialize;
 
-use super::{claims::Claims, error::JwtError, settings::Rules, source::read_file};
+use super::{claims::Claims, error::JwtError, file::read_file, settings::Rules};
 use crate::auth::{
     caller::{Caller, Credential, Proof},
     file_version::Seen,

@@ -18,8 +18,6 @@ pub(super) const STALE_S_MAX: u64 = 31 * 24 * 3600;
 pub(super) const FETCH_PAUSE: Duration = Duration::from_secs(5);
 /// Time for one fetch, including discovery.
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest `ca_file` or `bearer_token_file`.
-pub(super) const CREDENTIAL_FILE_BYTES_MAX: u64 = 4 << 20;
 /// Unknown key ids remembered for one issuer.
 pub(super) const UNKNOWN_KEYS_MAX: usize = 256;
 /// When a client should retry while keys are being fetched.
