@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use semel_core::limits;
-use semel_proto::v1::{self, Answer, item::Command, item_answer};
+use semel_proto::wire::{self, Answer, item::Command, item_answer};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -23,7 +23,7 @@ pub(super) enum Abandoned {
     /// A claim with its owner's last command: release when staged, suspend when begun.
     Owned(Command),
     /// A claim whose answer nobody waited for: if it was granted, it is given back.
-    Unanswered(v1::ClaimRequest),
+    Unanswered(wire::ClaimRequest),
     /// Not dropped at all: tells when everything before it was reported.
     Drained(oneshot::Sender<()>),
 }
@@ -94,16 +94,16 @@ async fn report_owned(link: Arc<Link>, command: Command) {
 
 /// The release of an attempt that started nothing.
 ///
-/// An attempt that took over can't speak for the earlier ones, so it gives no evidence. The server then refuses the
-/// release if any attempt had begun, and the record keeps its fingerprint and checkpoint.
-pub(super) fn release_unstarted(record: Option<v1::RecordId>, fence: u64, attempt: u32, evidence: &str) -> Command {
+/// An attempt that took over can't speak for the earlier ones, so it gives no evidence. If any attempt had begun, the
+/// server then keeps the record with its fingerprint and checkpoint.
+pub(super) fn release_unstarted(record: Option<wire::RecordId>, fence: u64, attempt: u32, evidence: &str) -> Command {
     let evidence = (attempt <= 1).then(|| evidence.to_owned());
-    Command::Release(v1::ReleaseRequest { record, fence: Some(fence), evidence })
+    Command::Release(wire::ReleaseRequest { record, fence: Some(fence), evidence })
 }
 
 /// Releases the claim if it was granted. Nothing was started on it, because its caller never saw an answer.
-async fn give_back(link: Arc<Link>, mut request: v1::ClaimRequest) {
-    link.options.name(&mut request.record);
+async fn give_back(link: Arc<Link>, mut request: wire::ClaimRequest) {
+    link.options.name_claim(&mut request);
     let record = request.record.clone();
     if let Some((fence, attempt)) = find_grant(&link, request).await {
         let evidence = "the caller was gone before the claim was answered: nothing was started";
@@ -112,21 +112,21 @@ async fn give_back(link: Arc<Link>, mut request: v1::ClaimRequest) {
 }
 
 /// Repeats the claim with its attempt id, which returns the same grant if there was one: its fence and attempt number.
-async fn find_grant(link: &Link, request: v1::ClaimRequest) -> Option<(u64, u32)> {
+async fn find_grant(link: &Link, request: wire::ClaimRequest) -> Option<(u64, u32)> {
     // A staged grant frees itself. A begun one becomes indeterminate, so it is worth waiting for an outage to end.
     let is_begun = request.staged != Some(true);
     let (kind, give_up) =
         if is_begun { (Kind::Owner, Instant::now() + link.options.report) } else { (Kind::Ordinary, link.deadline()) };
     let ttl_ms = request.ttl_ms.or(Some(ms(link.options.attempt)));
-    let repeat = v1::ClaimRequest { wait_ms: None, staged: Some(true), ttl_ms, ..request.clone() };
-    let Ok(item_answer::Answer::Claim(answer)) = link.item(kind, Command::Claim(repeat), give_up).await else {
+    let repeat = wire::ClaimRequest { wait_ms: None, staged: Some(true), ttl_ms, ..request.clone() };
+    let Ok(item_answer::Answer::Claim(answer)) = link.item(kind, repeat.into(), give_up).await else {
         return None;
     };
     match answer.answer() {
         Answer::New => Some((answer.fence(), answer.attempt())),
         // The lease may have lapsed during the outage. Its owner can still release it.
         Answer::Indeterminate if is_begun => {
-            let get = Command::Get(v1::GetRequest { record: request.record, with_outcome: None });
+            let get = Command::Get(wire::GetRequest { record: request.record, with_outcome: None });
             let Ok(item_answer::Answer::Get(record)) = link.item(kind, get, give_up).await else { return None };
             // Attempt 0 was never granted: it records a claim that a restore left in doubt.
             (record.attempt_id == request.attempt_id && record.attempt > 0).then_some((record.fence, record.attempt))

@@ -9,7 +9,7 @@ use std::{
 };
 
 use semel_core::{id::ClusterId, limits, refusal::Code};
-use semel_proto::v1;
+use semel_proto::{v1, wire};
 use semel_runtime::{
     clock::{Clock, SystemClock},
     tls::Trust,
@@ -22,6 +22,7 @@ use super::{
     connector::Connector,
     credential::{Authorization, Token},
     error::Error,
+    recovery::check_service,
 };
 
 /// Sets up a [`Client`].
@@ -71,6 +72,7 @@ impl fmt::Debug for Certificate {
 pub(super) struct Options {
     pub(super) tenant: Option<String>,
     pub(super) principal: Option<String>,
+    pub(super) service: Option<String>,
     pub(super) authorization: Option<Authorization>,
     pub(super) deadline: Duration,
     pub(super) attempt: Duration,
@@ -104,6 +106,14 @@ impl Options {
         }
         if record.principal.is_none() {
             record.principal.clone_from(&self.principal);
+        }
+    }
+
+    /// Fills in the client's tenant, principal and service where a claim has none.
+    pub(super) fn name_claim(&self, claim: &mut wire::ClaimRequest) {
+        self.name(&mut claim.record);
+        if claim.service.is_none() {
+            claim.service.clone_from(&self.service);
         }
     }
 
@@ -152,6 +162,7 @@ impl Default for Builder {
             options: Options {
                 tenant: None,
                 principal: None,
+                service: None,
                 authorization: None,
                 deadline: Duration::from_millis(limits::CLIENT_DEADLINE_MS),
                 attempt: Duration::from_millis(limits::CLIENT_ATTEMPT_MS),
@@ -171,6 +182,7 @@ impl Builder {
     /// | `SEMEL_ENDPOINT` | Comma-separated nodes. Default: `http://127.0.0.1:7171`. |
     /// | `SEMEL_TOKEN` | A token, or `@FILE` for a [`token_file`](Self::token_file). |
     /// | `SEMEL_TENANT` | The default [`tenant`](Self::tenant). |
+    /// | `SEMEL_SERVICE` | The [`service`](Self::service). |
     /// | `SEMEL_CA` | The path of a CA bundle. Default: the system's root certificates. |
     /// | `SEMEL_CERT`, `SEMEL_KEY` | The paths of a client certificate and its key. |
     ///
@@ -194,6 +206,7 @@ impl Builder {
         let mut builder =
             Self::default().endpoint(value("SEMEL_ENDPOINT").as_deref().unwrap_or("http://127.0.0.1:7171"));
         builder.options.tenant = value("SEMEL_TENANT");
+        builder.options.service = value("SEMEL_SERVICE");
         builder.authorities = file("SEMEL_CA")?;
         builder.token = value("SEMEL_TOKEN").map(|token| match token.strip_prefix('@') {
             Some(path) => Token::File(path.into()),
@@ -241,6 +254,13 @@ impl Builder {
     /// The default principal: the end user or account that keys belong to.
     pub fn principal(mut self, principal: impl Into<String>) -> Self {
         self.options.principal = Some(principal.into());
+        self
+    }
+
+    /// The name of this application. It marks the client's records, so that only its own resolvers are asked about
+    /// them. It is stored unencrypted.
+    pub fn service(mut self, name: impl Into<String>) -> Self {
+        self.options.service = Some(name.into());
         self
     }
 
@@ -318,6 +338,7 @@ impl Builder {
     /// # Panics
     /// Outside a Tokio runtime.
     pub fn connect_lazy(mut self) -> Result<Client, Error> {
+        self.options.service.as_deref().map_or(Ok(()), check_service)?;
         let endpoints = self.endpoints.iter().flat_map(|list| list.split(',')).map(str::trim);
         let endpoints: Vec<String> = endpoints.filter(|endpoint| !endpoint.is_empty()).map(str::to_owned).collect();
         let has_https = endpoints.iter().any(|endpoint| endpoint.to_ascii_lowercase().starts_with("https://"));

@@ -5,12 +5,15 @@
 
 use std::sync::Arc;
 
-use semel_proto::v1::{self, item::Command, item_answer::Answer};
+use semel_proto::{
+    v1,
+    wire::{self, item::Command, item_answer::Answer},
+};
 use semel_runtime::entropy;
 
 use super::{
     Client,
-    error::Error,
+    error::{Error, explain_old_method},
     leader::Node,
     reading::{Listing, Watch},
     retry::Kind,
@@ -26,7 +29,7 @@ macro_rules! owner_calls {
             /// # Errors
             /// An API error, or a network error that leaves the result unknown. See [`Error::effect`].
             pub async fn $name(&self, request: v1::$Request) -> Result<v1::OwnerAnswer, Error> {
-                self.link.owner(Command::$Command(request), self.link.deadline()).await
+                self.link.owner(Command::$Command(request.into()), self.link.deadline()).await
             })*
         }
     };
@@ -56,14 +59,18 @@ impl Client {
     /// An API error, or a network error after which the claim may have been granted.
     pub async fn claim(&self, mut request: v1::ClaimRequest) -> Result<v1::ClaimAnswer, Error> {
         request.attempt_id.get_or_insert_with(|| entropy::uuid().hyphenated());
-        self.link.claim(request).await
+        self.link.claim(request.into()).await.map(Into::into)
     }
 
     /// Reads a record without claiming it. Linearizable.
     ///
     /// # Errors
     /// `not_found` if there is none.
-    pub async fn get(&self, mut request: v1::GetRequest) -> Result<v1::Record, Error> {
+    pub async fn get(&self, request: v1::GetRequest) -> Result<v1::Record, Error> {
+        self.read(request).await.map(Into::into)
+    }
+
+    pub(super) async fn read(&self, mut request: v1::GetRequest) -> Result<wire::Record, Error> {
         self.link.options.name(&mut request.record);
         match self.link.item(Kind::Ordinary, Command::Get(request), self.link.deadline()).await? {
             Answer::Get(record) => Ok(record),
@@ -78,7 +85,7 @@ impl Client {
     pub async fn investigate(&self, mut request: v1::InvestigateRequest) -> Result<v1::Record, Error> {
         self.link.options.name(&mut request.record);
         let investigate = |node: Arc<Node>, request| async move { node.calls().investigate(request).await };
-        self.link.call(Kind::Owner, request, investigate).await
+        self.link.call(Kind::Owner, wire::InvestigateRequest::from(request), investigate).await.map(Into::into)
     }
 
     /// Settles an indeterminate record. `owner_may_act` is not retried automatically: after the wait, the evidence is
@@ -90,7 +97,17 @@ impl Client {
         self.link.options.name(&mut request.record);
         request.request_id.get_or_insert_with(|| entropy::uuid().hyphenated());
         let resolve = |node: Arc<Node>, request| async move { node.calls().resolve(request).await };
-        self.link.call(Kind::Owner, request, resolve).await
+        self.link.call(Kind::Owner, wire::ResolveRequest::from(request), resolve).await
+    }
+
+    /// Of up to 1,000 downstream keys, those whose record is in progress or indeterminate, in any tenant or operation.
+    ///
+    /// # Errors
+    /// `forbidden` without the `reconcile` permission, `invalid_argument` from a server before 0.3.0.
+    pub async fn open_keys(&self, downstream_keys: Vec<String>) -> Result<Vec<String>, Error> {
+        let open_keys =
+            |node: Arc<Node>, request| async move { node.calls().open_keys(request).await.map_err(explain_old_method) };
+        Ok(self.link.call(Kind::Ordinary, wire::OpenKeysRequest { downstream_keys }, open_keys).await?.open)
     }
 
     /// Erases a completed outcome's body early. The evidence stays.
@@ -118,7 +135,7 @@ impl Client {
         if request.tenant.is_none() {
             request.tenant.clone_from(&self.link.options.tenant);
         }
-        Listing::new(self.link.clone(), request)
+        Listing::new(self.link.clone(), request.into())
     }
 
     /// Streams the indeterminate records, then every change to them.

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    panic::{AssertUnwindSafe, resume_unwind},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -10,8 +11,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use semel_core::{limits, planted};
-use semel_proto::v1::{self, item::Command};
+use semel_proto::wire::{self, item::Command};
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -25,6 +27,7 @@ use super::{
     lease::Lease,
     link::Link,
     outcome::{Outcome, Verdict, statement},
+    recovery::{self, OnFailure},
 };
 
 /// A record that this attempt owns.
@@ -58,6 +61,9 @@ pub struct Claim {
     starts: Starts,
     granted_begun: bool,
     attempt: u32,
+    on_failure: Option<OnFailure>,
+    recovering: bool,
+    handler_panicked: AtomicBool,
     downstream_key: String,
     last_checkpoint: Option<Checkpoint>,
 }
@@ -90,7 +96,7 @@ impl fmt::Debug for Checkpoint {
 }
 
 impl Checkpoint {
-    pub(super) fn of_message(m: v1::CheckpointData) -> Self {
+    pub(super) fn of_message(m: wire::CheckpointData) -> Self {
         Self { name: m.name, data: m.data }
     }
 }
@@ -98,7 +104,7 @@ impl Checkpoint {
 /// What the guard and its renewal share.
 struct Owner {
     link: Arc<Link>,
-    record: Option<v1::RecordId>,
+    record: Option<wire::RecordId>,
     fence: u64,
     lease: Mutex<Lease>,
     /// Set before the command that begins is sent: in doubt an effect may have been permitted.
@@ -120,7 +126,7 @@ impl Owner {
     }
 
     /// One command of the owner. A refusal that ends the ownership is remembered.
-    async fn send(&self, command: Command, give_up: Instant) -> Result<v1::OwnerAnswer, Error> {
+    async fn send(&self, command: Command, give_up: Instant) -> Result<wire::OwnerAnswer, Error> {
         let answer = self.link.owner(command, give_up).await;
         if answer.as_ref().is_err_and(Error::ends_ownership) {
             self.ended.send_replace(true);
@@ -130,7 +136,7 @@ impl Owner {
 
     async fn renew(&self) -> Result<(), Error> {
         let sent_at = Instant::now();
-        let request = v1::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
+        let request = wire::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
         let answer = self.send(Command::Renew(request), self.link.deadline()).await?;
         self.extend(sent_at, answer.lease_ms);
         Ok(())
@@ -157,7 +163,7 @@ impl Claim {
     pub(super) fn new(
         link: Arc<Link>,
         drops: Drops,
-        record: Option<v1::RecordId>,
+        record: Option<wire::RecordId>,
         grant: Grant,
         sent_at: Instant,
     ) -> Self {
@@ -178,6 +184,9 @@ impl Claim {
             starts: Starts::ByHand,
             granted_begun: grant.begun,
             attempt: grant.attempt,
+            on_failure: grant.on_failure,
+            recovering: grant.recovering,
+            handler_panicked: AtomicBool::new(false),
             downstream_key: grant.downstream_key,
             last_checkpoint: grant.checkpoint.map(Checkpoint::of_message),
         }
@@ -195,9 +204,25 @@ impl Claim {
         self.attempt
     }
 
+    /// Whether this attempt runs under [`on_failure`](Self::on_failure) after one that may have taken effect.
+    pub fn recovering(&self) -> bool {
+        self.recovering
+    }
+
+    /// The recovery method that the claim or the policy declared.
+    pub fn on_failure(&self) -> Option<OnFailure> {
+        self.on_failure
+    }
+
     /// The idempotency key to send to the provider. It is the same for every attempt, even after a release.
     pub fn downstream_key(&self) -> &str {
         &self.downstream_key
+    }
+
+    /// The downstream key as a UUID, for providers that limit a key's length. A handler with several calls names a
+    /// different `step` for each; otherwise pass `""`.
+    pub fn downstream_uuid(&self, step: &str) -> String {
+        recovery::downstream_uuid(&self.downstream_key, step)
     }
 
     /// The last recovery point that an earlier attempt saved, if any.
@@ -213,7 +238,7 @@ impl Claim {
     /// Whether the claim was granted as begun and is still live, so that it needs no [`begin`](Self::begin).
     #[doc(hidden)]
     pub fn may_start(&self) -> bool {
-        self.granted_begun && self.is_live()
+        self.granted_begun && !self.recovering && self.is_live()
     }
 
     /// Checks locally that the claim is still valid. Call it just before each effect.
@@ -249,7 +274,7 @@ impl Claim {
         let sent_at = Instant::now();
         // Where the claim has waited long, most of the lease has passed by our count: one command does both.
         let lease_ms = (sent_at >= lease.renew_at()).then(|| lease.granted_ms());
-        let request = v1::BeginRequest { record: self.record(), fence: Some(self.owner.fence), lease_ms };
+        let request = wire::BeginRequest { record: self.record(), fence: Some(self.owner.fence), lease_ms };
         let answer = self.owner.send(Command::Begin(request), self.owner.link.deadline()).await?;
         self.owner.extend(sent_at, answer.lease_ms.filter(|_| lease_ms.is_some()));
         self.check()
@@ -259,7 +284,7 @@ impl Claim {
     pub(super) async fn start(mut self, staged: bool) -> Result<Self, Error> {
         self.starts = Starts::NotYet;
         let ready = match self.check() {
-            _ if staged => self.begin().await,
+            _ if staged || self.recovering => self.begin().await,
             // A claim that waited for another owner may have little of its lease left by the local count.
             Err(_) => self.renew().await.and_then(|()| self.check()),
             Ok(()) => Ok(()),
@@ -275,6 +300,28 @@ impl Claim {
         Ok(self)
     }
 
+    /// Awaits a handler. Its own panic shows that it has ended; a panic elsewhere in the task only cancels it.
+    #[doc(hidden)]
+    pub fn supervise<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> {
+        AssertUnwindSafe(handler).catch_unwind().map(|result| {
+            result.unwrap_or_else(|panic| {
+                self.handler_panicked.store(true, Ordering::Release);
+                resume_unwind(panic)
+            })
+        })
+    }
+
+    /// Renews the lease if it may have run out since `claimed_at`. The wall clock counts too, because the monotonic
+    /// one stands still while a machine is suspended.
+    #[cfg(feature = "postgres")]
+    pub(super) async fn confirm(&self, claimed_at: std::time::SystemTime) -> Result<(), Error> {
+        let elapsed = self.owner.link.options.wall.now().duration_since(claimed_at);
+        if self.is_live() && elapsed.is_ok_and(|elapsed| elapsed < self.owner.lease().usable()) {
+            return Ok(());
+        }
+        self.renew().await
+    }
+
     /// Reports a handler's verdict.
     pub(super) async fn finish(self, verdict: Verdict) -> Result<Done, Error> {
         let reason = match verdict {
@@ -284,16 +331,19 @@ impl Claim {
             }
             Verdict::Unknown(reason) if !planted!(TimeoutIsNotDone) => reason,
             Verdict::NoEffect(reason) | Verdict::Unknown(reason) => {
-                self.release(&reason).await?;
-                return Err(Error::NoEffect { reason });
+                let is_free = self.release_attempt(&reason).await? != wire::State::Indeterminate;
+                let note = if is_free { "" } else { " (in this attempt; another one may have taken effect)" };
+                return Err(Error::NoEffect { reason: reason + note });
             }
         };
+        let may_retry = self.on_failure.is_some_and(|method| method != OnFailure::Hold);
         // An error from `run` means that nothing happened, so a failed report must not become one.
-        if let Err(error) = self.suspend_in_flight(&reason).await {
+        if let Err(error) = self.fail(&reason).await {
             tracing::warn!(%error, "could not suspend the record; its lease will lapse instead");
         }
-        let retry_after = Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into());
-        Ok(Done::Indeterminate(Indeterminate { since: None, reason, retry_after }))
+        let retry_after =
+            Duration::from_millis(if may_retry { 0 } else { limits::RETRY_AFTER_MS_INDETERMINATE.into() });
+        Ok(Done::Indeterminate(Indeterminate { since: None, reason, retry_after, may_retry }))
     }
 
     /// Extends the lease now. It is also renewed automatically.
@@ -311,7 +361,7 @@ impl Claim {
     pub async fn checkpoint(&self, name: impl Into<String>, data: impl Into<Bytes>) -> Result<(), Error> {
         let _order = self.order.lock().await;
         self.owner.begun.store(true, Ordering::Release);
-        let request = v1::CheckpointRequest {
+        let request = wire::CheckpointRequest {
             record: self.record(),
             fence: Some(self.owner.fence),
             name: name.into(),
@@ -328,19 +378,27 @@ impl Claim {
     pub async fn complete(mut self, outcome: Outcome) -> Result<(), Error> {
         let message = outcome.clone().into_message();
         let request =
-            v1::CompleteRequest { record: self.record(), fence: Some(self.owner.fence), outcome: Some(message) };
+            wire::CompleteRequest { record: self.record(), fence: Some(self.owner.fence), outcome: Some(message) };
         self.report(Command::Complete(request))
             .await
+            .map(drop)
             .map_err(|source| Error::Unrecorded { outcome: Box::new(outcome), source: Box::new(source) })
     }
 
     /// Frees the key. Call it only if no effect happened and none can still happen; `evidence` says how you know.
     ///
+    /// After a [`recovering`](Self::recovering) attempt the record stays indeterminate: the same request can run again,
+    /// and a different one conflicts.
+    ///
     /// # Errors
     /// `stale_fence` once another attempt owns the record.
-    pub async fn release(mut self, evidence: impl fmt::Display) -> Result<(), Error> {
-        let evidence = Some(statement(&evidence.to_string()));
-        let request = v1::ReleaseRequest { record: self.record(), fence: Some(self.owner.fence), evidence };
+    pub async fn release(self, evidence: impl fmt::Display) -> Result<(), Error> {
+        self.release_attempt(&evidence.to_string()).await.map(drop)
+    }
+
+    async fn release_attempt(mut self, evidence: &str) -> Result<wire::State, Error> {
+        let evidence = Some(statement(evidence));
+        let request = wire::ReleaseRequest { record: self.record(), fence: Some(self.owner.fence), evidence };
         self.report(Command::Release(request)).await
     }
 
@@ -352,8 +410,9 @@ impl Claim {
     /// `stale_fence` once another attempt owns the record.
     pub async fn suspend(mut self, reason: impl fmt::Display) -> Result<(), Error> {
         let reason = Some(statement(&reason.to_string()));
-        let request = v1::SuspendRequest { record: self.record(), fence: Some(self.owner.fence), reason };
-        self.report(Command::Suspend(request)).await
+        let request =
+            wire::SuspendRequest { record: self.record(), fence: Some(self.owner.fence), reason, ended: None };
+        self.report(Command::Suspend(request)).await.map(drop)
     }
 
     /// Reports that the outcome is unknown and that the request may still take effect, as after a time-out. The record
@@ -363,13 +422,32 @@ impl Claim {
     /// `stale_fence` once another attempt owns the record. `invalid_argument` from a 0.1.0 server, where the lease lapses
     /// instead.
     pub async fn suspend_in_flight(mut self, reason: impl fmt::Display) -> Result<(), Error> {
-        let reason = Some(statement(&reason.to_string()));
-        let request = v1::SuspendRequest { record: self.record(), fence: Some(self.owner.fence), reason };
-        self.report(Command::SuspendInFlight(request)).await
+        let command = self.in_flight(&reason.to_string(), false);
+        self.report(command).await.map(drop)
+    }
+
+    /// Like [`suspend_in_flight`](Self::suspend_in_flight), and also reports that the handler has stopped. Under
+    /// [`OnFailure::Retry`] the next attempt then runs without waiting for `effect_ms_max`.
+    ///
+    /// # Errors
+    /// `stale_fence` once another attempt owns the record.
+    pub async fn fail(mut self, reason: impl fmt::Display) -> Result<(), Error> {
+        let command = self.in_flight(&reason.to_string(), true);
+        self.report(command).await.map(drop)
+    }
+
+    fn in_flight(&self, reason: &str, has_ended: bool) -> Command {
+        Command::SuspendInFlight(wire::SuspendRequest {
+            record: self.record(),
+            fence: Some(self.owner.fence),
+            reason: Some(statement(reason)),
+            // A cluster that granted no method may not support this field yet.
+            ended: (has_ended && self.on_failure.is_some()).then_some(true),
+        })
     }
 
     /// The owner's last word. Where it isn't learnt, no other is sent in its place: the lapse of the lease decides.
-    async fn report(&mut self, command: Command) -> Result<(), Error> {
+    async fn report(&mut self, command: Command) -> Result<wire::State, Error> {
         if !matches!(command, Command::Release(_)) {
             // Something happened, with or without `begin`. If this report is cancelled, the drop must not free the key.
             self.owner.begun.store(true, Ordering::Release);
@@ -380,10 +458,10 @@ impl Claim {
             self.owner.send(command, give_up).await
         };
         self.reported = true;
-        answer.map(drop)
+        answer.map(|answer| answer.state())
     }
 
-    fn record(&self) -> Option<v1::RecordId> {
+    fn record(&self) -> Option<wire::RecordId> {
         self.owner.record.clone()
     }
 }
@@ -394,7 +472,6 @@ impl Drop for Claim {
         if self.reported || *self.owner.ended.borrow() {
             return;
         }
-        let (record, fence) = (self.record(), Some(self.owner.fence));
         let begun = self.owner.begun.load(Ordering::Acquire);
         let command = if self.starts == Starts::Handler || (self.starts == Starts::ByHand && begun) {
             let reason = if std::thread::panicking() {
@@ -402,10 +479,10 @@ impl Drop for Claim {
             } else {
                 "the claim was dropped without a report"
             };
-            Command::SuspendInFlight(v1::SuspendRequest { record, fence, reason: Some(reason.to_owned()) })
+            self.in_flight(reason, self.handler_panicked.load(Ordering::Acquire))
         } else {
             release_unstarted(
-                record,
+                self.record(),
                 self.owner.fence,
                 self.attempt,
                 "the claim was dropped before anything was started",

@@ -16,7 +16,7 @@ pub enum Disposition {
     /// Acknowledge it: the effect happened, in this delivery or an earlier one.
     Ack,
     /// Have it delivered again: another consumer has it, its outcome is not settled yet, the handler reported no
-    /// effect, or Semel is unavailable. A redelivery never repeats the effect.
+    /// effect, or Semel is unavailable. After a failure, a redelivery runs only as `on_failure` allows.
     RetryLater {
         /// How long the broker should wait.
         after: Duration,
@@ -45,10 +45,13 @@ impl Disposition {
             Ok(Done::Indeterminate(open)) => {
                 retry(open.retry_after, format!("the outcome is unknown: {}", open.reason))
             }
-            Err(error) if matches!(error.code(), Some(Code::InvalidArgument | Code::RequestTooLarge)) => {
+            Err(error)
+                if matches!(error.code(), Some(Code::InvalidArgument | Code::RequestTooLarge))
+                    && !error.is_refused_setting() =>
+            {
                 dead_letter(&error.to_string())
             }
-            // This includes a bad token: it is not the message's fault, and must not empty the queue.
+            // This includes a bad token or setting: it is not the message's fault, and must not empty the queue.
             Err(error) => retry(Duration::from_millis(error.retry_after_ms().unwrap_or_default()), error.to_string()),
         }
     }

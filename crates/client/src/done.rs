@@ -2,12 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use semel_proto::v1;
+use semel_proto::{v1, wire};
 
 use super::{
     claim::Claim,
     error::Error,
     outcome::{Outcome, system_time},
+    recovery::OnFailure,
 };
 
 /// The result of [`Operation::run`](super::Operation::run).
@@ -69,7 +70,7 @@ pub struct Conflict {
     pub since: Option<SystemTime>,
 }
 
-/// Another attempt owns the record, and its lease is valid.
+/// Another attempt owns the record, or the next attempt is not due yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InProgress {
@@ -79,7 +80,7 @@ pub struct InProgress {
     pub retry_after: Duration,
 }
 
-/// It is unknown whether the effect happened. The key does not run again until the record is resolved.
+/// It is unknown whether the effect happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Indeterminate {
@@ -89,6 +90,15 @@ pub struct Indeterminate {
     pub reason: String,
     /// When to ask again.
     pub retry_after: Duration,
+    pub(super) may_retry: bool,
+}
+
+impl Indeterminate {
+    /// Whether `on_failure` lets a retry run the handler again, within the resend window and the policy's
+    /// `attempts_max`. If not, the key is blocked until it is resolved.
+    pub fn may_retry(&self) -> bool {
+        self.may_retry
+    }
 }
 
 /// The key can't run again, and its outcome is no longer available.
@@ -118,19 +128,21 @@ pub(super) struct Grant {
     pub(super) fence: u64,
     pub(super) attempt: u32,
     pub(super) begun: bool,
+    pub(super) on_failure: Option<OnFailure>,
+    pub(super) recovering: bool,
     pub(super) lease_ms: u32,
     pub(super) downstream_key: String,
     pub(super) checkpoint: Option<v1::CheckpointData>,
 }
 
 impl Said {
-    pub(super) fn of_message(mut m: v1::ClaimAnswer) -> Result<Self, Error> {
+    pub(super) fn of_message(mut m: wire::ClaimAnswer, staged: bool) -> Result<Self, Error> {
         let since = m.since.take().and_then(system_time);
         let retry_after = Duration::from_millis(m.retry_after_ms.unwrap_or_default().into());
         let reason = m.reason.take().unwrap_or_default();
         Ok(match m.answer() {
             v1::Answer::Unspecified => return Err(Error::Protocol { missing: "answer" }),
-            v1::Answer::New => Said::New(grant(m)?),
+            v1::Answer::New => Said::New(grant(m, staged)?),
             v1::Answer::Completed => {
                 let outcome = m.outcome.ok_or(Error::Protocol { missing: "outcome" })?;
                 let completed_at = m.completed_at.and_then(system_time);
@@ -139,7 +151,9 @@ impl Said {
             }
             v1::Answer::Conflict => Said::Conflict(Conflict { state: m.state(), since }),
             v1::Answer::InProgress => Said::InProgress(InProgress { since, retry_after }),
-            v1::Answer::Indeterminate => Said::Indeterminate(Indeterminate { since, reason, retry_after }),
+            v1::Answer::Indeterminate => {
+                Said::Indeterminate(Indeterminate { since, reason, retry_after, may_retry: false })
+            }
             v1::Answer::Expired => Said::Expired(Expired {
                 reason,
                 completed_at: m.completed_at.and_then(system_time),
@@ -149,13 +163,16 @@ impl Said {
     }
 }
 
-fn grant(m: v1::ClaimAnswer) -> Result<Grant, Error> {
+fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
     // A phase that isn't told is taken as begun: the side on which nothing runs twice.
-    let begun = m.phase() != v1::Phase::Staged;
+    // A recovering attempt is begun for its predecessors' sake. It still calls `begin`, which checks the resend window.
+    let begun = m.phase() != v1::Phase::Staged && !(staged && m.recovering());
     Ok(Grant {
         fence: m.fence.ok_or(Error::Protocol { missing: "fence" })?,
         attempt: m.attempt.unwrap_or(1),
         begun,
+        on_failure: OnFailure::from_wire(m.on_failure()),
+        recovering: m.recovering(),
         lease_ms: m.lease_ms.ok_or(Error::Protocol { missing: "lease_ms" })?,
         downstream_key: m.downstream_key.ok_or(Error::Protocol { missing: "downstream_key" })?,
         checkpoint: m.checkpoint,

@@ -77,7 +77,7 @@ pub enum Error {
     /// Too little of the lease is left, by the owner's own clock, to start an effect.
     #[error("the lease has ended or is about to, so the effect must not start; retry, or use a longer lease")]
     LeaseSpent,
-    /// The handler said [`Verdict::no_effect`](super::Verdict::no_effect): the key may be claimed again.
+    /// The handler said [`Verdict::no_effect`](super::Verdict::no_effect): the same request may run again.
     #[error("nothing happened: {reason}")]
     NoEffect {
         /// The evidence that the handler gave.
@@ -167,6 +167,41 @@ impl Error {
         }
     }
 
+    /// Whether the cluster refused the call because it does not support one of its options yet.
+    #[doc(hidden)]
+    pub fn needs_upgrade(&self) -> bool {
+        self.is_invalid_argument(UPGRADE)
+    }
+
+    /// Whether a recovery setting was refused. The request itself is not at fault then.
+    #[doc(hidden)]
+    pub fn is_refused_setting(&self) -> bool {
+        self.needs_upgrade() || self.is_invalid_argument("resend_for_s")
+    }
+
+    fn is_invalid_argument(&self, detail: &str) -> bool {
+        match self {
+            Error::Refused(refusal) => refusal.code == Code::InvalidArgument && refusal.detail.contains(detail),
+            Error::RefusedAtLast { refusal, .. } => refusal.is_invalid_argument(detail),
+            _ => false,
+        }
+    }
+
+    /// Explains the error with which a server before 0.3.0 refuses a claim with options in a session.
+    pub(super) fn explain_old_item(self) -> Self {
+        match self {
+            Error::RefusedAtLast { refusal, earlier } => {
+                Error::RefusedAtLast { refusal: Box::new(refusal.explain_old_item()), earlier }
+            }
+            error if error.is_invalid_argument("an item must hold") => Refusal::invalid(too_old()).into(),
+            error => error,
+        }
+    }
+
+    pub(super) fn setting(option: &'static str, problem: impl Into<String>) -> Self {
+        Error::Configuration { option, problem: problem.into() }
+    }
+
     /// Who leads, where a node named it instead of forwarding: the command was not proposed.
     pub(super) fn leader(&self) -> Option<&Leader> {
         match self {
@@ -239,6 +274,21 @@ impl Error {
         };
         Error::Refused(Refusal::new(code, status.message().to_owned()))
     }
+}
+
+/// Also part of the server's own error while a cluster is being upgraded.
+const UPGRADE: &str = "upgrade every node to 0.3.0 first";
+
+fn too_old() -> String {
+    format!("this server does not support on_failure, services, kept requests or open keys; {UPGRADE}")
+}
+
+/// Explains the status with which a server before 0.3.0 refuses a method of that release.
+pub(super) fn explain_old_method(status: tonic::Status) -> tonic::Status {
+    if status.code() != tonic::Code::Unimplemented {
+        return status;
+    }
+    tonic::Status::with_metadata(tonic::Code::InvalidArgument, too_old(), status.metadata().clone())
 }
 
 /// The `domain` of our own error details.

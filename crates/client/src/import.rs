@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use prost::Message;
 use semel_core::limits;
-use semel_proto::v1::{self, item::Command, item_answer::Answer};
+use semel_proto::wire::{self, item_answer::Answer};
 use tokio::time::Instant;
 
 use crate::{Claim, Client, Done, Error, Found, Operation, Verdict};
 
+/// A batch ends at this size, which kept requests can reach, to stay below the limit for one call.
+const BATCH_BYTES: usize = limits::REQUEST_BYTES_MAX / 4;
 const CONCURRENCY_DEFAULT: usize = 64;
 /// Longer than the default lease, so that a resumed import outwaits the claims of the process that was killed.
 const WAIT_DEFAULT: Duration = Duration::from_millis(limits::LEASE_MS_DEFAULT as u64 + 5_000);
@@ -56,7 +59,7 @@ pub struct ImportSummary {
     pub conflicts: u64,
     /// Another process is still working on the row.
     pub in_progress: u64,
-    /// The outcome is unknown. Reconcile these rows, then run the import again.
+    /// The outcome is unknown. Run the import again, after resolving these rows if they are held.
     pub indeterminate: u64,
     /// The row ended with an error, including "no effect", or is older than the evidence window.
     pub failed: u64,
@@ -117,14 +120,18 @@ impl Import {
         };
         let mut rows = rows.into_iter().peekable();
         while rows.peek().is_some() {
-            let (mut batch, mut items) = (Vec::new(), Vec::new());
+            let (mut batch, mut items, mut bytes) = (Vec::new(), Vec::new(), 0);
             for (operation, row) in rows.by_ref().take(limits::BATCH_ITEMS_MAX) {
-                match operation.staged_with_digest() {
+                match operation.without_receipt().and_then(Operation::staged_with_digest) {
                     Ok(operation) => {
-                        items.push(v1::Item { command: Some(Command::Claim(operation.request().clone())) });
+                        items.push(wire::Item { command: Some(operation.request().clone().into()) });
+                        bytes += operation.request().encoded_len();
                         batch.push((operation, row));
                     }
                     Err(error) => finish((row, Err(error))),
+                }
+                if bytes >= BATCH_BYTES {
+                    break;
                 }
             }
             let sent_at = Instant::now();
@@ -152,10 +159,11 @@ impl Import {
         Ok(summary)
     }
 
-    async fn claim(&self, items: Vec<v1::Item>) -> Result<Vec<v1::ItemAnswer>, Error> {
+    async fn claim(&self, items: Vec<wire::Item>) -> Result<Vec<wire::ItemAnswer>, Error> {
         self.client.link.open()?;
         let count = items.len();
-        let answers = if count == 0 { Vec::new() } else { self.client.batch(v1::BatchRequest { items }).await?.items };
+        let answers =
+            if count == 0 { Vec::new() } else { self.client.send_batch(wire::BatchRequest { items }).await?.items };
         if answers.len() == count { Ok(answers) } else { Err(Error::Protocol { missing: "an answer for every row" }) }
     }
 
@@ -175,7 +183,7 @@ impl Import {
             match found?.owned() {
                 Ok(claim) => {
                     let claim = claim.start(true).await?;
-                    let verdict = handler(&row, &claim).await;
+                    let verdict = claim.supervise(handler(&row, &claim)).await;
                     claim.finish(verdict).await
                 }
                 Err(done) => Ok(*done),

@@ -4,25 +4,85 @@
 //! only if the question was asked after the owner could no longer act. The server checks only the time of the verdict,
 //! and a slow "nothing found" may have been overtaken by the effect.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use semel_core::{
     limits,
+    records::recovery::selects,
     refusal::{Code, Refusal},
 };
-use semel_proto::v1;
+use semel_proto::wire;
+use semel_runtime::entropy;
 use tokio::time::Instant;
+use tonic::Request;
 
-use crate::{Client, Error, Finding, Unresolved, leader::Node, link::ms, outcome::statement, retry::Kind};
+use crate::{
+    Client, Error, Finding, OnFailure, Unresolved, error::explain_old_method, leader::Node, link::ms,
+    outcome::statement, retry::Kind,
+};
 
 /// Response metadata of `Investigate`: milliseconds until the owner can no longer act.
 const OWNER_MAY_ACT_METADATA: &str = "semel-owner-may-act-ms";
+/// Most records that are remembered as not to be resent. Another one merely takes longer to free.
+const LOOKUP_ONLY_MAX: usize = 100_000;
+
+/// The patterns of the services that a resolver answers for unless it is told otherwise.
+pub(crate) fn default_services(own: Option<&str>, names_operations: bool) -> Vec<String> {
+    match own {
+        Some(own) => vec![own.to_owned()],
+        None if names_operations => vec![String::new(), "proxy:*".to_owned()],
+        None => vec![String::new()],
+    }
+}
+
+/// What the investigations of one resolver share.
+#[derive(Clone)]
+pub(crate) struct Investigator {
+    actor: String,
+    pub(crate) lease: Duration,
+    /// Never empty, which would select every service.
+    pub(crate) services: Vec<String>,
+    pub(crate) may_resend: bool,
+    /// The fences of records that got `no_effect` too early. Each offer to resend would restart their wait.
+    lookup_only: Arc<Mutex<BTreeSet<u64>>>,
+}
+
+impl Investigator {
+    pub(crate) fn new(actor: String, lease: Duration) -> Self {
+        Self { actor, lease, services: default_services(None, false), may_resend: false, lookup_only: Arc::default() }
+    }
+
+    pub(crate) fn covers(&self, record: &wire::Record) -> bool {
+        selects(&self.services, record.service.as_deref())
+    }
+
+    fn lookup_only(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.lookup_only.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn offers_resend(&self, record: &wire::Record) -> bool {
+        self.may_resend && record.on_failure() == wire::OnFailure::Resend && !self.lookup_only().contains(&record.fence)
+    }
+
+    fn stop_resending(&self, fence: u64) {
+        let mut fences = self.lookup_only();
+        if fences.len() >= LOOKUP_ONLY_MAX {
+            fences.pop_first();
+        }
+        fences.insert(fence);
+    }
+}
 
 /// A record that is reserved for one question. Ask only after [`open`](Self::open) has returned.
 pub(crate) struct Investigation<'a> {
     client: &'a Client,
-    request: v1::InvestigateRequest,
-    record: v1::Record,
+    by: &'a Investigator,
+    request: wire::InvestigateRequest,
+    question: Unresolved,
     /// Set if the owner could still act when the investigation was opened.
     owner_acts_until: Option<Instant>,
     /// False with a 0.1.0 server, which does not report the above.
@@ -32,31 +92,37 @@ pub(crate) struct Investigation<'a> {
 
 impl<'a> Investigation<'a> {
     /// Reserves the record, unless it has changed since it was read.
-    pub(crate) async fn open(
-        client: &'a Client,
-        record: &v1::Record,
-        actor: &str,
-        lease: Duration,
-    ) -> Result<Self, Error> {
-        let mut request = v1::InvestigateRequest {
+    pub(crate) async fn open(client: &'a Client, record: &wire::Record, by: &'a Investigator) -> Result<Self, Error> {
+        let mut request = wire::InvestigateRequest {
             record: record.record.clone(),
-            lease_ms: Some(ms(lease)),
-            actor: Some(actor.to_owned()),
+            lease_ms: Some(ms(by.lease)),
+            actor: Some(by.actor.clone()),
             version: Some(record.version),
+            services: by.services.clone(),
+            resend: by.offers_resend(record).then_some(true),
         };
         client.link.options.name(&mut request.record);
-        let investigate = |node: Arc<Node>, request| async move {
-            let response = node.calls().investigate(request).await?;
-            let wait_ms = response.metadata().get(OWNER_MAY_ACT_METADATA);
-            let wait_ms: Option<u64> = wait_ms.and_then(|value| value.to_str().ok()?.parse().ok());
-            Ok(response.map(|record| (record, wait_ms)))
+        let sent_at = Instant::now();
+        let (record, wait_ms) = match investigate(client, &request).await {
+            // No record has a service while an old node is in the cluster, and the version pins the one that was read.
+            Err(error) if error.needs_upgrade() && by.covers(record) => {
+                request.services.clear();
+                investigate(client, &request).await?
+            }
+            answer => answer?,
         };
-        let (record, wait_ms) = client.link.call(Kind::Owner, request.clone(), investigate).await?;
         request.version = Some(record.version);
+        let mut question = Unresolved::of_record(&record);
+        let resend_ms = record.resend_ms_left.filter(|_| request.resend());
+        question.resend_until = resend_ms.map(|ms| sent_at + Duration::from_millis(ms.into()));
+        if wait_ms == Some(0) {
+            by.lookup_only().remove(&record.fence);
+        }
         Ok(Self {
             client,
+            by,
             request,
-            record,
+            question,
             owner_acts_until: wait_ms.filter(|ms| *ms > 0).map(|ms| Instant::now() + Duration::from_millis(ms)),
             #[cfg(feature = "resolver")]
             owner_is_reported: wait_ms.is_some(),
@@ -64,7 +130,7 @@ impl<'a> Investigation<'a> {
     }
 
     pub(crate) fn question(&self) -> Unresolved {
-        Unresolved::of_record(&self.record)
+        self.question.clone()
     }
 
     /// How long until a new question can lead to `no_effect`, or `None` if this one can.
@@ -75,44 +141,79 @@ impl<'a> Investigation<'a> {
     /// Whether the server is too old to say if the question came late enough for `no_effect`.
     #[cfg(feature = "resolver")]
     pub(crate) fn needs_newer_server(&self) -> bool {
-        !self.owner_is_reported && matches!(self.record.reason(), "lease_lapsed" | "restored")
+        !self.owner_is_reported && matches!(self.question.reason.as_str(), "lease_lapsed" | "restored")
     }
 
     /// Extends the reservation. Fails if anything else has changed the record.
     #[cfg(feature = "resolver")]
     pub(crate) async fn renew(&mut self) -> Result<(), Error> {
-        self.request.version = Some(self.client.investigate(self.request.clone()).await?.version);
+        self.request.version = Some(investigate(self.client, &self.request).await?.0.version);
         Ok(())
     }
 
     /// Records the finding. A `no_effect` that was asked for too early fails with `owner_may_act`.
     pub(crate) async fn conclude(&self, finding: Finding) -> Result<(), Error> {
-        let mut request = v1::ResolveRequest {
+        let mut request = wire::ResolveRequest {
             record: self.request.record.clone(),
             version: self.request.version,
             actor: self.request.actor.clone(),
             evidence: statement(finding.evidence()),
-            ..v1::ResolveRequest::default()
+            request_id: Some(entropy::uuid().hyphenated()),
+            services: self.request.services.clone(),
+            ..wire::ResolveRequest::default()
         };
         match finding {
             Finding::Completed { outcome, .. } => {
-                request.set_verdict(v1::Verdict::Completed);
+                request.set_verdict(wire::Verdict::Completed);
                 request.outcome = Some(outcome.into_message());
             }
             Finding::NoEffect { .. } => {
-                if let Some(wait) = self.owner_may_act_for() {
+                // Without services the server is old, and treats every verdict as it would an adopted receipt.
+                let is_implied =
+                    |basis: &wire::Basis| request.services.is_empty() && *basis == wire::Basis::AdoptedReceipt;
+                request.basis = self.question.basis.get().copied().filter(|basis| !is_implied(basis)).map(Into::into);
+                let is_fenced = request.basis.is_some() && self.question.on_failure() == Some(OnFailure::Receipt);
+                if let Some(wait) = self.owner_may_act_for().filter(|_| !is_fenced) {
+                    if self.request.resend() {
+                        self.by.stop_resending(self.question.fence);
+                    }
                     let detail = "the request could still take effect when the question was asked; ask again later";
                     let refusal = Refusal::new(Code::OwnerMayAct, detail);
                     return Err(refusal.retry_after_ms(u64::from(ms(wait)) + 1).into());
                 }
-                request.set_verdict(v1::Verdict::NoEffect);
+                request.set_verdict(wire::Verdict::NoEffect);
             }
             Finding::Unknown { check_again_after, .. } => {
                 let pause = check_again_after.max(Duration::from_millis(limits::RETRY_AFTER_MS_MIN.into()));
-                request.set_verdict(v1::Verdict::Unknown);
+                request.set_verdict(wire::Verdict::Unknown);
                 request.check_again_at = Some((self.client.link.options.wall.now() + pause).into());
             }
         }
-        self.client.resolve(request).await.map(drop)
+        let resolve = |node: Arc<Node>, request: Request<wire::ResolveRequest>| async move {
+            if request.get_ref().has_options() {
+                node.calls().resolve_with_options(request).await.map_err(explain_old_method)
+            } else {
+                node.calls().resolve(request).await
+            }
+        };
+        self.client.link.call(Kind::Owner, request, resolve).await.map(drop)
     }
+}
+
+/// Returns the record, and the milliseconds for which its owner may still act.
+async fn investigate(
+    client: &Client,
+    request: &wire::InvestigateRequest,
+) -> Result<(wire::Record, Option<u64>), Error> {
+    let investigate = |node: Arc<Node>, request: Request<wire::InvestigateRequest>| async move {
+        let response = if request.get_ref().has_options() {
+            node.calls().investigate_with_options(request).await.map_err(explain_old_method)?
+        } else {
+            node.calls().investigate(request).await?
+        };
+        let wait_ms = response.metadata().get(OWNER_MAY_ACT_METADATA);
+        let wait_ms = wait_ms.and_then(|value| value.to_str().ok()?.parse().ok());
+        Ok(response.map(|record| (record, wait_ms)))
+    };
+    client.link.call(Kind::Owner, request.clone(), investigate).await
 }

@@ -11,7 +11,8 @@ use semel_core::limits;
 use semel_proto::{
     AnswerCodec,
     frames::{Answers, Commands},
-    v1::{policies_client::PoliciesClient, records_client::RecordsClient},
+    v1::policies_client::PoliciesClient,
+    wire::records_client::RecordsClient,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{

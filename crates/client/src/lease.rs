@@ -35,7 +35,12 @@ impl Lease {
 
     /// From when on no effect may be started.
     pub(super) fn last_start_at(&self) -> Instant {
-        self.counted_from + self.granted * limits::CLIENT_LEASE_PERCENT / 100
+        self.counted_from + self.usable()
+    }
+
+    /// The part of the lease in which an effect may be started.
+    pub(super) fn usable(&self) -> Duration {
+        self.granted * limits::CLIENT_LEASE_PERCENT / 100
     }
 
     /// When to renew it.

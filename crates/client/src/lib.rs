@@ -43,6 +43,7 @@
 //! | --- | --- |
 //! | connect | [`Client::from_env`], [`Builder`] |
 //! | run something once | [`Operation::run`] |
+//! | let a retry run after a failure | [`Operation::on_failure`] |
 //! | consume a queue | [`Operation::consume`] |
 //! | import many rows | [`Import`] |
 //! | write to PostgreSQL exactly once | the module `receipts` (feature `postgres`) |
@@ -72,11 +73,13 @@ mod reading;
 #[cfg(feature = "postgres")]
 pub mod receipts;
 mod reconciler;
+mod recovery;
 #[cfg(feature = "resolver")]
 #[doc(hidden)]
 pub mod resolver;
 mod retry;
 mod session;
+mod unresolved;
 mod waits;
 
 #[cfg(all(test, feature = "server"))]
@@ -97,7 +100,9 @@ pub use self::{
     operation::Operation,
     outcome::{Body, Outcome, Verdict},
     reading::{Listing, Watch},
-    reconciler::{Finding, Pass, Reconciler, Unresolved},
+    reconciler::{Finding, Pass, Reconciler},
+    recovery::{OnFailure, check_service},
+    unresolved::Unresolved,
 };
 
 /// A connection to a cluster. Clones are cheap, and share the connection, the retry budget and the background tasks.
@@ -157,6 +162,11 @@ impl Client {
     /// Starts describing a request that must take effect at most once.
     pub fn operation(&self, operation: impl Into<String>) -> Operation {
         Operation::new(self.link.clone(), self.drops.clone(), operation.into())
+    }
+
+    /// The service that this client's records belong to. See [`Builder::service`].
+    pub fn service(&self) -> Option<&str> {
+        self.link.options.service.as_deref()
     }
 
     /// The id of the trusted cluster, once a node has answered.

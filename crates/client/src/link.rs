@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use semel_core::{limits, refusal::Effect};
-use semel_proto::v1::{self, item::Command, item_answer::Answer};
+use semel_proto::wire::{self, item::Command, item_answer::Answer};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status, metadata::AsciiMetadataValue};
 
@@ -22,7 +22,7 @@ use super::{
     builder::Options,
     cluster::Cluster,
     credential::authorization_of,
-    error::Error,
+    error::{Error, explain_old_method},
     leader::{Node, Nodes},
     retry::{Backoff, Budget, Kind},
     session::Session,
@@ -126,10 +126,10 @@ impl Link {
         command: Command,
         give_up: Instant,
     ) -> impl Future<Output = Result<Answer, Error>> {
-        let item = Bytes::from(v1::Item { command: Some(command) }.encode_to_vec());
+        let item = Bytes::from(wire::Item { command: Some(command) }.encode_to_vec());
         async move {
             let answer = self.repeat(kind, give_up, || self.session.call(&item, give_up)).await?;
-            v1::ItemAnswer::decode(answer)
+            wire::ItemAnswer::decode(answer)
                 .ok()
                 .and_then(|item| item.answer)
                 .ok_or(Error::Protocol { missing: "answer" })
@@ -141,7 +141,7 @@ impl Link {
         &self,
         mut command: Command,
         give_up: Instant,
-    ) -> impl Future<Output = Result<v1::OwnerAnswer, Error>> {
+    ) -> impl Future<Output = Result<wire::OwnerAnswer, Error>> {
         self.options.name(record_of(&mut command));
         self.item(Kind::Owner, command, give_up).map(|answer| match answer? {
             Answer::Begin(answer)
@@ -156,9 +156,12 @@ impl Link {
 
     /// A claim. The attempt id must be in it already. Where the record is in progress and the claim waits, it does so
     /// on a connection of its own, so that waiting claims never keep the owner's own report from getting through.
-    pub(super) fn claim(&self, mut request: v1::ClaimRequest) -> impl Future<Output = Result<v1::ClaimAnswer, Error>> {
+    pub(super) fn claim(
+        &self,
+        mut request: wire::ClaimRequest,
+    ) -> impl Future<Output = Result<wire::ClaimAnswer, Error>> {
         debug_assert!(request.attempt_id.is_some(), "a claim without attempt id can't be repeated");
-        self.options.name(&mut request.record);
+        self.options.name_claim(&mut request);
         let wait = Duration::from_millis(request.wait_ms.take().unwrap_or_default().into());
         // Boxed: waiting must not make the future of every claim large.
         match self.open() {
@@ -168,10 +171,10 @@ impl Link {
         }
     }
 
-    async fn claim_within(&self, request: v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {
+    async fn claim_within(&self, request: wire::ClaimRequest, wait: Duration) -> Result<wire::ClaimAnswer, Error> {
         let until = Instant::now() + wait;
         let mut answer = self.claim_now(request.clone()).await?;
-        while answer.answer() == v1::Answer::InProgress && Instant::now() < until {
+        while answer.answer() == wire::Answer::InProgress && Instant::now() < until {
             let twins = self.waits.join(&request);
             let Ok(Some(turn)) = timeout_at(until, twins.turn()).await else {
                 answer = match twins.outcome_after(&answer) {
@@ -186,7 +189,7 @@ impl Link {
             let answered = Box::pin(self.claim_waiting(&request, left)).await;
             turn.answered(answered.as_ref().ok());
             answer = answered?;
-            if answer.answer() == v1::Answer::InProgress && asked_at.elapsed() < left / 2 {
+            if answer.answer() == wire::Answer::InProgress && asked_at.elapsed() < left / 2 {
                 // The server's policy waits for less than was asked: it says itself when to ask again.
                 let pause = Duration::from_millis(answer.retry_after_ms().max(limits::RETRY_AFTER_MS_MIN).into());
                 sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
@@ -198,27 +201,35 @@ impl Link {
     /// A claim that does not wait.
     pub(super) fn claim_now(
         &self,
-        mut request: v1::ClaimRequest,
-    ) -> impl Future<Output = Result<v1::ClaimAnswer, Error>> {
+        mut request: wire::ClaimRequest,
+    ) -> impl Future<Output = Result<wire::ClaimAnswer, Error>> {
         if request.ttl_ms.is_none() {
             // An attempt that nobody waits for any more need not be applied.
             request.ttl_ms = Some(ms(self.options.attempt));
         }
-        self.item(Kind::Ordinary, Command::Claim(request), self.deadline()).map(|answer| match answer? {
-            Answer::Claim(answer) => Ok(answer),
-            _ => Err(Error::Protocol { missing: "a claim's answer" }),
+        self.item(Kind::Ordinary, request.into(), self.deadline()).map(|answer| {
+            match answer.map_err(Error::explain_old_item)? {
+                Answer::Claim(answer) => Ok(answer),
+                _ => Err(Error::Protocol { missing: "a claim's answer" }),
+            }
         })
     }
 
-    async fn claim_waiting(&self, request: &v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {
+    async fn claim_waiting(&self, request: &wire::ClaimRequest, wait: Duration) -> Result<wire::ClaimAnswer, Error> {
         let give_up = self.deadline() + wait;
         let until = Instant::now() + wait;
         self.repeat(Kind::Ordinary, give_up, || {
             // A wait that was broken off goes on for what is left of it.
             let left = until.saturating_duration_since(Instant::now());
-            let request = v1::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };
+            let request = wire::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };
             async move {
-                let waits = |node: Arc<Node>, request| async move { node.waits().claim(request).await };
+                let waits = |node: Arc<Node>, request: Request<wire::ClaimRequest>| async move {
+                    if request.get_ref().has_options() {
+                        node.waits().claim_with_options(request).await.map_err(explain_old_method)
+                    } else {
+                        node.waits().claim(request).await
+                    }
+                };
                 self.once(&request, self.options.attempt + left, give_up, waits).await
             }
         })
@@ -297,9 +308,9 @@ pub(super) fn ms(duration: Duration) -> u32 {
 }
 
 /// The record that a command names.
-pub(super) fn record_of(command: &mut Command) -> &mut Option<v1::RecordId> {
+pub(super) fn record_of(command: &mut Command) -> &mut Option<wire::RecordId> {
     match command {
-        Command::Claim(request) => &mut request.record,
+        Command::Claim(request) | Command::ClaimWithOptions(request) => &mut request.record,
         Command::Begin(request) => &mut request.record,
         Command::Renew(request) => &mut request.record,
         Command::Checkpoint(request) => &mut request.record,

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use semel_core::{
     fingerprint::{Fingerprint, Ignore},
     json::Json,
-    refusal::Refusal,
+    records::recovery::KEPT_REQUEST_BYTES_MAX,
+    refusal::{Code, Refusal},
 };
-use semel_proto::v1;
+use semel_proto::wire;
 use semel_runtime::entropy;
 use tokio::time::Instant;
 
@@ -23,6 +24,7 @@ use super::{
     error::Error,
     link::{Link, ms},
     outcome::Verdict,
+    recovery::{self, OnFailure},
 };
 
 /// A request that must take effect at most once, from [`Client::operation`](super::Client::operation).
@@ -34,18 +36,19 @@ use super::{
 pub struct Operation {
     link: Arc<Link>,
     drops: Drops,
-    request: v1::ClaimRequest,
+    request: wire::ClaimRequest,
     wait: Duration,
+    keeps_request: bool,
 }
 
 impl Operation {
     pub(super) fn new(link: Arc<Link>, drops: Drops, operation: String) -> Self {
-        let record = v1::RecordId { operation, ..v1::RecordId::default() };
-        let request = v1::ClaimRequest { record: Some(record), staged: Some(true), ..v1::ClaimRequest::default() };
-        Self { link, drops, request, wait: Duration::ZERO }
+        let record = wire::RecordId { operation, ..wire::RecordId::default() };
+        let request = wire::ClaimRequest { record: Some(record), staged: Some(true), ..wire::ClaimRequest::default() };
+        Self { link, drops, request, wait: Duration::ZERO, keeps_request: false }
     }
 
-    fn record(&mut self) -> &mut v1::RecordId {
+    fn record(&mut self) -> &mut wire::RecordId {
         self.request.record.get_or_insert_default()
     }
 
@@ -70,7 +73,7 @@ impl Operation {
     /// A digest of the request, one for each scheme. This or [`request_json`](Self::request_json) is required.
     pub fn fingerprint(mut self, fingerprint: Fingerprint) -> Self {
         let digest = Bytes::copy_from_slice(fingerprint.digest());
-        self.request.fingerprints.push(v1::Fingerprint { scheme: fingerprint.scheme(), digest });
+        self.request.fingerprints.push(wire::Fingerprint { scheme: fingerprint.scheme(), digest });
         self
     }
 
@@ -86,7 +89,7 @@ impl Operation {
         self
     }
 
-    /// How long the claim stays valid without a renewal. Default: the policy's.
+    /// How long the claim stays valid without a renewal. Default: the policy's, or 5 s under `resend` and `receipt`.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.request.lease_ms = Some(ms(lease));
         self
@@ -101,17 +104,76 @@ impl Operation {
         self
     }
 
+    /// How the key recovers if the handler fails or the process dies. Default: the policy's, else it is held.
+    ///
+    /// One call runs the handler at most once. The caller's retry is the next attempt.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use semel_client::{Client, Error, OnFailure, Verdict};
+    /// # async fn charge(_: &str, _: &str) -> Verdict { Verdict::completed(201, "") }
+    /// # async fn example(semel: Client, key: &str, request: &str) -> Result<(), Error> {
+    /// let done = semel
+    ///     .operation("charge.create")
+    ///     .key(key)
+    ///     .request_json(request)
+    ///     .on_failure(OnFailure::Resend)
+    ///     .resend_for(Duration::from_hours(24))
+    ///     .run(async |claim| charge(request, claim.downstream_key()).await)
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn on_failure(mut self, method: OnFailure) -> Self {
+        self.request.set_on_failure(method.to_wire());
+        self
+    }
+
+    /// For [`OnFailure::Resend`]: how long the provider remembers an idempotency key. After that the key is held.
+    pub fn resend_for(mut self, window: Duration) -> Self {
+        self.request.resend_for_s = Some(seconds(window));
+        self
+    }
+
+    /// The application that the record belongs to. Default: the [client's](crate::Builder::service).
+    pub fn service(mut self, name: impl Into<String>) -> Self {
+        self.request.service = Some(name.into());
+        self
+    }
+
+    /// Keeps [`request_json`](Self::request_json), encrypted, while the key is open, so that a resolver can finish the
+    /// work. A request above 64 KiB is refused.
+    pub fn keep_request(mut self, keep: bool) -> Self {
+        self.keeps_request = keep;
+        self
+    }
+
+    /// Like [`keep_request`](Self::keep_request), but keeps this JSON text.
+    pub fn keep_json(mut self, text: impl Into<String>) -> Self {
+        self.request.kept_request = Some(text.into());
+        self
+    }
+
+    /// Checks the recovery settings without calling the server, for example at start-up. Every claim does so too.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`], with the right form.
+    pub fn validate(&self) -> Result<(), Error> {
+        recovery::check_claim(&self.request)
+    }
+
     /// Lets the next claim run the handler again when a begun attempt's lease lapses. Only for effects that are safe to
     /// repeat, such as a call that the provider deduplicates by downstream key. A fence check in your database is not
     /// enough: if the owner commits and then dies, the next fence passes it. Use transactional receipts for that.
+    ///
+    /// Prefer [`on_failure`](Self::on_failure), which also covers a handler that fails.
     pub fn retake(mut self) -> Self {
-        self.request.on_lapse = Some(v1::OnLapse::Retake.into());
+        self.request.on_lapse = Some(wire::OnLapse::Retake.into());
         self
     }
 
     /// Makes the record indeterminate when a begun attempt's lease lapses, whatever the policy says.
     pub fn hold(mut self) -> Self {
-        self.request.on_lapse = Some(v1::OnLapse::Hold.into());
+        self.request.on_lapse = Some(wire::OnLapse::Hold.into());
         self
     }
 
@@ -158,6 +220,7 @@ impl Operation {
     /// # Errors
     /// If the call fails. Should the claim have been granted anyway, it is released in the background.
     pub async fn claim(mut self) -> Result<Found, Error> {
+        self.prepare()?;
         self.request.attempt_id = Some(entropy::uuid().hyphenated());
         self.request.wait_ms = Some(ms(self.wait)).filter(|wait_ms| *wait_ms > 0);
         let mut unanswered = Unanswered { drops: &self.drops, request: Some(self.request.clone()) };
@@ -176,9 +239,25 @@ impl Operation {
         Ok(found)
     }
 
+    /// Validates the settings and fills in the request to keep.
+    fn prepare(&mut self) -> Result<(), Error> {
+        self.validate()?;
+        if self.keeps_request && self.request.kept_request.is_none() {
+            let missing = || Error::setting("keep_request", "needs request_json; with a fingerprint, use keep_json");
+            let text = str::from_utf8(self.request.request.as_ref().ok_or_else(missing)?);
+            self.request.kept_request =
+                Some(text.map_err(|_| Refusal::invalid("request: not valid UTF-8"))?.to_owned());
+        }
+        if self.request.kept_request().len() > KEPT_REQUEST_BYTES_MAX {
+            let detail = format!("a kept request may have {KEPT_REQUEST_BYTES_MAX} bytes; keep less of it, or none");
+            return Err(Refusal::new(Code::RequestTooLarge, detail).into());
+        }
+        Ok(())
+    }
+
     /// Reads the answer to this operation's claim, and guards a grant.
-    pub(super) fn found(&self, answer: v1::ClaimAnswer, sent_at: Instant) -> Result<Found, Error> {
-        Ok(match Said::of_message(answer)? {
+    pub(super) fn found(&self, answer: wire::ClaimAnswer, sent_at: Instant) -> Result<Found, Error> {
+        Ok(match Said::of_message(answer, self.request.staged())? {
             Said::New(grant) => {
                 let record = self.request.record.clone();
                 Found::New(Claim::new(self.link.clone(), self.drops.clone(), record, grant, sent_at))
@@ -196,7 +275,7 @@ impl Operation {
     /// The claim stays staged until just before the handler, so a crash before then does not block the key. The lease
     /// is renewed while the handler runs. A handler that can stop early awaits [`Claim::lost`], and one with several
     /// effects calls [`Claim::check`] before each. After [`Verdict::Unknown`], a panic or a cancellation, the record is
-    /// suspended as in flight: see [`Claim::suspend_in_flight`].
+    /// indeterminate, and [`on_failure`](Self::on_failure) decides whether a retry runs.
     ///
     /// ```no_run
     /// # mod semel { pub use {semel_client::{self as client, Client}, semel_core::fingerprint, semel_proto as proto}; }
@@ -236,12 +315,18 @@ impl Operation {
     /// [`Error::Unrecorded`] if the effect happened but its outcome could not be recorded. After any other error this
     /// attempt had no effect: the handler did not run, or it reported none ([`Error::NoEffect`]).
     pub async fn run(self, handler: impl AsyncFnOnce(&Claim) -> Verdict) -> Result<Done, Error> {
+        self.without_receipt()?.run_with_receipt(handler).await
+    }
+
+    /// Like [`run`](Self::run), but accepts [`OnFailure::Receipt`]: the handler must read and write the receipt.
+    #[doc(hidden)]
+    pub async fn run_with_receipt(self, handler: impl AsyncFnOnce(&Claim) -> Verdict) -> Result<Done, Error> {
         let staged = self.request.staged != Some(false);
         let claim = match self.claim().await?.owned() {
             Ok(claim) => claim.start(staged).await?,
             Err(done) => return Ok(*done),
         };
-        let verdict = handler(&claim).await;
+        let verdict = claim.supervise(handler(&claim)).await;
         claim.finish(verdict).await
     }
 
@@ -264,8 +349,33 @@ impl Operation {
         Disposition::of(&self.run(handler).await)
     }
 
+    /// Refuses to promise a receipt for a handler that writes none.
+    pub(super) fn without_receipt(self) -> Result<Self, Error> {
+        if self.request.on_failure() == wire::OnFailure::Receipt {
+            return Err(Error::setting("on_failure", "for receipt, pass the operation to receipts::Receipts::run"));
+        }
+        Ok(self)
+    }
+
+    /// Claims with the promise of a receipt. A cluster before 0.3.0 can't store that, and holds the key instead.
+    #[cfg(feature = "postgres")]
+    pub(super) async fn claim_with_receipt(&self) -> Result<Found, Error> {
+        if !matches!(self.request.on_failure(), wire::OnFailure::Unspecified | wire::OnFailure::Receipt) {
+            return Err(Error::setting("on_failure", "Receipts::run sets it to receipt; remove it"));
+        }
+        let mut promising = self.clone().on_failure(OnFailure::Receipt);
+        promising.request.on_lapse = None;
+        match promising.claim().await {
+            Err(error) if error.needs_upgrade() && self.request.on_failure.is_none() => {
+                self.clone().hold().claim().await
+            }
+            found => found,
+        }
+    }
+
     /// Makes the claim staged, and replaces a JSON request by the digest that the server would compute from it.
     pub(super) fn staged_with_digest(mut self) -> Result<Self, Error> {
+        self.prepare()?;
         self.request.staged = Some(true);
         let Some(text) = self.request.request.take_if(|_| self.request.fingerprints.is_empty()) else {
             return Ok(self);
@@ -276,7 +386,7 @@ impl Operation {
         Ok(self.fingerprint(Fingerprint::json_without(&request, &ignore).map_err(|error| invalid("request", &error))?))
     }
 
-    pub(super) fn request(&self) -> &v1::ClaimRequest {
+    pub(super) fn request(&self) -> &wire::ClaimRequest {
         &self.request
     }
 
@@ -293,7 +403,7 @@ fn seconds(window: Duration) -> u32 {
 /// A claim that may have been granted without anybody knowing.
 struct Unanswered<'a> {
     drops: &'a Drops,
-    request: Option<v1::ClaimRequest>,
+    request: Option<wire::ClaimRequest>,
 }
 
 impl Drop for Unanswered<'_> {

@@ -2,7 +2,7 @@
 
 use std::{fmt, future::Future, sync::Arc};
 
-use semel_proto::v1;
+use semel_proto::{v1, wire};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status, Streaming, metadata::AsciiMetadataValue};
 
@@ -31,13 +31,13 @@ use super::{
 #[derive(Debug)]
 pub struct Listing {
     link: Arc<Link>,
-    request: v1::ListRequest,
-    stream: Option<Stream<v1::ListAnswer>>,
+    request: wire::ListRequest,
+    stream: Option<Stream<wire::ListAnswer>>,
     complete: bool,
 }
 
 impl Listing {
-    pub(super) fn new(link: Arc<Link>, request: v1::ListRequest) -> Self {
+    pub(super) fn new(link: Arc<Link>, request: wire::ListRequest) -> Self {
         Self { link, request, stream: None, complete: false }
     }
 
@@ -46,6 +46,10 @@ impl Listing {
     /// # Errors
     /// If the page can't be read. The next call resumes after the last page.
     pub async fn next_page(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
+        Ok(self.read_page().await?.map(Into::into))
+    }
+
+    pub(super) async fn read_page(&mut self) -> Result<Option<wire::ListAnswer>, Error> {
         let give_up = self.link.deadline();
         let mut backoff = Backoff::default();
         while !self.complete {
@@ -69,7 +73,7 @@ impl Listing {
         Ok(None)
     }
 
-    async fn attempt(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
+    async fn attempt(&mut self) -> Result<Option<wire::ListAnswer>, Error> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
@@ -143,7 +147,7 @@ async fn next<T>(link: &Link, stream: &mut Stream<T>) -> Result<Option<T>, Error
 pub struct Watch {
     link: Arc<Link>,
     request: v1::WatchRequest,
-    stream: Option<Stream<v1::WatchAnswer>>,
+    stream: Option<Stream<wire::WatchAnswer>>,
     backoff: Backoff,
 }
 
@@ -165,7 +169,7 @@ impl Watch {
                     if !answer.more {
                         self.request.from_index = Some(answer.index);
                     }
-                    return Ok(answer);
+                    return Ok(answer.into());
                 }
                 Ok(None) => {}
                 Err(error) if !error.retryable() => return Err(error),
@@ -176,7 +180,7 @@ impl Watch {
         }
     }
 
-    async fn attempt(&mut self) -> Result<Option<v1::WatchAnswer>, Error> {
+    async fn attempt(&mut self) -> Result<Option<wire::WatchAnswer>, Error> {
         if self.stream.is_none() {
             let watch = |node: Arc<Node>, request| async move { node.waits().watch_indeterminate(request).await };
             self.stream = Some(open(&self.link, &self.request, watch).await?);

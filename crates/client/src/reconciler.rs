@@ -1,26 +1,23 @@
 //! The loop that finds out what became of indeterminate records, by asking whoever knows.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    convert::Infallible,
-    fmt,
-    future::Future,
-    time::{Duration, SystemTime},
-};
+use std::{collections::HashMap, convert::Infallible, fmt, future::Future, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use semel_core::{fingerprint::Fingerprint, limits, refusal::Code};
-use semel_proto::v1::{self, State};
+use semel_core::{limits, refusal::Code};
+use semel_proto::{
+    v1,
+    wire::{self, State},
+};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    Client,
-    claim::Checkpoint,
+    Client, Unresolved,
     error::Error,
-    investigation::Investigation,
+    investigation::{Investigation, Investigator, default_services},
     link::ms,
     outcome::{Outcome, system_time},
     reading::Watch,
+    recovery::check_service,
 };
 
 /// Settles indeterminate records by asking the provider, before anything is tried again.
@@ -55,78 +52,16 @@ use super::{
 #[must_use = "nothing happens before run or pass"]
 pub struct Reconciler {
     client: Client,
-    actor: String,
+    investigator: Investigator,
+    service: Option<String>,
+    adopt: bool,
+    /// Records of other services in the last pass.
+    skipped: usize,
     operation: Option<String>,
     older_than: Option<Duration>,
     every: Duration,
-    lease: Duration,
     at_once: usize,
-    postponed: HashMap<v1::RecordId, Instant>,
-}
-
-/// An indeterminate record, with what you need to ask the provider about it.
-#[derive(Clone, PartialEq)]
-#[non_exhaustive]
-pub struct Unresolved {
-    /// The tenant.
-    pub tenant: String,
-    /// The caller's end user or account, may be empty.
-    pub principal: String,
-    /// Which operation.
-    pub operation: String,
-    /// The caller's idempotency key.
-    pub key: String,
-    /// The idempotency key that was sent to the provider. It is the same for every attempt.
-    pub downstream_key: String,
-    /// How many attempts there were.
-    pub attempt: u32,
-    /// The fence of the last owner.
-    pub fence: u64,
-    /// The record's version during this investigation: above the fence of every earlier owner, below every later one.
-    pub version: u64,
-    /// The digests of the request.
-    pub fingerprints: Vec<Fingerprint>,
-    /// When the record became indeterminate.
-    pub since: Option<SystemTime>,
-    /// The reason that the owner gave, `lease_lapsed` or `restored`.
-    pub reason: String,
-    /// The last recovery point.
-    pub checkpoint: Option<Checkpoint>,
-    /// The labels of the claim.
-    pub labels: BTreeMap<String, String>,
-}
-
-impl Unresolved {
-    pub(super) fn of_record(record: &v1::Record) -> Self {
-        let id = record.record.clone().unwrap_or_default();
-        let fingerprint = |f: &v1::Fingerprint| Some(Fingerprint::new(f.scheme, f.digest[..].try_into().ok()?));
-        Self {
-            tenant: id.tenant.unwrap_or_default(),
-            principal: id.principal.unwrap_or_default(),
-            operation: id.operation,
-            key: id.key,
-            downstream_key: record.downstream_key.clone(),
-            attempt: record.attempt,
-            fence: record.fence,
-            version: record.version,
-            fingerprints: record.fingerprints.iter().filter_map(fingerprint).collect(),
-            since: record.since.and_then(system_time),
-            reason: record.reason.clone().unwrap_or_default(),
-            checkpoint: record.checkpoint.clone().map(Checkpoint::of_message),
-            labels: record.labels.clone(),
-        }
-    }
-}
-
-// Keys and labels are the callers' secrets.
-impl fmt::Debug for Unresolved {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Unresolved")
-            .field("operation", &self.operation)
-            .field("attempt", &self.attempt)
-            .field("since", &self.since)
-            .finish_non_exhaustive()
-    }
+    postponed: HashMap<wire::RecordId, Instant>,
 }
 
 /// What was found out about an indeterminate record, and how that is known.
@@ -220,11 +155,13 @@ impl Reconciler {
     pub fn new(client: &Client, actor: impl Into<String>) -> Self {
         Self {
             client: client.clone(),
-            actor: actor.into(),
+            investigator: Investigator::new(actor.into(), Duration::from_millis(limits::RECONCILER_LEASE_MS.into())),
+            service: client.service().map(str::to_owned),
+            adopt: false,
+            skipped: 0,
             operation: None,
             older_than: None,
             every: Duration::from_millis(limits::RECONCILER_EVERY_MS),
-            lease: Duration::from_millis(limits::RECONCILER_LEASE_MS.into()),
             at_once: limits::RECONCILER_AT_ONCE,
             postponed: HashMap::new(),
         }
@@ -233,6 +170,25 @@ impl Reconciler {
     /// Only records of this operation. Default: all that the credential may see.
     pub fn operation(mut self, operation: impl Into<String>) -> Self {
         self.operation = Some(operation.into());
+        self
+    }
+
+    /// Only records of this service; a trailing `*` matches any suffix. Default: the client's. Without one: records
+    /// that have no service, and those of proxies if an [`operation`](Self::operation) is named.
+    pub fn service(mut self, name: impl Into<String>) -> Self {
+        self.service = Some(name.into());
+        self
+    }
+
+    /// Also settles records without a service. Use it only if no other application makes such records.
+    pub fn adopt(mut self, adopt: bool) -> Self {
+        self.adopt = adopt;
+        self
+    }
+
+    /// Lets the resolver send a request again while [`Unresolved::resend_left`] is not zero. Default: false.
+    pub fn resend(mut self, resend: bool) -> Self {
+        self.investigator.may_resend = resend;
         self
     }
 
@@ -250,7 +206,7 @@ impl Reconciler {
 
     /// How long a record is reserved while the provider is asked. Default: 60 s.
     pub fn lease(mut self, lease: Duration) -> Self {
-        self.lease = lease;
+        self.investigator.lease = lease;
         self
     }
 
@@ -269,7 +225,7 @@ impl Reconciler {
     where
         F: Future<Output = Finding>,
     {
-        let request = v1::WatchRequest { operation: self.operation.clone(), ..v1::WatchRequest::default() };
+        let request = wire::WatchRequest { operation: self.operation.clone(), ..wire::WatchRequest::default() };
         let mut watch = Some(self.client.watch(request));
         loop {
             let started = Instant::now();
@@ -298,6 +254,11 @@ impl Reconciler {
     where
         F: Future<Output = Finding>,
     {
+        let stem =
+            self.service.as_deref().filter(|name| *name != "*").map(|name| name.strip_suffix('*').unwrap_or(name));
+        stem.map_or(Ok(()), check_service)?;
+        self.investigator.services = default_services(self.service.as_deref(), self.operation.is_some());
+        self.investigator.services.extend(self.adopt.then(String::new));
         let now = Instant::now();
         self.postponed.retain(|_, until| *until > now);
         let mut listing = self.client.list(v1::ListRequest {
@@ -306,12 +267,18 @@ impl Reconciler {
             older_than_ms: self.older_than.map(ms),
             ..v1::ListRequest::default()
         });
-        let mut pass = Pass::default();
-        while let Some(page) = listing.next_page().await? {
-            let due: Vec<v1::Record> = page.records.into_iter().filter(|record| self.is_due(record)).collect();
+        let (mut pass, mut skipped) = (Pass::default(), 0);
+        while let Some(page) = listing.read_page().await? {
+            let (mut due, foreign): (Vec<_>, Vec<_>) =
+                page.records.into_iter().partition(|record| self.investigator.covers(record));
+            skipped += foreign.len();
+            due.retain(|record| self.is_due(record));
             for (id, settled) in self.settle_all(due, ask).await {
                 self.count(&mut pass, id, settled)?;
             }
+        }
+        if std::mem::replace(&mut self.skipped, skipped) != skipped && skipped > 0 {
+            tracing::info!(skipped, "skipping records that are not of this service; see Reconciler::service and adopt");
         }
         Ok(pass)
     }
@@ -319,9 +286,9 @@ impl Reconciler {
     /// Settles records side by side, a bounded number at once.
     async fn settle_all<F>(
         &self,
-        due: Vec<v1::Record>,
+        due: Vec<wire::Record>,
         ask: &impl Fn(Unresolved) -> F,
-    ) -> Vec<(v1::RecordId, Result<Settled, Error>)>
+    ) -> Vec<(wire::RecordId, Result<Settled, Error>)>
     where
         F: Future<Output = Finding>,
     {
@@ -340,9 +307,9 @@ impl Reconciler {
 
     async fn settle_named<F>(
         &self,
-        record: v1::Record,
+        record: wire::Record,
         ask: &impl Fn(Unresolved) -> F,
-    ) -> (v1::RecordId, Result<Settled, Error>)
+    ) -> (wire::RecordId, Result<Settled, Error>)
     where
         F: Future<Output = Finding>,
     {
@@ -350,14 +317,14 @@ impl Reconciler {
         (id, self.settle(record, ask).await)
     }
 
-    fn is_due(&self, record: &v1::Record) -> bool {
+    fn is_due(&self, record: &wire::Record) -> bool {
         let later =
             record.check_again_at.and_then(system_time).is_some_and(|at| at > self.client.link.options.wall.now());
         let postponed = record.record.as_ref().is_some_and(|id| self.postponed.contains_key(id));
         !later && !postponed
     }
 
-    fn count(&mut self, pass: &mut Pass, id: v1::RecordId, settled: Result<Settled, Error>) -> Result<(), Error> {
+    fn count(&mut self, pass: &mut Pass, id: wire::RecordId, settled: Result<Settled, Error>) -> Result<(), Error> {
         match settled {
             Ok(Settled::Completed) => pass.completed += 1,
             Ok(Settled::NoEffect) => pass.no_effect += 1,
@@ -380,7 +347,7 @@ impl Reconciler {
         Ok(())
     }
 
-    fn postpone(&mut self, id: v1::RecordId, wait: Duration) {
+    fn postpone(&mut self, id: wire::RecordId, wait: Duration) {
         // Beyond the bound records are only looked at again sooner than they need be.
         if self.postponed.len() < limits::RECONCILER_POSTPONED_MAX {
             self.postponed.insert(id, Instant::now() + wait);
@@ -389,7 +356,7 @@ impl Reconciler {
 
     /// Takes the record up, asks, and settles it as it was when it was asked about. A record that changes meanwhile is
     /// read again, a bounded number of times: each time somebody else has made progress.
-    async fn settle<F>(&self, mut record: v1::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
+    async fn settle<F>(&self, mut record: wire::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
     where
         F: Future<Output = Finding>,
     {
@@ -407,8 +374,8 @@ impl Reconciler {
                 }
                 _ => return Err(error),
             }
-            let request = v1::GetRequest { record: record.record.clone(), with_outcome: None };
-            record = match self.client.get(request).await {
+            let request = wire::GetRequest { record: record.record.clone(), with_outcome: None };
+            record = match self.client.read(request).await {
                 Ok(read) if read.state() == State::Indeterminate => read,
                 Ok(_) => return Ok(Settled::Others),
                 Err(error) if error.code() == Some(Code::NotFound) => return Ok(Settled::Others),
@@ -418,11 +385,11 @@ impl Reconciler {
         Ok(Settled::Others)
     }
 
-    async fn investigate<F>(&self, record: &v1::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
+    async fn investigate<F>(&self, record: &wire::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
     where
         F: Future<Output = Finding>,
     {
-        let investigation = Investigation::open(&self.client, record, &self.actor, self.lease).await?;
+        let investigation = Investigation::open(&self.client, record, &self.investigator).await?;
         let finding = ask(investigation.question()).await;
         let settled = match finding {
             Finding::Completed { .. } => Settled::Completed,

@@ -1,7 +1,7 @@
 //! Transactional receipts: exactly one effect in your own PostgreSQL database. Needs the feature `postgres`.
 //!
 //! The mutation and a receipt commit in one transaction, so after any crash the table tells whether the effect happened.
-//! Whoever finds no receipt first leaves a tombstone, which stops a slow owner from committing later.
+//! Whoever finds no receipt first leaves a fence row, which stops a slow owner from committing later.
 //!
 //! ```no_run
 //! # use semel_client::{Client, Outcome, receipts::Receipts};
@@ -21,17 +21,22 @@
 
 mod table;
 
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    time::{Duration, SystemTime},
+};
 
 use http::{HeaderName, HeaderValue};
-use semel_core::{json::Json, limits, refusal::Code};
+use semel_core::{json::Json, limits};
 use semel_proto::v1::{self, State};
 use tokio_postgres::Transaction;
 
 use self::table::{Receipt, Table};
 use crate::{
-    Claim, Client, Conflict, Done, Error, Finding, Found, Operation, Outcome, Unresolved, Verdict,
-    investigation::Investigation, outcome_json,
+    Claim, Client, Conflict, Done, Error, Finding, Found, OnFailure, Operation, Outcome, Unresolved, Verdict,
+    investigation::{Investigation, Investigator},
+    outcome_json,
 };
 
 /// How long a retry reserves the record while it reads the receipt.
@@ -41,7 +46,7 @@ const RESERVATION: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError<E = Infallible> {
-    /// The handler failed. The transaction was rolled back and the key released.
+    /// The handler failed. The transaction was rolled back, and the request can run again.
     #[error(transparent)]
     Handler(E),
     /// A statement failed. The handler's changes were not committed.
@@ -50,7 +55,7 @@ pub enum ReceiptError<E = Infallible> {
     /// A call to Semel failed.
     #[error(transparent)]
     Semel(#[from] Error),
-    /// This attempt was so slow that it was settled as having no effect. The handler did not run.
+    /// This attempt was so slow that it lost its claim. The handler did not run.
     #[error("this attempt lost its claim before it could start; retry with the same key")]
     Fenced,
     /// Semel would not accept the handler's outcome, so the transaction was rolled back.
@@ -66,6 +71,7 @@ pub enum ReceiptError<E = Infallible> {
 pub struct Receipts {
     table: Table,
     outcome_bytes_max: usize,
+    adopt: bool,
 }
 
 impl Default for Receipts {
@@ -100,13 +106,21 @@ impl Receipts {
             option: "table",
             problem: "expected NAME or SCHEMA.NAME, made of letters, digits and underscores".to_owned(),
         })?;
-        Ok(Self { table, outcome_bytes_max: limits::OUTCOME_BYTES_MAX_DEFAULT as usize })
+        Ok(Self { table, outcome_bytes_max: limits::OUTCOME_BYTES_MAX_DEFAULT as usize, adopt: false })
     }
 
     /// The largest body to commit. Set it to the policy's `outcome_bytes_max` if you changed that. Default: 1 MiB.
     #[must_use]
     pub fn outcome_bytes_max(mut self, bytes: usize) -> Self {
         self.outcome_bytes_max = bytes;
+        self
+    }
+
+    /// Lets a missing receipt also free records that declared no `on_failure`, as those of releases before 0.3.0.
+    /// Use it only if every attempt of the operation wrote receipts: any other would run twice. Default: false.
+    #[must_use]
+    pub fn adopt(mut self, adopt: bool) -> Self {
+        self.adopt = adopt;
         self
     }
 
@@ -120,9 +134,11 @@ impl Receipts {
 
     /// Runs the handler in a transaction that commits at most once for the operation's key.
     ///
-    /// The handler must have no effect outside the transaction, and must not end it. If an earlier attempt left the
-    /// record indeterminate, it is first settled from the table, which needs the `reconcile` permission. The result is
-    /// [`Done::Indeterminate`] if that is not possible yet, or if the connection broke during the commit: retry.
+    /// The handler must have no effect outside the transaction, and must not end it. After a crash, or a
+    /// [`Done::Indeterminate`] from a commit that was not confirmed, a retry reads the receipt and replays or runs.
+    ///
+    /// A record that was left open without the promise of a receipt stays indeterminate, unless the table has its
+    /// receipt or [`adopt`](Self::adopt) is set. Only these two cases need the `reconcile` permission.
     ///
     /// # Errors
     /// See [`ReceiptError`]. After an error this attempt has committed nothing.
@@ -132,19 +148,20 @@ impl Receipts {
         db: &mut tokio_postgres::Client,
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Done, ReceiptError<E>> {
-        let operation = operation.hold().staged_with_digest()?;
-        let mut found = operation.clone().claim().await?;
+        let operation = operation.staged_with_digest()?;
+        let claimed_at = operation.client().link.options.wall.now();
+        let mut found = operation.claim_with_receipt().await?;
         if matches!(found, Found::Indeterminate(_)) {
-            if let Err(error) = self.settle(&operation, db).await {
+            if let Err(error) = self.settle_held(&operation, db).await {
                 tracing::warn!(%error, "could not settle an indeterminate record from its receipt");
             }
-            found = operation.clone().claim().await?;
+            found = operation.claim_with_receipt().await?;
         }
         let claim = match found.owned() {
             Ok(claim) => claim.start(true).await?,
             Err(done) => return Ok(*done),
         };
-        match self.transact(&operation.request().fingerprints, &claim, db, handler).await {
+        match self.transact(&operation.request().fingerprints, &claim, claimed_at, db, handler).await {
             Ok(Transacted::Committed(outcome)) => Ok(Done::Ran(complete(claim, outcome).await)),
             Ok(Transacted::Found(outcome)) => Ok(Done::Replayed(complete(claim, outcome).await)),
             Ok(Transacted::Conflict) => {
@@ -166,6 +183,7 @@ impl Receipts {
         &self,
         fingerprints: &[v1::Fingerprint],
         claim: &Claim,
+        claimed_at: SystemTime,
         db: &mut tokio_postgres::Client,
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Transacted, ReceiptError<E>> {
@@ -176,6 +194,11 @@ impl Receipts {
             Evidence::OtherRequest => return Ok(Transacted::Conflict),
             Evidence::Absent if receipt.fence > fence => return Err(ReceiptError::Fenced),
             Evidence::Absent => {}
+        }
+        // A paused owner may have outlived the row that would have stopped it. From here on, the lock protects the row.
+        match claim.confirm(claimed_at).await {
+            Err(error) if error.ends_ownership() => return Err(ReceiptError::Fenced),
+            confirmed => confirmed?,
         }
         let outcome = handler(&mut transaction).await.map_err(ReceiptError::Handler)?;
         self.validate(&outcome).map_err(ReceiptError::InvalidOutcome)?;
@@ -216,41 +239,51 @@ impl Receipts {
         }
     }
 
-    /// Settles the operation's record if possible. Losing a race to another process is no error.
-    async fn settle(&self, operation: &Operation, db: &mut tokio_postgres::Client) -> Result<(), ReceiptError> {
+    /// Completes a held record that has a receipt, or frees an adopted one that has none.
+    async fn settle_held(&self, operation: &Operation, db: &mut tokio_postgres::Client) -> Result<(), ReceiptError> {
         let client = operation.client();
-        let settled = async {
-            let request = v1::GetRequest { record: operation.request().record.clone(), with_outcome: None };
-            let record = client.get(request).await?;
-            let investigation = Investigation::open(&client, &record, "receipts", RESERVATION).await?;
-            let finding = match (self.resolve(db, &investigation.question()).await, investigation.owner_may_act_for()) {
-                (Ok(Finding::NoEffect { .. }), Some(wait)) => {
-                    Finding::unknown("no receipt; waiting for effect_ms_max, which can be 0 with receipts", wait)
-                }
-                (Ok(finding), _) => finding,
-                (Err(error), _) => {
-                    investigation.conclude(Finding::unknown("could not read the receipt", Duration::ZERO)).await?;
-                    return Err(error);
-                }
-            };
-            Ok(investigation.conclude(finding).await?)
-        };
-        match settled.await {
-            Err(ReceiptError::Semel(error))
-                if matches!(error.code(), Some(Code::VersionChanged | Code::WrongState | Code::NotFound)) =>
-            {
-                Ok(())
-            }
-            settled => settled,
+        let record =
+            client.read(v1::GetRequest { record: operation.request().record.clone(), with_outcome: None }).await?;
+        let is_adopted = self.adopt && record.on_failure.is_none();
+        if !is_adopted && !matches!(self.preview(db, &Unresolved::of_record(&record)).await?, Finding::Completed { .. })
+        {
+            return Ok(());
         }
+        let mut investigator = Investigator::new("receipts".to_owned(), RESERVATION);
+        investigator.services.extend(operation.request().service.as_deref().or(client.service()).map(str::to_owned));
+        let investigation = Investigation::open(&client, &record, &investigator).await?;
+        let finding = match (self.resolve(db, &investigation.question()).await?, investigation.owner_may_act_for()) {
+            (Finding::NoEffect { .. }, Some(wait)) => Finding::unknown("no receipt; waiting for effect_ms_max", wait),
+            (finding, _) => finding,
+        };
+        Ok(investigation.conclude(finding).await?)
     }
 
-    /// Answers a [`Reconciler`](crate::Reconciler)'s question from the table. Use it only for operations whose every
-    /// effect has a receipt. If there is none, a tombstone is committed first, so that there never will be one.
+    fn expects_receipt(&self, record: &Unresolved) -> bool {
+        record.on_failure().map_or(self.adopt, |method| method == OnFailure::Receipt)
+    }
+
+    fn finding(&self, receipt: &Receipt, record: &Unresolved) -> Result<Finding, ReceiptError> {
+        Ok(match evidence(receipt, |digest| record.fingerprints.iter().any(|own| own.digest() == digest))? {
+            Evidence::Matches(outcome) => Finding::completed(outcome, "the database has its receipt"),
+            _ if !self.expects_receipt(record) => Finding::unknown(
+                "no receipt, but the attempt promised none; check its effect, or adopt it if it did use receipts",
+                Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into()),
+            ),
+            Evidence::OtherRequest => Finding::no_effect("the key has the receipt of a different request"),
+            Evidence::Absent => Finding::no_effect("the database has no receipt"),
+        })
+    }
+
+    /// Answers a [`Reconciler`](crate::Reconciler)'s question from the table. Without a receipt, a fence row is
+    /// committed first, so that there never will be one. If the attempt promised no receipt, the answer is then unknown.
     ///
     /// # Errors
     /// If the row can't be locked or read. Report that as [`Finding::unknown`].
     pub async fn resolve(&self, db: &mut tokio_postgres::Client, record: &Unresolved) -> Result<Finding, ReceiptError> {
+        if !self.expects_receipt(record) {
+            return self.preview(db, record).await;
+        }
         let (transaction, mut receipt) = self.table.lock(db, &record.downstream_key).await?;
         if receipt.outcome.is_none() {
             // The version is a log position: above every earlier fence and below every later one, even after a restore.
@@ -258,13 +291,17 @@ impl Receipts {
             self.table.write(&transaction, &record.downstream_key, &receipt).await?;
         }
         transaction.commit().await?;
-        finding(&receipt, record)
+        let finding = self.finding(&receipt, record)?;
+        if matches!(finding, Finding::NoEffect { .. }) {
+            record.cite_missing_receipt(self.adopt);
+        }
+        Ok(finding)
     }
 
-    /// What the table says now, without a lock or a tombstone. For dry runs: the finding must not be applied.
+    /// What the table says now, without a lock or a fence row. For dry runs: the finding must not be applied.
     #[doc(hidden)]
     pub async fn preview(&self, db: &tokio_postgres::Client, record: &Unresolved) -> Result<Finding, ReceiptError> {
-        finding(&self.table.peek(db, &record.downstream_key).await?, record)
+        self.finding(&self.table.peek(db, &record.downstream_key).await?, record)
     }
 
     /// Checks that the table exists and can be read.
@@ -275,11 +312,11 @@ impl Receipts {
 
     /// Deletes the rows that have not been used for `older_than`, except those of open records, and returns their number.
     ///
-    /// `older_than` must be at least the evidence window (30 days by default). The client must be allowed to list every
-    /// record that uses this table, so give each tenant its own.
+    /// `older_than` must be at least the evidence window (30 days by default). Records of every tenant count as
+    /// open. The client's token needs the `reconcile` permission.
     ///
     /// # Errors
-    /// If a statement fails or the open records can't be listed. In the second case nothing is deleted.
+    /// If a statement fails, or Semel can't say which keys are open. No row is deleted without its answer.
     pub async fn clean_up(
         &self,
         client: &Client,
@@ -287,15 +324,15 @@ impl Receipts {
         older_than: Duration,
     ) -> Result<u64, ReceiptError> {
         let cutoff = Table::cutoff(db, older_than).await?;
-        // In this order, a record whose lease lapses in between is still seen.
-        for state in [State::InProgress, State::Indeterminate] {
-            let mut listing = client.list(v1::ListRequest { state: Some(state.into()), ..v1::ListRequest::default() });
-            while let Some(page) = listing.next_page().await? {
-                let ids: Vec<String> = page.records.into_iter().map(|record| record.downstream_key).collect();
-                self.table.touch(db, &ids, cutoff).await?;
-            }
+        let (mut deleted, mut after) = (0, String::new());
+        loop {
+            let mut ids = self.table.old_ids(db, &after, cutoff).await?;
+            let Some(last) = ids.last() else { return Ok(deleted) };
+            after.clone_from(last);
+            let open = BTreeSet::from_iter(client.open_keys(ids.clone()).await?);
+            ids.retain(|id| !open.contains(id));
+            deleted += self.table.delete(db, &ids, cutoff).await?;
         }
-        Ok(self.table.delete_before(db, cutoff).await?)
     }
 }
 
@@ -311,14 +348,6 @@ fn evidence<E>(receipt: &Receipt, matches: impl Fn(&[u8]) -> bool) -> Result<Evi
         // Something committed, and nothing shows that it was a different request.
         _ => Err(ReceiptError::InvalidReceipt("its fingerprint is not a 32-byte digest".to_owned())),
     }
-}
-
-fn finding(receipt: &Receipt, record: &Unresolved) -> Result<Finding, ReceiptError> {
-    Ok(match evidence(receipt, |digest| record.fingerprints.iter().any(|own| own.digest() == digest))? {
-        Evidence::Matches(outcome) => Finding::completed(outcome, "the database has its receipt"),
-        Evidence::OtherRequest => Finding::no_effect("the key has the receipt of a different request"),
-        Evidence::Absent => Finding::no_effect("the database has no receipt"),
-    })
 }
 
 /// Whether a failed `COMMIT` certainly rolled back: a deferred constraint, a serialization failure or a deadlock.

@@ -6,8 +6,8 @@ use tokio_postgres::{Client, Error, Row, Transaction, types::Type};
 
 /// Longest PostgreSQL identifier.
 const IDENTIFIER_BYTES_MAX: usize = 63;
-/// Rows that one statement of the clean-up deletes.
-const DELETE_ROWS_MAX: u64 = 1000;
+/// Rows in one step of the clean-up: as many as one call of `open_keys` takes.
+const PAGE_ROWS: u64 = 1000;
 
 /// Safeguards for one transaction, where the session has none: a paused owner must not hold its row for ever, and a
 /// commit that Semel is told about must be durable.
@@ -19,7 +19,7 @@ const SAFEGUARDS: &str = "SELECT set_config(name, safe, true) FROM (VALUES \
 #[derive(Clone, Debug)]
 pub(super) struct Table(String);
 
-/// A row. Without an outcome it is a tombstone.
+/// A row. Without an outcome it is a fence row.
 #[derive(Default)]
 pub(super) struct Receipt {
     pub(super) fence: i64,
@@ -91,27 +91,19 @@ impl Table {
         db.query_one("SELECT now() - make_interval(secs => $1)", &[&age.as_secs_f64()]).await?.try_get(0)
     }
 
-    /// Protects these rows from a deletion with the same cutoff.
-    pub(super) async fn touch(&self, db: &Client, ids: &[String], cutoff: SystemTime) -> Result<(), Error> {
-        let sql = format!("UPDATE {} SET touched_at = now() WHERE id = ANY($1) AND touched_at < $2", self.0);
-        db.execute(&sql, &[&ids, &cutoff]).await.map(drop)
+    /// The next page of old rows along the primary key, so that the table is read once and needs no further index.
+    pub(super) async fn old_ids(&self, db: &Client, after: &str, cutoff: SystemTime) -> Result<Vec<String>, Error> {
+        let sql = format!("SELECT id FROM {} WHERE id > $1 AND touched_at < $2 ORDER BY id LIMIT {PAGE_ROWS}", self.0);
+        db.query(&sql, &[&after, &cutoff]).await?.iter().map(|row| row.try_get(0)).collect()
     }
 
-    /// Deletes in small batches along the primary key, so that the table is read once and needs no further index.
-    pub(super) async fn delete_before(&self, db: &Client, cutoff: SystemTime) -> Result<u64, Error> {
+    /// Deletes those of the rows that are still old and not in use.
+    pub(super) async fn delete(&self, db: &Client, ids: &[String], cutoff: SystemTime) -> Result<u64, Error> {
         let sql = format!(
-            "WITH old AS (SELECT id FROM {0} WHERE id > $1 AND touched_at < $2 ORDER BY id LIMIT {DELETE_ROWS_MAX} \
-             FOR UPDATE SKIP LOCKED), deleted AS (DELETE FROM {0} WHERE id IN (SELECT id FROM old) RETURNING id) \
-             SELECT count(*), max(id) FROM deleted",
+            "DELETE FROM {0} WHERE id IN (SELECT id FROM {0} WHERE id = ANY($1) AND touched_at < $2 FOR UPDATE SKIP LOCKED)",
             self.0
         );
-        let (mut deleted, mut after) = (0, Some(String::new()));
-        while let Some(id) = after {
-            let row = db.query_one(&sql, &[&id, &cutoff]).await?;
-            deleted += row.try_get::<_, i64>(0)?.unsigned_abs();
-            after = row.try_get(1)?;
-        }
-        Ok(deleted)
+        db.execute(&sql, &[&ids, &cutoff]).await
     }
 }
 

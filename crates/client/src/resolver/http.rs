@@ -18,7 +18,7 @@ use hyper_util::{
 };
 use semel_runtime::{entropy, tls::Trust};
 
-use super::{ANSWER_BYTES_MAX, Resolver, Secret, decode_answer, encode_question, with_causes};
+use super::{ANSWER_BYTES_MAX, Resolver, Secret, decode_answer_to, encode_question, with_causes};
 use crate::{
     Finding, Unresolved,
     connector::{Over, Stream},
@@ -62,7 +62,8 @@ impl HttpResolver {
         Ok(Self { url, secret, client })
     }
 
-    async fn post(&self, body: String) -> Result<Finding, String> {
+    async fn post(&self, question: &Unresolved) -> Result<Finding, String> {
+        let body = encode_question(question);
         let mut request = Request::post(&self.url)
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json")
@@ -85,7 +86,7 @@ impl HttpResolver {
             return Err(format!("it answered with HTTP status {}, not 200", response.status().as_u16()));
         }
         match Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await {
-            Ok(body) => decode_answer(&body.to_bytes()),
+            Ok(body) => decode_answer_to(question, &body.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => {
                 Err(format!("the answer is larger than {ANSWER_BYTES_MAX} bytes"))
             }
@@ -106,7 +107,7 @@ fn parse_url(text: &str) -> Option<Uri> {
 
 impl Resolver for HttpResolver {
     fn ask<'a>(&'a self, question: &'a Unresolved) -> BoxFuture<'a, Result<Finding, String>> {
-        Box::pin(self.post(encode_question(question)))
+        Box::pin(self.post(question))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use semel_core::{json::Json, limits};
 
-use crate::{Finding, Unresolved, outcome_json};
+use crate::{Finding, OnFailure, Unresolved, link::ms, outcome_json};
 
 /// Largest answer of a resolver: as much as a `complete` over HTTP can carry.
 pub const ANSWER_BYTES_MAX: usize = limits::REQUEST_BYTES_MAX;
@@ -25,7 +25,7 @@ pub fn encode_question(question: &Unresolved) -> String {
     let checkpoint = question.checkpoint.as_ref().map(|checkpoint| {
         Json::object([("name", checkpoint.name.as_str().into()), ("data", STANDARD.encode(&checkpoint.data).into())])
     });
-    Json::object([
+    let mut text = Json::object([
         ("record", record),
         ("downstream_key", question.downstream_key.as_str().into()),
         ("fence", Json::u64_text(question.fence)),
@@ -35,8 +35,18 @@ pub fn encode_question(question: &Unresolved) -> String {
         ("since", question.since.map(outcome_json::time_text).into()),
         ("labels", Json::object(question.labels.iter().map(|(name, value)| (name.as_str(), value.as_str().into())))),
         ("checkpoint", checkpoint.into()),
+        ("service", question.service().into()),
+        ("on_failure", question.on_failure().map(OnFailure::as_str).into()),
+        ("attempt", question.attempt.into()),
+        ("downstream_uuid", question.downstream_uuid("").into()),
+        ("resend_ms_left", ms(question.resend_left()).into()),
     ])
-    .to_text()
+    .to_text();
+    // The store has checked that it is JSON. It is not parsed again, so that numbers keep their spelling. Line breaks can
+    // only be white space in it, and a command may read the question as one line.
+    let request = question.request().unwrap_or("null").replace(['\r', '\n'], " ");
+    text.insert_str(text.len() - 1, &format!(r#","request":{request}"#));
+    text
 }
 
 /// Reads a resolver's answer.
@@ -44,11 +54,34 @@ pub fn encode_question(question: &Unresolved) -> String {
 /// # Errors
 /// What is wrong with it. The text never quotes a value from the answer.
 pub fn decode_answer(bytes: &[u8]) -> Result<Finding, String> {
+    finding(&parse(bytes)?)
+}
+
+/// Like [`decode_answer`], and passes the answer's `basis` on with the question.
+///
+/// # Errors
+/// As for [`decode_answer`].
+pub fn decode_answer_to(question: &Unresolved, bytes: &[u8]) -> Result<Finding, String> {
+    let answer = parse(bytes)?;
+    let finding = finding(&answer)?;
+    match answer.member("basis").filter(|basis| **basis != Json::Null).map(Json::as_str) {
+        None => {}
+        Some(Some("receipt")) => question.cite_missing_receipt(false),
+        Some(Some("adopted_receipt")) => question.cite_missing_receipt(true),
+        Some(_) => return Err("`basis` must be receipt or adopted_receipt".to_owned()),
+    }
+    Ok(finding)
+}
+
+fn parse(bytes: &[u8]) -> Result<Json, String> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     if count_values(bytes) > ANSWER_VALUES_MAX {
         return Err(format!("the answer holds more than {ANSWER_VALUES_MAX} JSON values"));
     }
-    let answer = Json::parse(bytes).map_err(|error| format!("the answer is not valid JSON: {error}"))?;
+    Json::parse(bytes).map_err(|error| format!("the answer is not valid JSON: {error}"))
+}
+
+fn finding(answer: &Json) -> Result<Finding, String> {
     let evidence = answer.member("evidence").and_then(Json::as_str).map(str::trim).filter(|text| !text.is_empty());
     let required = evidence.ok_or("the answer needs `evidence`: a text that says how the verdict is known");
     let outcome = answer.member("outcome").filter(|outcome| **outcome != Json::Null);

@@ -5,6 +5,7 @@
 
 mod http;
 mod message;
+mod repeats;
 mod settler;
 mod signature;
 mod sweep;
@@ -13,7 +14,7 @@ use futures_util::future::BoxFuture;
 
 pub use self::{
     http::HttpResolver,
-    message::{ANSWER_BYTES_MAX, decode_answer, encode_question},
+    message::{ANSWER_BYTES_MAX, decode_answer, decode_answer_to, encode_question},
     settler::{Options, Report, Settled, Settler},
     signature::Secret,
 };

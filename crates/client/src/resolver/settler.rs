@@ -11,7 +11,10 @@ use std::{
 };
 
 use semel_core::refusal::Code;
-use semel_proto::v1::{self, State};
+use semel_proto::{
+    v1::{self, State},
+    wire,
+};
 use semel_runtime::entropy;
 use tokio::{
     sync::Semaphore,
@@ -21,7 +24,7 @@ use tokio::{
 use super::{Resolver, sweep::Sweep};
 use crate::{
     Client, Error, Finding, Unresolved,
-    investigation::Investigation,
+    investigation::{Investigation, Investigator, default_services},
     link::ms,
     outcome::{statement, system_time},
 };
@@ -33,10 +36,13 @@ const RESERVATION_POLL: Duration = Duration::from_millis(100);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The backoff stays here while a record is young and its caller is probably still retrying.
 const BACKOFF_PLATEAU: Duration = Duration::from_secs(4);
+/// Repeated questions per second.
+const RATE_DEFAULT: u32 = 10;
 /// At most one warning is logged in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 type Filter = dyn Fn(&v1::Record) -> bool + Send + Sync;
+type Owns = dyn Fn(&Unresolved) -> bool + Send + Sync;
 type Observer = dyn Fn(&Report) + Send + Sync;
 
 /// The settings of a [`Settler`].
@@ -143,6 +149,8 @@ pub struct Report {
     pub asked_for: Option<Duration>,
     /// When to try again if the record is still open.
     pub(super) retry_after: Duration,
+    /// After a `no_effect` that came too early: from when the same answer counts.
+    pub(super) counts_from: Option<Instant>,
 }
 
 /// Asks a resolver about open records and records its answers. Clones share their limits.
@@ -150,6 +158,9 @@ pub struct Report {
 pub struct Settler {
     pub(super) client: Client,
     pub(super) options: Arc<Options>,
+    investigator: Investigator,
+    owns: Option<Arc<Owns>>,
+    pub(super) rate: u32,
     resolver: Arc<dyn Resolver>,
     on_demand: Arc<Semaphore>,
     warned_at: Arc<Mutex<Option<Instant>>>,
@@ -160,7 +171,48 @@ impl Settler {
     pub fn new(client: &Client, resolver: Arc<dyn Resolver>, mut options: Options) -> Self {
         options.concurrency = options.concurrency.max(1);
         let on_demand = Arc::new(Semaphore::new(options.concurrency));
-        Self { client: client.clone(), options: Arc::new(options), resolver, on_demand, warned_at: Arc::default() }
+        let mut investigator = Investigator::new(options.actor.clone(), RESERVATION);
+        investigator.services = default_services(client.service(), !options.operations.is_empty());
+        Self {
+            client: client.clone(),
+            options: Arc::new(options),
+            investigator,
+            owns: None,
+            rate: RATE_DEFAULT,
+            resolver,
+            on_demand,
+            warned_at: Arc::default(),
+        }
+    }
+
+    /// The services to settle, as patterns, and whether to adopt records without one. With no pattern the default is as
+    /// for [`Reconciler::service`](crate::Reconciler::service).
+    pub fn services(mut self, patterns: Vec<String>, adopt: bool) -> Self {
+        if !patterns.is_empty() {
+            self.investigator.services = patterns;
+        }
+        self.investigator.services.extend(adopt.then(String::new));
+        self
+    }
+
+    /// Restricts sweeps further, for a resolver that the service name alone does not identify.
+    pub fn owning(self, owns: impl Fn(&Unresolved) -> bool + Send + Sync + 'static) -> Self {
+        Self { owns: Some(Arc::new(owns)), ..self }
+    }
+
+    /// Whether the resolver may send requests again. Default: false.
+    pub fn resend(mut self, resend: bool) -> Self {
+        self.investigator.may_resend = resend;
+        self
+    }
+
+    /// Limits repeated questions that settle nothing. Default: 10 per second.
+    pub fn rate(self, per_second: u32) -> Self {
+        Self { rate: per_second.max(1), ..self }
+    }
+
+    pub(super) fn owns(&self, record: &wire::Record) -> bool {
+        self.investigator.covers(record) && self.owns.as_ref().is_none_or(|owns| owns(&Unresolved::of_record(record)))
     }
 
     /// Asks about one record now, whatever its backoff. Concurrent calls share a question, and dropping the future does
@@ -210,9 +262,9 @@ impl Settler {
     }
 
     /// Reads a record, first waiting out another settler's reservation. `None` if the record is no longer open.
-    async fn read_when_free(&self, id: &v1::RecordId, give_up: Instant) -> Result<Option<v1::Record>, Error> {
+    async fn read_when_free(&self, id: &v1::RecordId, give_up: Instant) -> Result<Option<wire::Record>, Error> {
         loop {
-            let record = match self.client.get(v1::GetRequest { record: Some(id.clone()), with_outcome: None }).await {
+            let record = match self.client.read(v1::GetRequest { record: Some(id.clone()), with_outcome: None }).await {
                 Ok(record) if is_open(&record) => record,
                 Err(error) if error.code() != Some(Code::NotFound) => return Err(error),
                 _ => return Ok(None),
@@ -225,7 +277,7 @@ impl Settler {
         }
     }
 
-    pub(super) fn reserved_for(&self, record: &v1::Record) -> Option<Duration> {
+    pub(super) fn reserved_for(&self, record: &wire::Record) -> Option<Duration> {
         self.time_until(record.investigation.as_ref()?.deadline)
     }
 
@@ -235,14 +287,14 @@ impl Settler {
     }
 
     /// How long the record has been open.
-    pub(super) fn age(&self, record: &v1::Record) -> Duration {
+    pub(super) fn age(&self, record: &wire::Record) -> Duration {
         let since = if record.state() == State::InProgress { record.lease_deadline } else { record.since };
         let now = self.client.link.options.wall.now();
         since.and_then(system_time).and_then(|since| now.duration_since(since).ok()).unwrap_or_default()
     }
 
     /// Like [`attempt`](Self::attempt), but outwaits the reservation of a process that was killed.
-    pub(super) async fn attempt_when_free(&self, mut record: v1::Record) -> Report {
+    pub(super) async fn attempt_when_free(&self, mut record: wire::Record) -> Report {
         if self.reserved_for(&record).is_some() && !self.options.dry_run {
             let id = record.record.clone().unwrap_or_default();
             if let Ok(Some(current)) = self.read_when_free(&id, Instant::now() + RESERVATION).await {
@@ -252,17 +304,19 @@ impl Settler {
         self.attempt(record).await
     }
 
-    async fn attempt(&self, record: v1::Record) -> Report {
+    async fn attempt(&self, record: wire::Record) -> Report {
         let delay = backoff(self.age(&record), self.options.backoff_max);
         let mut report = Report {
             record: record.record.clone().unwrap_or_default(),
             result: Ok(Settled::Busy),
             detail: String::new(),
             asked_for: None,
+            counts_from: None,
             retry_after: delay - Duration::from_millis(entropy::up_to(ms(delay / 8).into())),
         };
         if self.options.dry_run {
-            report.result = Ok(self.ask(&Unresolved::of_record(&record), &mut report).await.0);
+            let question = self.dry_question(record).await;
+            report.result = Ok(self.ask(&question, &mut report).await.0);
         } else if self.reserved_for(&record).is_none() {
             report.result = self.investigate(&record, &mut report).await.or_else(|error| match error.code() {
                 Some(Code::NotFound) => Ok(Settled::Gone),
@@ -281,9 +335,21 @@ impl Settler {
         report
     }
 
-    async fn investigate(&self, record: &v1::Record, report: &mut Report) -> Result<Settled, Error> {
-        let mut investigation = Investigation::open(&self.client, record, &self.options.actor, RESERVATION).await?;
+    /// A listing leaves out the kept request. As in a real question, it is included if the token may read it.
+    async fn dry_question(&self, mut record: wire::Record) -> Unresolved {
+        if record.has_kept_request() {
+            let request = v1::GetRequest { record: record.record.clone(), with_outcome: Some(true) };
+            record = self.client.read(request).await.unwrap_or(record);
+        }
+        Unresolved::of_record(&record)
+    }
+
+    async fn investigate(&self, record: &wire::Record, report: &mut Report) -> Result<Settled, Error> {
+        let mut investigation = Investigation::open(&self.client, record, &self.investigator).await?;
         let question = investigation.question();
+        if record.has_kept_request() && question.request().is_none() {
+            self.warn("the resolver gets no kept request, because the token lacks the read_outcomes permission");
+        }
         let (mut settled, finding) = {
             let mut answer = std::pin::pin!(self.ask(&question, report));
             loop {
@@ -307,7 +373,8 @@ impl Settler {
                     Settled::OwnerMayAct,
                     format!("no effect yet, but the request may be in flight: {}", report.detail),
                 ),
-                Some(Code::InvalidArgument | Code::OutcomeTooLarge | Code::RequestTooLarge) => {
+                // `wrong_state` refuses a basis here. If the record has changed instead, the next call fails too.
+                Some(Code::InvalidArgument | Code::OutcomeTooLarge | Code::RequestTooLarge | Code::WrongState) => {
                     (Settled::ResolverFailed, format!("the resolver's answer was refused: {error}"))
                 }
                 _ => return Err(error),
@@ -315,6 +382,7 @@ impl Settler {
         }
         if let Some(wait) = investigation.owner_may_act_for() {
             report.retry_after = report.retry_after.min(wait);
+            report.counts_from = (settled == Settled::OwnerMayAct).then(|| Instant::now() + wait);
         }
         investigation.conclude(Finding::unknown(&report.detail, report.retry_after)).await?;
         Ok(settled)
@@ -354,13 +422,13 @@ impl fmt::Debug for Settler {
 }
 
 /// Whether a record is indeterminate, or a `retake` record whose owner is gone.
-pub(super) fn is_open(record: &v1::Record) -> bool {
+pub(super) fn is_open(record: &wire::Record) -> bool {
     record.state() == State::Indeterminate || (record.state() == State::InProgress && record.reason() == "abandoned")
 }
 
 /// The delay before the next question. It depends only on the record's age, so it survives restarts: it doubles up to
 /// the plateau, and from two minutes on it is a thirtieth of the age.
-fn backoff(age: Duration, max: Duration) -> Duration {
+pub(super) fn backoff(age: Duration, max: Duration) -> Duration {
     age.min(BACKOFF_PLATEAU).max(age / 30).min(max).max(BACKOFF_MIN)
 }
 
