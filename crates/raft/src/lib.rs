@@ -10,8 +10,8 @@
 //! 2. `storage`: openraft's log store and state machine, and the files of a restore.
 //! 3. `transport`: connections to other members, and what is known about them.
 //! 4. `pipeline`: proposals, read barriers, leadership and cluster time.
-//! 5. `running`: the running Raft core and its tasks: start-up, compaction and scrubbing.
-//! 6. `cluster`: bootstrap, membership changes, the rejoin check, quarantine and status.
+//! 5. `running`: the running Raft core, with its members, proposals, membership changes, handover and tasks.
+//! 6. `cluster`: bootstrap, operator calls, the rejoin check, quarantine and status.
 //! 7. `server`: the peer port: checks and answers the messages of other members.
 //!
 //! # Invariants
@@ -215,7 +215,7 @@ impl Consensus {
     /// the records refuse is in the answer.
     pub async fn propose(&self, command: Arc<Command>) -> Result<Applied, Refusal> {
         let running = self.led_for(std::slice::from_ref(&command)).await?;
-        let (ticket, at_most) = (running.queue.push_one(command)?, running.propose_timeout);
+        let (ticket, at_most) = (running.proposals.queue.push_one(command)?, running.proposals.timeout);
         drop(running);
         ticket.answer(at_most).await
     }
@@ -240,13 +240,13 @@ impl Consensus {
 
     async fn queue(&self, commands: Vec<Arc<Command>>) -> Result<(Vec<Ticket>, Duration), Refusal> {
         let running = self.led_for(&commands).await?;
-        Ok((running.queue.push(commands)?, running.propose_timeout))
+        Ok((running.proposals.queue.push(commands)?, running.proposals.timeout))
     }
 
     /// What runs, once somebody leads to whom these commands can be proposed.
     async fn led_for(&self, commands: &[Arc<Command>]) -> Result<Arc<Running>, Refusal> {
         let running = self.running()?;
-        running.judge_level(commands)?;
+        running.proposals.judge_level(commands)?;
         has_leader(&running).await?;
         Ok(running)
     }
@@ -281,8 +281,8 @@ impl Consensus {
         let running = self.running()?;
         if running.applied_time() < to {
             match running.lead().await? {
-                Lead::Here => running.queue.tick(running.propose_timeout).await?,
-                Lead::There(_) => running.tick_there(to).await?,
+                Lead::Here => running.proposals.queue.tick(running.proposals.timeout).await?,
+                Lead::There(_) => running.proposals.tick_there(to).await?,
             }
         }
         Ok(running.applied_time())
@@ -313,7 +313,7 @@ impl Consensus {
 
     /// Commands that wait to be proposed, and their bytes.
     pub fn queued(&self) -> (usize, usize) {
-        self.shared.running.load().as_ref().map_or((0, 0), |running| running.queue.waiting())
+        self.shared.running.load().as_ref().map_or((0, 0), |running| running.proposals.queue.waiting())
     }
 
     /// How much room the disk has; none while the node takes no part.
@@ -334,7 +334,7 @@ impl Consensus {
     /// How this node stands.
     pub fn status(&self) -> Status {
         match &*self.shared.running.load() {
-            Some(running) => running.status(),
+            Some(running) => cluster::status::status(running),
             None => {
                 let role = match self.shared.state() {
                     NodeState::Unvouched => return self.shared.unvouched_status(),
@@ -378,7 +378,7 @@ impl Consensus {
 
     /// Whether so many voters were heard lately, this node counted, that they could have a leader; or it is too early to tell.
     pub fn hears_quorum(&self) -> bool {
-        self.shared.running.load().as_ref().is_none_or(|running| running.hears_quorum())
+        self.shared.running.load().as_ref().is_none_or(|running| running.members.hears_quorum())
     }
 
     /// How fast cluster time runs, in thousandths of this node's monotonic clock, while this node leads: slower beside a
@@ -395,7 +395,7 @@ impl Consensus {
     /// Lets another member lead, if this node leads. Takes a while at most.
     pub async fn resign(&self) {
         if let Some(running) = self.shared.running.load_full() {
-            running.resign().await;
+            running.handover.resign().await;
         }
     }
 
@@ -417,7 +417,7 @@ impl Consensus {
         self.end_tasks();
         self.shared.records.abandon();
         if let Some(running) = &*self.shared.running.load() {
-            running.abandon();
+            running.tasks.abandon();
         }
     }
 
@@ -428,7 +428,7 @@ impl Consensus {
 
     fn running(&self) -> Result<Arc<Running>, Refusal> {
         self.shared.running.load_full().ok_or_else(|| match self.shared.state() {
-            NodeState::Unvouched if !self.diverged_members().is_empty() => cluster::rollback::refusal(),
+            NodeState::Unvouched if !self.diverged_members().is_empty() => running::proposals::diverged(),
             NodeState::Unvouched => {
                 unavailable("this node has restarted and is waiting for other members to confirm its log")
             }

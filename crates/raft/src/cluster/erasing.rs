@@ -25,7 +25,14 @@ use semel_storage::{
 };
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::{base::blocking::blocking, cluster::shared::Shared, running::Running};
+use crate::{
+    base::blocking::blocking,
+    cluster::{
+        keeping::{Keeping, keeping},
+        shared::Shared,
+    },
+    running::Running,
+};
 
 const NAME: &str = "erased.json";
 const TEMPORARY: &str = "erased.json.tmp";
@@ -45,7 +52,7 @@ pub(crate) async fn erase(shared: Weak<Shared>) {
             shared.peers.roster.is_erased_to(erased);
             known = Some(running.identity);
         }
-        let Some(wanted) = running.erased_wanted().filter(|wanted| *wanted > shared.peers.roster.erased()) else {
+        let Some(wanted) = erased_wanted(&running).filter(|wanted| *wanted > shared.peers.roster.erased()) else {
             continue;
         };
         match shared.erase(&running, wanted).await {
@@ -62,11 +69,11 @@ pub(crate) async fn pace(shared: Weak<Shared>) {
         tokio::time::sleep(Duration::from_millis(limits::ERASE_LOOKED_MS)).await;
         let Some(shared) = shared.upgrade() else { return };
         let Some(running) = shared.running.load_full() else { continue };
-        let Some(wanted) = running.erased_wanted() else { continue };
-        let waits = |member: &crate::cluster::keeping::Keeping| member.is_reachable && member.erased < wanted;
-        while running.leadership.role().leading.is_some() && running.keeping().iter().any(waits) {
+        let Some(wanted) = erased_wanted(&running) else { continue };
+        let waits = |member: &Keeping| member.is_reachable && member.erased < wanted;
+        while running.leadership.role().leading.is_some() && keeping(&running).iter().any(waits) {
             for _ in 0..limits::ERASE_TICKS {
-                if running.queue.tick(running.propose_timeout).await.is_err() {
+                if running.proposals.queue.tick(running.proposals.timeout).await.is_err() {
                     break;
                 }
             }
@@ -75,62 +82,62 @@ pub(crate) async fn pace(shared: Weak<Shared>) {
     }
 }
 
-impl Running {
-    /// Up to which position nothing may be left of keys that were destroyed.
-    pub(crate) fn erased_wanted(&self) -> Option<Position> {
-        self.records.read().key_table().closings.values().filter_map(|closing| closing.emptied).max()
-    }
+/// Up to which position nothing may be left of keys that were destroyed.
+fn erased_wanted(running: &Running) -> Option<Position> {
+    running.records.read().key_table().closings.values().filter_map(|closing| closing.emptied).max()
+}
 
-    /// Waits a while until this is so: each try of erasing begins anew, and each is bounded.
-    async fn wait_for(&self, what: &'static str, is_so: impl Fn(&Self) -> bool) -> io::Result<()> {
-        let until = Instant::now() + Duration::from_millis(limits::ERASE_TRY_MS);
-        while !is_so(self) {
-            if Instant::now() >= until || self.is_stopping() {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, what));
+/// Waits a while until this is so: each try of erasing begins anew, and each is bounded.
+async fn wait_for(running: &Running, what: &'static str, is_so: impl Fn(&Running) -> bool) -> io::Result<()> {
+    let until = Instant::now() + Duration::from_millis(limits::ERASE_TRY_MS);
+    while !is_so(running) {
+        if Instant::now() >= until || running.tasks.is_stopping() {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, what));
+        }
+        tokio::time::sleep(Duration::from_millis(limits::ERASE_WAIT_MS)).await;
+    }
+    Ok(())
+}
+
+/// Waits for as long as it takes, and says so now and then. To begin anew would not help here: it removes more files.
+async fn wait_out(running: &Running, what: &'static str, is_so: impl Fn() -> bool) -> io::Result<()> {
+    loop {
+        match wait_for(running, what, |_| is_so()).await {
+            Err(_) if !running.tasks.is_stopping() => {
+                tracing::warn!(what, "waiting to erase destroyed keys from this node")
             }
-            tokio::time::sleep(Duration::from_millis(limits::ERASE_WAIT_MS)).await;
+            waited => return waited,
         }
-        Ok(())
     }
+}
 
-    /// Waits for as long as it takes, and says so now and then. To begin anew would not help here: it removes more files.
-    async fn wait_out(&self, what: &'static str, is_so: impl Fn() -> bool) -> io::Result<()> {
-        loop {
-            match self.wait_for(what, |_| is_so()).await {
-                Err(_) if !self.is_stopping() => tracing::warn!(what, "waiting to erase destroyed keys from this node"),
-                waited => return waited,
-            }
-        }
+/// Has the log go on in a new segment. Answers the last index that may lie in an older one.
+async fn roll(running: &Running) -> io::Result<u64> {
+    let applied = running.applied().unwrap_or(0);
+    let (done, told) = oneshot::channel();
+    running.wal.roll(move |rolled| drop(done.send(rolled)));
+    told.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+    match running.wal.newest_first() {
+        first if first > applied => Ok(first - 1),
+        _ => Err(io::Error::other("not enough free disk space for a new log segment")),
     }
+}
 
-    /// Has the log go on in a new segment. Answers the last index that may lie in an older one.
-    async fn roll(&self) -> io::Result<u64> {
-        let applied = self.applied().unwrap_or(0);
-        let (done, told) = oneshot::channel();
-        self.wal.roll(move |rolled| drop(done.send(rolled)));
-        told.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        match self.wal.newest_first() {
-            first if first > applied => Ok(first - 1),
-            _ => Err(io::Error::other("not enough free disk space for a new log segment")),
-        }
+/// Two snapshots of what came after this entry, and a log that begins after it.
+async fn leave_behind(running: &Running, last: u64) -> io::Result<()> {
+    let far = last + limits::PURGE_MARGIN_ENTRIES;
+    wait_for(running, "too few entries were applied", |this| this.applied() > Some(far)).await?;
+    for _ in 0..limits::SNAPSHOTS_KEPT {
+        let taken = running.compaction.take().await?;
+        // A second one of the same state would be the first.
+        wait_for(running, "nothing more was applied", |this| this.applied() > Some(taken.index)).await?;
     }
-
-    /// Two snapshots of what came after this entry, and a log that begins after it.
-    async fn leave_behind(&self, last: u64) -> io::Result<()> {
-        let far = last + limits::PURGE_MARGIN_ENTRIES;
-        self.wait_for("too few entries were applied", |this| this.applied() > Some(far)).await?;
-        for _ in 0..limits::SNAPSHOTS_KEPT {
-            let taken = self.compaction.take().await?;
-            // A second one of the same state would be the first.
-            self.wait_for("nothing more was applied", |this| this.applied() > Some(taken.index)).await?;
-        }
-        if self.state.snapshots.older_verified_index() < Some(last) {
-            return Err(io::Error::other("an older snapshot is still kept"));
-        }
-        // A snapshot on its way to a member may hold the log back for a while.
-        self.compaction.purge().await?;
-        self.wait_for("the log cannot be purged yet", |this| this.wal.bounds().start > last).await
+    if running.state.snapshots.older_verified_index() < Some(last) {
+        return Err(io::Error::other("an older snapshot is still kept"));
     }
+    // A snapshot on its way to a member may hold the log back for a while.
+    running.compaction.purge().await?;
+    wait_for(running, "the log cannot be purged yet", |this| this.wal.bounds().start > last).await
 }
 
 impl Shared {
@@ -138,16 +145,16 @@ impl Shared {
         let wal = running.wal.clone();
         let erase_freed = move || wal.erase_freed();
         blocking(erase_freed.clone()).await.map_err(io::Error::other)?;
-        let last = running.roll().await?;
-        running.leave_behind(last).await?;
+        let last = roll(running).await?;
+        leave_behind(running, last).await?;
         let (records, engines) = (Arc::clone(&running.records), Arc::clone(&running.state.engines));
         blocking(move || records.write_anew(&*engines)).await.map_err(io::Error::other)?;
         let options = self.options.clone();
         blocking(move || options.remove_quarantines(0)).await.map_err(io::Error::other)?;
         blocking(erase_freed).await.map_err(io::Error::other)?;
         running.wal.reuse_freed();
-        running.wait_out("an old copy of the store still exists", || !running.state.engines.keeps_others()).await?;
-        running.wait_out("a removed file is still open", removed_files_are_closed).await?;
+        wait_out(running, "an old copy of the store still exists", || !running.state.engines.keeps_others()).await?;
+        wait_out(running, "a removed file is still open", removed_files_are_closed).await?;
         let (disk, dir, identity) = (Arc::clone(&self.options.disk), self.options.dir.clone(), running.identity);
         blocking(move || write(&*disk, &dir, &identity, wanted)).await.map_err(io::Error::other)?;
         self.peers.roster.is_erased_to(wanted);

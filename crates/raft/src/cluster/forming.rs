@@ -31,12 +31,11 @@ use crate::{
         types::{Member, StoredMembership},
     },
     cluster::{
-        quarantine::known,
         shared::{Consensus, Shared},
         vouch::Unvouched,
     },
     pipeline::propose::unavailable,
-    running::Running,
+    running::{Running, members::known},
     transport::peer::member::MemberClient,
 };
 
@@ -114,8 +113,8 @@ impl Consensus {
         let running = shared.take_part().await?;
         let identity = running.identity;
         debug_assert_eq!(disks.get(&identity.node_id), Some(&identity.disk_id));
-        if !running.is_initialized().await? {
-            running.initialize(joined(&plan.founders, &disks)).await?;
+        if !running.changes.is_initialized().await? {
+            running.changes.initialize(joined(&plan.founders, &disks)).await?;
         }
         self.have_first_command(&running, first).await
     }
@@ -166,7 +165,7 @@ impl Consensus {
         let promise = self.shared.standing.lock().promise.clone();
         let named = promise.filter(|promise| promise.cluster_id == running.identity.cluster_id);
         let named = named.map(|promise| promise.founders).filter(|named| !named.is_empty());
-        if running.is_initialized().await? {
+        if running.changes.is_initialized().await? {
             let named = match named {
                 Some(named) => named,
                 None => {
@@ -177,7 +176,7 @@ impl Consensus {
                         peer_addr: member.peer_addr,
                         client_addr: member.client_addr,
                     };
-                    running.members().into_iter().map(member).collect()
+                    running.members.all().into_iter().map(member).collect()
                 }
             };
             if named != founders {
@@ -191,7 +190,7 @@ impl Consensus {
             let Identity { lineage_id, cluster_id, .. } = running.identity;
             let plan = Plan { lineage_id, cluster_id, founders };
             let disks = self.shared.collect_promises(&plan).await?;
-            running.initialize(joined(&plan.founders, &disks)).await?;
+            running.changes.initialize(joined(&plan.founders, &disks)).await?;
         }
         self.have_first_command(running, first).await
     }
@@ -205,7 +204,7 @@ impl Consensus {
         let Identity { lineage_id, cluster_id, .. } = running.identity;
         let until = Instant::now() + Duration::from_millis(limits::FORM_MS);
         let formed = |created| Ok(Forming { cluster_id, created });
-        if running.is_formed() {
+        if running.proposals.is_formed() {
             return formed(false);
         }
         let first = Arc::new(first((lineage_id, cluster_id)).map_err(FormError::Refused)?);

@@ -48,7 +48,7 @@ impl Shared {
     /// The last membership in this node's log, also while it waits to rejoin.
     pub(crate) fn membership(&self) -> Option<StoredMembership> {
         match &*self.running.load() {
-            Some(running) => Some(running.membership()),
+            Some(running) => Some(running.members.stored()),
             None => self.standing.lock().unvouched.as_ref().map(|unvouched| unvouched.membership.clone()),
         }
     }
@@ -83,7 +83,7 @@ impl Shared {
         }
         drop(standing);
         if let Some(running) = &*self.running.load() {
-            running.fill(&mut hello);
+            fill(running, &mut hello);
         }
         self.peers.history.report(&mut hello);
         let own = hello.membership.membership().get_node(&from.node_id);
@@ -136,14 +136,14 @@ impl Shared {
         let records = Arc::clone(&self.records);
         let disk_bytes = blocking(move || records.disk_bytes().unwrap_or(0)).await;
         self.peers.roster.disk_bytes.store(disk_bytes, Ordering::Relaxed);
-        let members = running.members();
+        let members = running.members.all();
         self.peers.roster.keep(|node| members.contains_key(&node));
         self.peers.history.retain(|end| members.get(&end.node_id).is_some_and(|member| member.disk_id == end.disk_id));
         let settling = Arc::clone(&running);
         // It waits for a quorum, and nobody waits for it.
         tokio::spawn(async move {
-            settling.settle().await;
-            settling.raise_feature_level().await;
+            settling.changes.settle().await;
+            settling.proposals.raise_feature_level().await;
         });
         let others = members.keys().filter(|node| **node != self.options.node_id);
         join_all(others.map(|node| self.ask(&running, *node))).await;
@@ -162,7 +162,7 @@ impl Shared {
             Ok((envelope, body)) => match Hello::decode(&body) {
                 Ok(hello) if is_member && self.peers.diverges(client.to, &hello) => {}
                 Ok(hello)
-                    if envelope.cluster_id == running.identity.cluster_id && running.is_left_out(node, &hello) =>
+                    if envelope.cluster_id == running.identity.cluster_id && is_removed(running, node, &hello) =>
                 {
                     tracing::warn!(by = node, "this node was removed from the cluster");
                     self.removed.send_replace(true);
@@ -195,31 +195,29 @@ impl Shared {
     }
 }
 
-impl Running {
-    /// Whether what this member says means that this node was removed.
-    fn is_left_out(&self, by: NodeId, hello: &Hello) -> bool {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        is_left_out(&self.identity, &metrics.membership_config, metrics.vote, by, hello)
-    }
+/// Whether what this member says means that this node was removed.
+fn is_removed(running: &Running, by: NodeId, hello: &Hello) -> bool {
+    let metrics = running.raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    is_left_out(&running.identity, &metrics.membership_config, metrics.vote, by, hello)
+}
 
-    fn fill(&self, hello: &mut Hello) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        hello.lineage_id = self.identity.lineage_id;
-        hello.vote = Some(metrics.vote);
-        hello.last_log = self.log.durable_last();
-        hello.applied = metrics.last_applied;
-        hello.leader = metrics.current_leader;
-        hello.membership = (*metrics.membership_config).clone();
-        let room = self.room.figures();
-        (hello.disk_free_bytes, hello.disk_is_full) = (room.free_bytes, room.is_full);
-        let records = self.records.read();
-        hello.records = records.globals().total.records;
-        hello.position = records.globals().position;
-        if self.leadership.role().leading.is_some() {
-            hello.cluster_time = self.leadership.now();
-        }
+fn fill(running: &Running, hello: &mut Hello) {
+    let metrics = running.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    hello.lineage_id = running.identity.lineage_id;
+    hello.vote = Some(metrics.vote);
+    hello.last_log = running.log.durable_last();
+    hello.applied = metrics.last_applied;
+    hello.leader = metrics.current_leader;
+    hello.membership = (*metrics.membership_config).clone();
+    let room = running.room.figures();
+    (hello.disk_free_bytes, hello.disk_is_full) = (room.free_bytes, room.is_full);
+    let records = running.records.read();
+    hello.records = records.globals().total.records;
+    hello.position = records.globals().position;
+    if running.leadership.role().leading.is_some() {
+        hello.cluster_time = running.leadership.now();
     }
 }
 
@@ -255,7 +253,8 @@ pub(crate) async fn marks(shared: Weak<Shared>) {
         if let Some(running) = &*shared.running.load() {
             running.write_marks(&shared.peers.roster);
             shared.keep_known(running).await;
-            let (level, understands) = (running.feature_level(), shared.peers.understands.load(Ordering::Relaxed));
+            let (level, understands) =
+                (running.proposals.feature_level(), shared.peers.understands.load(Ordering::Relaxed));
             if level > understands {
                 fatal::end(format!(
                     "the cluster is at feature level {level}, but this release supports only \

@@ -30,42 +30,40 @@ impl Consensus {
     /// What every voter and learner keeps, by their ids; of this node alone while it takes part in no cluster.
     pub fn keeping(&self) -> Vec<Keeping> {
         match self.shared.running.load_full() {
-            Some(running) => running.keeping(),
+            Some(running) => keeping(&running),
             None => Vec::new(),
         }
     }
 }
 
-impl Running {
-    /// What every member keeps, as each has told.
-    pub(crate) fn keeping(&self) -> Vec<Keeping> {
-        let roster = &self.forward.peers.roster;
-        let within = Duration::from_millis(limits::HELLO_FRESH_MS).max(REACHABLE_MIN);
-        let of = |node_id: NodeId| {
-            if node_id == self.identity.node_id {
-                let position = self.records.read().globals().position;
-                let (keys, erased) = (self.keys.held(), roster.erased());
-                return Keeping { node_id, is_reachable: true, keys, position, erased };
-            }
-            match roster.heard(node_id).map(|heard| heard.hello) {
-                Some(hello) => Keeping {
-                    node_id,
-                    is_reachable: roster.is_reachable(node_id, within),
-                    keys: hello.keys.clone(),
-                    position: hello.position,
-                    erased: hello.erased,
-                },
-                None => Keeping {
-                    node_id,
-                    is_reachable: false,
-                    keys: Vec::new(),
-                    position: Position::default(),
-                    erased: Position::default(),
-                },
-            }
-        };
-        let metrics = self.raft.server_metrics();
-        let membership = metrics.borrow_watched().membership_config.clone();
-        membership.nodes().map(|(node, _)| of(*node)).collect()
-    }
+/// What every member keeps, as each has told.
+pub(crate) fn keeping(running: &Running) -> Vec<Keeping> {
+    let roster = &running.forward.peers.roster;
+    let within = Duration::from_millis(limits::HELLO_FRESH_MS).max(REACHABLE_MIN);
+    let of = |node_id: NodeId| {
+        if node_id == running.identity.node_id {
+            let position = running.records.read().globals().position;
+            let (keys, erased) = (running.proposals.keys.held(), roster.erased());
+            return Keeping { node_id, is_reachable: true, keys, position, erased };
+        }
+        match roster.heard(node_id).map(|heard| heard.hello) {
+            Some(hello) => Keeping {
+                node_id,
+                is_reachable: roster.is_reachable(node_id, within),
+                keys: hello.keys.clone(),
+                position: hello.position,
+                erased: hello.erased,
+            },
+            None => Keeping {
+                node_id,
+                is_reachable: false,
+                keys: Vec::new(),
+                position: Position::default(),
+                erased: Position::default(),
+            },
+        }
+    };
+    let metrics = running.raft.server_metrics();
+    let membership = metrics.borrow_watched().membership_config.clone();
+    membership.nodes().map(|(node, _)| of(*node)).collect()
 }

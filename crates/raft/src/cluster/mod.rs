@@ -1,8 +1,7 @@
-//! Bootstrap, membership changes, the rejoin check, quarantine and status.
+//! Bootstrap, operator calls, the rejoin check, quarantine and status.
 
 pub(crate) mod committed;
 pub(crate) mod erasing;
-pub(crate) mod features;
 pub(crate) mod forming;
 pub(crate) mod found;
 pub(crate) mod handover;

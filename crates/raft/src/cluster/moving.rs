@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use futures_util::future::{join_all, try_join_all};
 use openraft::ChangeMembers;
 use semel_core::{id::NodeId, json::Json, limits, records::command::Deed, refusal::Refusal};
-use semel_runtime::{net::is_wildcard, settings::Addresses};
+use semel_runtime::settings::Addresses;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -19,10 +19,9 @@ use crate::{
     },
     cluster::{
         forming::founders,
-        membership::wrong_state,
         shared::{Consensus, Shared},
     },
-    pipeline::propose::unavailable,
+    pipeline::propose::{unavailable, wrong_state},
     running::Running,
     storage::state_machine::stored_membership,
 };
@@ -32,15 +31,6 @@ const MOVE_TTL: Duration = Duration::from_secs(10);
 
 /// Members at their new addresses, each with the time at which that expires.
 pub(crate) type Moves = BTreeMap<NodeId, (Member, Instant)>;
-
-/// A node's own addresses, with those from the membership in place of wildcards. None if a wildcard remains.
-pub(crate) fn advertised(own: Addresses, listed: Option<&Founder>) -> Option<Addresses> {
-    let choose = |own, listed| [Some(own), listed].into_iter().flatten().find(|address: &String| !is_wildcard(address));
-    Some(Addresses {
-        peer: choose(own.peer, listed.map(|listed| listed.peer_addr.clone()))?,
-        client: choose(own.client, listed.map(|listed| listed.client_addr.clone()))?,
-    })
-}
 
 fn lists(membership: &StoredMembership, node: &Founder) -> bool {
     let member = membership.membership().get_node(&node.node_id);
@@ -169,12 +159,12 @@ impl Shared {
     }
 
     async fn commit_moves(&self, running: &Running) {
-        let Ok(_alone) = running.changing.try_lock() else { return };
-        let membership = running.membership();
+        let Ok(_alone) = running.changes.changing.try_lock() else { return };
+        let membership = running.members.stored();
         let mut moved = self.with_moves(&membership);
         moved.retain(|node, member| membership.membership().get_node(node) != Some(&*member));
         // After a failure, the next round tries again if this node still leads.
-        if !moved.is_empty() && running.change_members(ChangeMembers::SetNodes(moved)).await.is_ok() {
+        if !moved.is_empty() && running.changes.change_members(ChangeMembers::SetNodes(moved)).await.is_ok() {
             tracing::info!("updating member addresses");
         }
     }

@@ -27,12 +27,16 @@ use tokio::time::Instant;
 use crate::{
     base::{
         blocking::blocking,
-        codec::message::{Asked, Change, End, Founder, Hello, NodeState, Promise, Reached, Told},
+        codec::message::{Asked, Change, End, Hello, NodeState, Promise, Reached, Told},
         error::StartError,
         types::{Member, StoredMembership},
     },
-    cluster::{moving::advertised, shared::Shared},
-    running::{Running, start::Options},
+    cluster::shared::Shared,
+    running::{
+        Running,
+        members::{advertised, known},
+        start::Options,
+    },
 };
 
 /// What is put aside before the node goes on.
@@ -103,16 +107,6 @@ impl Options {
     }
 }
 
-/// The members of a membership, as a promise remembers them.
-pub(crate) fn known(membership: &StoredMembership) -> Vec<Founder> {
-    let member = |(node_id, member): (&u64, &Member)| Founder {
-        node_id: *node_id,
-        peer_addr: member.peer_addr.clone(),
-        client_addr: member.client_addr.clone(),
-    };
-    membership.membership().nodes().map(member).collect()
-}
-
 impl Shared {
     /// Puts aside what is here and waits to be healed. Nothing of it is open any more; the caller holds `forming`.
     pub(crate) async fn quarantine(&self, identity: Identity, membership: &StoredMembership) {
@@ -167,7 +161,7 @@ impl Shared {
             let standing = self.standing.lock();
             !standing.is_tidy && standing.promise.as_ref().is_none_or(|promise| promise.healing.is_none())
         };
-        if !is_healed || !running.votes() {
+        if !is_healed || !running.members.votes() {
             return;
         }
         let options = self.options.clone();
@@ -191,10 +185,10 @@ impl Shared {
     async fn on_damage(self: &Arc<Self>, damage: String) {
         let _alone = self.forming.lock().await;
         let Some(running) = self.running.load_full() else { return };
-        if self.members_count(running.members().len()) < 2 {
+        if self.members_count(running.members.all().len()) < 2 {
             return fatal::end(damage);
         }
-        let (identity, membership) = (running.identity, running.membership());
+        let (identity, membership) = (running.identity, running.members.stored());
         self.running.store(None);
         running.shutdown().await;
         drop(running);
@@ -218,7 +212,7 @@ impl Shared {
         }
         if let Some(running) = self.running.load_full() {
             // A diverged leader hears of no later term, so it never steps down.
-            let is_deposed = !running.diverged().is_empty() && !running.forward.has_quorum();
+            let is_deposed = !running.members.diverged().is_empty() && !running.forward.has_quorum();
             if running.identity.cluster_id == cluster_id && running.leadership.role().leading.is_some() && !is_deposed {
                 return Err(format!("node {} is the leader", self.options.node_id));
             }
@@ -240,7 +234,7 @@ impl Shared {
 
     /// Has the promise remember the members as they are now.
     pub(crate) async fn keep_known(&self, running: &Running) {
-        let membership = running.membership();
+        let membership = running.members.stored();
         if membership.log_id().is_none() {
             return;
         }

@@ -1,11 +1,10 @@
 //! How a node stands, and what it knows of the others.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use openraft::{ServerState, async_runtime::WatchReceiver};
 use semel_core::{
     id::{ClusterId, DiskId, NodeId},
-    limits,
     records::state::State,
 };
 use semel_runtime::net::without_wildcard;
@@ -193,98 +192,78 @@ impl crate::cluster::shared::Shared {
     }
 }
 
-impl Running {
-    /// How this node stands.
-    pub(crate) fn status(&self) -> Status {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let index = |id: &Option<LogId>| id.as_ref().map(|id| id.index);
-        let membership = metrics.membership_config.membership();
-        // A new leader can undo a change that is not committed, so until then its node shows as a learner.
-        let committed = metrics.committed_membership_config.membership();
-        let is_being_promoted = |node: NodeId| committed.non_write_voter_ids().any(|learner| learner == node);
-        let nodes: BTreeMap<_, _> = committed.nodes().chain(membership.nodes()).collect();
-        let member = |(node, member): (&NodeId, &Member)| MemberStatus {
-            node_id: *node,
-            member: member.clone(),
-            standing: if is_being_promoted(*node) {
-                MemberStanding::Learner
-            } else {
-                MemberStanding::of(membership, *node)
-            },
-            matched: metrics.replication.as_ref().and_then(|all| all.get(node)).and_then(&index),
-            told: self.told(*node, member),
-            instead: self.instead(*node),
-        };
-        let formed = self.records.read().globals().formed.clone();
-        Status {
-            node_id: self.identity.node_id,
-            disk_id: Some(self.identity.disk_id),
-            cluster_id: formed.as_ref().map(|formed| formed.cluster_id),
-            role: match (formed, metrics.state) {
-                (None, _) => RoleWord::Unformed,
-                (_, ServerState::Leader) => RoleWord::Leader,
-                (_, ServerState::Candidate) => RoleWord::Candidate,
-                (_, ServerState::Learner) => RoleWord::Learner,
-                (_, ServerState::Follower | ServerState::Shutdown) => RoleWord::Follower,
-            },
-            term: metrics.current_term,
-            // The core names the last one for as long as no other is elected, gone or not.
-            leader_id: metrics.current_leader.filter(|leader| self.is_heard(*leader)),
-            last_log: metrics.last_log_index,
-            committed: index(&metrics.local_committed),
-            applied: index(&metrics.last_applied),
-            purged: index(&metrics.purged),
-            snapshot: index(&metrics.snapshot),
-            clock_offset_ms: self.leadership.clock_offset_ms(),
-            members: nodes.into_iter().map(member).collect(),
-        }
+/// How this node stands.
+pub(crate) fn status(running: &Running) -> Status {
+    let metrics = running.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let index = |id: &Option<LogId>| id.as_ref().map(|id| id.index);
+    let membership = metrics.membership_config.membership();
+    // A new leader can undo a change that is not committed, so until then its node shows as a learner.
+    let committed = metrics.committed_membership_config.membership();
+    let is_being_promoted = |node: NodeId| committed.non_write_voter_ids().any(|learner| learner == node);
+    let nodes: BTreeMap<_, _> = committed.nodes().chain(membership.nodes()).collect();
+    let member = |(node, member): (&NodeId, &Member)| MemberStatus {
+        node_id: *node,
+        member: member.clone(),
+        standing: if is_being_promoted(*node) {
+            MemberStanding::Learner
+        } else {
+            MemberStanding::of(membership, *node)
+        },
+        matched: metrics.replication.as_ref().and_then(|all| all.get(node)).and_then(&index),
+        told: told(running, *node, member),
+        instead: instead(running, *node),
+    };
+    let formed = running.records.read().globals().formed.clone();
+    Status {
+        node_id: running.identity.node_id,
+        disk_id: Some(running.identity.disk_id),
+        cluster_id: formed.as_ref().map(|formed| formed.cluster_id),
+        role: match (formed, metrics.state) {
+            (None, _) => RoleWord::Unformed,
+            (_, ServerState::Leader) => RoleWord::Leader,
+            (_, ServerState::Candidate) => RoleWord::Candidate,
+            (_, ServerState::Learner) => RoleWord::Learner,
+            (_, ServerState::Follower | ServerState::Shutdown) => RoleWord::Follower,
+        },
+        term: metrics.current_term,
+        // The core names the last one for as long as no other is elected, gone or not.
+        leader_id: metrics.current_leader.filter(|leader| running.members.is_heard(*leader)),
+        last_log: metrics.last_log_index,
+        committed: index(&metrics.local_committed),
+        applied: index(&metrics.last_applied),
+        purged: index(&metrics.purged),
+        snapshot: index(&metrics.snapshot),
+        clock_offset_ms: running.leadership.clock_offset_ms(),
+        members: nodes.into_iter().map(member).collect(),
     }
+}
 
-    /// Whether a majority of every set of voters was heard lately, this node counted. Silence says nothing before it has lasted
-    /// that long: in a cluster that was just formed, nobody has been asked yet.
-    pub(crate) fn hears_quorum(&self) -> bool {
-        if self.began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS) {
-            return true;
-        }
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let sets = metrics.membership_config.membership().get_joint_config();
-        sets.iter().all(|voters| voters.iter().filter(|node| self.is_heard(**node)).count() > voters.len() / 2)
+fn instead(running: &Running, node: NodeId) -> Option<RoleWord> {
+    match running.forward.peers.roster.stranger(node)? {
+        NodeState::WaitingForReplace => Some(RoleWord::WaitingForReplace),
+        NodeState::Quarantined => Some(RoleWord::Quarantined),
+        _ => None,
     }
+}
 
-    /// Whether a node is this one, or was heard lately.
-    fn is_heard(&self, node: NodeId) -> bool {
-        let lately = Duration::from_millis(limits::HELLO_FRESH_MS);
-        node == self.identity.node_id || self.forward.peers.roster.is_reachable(node, lately)
-    }
-
-    fn instead(&self, node: NodeId) -> Option<RoleWord> {
-        match self.forward.peers.roster.stranger(node)? {
-            NodeState::WaitingForReplace => Some(RoleWord::WaitingForReplace),
-            NodeState::Quarantined => Some(RoleWord::Quarantined),
-            _ => None,
-        }
-    }
-
-    fn told(&self, node: NodeId, member: &Member) -> Option<MemberTold> {
-        let roster = &self.forward.peers.roster;
-        let hello = roster.heard(node)?.hello;
-        Some(MemberTold {
-            is_reachable: roster.answers_polls(node)
-                && roster.is_reachable(node, self.forward.election_max.max(REACHABLE_MIN)),
-            term: hello.vote.map_or(0, |vote| vote.leader_id.term),
-            last_log: hello.last_log.map(|id| id.index),
-            applied: hello.applied.map(|id| id.index),
-            clock_offset_ms: roster.wall(node).map(|wall| self.leadership.offset_ms(wall)),
-            disk_bytes: hello.disk_bytes,
-            disk_free_bytes: Some(hello.disk_free_bytes).filter(|bytes| *bytes != 0 || hello.disk_is_full),
-            disk_is_full: hello.disk_is_full,
-            records: hello.records,
-            // Release 0.1.0 announces its wildcard.
-            admin: without_wildcard(&hello.admin_addr, &member.peer_addr).unwrap_or_default(),
-        })
-    }
+fn told(running: &Running, node: NodeId, member: &Member) -> Option<MemberTold> {
+    let roster = &running.forward.peers.roster;
+    let hello = roster.heard(node)?.hello;
+    Some(MemberTold {
+        is_reachable: roster.answers_polls(node)
+            && roster.is_reachable(node, running.forward.election_max.max(REACHABLE_MIN)),
+        term: hello.vote.map_or(0, |vote| vote.leader_id.term),
+        last_log: hello.last_log.map(|id| id.index),
+        applied: hello.applied.map(|id| id.index),
+        clock_offset_ms: roster.wall(node).map(|wall| running.leadership.offset_ms(wall)),
+        disk_bytes: hello.disk_bytes,
+        disk_free_bytes: Some(hello.disk_free_bytes).filter(|bytes| *bytes != 0 || hello.disk_is_full),
+        disk_is_full: hello.disk_is_full,
+        records: hello.records,
+        // Release 0.1.0 announces its wildcard.
+        admin: without_wildcard(&hello.admin_addr, &member.peer_addr).unwrap_or_default(),
+    })
 }
 
 #[cfg(test)]

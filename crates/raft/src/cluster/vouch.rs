@@ -31,7 +31,7 @@ use crate::{
         types::{Member, Payload, StoredMembership},
     },
     cluster::shared::Shared,
-    running::{Running, damaged, start::Opened},
+    running::{Running, start::Opened, tasks::damaged},
     storage::restore,
     transport::peer::link::LinkError,
 };

@@ -46,6 +46,10 @@ use crate::{
 
 const NOT_LEADER: &str = "this node is not the leader";
 
+pub(crate) fn wrong_state(detail: impl Into<std::borrow::Cow<'static, str>>) -> Refusal {
+    Refusal::new(Code::WrongState, detail)
+}
+
 /// The error for a command that was not proposed and never will be.
 pub(crate) fn unavailable(detail: &'static str) -> Refusal {
     Refusal::new(Code::Unavailable, detail).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS)

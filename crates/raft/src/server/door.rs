@@ -28,6 +28,7 @@ use crate::{
     },
     cluster::shared::Shared,
     running::Running,
+    server::forwarded,
     storage::state_machine::{CoreSnapshot, SnapshotFile, core_meta},
     transport::peer::{Frame, frame, generated::peer_server::Peer, unreadable},
 };
@@ -298,7 +299,7 @@ impl Peer for Door {
         let (left, commands) = decode_propose(&body).map_err(|error| unreadable(&error))?;
         running.forward.peers.awaiting.asks(asked.from.node_id);
         let proposing = Arc::clone(&running);
-        let told = apart(async move { proposing.propose_for(left, commands).await }).await?;
+        let told = apart(async move { forwarded::propose_for(&proposing, left, commands).await }).await?;
         Ok(Response::new(answer(&running, &asked, told)))
     }
 
@@ -340,8 +341,8 @@ impl Door {
         asked: Asked,
     ) -> Result<Response<Frame>, Status> {
         running.forward.peers.awaiting.asks(envelope.from.node_id);
-        let (shared, answering) = (Arc::clone(&self.0), Arc::clone(&running));
-        let told = apart(async move { shared.answer(&answering, left, asked).await }).await?;
+        let answering = Arc::clone(&running);
+        let told = apart(async move { forwarded::answer(&answering, left, asked).await }).await?;
         Ok(Response::new(answer(&running, &envelope, Told::<Reached>::encode(&told))))
     }
 }

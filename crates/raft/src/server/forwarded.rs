@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use semel_core::{
-    id::Time,
     limits,
     records::{
         answer::wire::{self, Answers},
@@ -17,7 +16,6 @@ use tokio::time::Instant;
 
 use crate::{
     base::codec::message::{Asked, Reached, Told},
-    cluster::shared::Shared,
     pipeline::{
         forward::left,
         leadership::Lead,
@@ -29,58 +27,47 @@ use crate::{
 /// The results in one response. The rest of the message is left for the errors that replace oversized results.
 const ANSWERS_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 256 * limits::ENTRY_COMMANDS_MAX;
 
-impl Running {
-    /// Has another node's commands decided (F2), and encodes what came of it.
-    pub(crate) async fn propose_for(&self, at_most: Duration, commands: Vec<Bytes>) -> Bytes {
-        let told = match self.leads().await {
-            Err(told) => told,
-            Ok(()) => match self.propose_each(at_most, commands).await {
-                Ok(answers) => Told::Done((self.applied().unwrap_or(0), bounded(answers, ANSWERS_BYTES_MAX))),
-                Err(refusal) => Told::Refused(refusal),
-            },
-        };
-        Told::<(u64, Answers)>::encode(&told)
-    }
+/// Has another node's commands decided (F2), and encodes what came of it.
+pub(crate) async fn propose_for(running: &Running, at_most: Duration, commands: Vec<Bytes>) -> Bytes {
+    let told = match leads(running).await {
+        Err(told) => told,
+        Ok(()) => match propose_each(running, at_most, commands).await {
+            Ok(answers) => Told::Done((running.applied().unwrap_or(0), bounded(answers, ANSWERS_BYTES_MAX))),
+            Err(refusal) => Told::Refused(refusal),
+        },
+    };
+    Told::<(u64, Answers)>::encode(&told)
+}
 
-    /// A message can hold commands of several tenants, so an unsupported command fails alone.
-    async fn propose_each(&self, at_most: Duration, commands: Vec<Bytes>) -> Result<Answers, Refusal> {
-        let mut supported = Vec::with_capacity(commands.len());
-        let check = |bytes| {
-            let command = decode_command(&bytes)?;
-            self.judge_level(std::slice::from_ref(&command)).map(|()| supported.push((command, bytes)))
-        };
-        let checks: Vec<_> = commands.into_iter().map(check).collect();
-        let mut tickets = self.queue.push_forwarded(supported)?.into_iter();
-        let until = Instant::now() + at_most.min(self.propose_timeout);
-        let mut answers = Vec::with_capacity(checks.len());
-        for check in checks {
-            answers.push(match check {
-                Ok(()) => tickets.next().expect("each supported command has a ticket").answer(left(until)).await,
-                Err(refusal) => Err(refusal),
-            });
-        }
-        Ok(answers)
+/// A message can hold commands of several tenants, so an unsupported command fails alone.
+async fn propose_each(running: &Running, at_most: Duration, commands: Vec<Bytes>) -> Result<Answers, Refusal> {
+    let mut supported = Vec::with_capacity(commands.len());
+    let check = |bytes| {
+        let command = decode_command(&bytes)?;
+        running.proposals.judge_level(std::slice::from_ref(&command)).map(|()| supported.push((command, bytes)))
+    };
+    let checks: Vec<_> = commands.into_iter().map(check).collect();
+    let mut tickets = running.proposals.queue.push_forwarded(supported)?.into_iter();
+    let until = Instant::now() + at_most.min(running.proposals.timeout);
+    let mut answers = Vec::with_capacity(checks.len());
+    for check in checks {
+        answers.push(match check {
+            Ok(()) => tickets.next().expect("each supported command has a ticket").answer(left(until)).await,
+            Err(refusal) => Err(refusal),
+        });
     }
+    Ok(answers)
+}
 
-    /// Has the leader bring applied time to `to`, and waits until it is applied here.
-    pub(crate) async fn tick_there(&self, to: Time) -> Result<(), Refusal> {
-        let until = Instant::now() + self.propose_timeout;
-        match self.forward.ask(&Asked::Tick { to }, left(until), true).await? {
-            Some((index, _)) => self.forward.applied_here(index, left(until)).await,
-            None => self.queue.tick(left(until)).await,
-        }
+async fn leads<T>(running: &Running) -> Result<(), Told<T>> {
+    if running.tasks.is_stopping() {
+        return Err(Told::Refused(unavailable("the leader is stopping")));
     }
-
-    async fn leads<T>(&self) -> Result<(), Told<T>> {
-        if self.is_stopping() {
-            return Err(Told::Refused(unavailable("the leader is stopping")));
-        }
-        match self.forward.lead(Duration::ZERO).await {
-            Ok(Lead::Here) => Ok(()),
-            Ok(Lead::There(node)) => Err(Told::NotLeader(Some(node))),
-            Err(_) if self.leadership.role().leading.is_none() => Err(Told::NotLeader(None)),
-            Err(refusal) => Err(Told::Refused(refusal)),
-        }
+    match running.forward.lead(Duration::ZERO).await {
+        Ok(Lead::Here) => Ok(()),
+        Ok(Lead::There(node)) => Err(Told::NotLeader(Some(node))),
+        Err(_) if running.leadership.role().leading.is_none() => Err(Told::NotLeader(None)),
+        Err(refusal) => Err(Told::Refused(refusal)),
     }
 }
 
@@ -109,25 +96,24 @@ fn bounded(mut answers: Answers, bytes_max: usize) -> Answers {
     answers
 }
 
-impl Shared {
-    /// Answers what another node asks of a leader (F2).
-    pub(crate) async fn answer(&self, running: &Running, at_most: Duration, asked: Asked) -> Told<Reached> {
-        if let Err(told) = running.leads().await {
-            return told;
-        }
-        let reached = match asked {
-            Asked::Barrier => running.barrier.pass().await.map(|index| (index, running.leadership.now())),
-            Asked::Tick { to } => {
-                let ticked = match running.applied_time() < to {
-                    true => running.queue.tick(at_most.min(running.propose_timeout)).await,
-                    false => Ok(()),
-                };
-                ticked.map(|()| (running.applied().unwrap_or(0), running.applied_time()))
-            }
-            Asked::Change { change, actor } => self.change_here(running, change, &actor, at_most).await,
-        };
-        reached.map_or_else(Told::Refused, Told::Done)
+/// Answers what another node asks of a leader (F2).
+pub(crate) async fn answer(running: &Running, at_most: Duration, asked: Asked) -> Told<Reached> {
+    if let Err(told) = leads(running).await {
+        return told;
     }
+    let applied = |()| (running.applied().unwrap_or(0), running.applied_time());
+    let reached = match asked {
+        Asked::Barrier => running.barrier.pass().await.map(|index| (index, running.leadership.now())),
+        Asked::Tick { to } => {
+            let ticked = match running.applied_time() < to {
+                true => running.proposals.queue.tick(at_most.min(running.proposals.timeout)).await,
+                false => Ok(()),
+            };
+            ticked.map(applied)
+        }
+        Asked::Change { change, actor } => running.changes.change_here(change, &actor, at_most).await.map(applied),
+    };
+    reached.map_or_else(Told::Refused, Told::Done)
 }
 
 #[cfg(test)]

@@ -55,11 +55,11 @@ impl Shared {
     ) -> Result<Arc<Running>, Status> {
         let running = self.admit(envelope).await?;
         if let Some(CertifiedNode(node)) = certified
-            && running.member(node).is_none()
+            && running.members.get(node).is_none()
         {
             let is_retired = self.records.read().globals().retired.contains(&node);
             let leader = running.leadership.role().leader.filter(|leader| *leader != node);
-            if is_retired || leader.is_some_and(|leader| running.member(leader).is_some()) {
+            if is_retired || leader.is_some_and(|leader| running.members.get(leader).is_some()) {
                 return Err(Status::permission_denied(format!("node {node} is not a member of this cluster")));
             }
         }
@@ -77,10 +77,10 @@ impl Shared {
             )));
         }
         if let Some(running) = self.running.load_full() {
-            if running.is_of_another_cluster_alone(envelope) {
+            if is_of_another_cluster_alone(&running, envelope) {
                 self.wait_for_replace(envelope);
             }
-            running.judge(envelope)?;
+            judge(&running, envelope)?;
             return Ok(running);
         }
         {
@@ -109,7 +109,7 @@ impl Shared {
         }
         // What a node goes on with may have changed by the time that its core runs.
         let running = self.join(envelope.to.disk_id).await?;
-        running.judge(envelope)?;
+        judge(&running, envelope)?;
         Ok(running)
     }
 }
@@ -139,40 +139,38 @@ impl Shared {
     }
 }
 
-impl Running {
-    /// Whether a member of another cluster speaks to this node as to one of its members, while this node is a cluster of its
-    /// own alone. A cluster of several goes on: only one of the two can be right, and it has others who say so.
-    fn is_of_another_cluster_alone(&self, envelope: &Envelope) -> bool {
-        envelope.cluster_id != self.identity.cluster_id
-            && envelope.cluster_id != ClusterId::default()
-            && envelope.to.disk_id != DiskId::default()
-            && self.members().len() < 2
-    }
+/// Whether a member of another cluster speaks to this node as to one of its members, while this node is a cluster of its
+/// own alone. A cluster of several goes on: only one of the two can be right, and it has others who say so.
+fn is_of_another_cluster_alone(running: &Running, envelope: &Envelope) -> bool {
+    envelope.cluster_id != running.identity.cluster_id
+        && envelope.cluster_id != ClusterId::default()
+        && envelope.to.disk_id != DiskId::default()
+        && running.members.all().len() < 2
+}
 
-    /// Whether a message is from a member to this member.
-    fn judge(&self, envelope: &Envelope) -> Result<(), Status> {
-        let identity = &self.identity;
-        if envelope.cluster_id != identity.cluster_id {
-            return Err(Status::failed_precondition(format!("this node is in cluster {}", identity.cluster_id)));
+/// Whether a message is from a member to this member.
+fn judge(running: &Running, envelope: &Envelope) -> Result<(), Status> {
+    let identity = &running.identity;
+    if envelope.cluster_id != identity.cluster_id {
+        return Err(Status::failed_precondition(format!("this node is in cluster {}", identity.cluster_id)));
+    }
+    if envelope.to.disk_id != identity.disk_id {
+        return Err(Status::failed_precondition(format!("this node has disk {}", identity.disk_id)));
+    }
+    if running.forward.peers.history.has_diverged(envelope.from) {
+        return Err(Status::failed_precondition("the logs have diverged because a disk was rolled back"));
+    }
+    // Whoever learns the log is behind the membership that others are in: disks may have been replaced since, and the one with
+    // the new disk may be the leader from whom alone this node can learn of it.
+    let is_told = || running.forward.peers.roster.is_told_of(envelope.from, *running.members.stored().log_id());
+    // A sender that isn't in the membership may be in one that this node has not learnt of yet.
+    match running.members.get(envelope.from.node_id) {
+        Some(member) if member.disk_id != envelope.from.disk_id && !is_told() => {
+            Err(Status::failed_precondition(format!(
+                "node {} is a member with disk {}, not {}",
+                envelope.from.node_id, member.disk_id, envelope.from.disk_id
+            )))
         }
-        if envelope.to.disk_id != identity.disk_id {
-            return Err(Status::failed_precondition(format!("this node has disk {}", identity.disk_id)));
-        }
-        if self.forward.peers.history.has_diverged(envelope.from) {
-            return Err(Status::failed_precondition("the logs have diverged because a disk was rolled back"));
-        }
-        // Whoever learns the log is behind the membership that others are in: disks may have been replaced since, and the one with
-        // the new disk may be the leader from whom alone this node can learn of it.
-        let is_told = || self.forward.peers.roster.is_told_of(envelope.from, *self.membership().log_id());
-        // A sender that isn't in the membership may be in one that this node has not learnt of yet.
-        match self.member(envelope.from.node_id) {
-            Some(member) if member.disk_id != envelope.from.disk_id && !is_told() => {
-                Err(Status::failed_precondition(format!(
-                    "node {} is a member with disk {}, not {}",
-                    envelope.from.node_id, member.disk_id, envelope.from.disk_id
-                )))
-            }
-            _ => Ok(()),
-        }
+        _ => Ok(()),
     }
 }

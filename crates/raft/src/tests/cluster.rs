@@ -98,7 +98,7 @@ impl Member {
         server.await.unwrap();
         consensus.shared.tasks.lock().iter().for_each(JoinHandle::abort);
         if let Some(running) = consensus.shared.running.load_full() {
-            running.crash().await;
+            running.tasks.crash().await;
         }
         self.disk = self.disk.crashed(Crash::LoseUnsynced);
         self.cut = Arc::default();

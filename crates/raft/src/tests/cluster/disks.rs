@@ -91,7 +91,7 @@ async fn a_disk_of_yesterday_is_put_aside_and_healed() {
     let is_settled = || {
         let settled = |member: &Member| {
             let running = member.consensus().shared.running.load_full()?;
-            (running.membership().membership().get_joint_config().len() == 1).then_some(())
+            (running.members.stored().membership().get_joint_config().len() == 1).then_some(())
         };
         cluster.live().all(|member| settled(member).is_some()).then_some(())
     };
@@ -195,7 +195,7 @@ async fn what_is_meant_for_the_old_disk_is_not_heard_by_the_new_one() {
     let id = cluster.follower().await.status().node_id;
     let shared = Arc::clone(&cluster.node(id).shared);
     let running = shared.running.load_full().unwrap();
-    let (identity, membership) = (running.identity, running.membership());
+    let (identity, membership) = (running.identity, running.members.stored());
     let to = End { node_id: id, disk_id: identity.disk_id };
     let envelope = Envelope { version: PEER_VERSION, cluster_id: identity.cluster_id, from, to };
     assert!(shared.admit(&envelope).await.is_ok());
@@ -226,7 +226,7 @@ async fn a_disk_that_a_newer_membership_names_is_heard_by_who_has_not_learnt_of_
     let id = cluster.follower().await.status().node_id;
     let shared = Arc::clone(&cluster.node(id).shared);
     let running = shared.running.load_full().unwrap();
-    let (identity, membership) = (running.identity, running.membership());
+    let (identity, membership) = (running.identity, running.members.stored());
     let from = End { node_id: leader, disk_id: DiskId([9; 16]) };
     let to = End { node_id: id, disk_id: identity.disk_id };
     let envelope = Envelope { version: PEER_VERSION, cluster_id: identity.cluster_id, from, to };

@@ -96,7 +96,7 @@ async fn an_unsupported_command_does_not_fail_the_rest_of_its_message() {
     let cluster = Cluster::new(1).await;
     let leader = cluster.leader().await.running().unwrap();
     let commands = vec![vec![250].into(), semel_core::records::codec::encode(&*claim(0)).slice(1..)];
-    let response = leader.propose_for(AT_MOST, commands).await;
+    let response = crate::server::forwarded::propose_for(&leader, AT_MOST, commands).await;
     let Ok(Told::Done((_, answers))) = Told::<(u64, Answers)>::decode(&response) else { panic!("all were refused") };
     let codes: Vec<_> = answers.into_iter().map(|answer| answer.err().map(|refusal| refusal.code)).collect();
     assert_eq!(codes, [Some(Code::Unavailable), None]);

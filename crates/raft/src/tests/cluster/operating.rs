@@ -77,7 +77,7 @@ async fn one_bad_clock_of_three_neither_rushes_nor_stops_nor_turns_time_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_level_is_reached_only_when_all_voters_understand_it() {
     let cluster = Cluster::new(3).await;
-    let level = |id| cluster.node(id).shared.running.load_full().map(|running| running.feature_level());
+    let level = |id| cluster.node(id).shared.running.load_full().map(|running| running.proposals.feature_level());
     let understand = |id, level| cluster.node(id).shared.peers.understands.store(level, Ordering::SeqCst);
     let newer = FEATURE_LEVEL + 1;
     understand(1, newer);
@@ -145,7 +145,7 @@ async fn a_node_knows_whether_it_is_cut_off() {
 }
 
 fn has_just_begun(node: &Consensus) -> bool {
-    node.running().unwrap().began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS)
+    node.running().unwrap().members.began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS)
 }
 
 /// Else claims that wait at a new cluster would be sent away before its first round of hellos.
@@ -213,8 +213,8 @@ async fn a_promotion_is_not_reported_until_it_is_committed() {
     cluster.member(id).kill(true).await;
 
     tokio::select! {
-        result = running.change_members(openraft::ChangeMembers::AddVoterIds([id].into())) => panic!("{result:?}"),
-        () = wait_long(|| running.voters().contains(&id).then_some(())) => {}
+        result = running.changes.change_members(openraft::ChangeMembers::AddVoterIds([id].into())) => panic!("{result:?}"),
+        () = wait_long(|| running.members.voters().contains(&id).then_some(())) => {}
     }
     let standing = || leader.status().members.iter().find(|member| member.node_id == id).unwrap().standing;
     assert_eq!(standing(), MemberStanding::Learner);

@@ -83,7 +83,7 @@ async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() 
     leader.replace(id, None, true, BY, Duration::from_millis(1)).await.unwrap_err();
     // Nobody goes on with it meanwhile.
     let running = leader.shared.running.load_full().unwrap();
-    let alone = running.changing.lock().await;
+    let alone = running.changes.changing.lock().await;
     let standing = || leader.status().members.iter().find(|member| member.node_id == id).map(|member| member.standing);
     assert_eq!(standing(), Some(MemberStanding::Learner));
     let shared = &cluster.node(id).shared;
@@ -176,7 +176,7 @@ async fn who_does_not_lead_takes_no_disk_away() {
     let node_id = node_id.unwrap();
     let (disk, running) = (cluster.node(node_id).status().disk_id, deposed.shared.running.load_full().unwrap());
     let change = Change::Replace { node_id, addresses: None, force: true };
-    let refused = deposed.shared.change_here(&running, change, BY, AT_MOST).await.unwrap_err();
+    let refused = running.changes.change_here(change, BY, AT_MOST).await.unwrap_err();
     assert_eq!((refused.code, cluster.node(node_id).status().disk_id), (Code::Unavailable, disk));
 }
 
@@ -235,17 +235,17 @@ async fn a_voter_that_is_damaged_again_while_it_heals_votes_in_the_end() {
     let id = cluster.follower().await.status().node_id;
     let first = cluster.node(id).shared.standing.lock().promise.clone().unwrap();
     let running = cluster.leader_among(&[id]).await.shared.running.load_full().unwrap();
-    let known = crate::cluster::quarantine::known(&running.membership());
+    let known = crate::running::members::known(&running.members.stored());
     let second = Promise { disk_id: DiskId([0xd1; 16]), healing: Some(first.disk_id), known, ..first };
     cluster.member(id).kill(false).await;
-    running.leave(id).await.unwrap();
-    running.add_learner(id, second.disk_id, cluster.addresses()[&id].clone()).await.unwrap();
+    running.changes.leave(id).await.unwrap();
+    running.changes.add_learner(id, second.disk_id, cluster.addresses()[&id].clone()).await.unwrap();
     let member = cluster.member(id);
     let options = options(Arc::new(member.disk.clone()), Path::new(DIR), member.engines.clone());
     let third = options.put_aside_at_start(second.identity(), &second).unwrap();
     member.start().await;
-    wait_long(|| running.voters().contains(&id).then_some(())).await;
-    assert_eq!(running.member(id).unwrap().disk_id, third.disk_id);
+    wait_long(|| running.members.voters().contains(&id).then_some(())).await;
+    assert_eq!(running.members.get(id).unwrap().disk_id, third.disk_id);
 }
 
 /// One change at a time: none of them waits for whoever is gone.
@@ -257,8 +257,8 @@ async fn a_learner_that_is_gone_is_not_waited_for() {
     let leader = cluster.leader_among(&[id]).await.clone();
     let running = leader.shared.running.load_full().unwrap();
     cluster.member(id).kill(false).await;
-    running.leave(id).await.unwrap();
-    running.add_learner(id, DiskId([0xd1; 16]), cluster.addresses()[&id].clone()).await.unwrap();
-    let refused = running.promote(id, tokio::time::Instant::now() + AT_MOST).await.unwrap_err();
+    running.changes.leave(id).await.unwrap();
+    running.changes.add_learner(id, DiskId([0xd1; 16]), cluster.addresses()[&id].clone()).await.unwrap();
+    let refused = running.changes.promote(id, tokio::time::Instant::now() + AT_MOST).await.unwrap_err();
     assert!(refused.code == Code::Unavailable && refused.detail.contains("not responding"), "{refused}");
 }

@@ -1,0 +1,204 @@
+//! Decides which commands may be proposed, and proposes those of the cluster itself.
+//!
+//! A new kind of command waits for the feature level, which rises once an upgrade has reached every voter. After a disk
+//! rollback, commands wait for rules D2 and D3 of `cluster::rollback`.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use semel_core::{
+    id::{NodeId, Position, Time},
+    json::Json,
+    limits, planted,
+    records::{
+        answer::wire::Answers,
+        codec,
+        command::{Command, Deed, FeatureRaised, NodeRetired, Noted, Restored},
+        state::State,
+    },
+    refusal::Refusal,
+};
+use semel_storage::{
+    seal::{Field, Keychain, Subject},
+    store::records::Records,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    base::codec::message::{Asked, End, Told, encode_propose},
+    pipeline::{
+        barrier::Barrier,
+        forward::{Forward, left},
+        propose::{Queue, unavailable, unknown, wrong_state},
+    },
+    running::members::Members,
+};
+
+/// Positions that are skipped to stay above the entries that either side has not applied yet.
+const POSITION_MARGIN: u64 = 1 << 30;
+
+pub(crate) fn diverged() -> Refusal {
+    unavailable("the members' logs have diverged because a disk was rolled back; see docs/operations/rollback.md")
+}
+
+/// The proposal queue and the checks in front of it.
+pub(crate) struct Proposals {
+    pub queue: Queue,
+    pub timeout: Duration,
+    pub keys: Arc<Keychain>,
+    pub(super) records: Arc<Records>,
+    pub(super) forward: Arc<Forward>,
+    pub(super) members: Arc<Members>,
+}
+
+impl Proposals {
+    /// Whether the first command is applied.
+    pub(crate) fn is_formed(&self) -> bool {
+        self.records.read().globals().formed.is_some()
+    }
+
+    /// The level that all voters have been found to understand.
+    pub(crate) fn feature_level(&self) -> u32 {
+        let state = self.records.read();
+        match &state.globals().formed {
+            Some(formed) => formed.feature_level,
+            // Nothing is applied here yet: whatever the cluster has reached, this node knows of no more than its own.
+            None => self.forward.peers.understands.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Whether the cluster is ready for these commands. A new kind is proposed only once all voters understand it.
+    pub(crate) fn judge_level(&self, commands: &[Arc<Command>]) -> Result<(), Refusal> {
+        self.check_divergence(commands)?;
+        let level = self.feature_level();
+        match commands.iter().all(|command| command.feature_level() <= level) {
+            true => Ok(()),
+            false => Err(wrong_state("not every node supports this command yet; finish the upgrade")),
+        }
+    }
+
+    /// Raises the feature level once every voter has told that it understands more.
+    pub(crate) async fn raise_feature_level(&self) {
+        let current = self.feature_level();
+        if self.forward.leadership.role().leading.is_none() || !self.is_formed() {
+            return;
+        }
+        let peers = &self.forward.peers;
+        let understood = |node: NodeId| match node == self.forward.identity.node_id {
+            true => Some(peers.understands.load(Ordering::Relaxed)),
+            false => peers.roster.wall(node).and(peers.roster.heard(node)).map(|heard| heard.hello.feature_level),
+        };
+        let level = match planted!(LevelRaisedEarly) {
+            true => peers.understands.load(Ordering::Relaxed),
+            false => self.members.voters().into_iter().map(|node| understood(node).unwrap_or(0)).min().unwrap_or(0),
+        };
+        if level <= current {
+            return;
+        }
+        tracing::info!(level, "all voters are upgraded; raising the feature level");
+        let raised = Arc::new(Command::FeatureRaised(FeatureRaised { level }));
+        for ticket in self.queue.push(vec![raised]).unwrap_or_default() {
+            if let Err(refusal) = ticket.answer(self.timeout).await {
+                tracing::info!(%refusal, "could not raise the feature level; will retry");
+            }
+        }
+    }
+
+    /// The highest position on the other side, unless the cluster is already in doubt about it.
+    pub(crate) fn undoubted_position(&self) -> Option<Position> {
+        let lost = self.members.diverged().into_iter().map(|(_, position)| position).max()?;
+        let state = self.records.read();
+        // After a final backup nothing is granted, and entering doubt would allow writes again.
+        let is_safe = state.ended().is_some() || state.globals().doubt.is_some_and(|doubt| doubt.first_position > lost);
+        (!is_safe).then_some(lost)
+    }
+
+    /// Enforces D2 and D3.
+    pub(crate) fn check_divergence(&self, commands: &[Arc<Command>]) -> Result<(), Refusal> {
+        let Some((End { node_id, .. }, _)) = self.members.diverged().pop() else { return Ok(()) };
+        if commands.iter().any(|command| matches!(**command, Command::DoubtEnded(_))) {
+            return Err(wrong_state(format!(
+                "node {node_id} holds acknowledged writes that the cluster has lost; save them and replace the \
+                 node first (docs/operations/rollback.md)"
+            )));
+        }
+        let enters_doubt = commands.first().is_some_and(|command| matches!(**command, Command::Restored(_)));
+        if !enters_doubt && self.undoubted_position().is_some() { Err(diverged()) } else { Ok(()) }
+    }
+
+    /// Starts the same quarantine as a restore does, under the same cluster id. Followers propose it too, because the leader
+    /// may not reach the other side. A duplicate is rejected, since its position is no longer far enough ahead.
+    pub(crate) async fn enter_doubt(&self, barrier: &Barrier, lost: Position) -> Result<(), Refusal> {
+        barrier.pass().await?;
+        // Read first: if the doubt begins after the check, this position makes the command a duplicate.
+        let globals = self.records.read().globals().clone();
+        let Some(formed) = globals.formed.filter(|_| self.undoubted_position().is_some()) else { return Ok(()) };
+        let cipher = self.keys.cipher(&*self.records.read(), None)?;
+        let gap = formed.limits.restore_position_gap.saturating_add(POSITION_MARGIN);
+        let restored = Restored {
+            cluster_id: formed.cluster_id,
+            first_position: Position(lost.max(globals.position).0.saturating_add(gap)),
+            gap_end: None,
+            actor: cipher.seal(Field::AuditActor, Subject::Audit, b"disk-rollback".to_vec()),
+        };
+        // Below feature level 4, `Restored` clears the ids of removed nodes.
+        let retired = globals.retired.into_iter().map(|node_id| Command::NodeRetired(NodeRetired { node_id }));
+        let commands = [Command::Restored(Box::new(restored))].into_iter().chain(retired);
+        for ticket in self.queue.push(commands.map(Arc::new).collect())? {
+            ticket.answer(Duration::from_millis(limits::NOTE_MS)).await?.answer?;
+        }
+        tracing::error!("the cluster is now in doubt: unknown keys are indeterminate and earlier fences are stale");
+        Ok(())
+    }
+
+    /// Has a deed stand in the cluster's audit chain, whoever leads. Where what became of it is not known it is proposed again:
+    /// a row too many is no lie, a missing one is.
+    pub(crate) async fn note(&self, deed: Deed, actor: &str, detail: &Json) -> Result<(), Refusal> {
+        let cipher = self.keys.cipher(&*self.records.read(), None)?;
+        let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
+        let detail = cipher.seal(Field::AuditDetail, Subject::Audit, detail.to_text().into_bytes());
+        let command = Arc::new(Command::Noted(Noted { deed, actor, detail }));
+        self.judge_level(std::slice::from_ref(&command))?;
+        if let Some(leader) = self.members.successor_while_stalled() {
+            return self.propose_at(leader, &command).await;
+        }
+        let until = Instant::now() + Duration::from_millis(limits::NOTE_MS);
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            let noted = match self.queue.push(vec![Arc::clone(&command)]) {
+                Ok(mut tickets) => tickets.pop().expect("one command has one ticket").answer(left).await,
+                Err(refusal) => Err(refusal),
+            };
+            match noted {
+                Ok(applied) => return applied.answer.map(|_| ()),
+                Err(refusal) if Instant::now() >= until => return Err(refusal),
+                Err(_) => sleep(Duration::from_millis(limits::FORM_AGAIN_MS)).await,
+            }
+        }
+    }
+
+    /// Sends a command straight to `leader`, past this node's stalled queue.
+    async fn propose_at(&self, leader: NodeId, command: &Command) -> Result<(), Refusal> {
+        let failed = || unknown("the new leader did not confirm the command");
+        let at_most = Duration::from_millis(limits::NOTE_MS);
+        // Forwarded commands have no version byte.
+        let body = encode_propose(at_most, &[codec::encode(command).slice(1..)]);
+        let response = self.forward.client(leader).ok_or_else(failed)?.propose(body, at_most).await;
+        match Told::<(u64, Answers)>::decode(&response.map_err(|_| failed())?) {
+            Ok(Told::Done((_, mut answers))) => answers.pop().ok_or_else(failed)??.answer.map(drop),
+            Ok(Told::Refused(refusal)) => Err(refusal),
+            _ => Err(failed()),
+        }
+    }
+
+    /// Has the leader bring applied time to `to`, and waits until it is applied here.
+    pub(crate) async fn tick_there(&self, to: Time) -> Result<(), Refusal> {
+        let until = Instant::now() + self.timeout;
+        match self.forward.ask(&Asked::Tick { to }, left(until), true).await? {
+            Some((index, _)) => self.forward.applied_here(index, left(until)).await,
+            None => self.queue.tick(left(until)).await,
+        }
+    }
+}
