@@ -29,9 +29,7 @@ pub mod proxy {
 pub use proxy as door;
 
 #[cfg(feature = "planted")]
-pub mod planted {
-    pub use semel_core::planted::{Bug, choose, is};
-}
+pub mod planted;
 
 // Exports the macro `planted!` alone: the module above shadows the module that this glob would bring.
 #[cfg(feature = "planted")]
