@@ -83,8 +83,7 @@ fn root() -> PathBuf {
 }
 
 fn files(folder: &Path, extensions: &[&str], into: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
-    for entry in entries {
+    for entry in fs::read_dir(folder).expect("a folder of the project can be read") {
         let path = entry.expect("a folder of the project can be read").path();
         if path.is_symlink() || GENERATED.iter().any(|name| path.ends_with(name)) {
             continue;

@@ -49,6 +49,8 @@ has() {
     python3) python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ;;
     python-packages) has python3 && python_packages ;;
     japicmp) [[ -f $tools/java/japicmp.jar ]] ;;
+    *-open-files) (ulimit -Sn "${1%%-*}") ;;
+    tmpfs-mounts) (dir=$(mktemp -d) && trap 'rmdir "$dir"' EXIT && mount -t tmpfs tmpfs "$dir" && umount "$dir") ;;
     root) ((EUID == 0)) ;;
     *) command -v "$1" ;;
     esac >/dev/null 2>&1

@@ -43,12 +43,8 @@ fn assert_replayed(ended: Ended) {
 }
 
 impl Shop {
-    async fn open() -> Option<Self> {
-        let Ok(url) = env::var("SEMEL_TEST_POSTGRES") else {
-            assert!(env::var("CI").as_deref() != Ok("true"), "SEMEL_TEST_POSTGRES is not set");
-            eprintln!("skipped: run it with scripts/with-postgres");
-            return None;
-        };
+    async fn open() -> Self {
+        let url = env::var("SEMEL_TEST_POSTGRES").expect("install PostgreSQL and run this under scripts/with-postgres");
         let schema = format!("shop_{}", semel::entropy::up_to(u32::MAX.into()));
         let url = format!("{url}?application_name={schema}&options=-csearch_path%3D{schema}");
         let (db, single) = (connect(&url).await, Single::start().await);
@@ -57,7 +53,7 @@ impl Shop {
         Receipts::default().create_table(&db).await.unwrap();
         let client = single.client().await;
         set_effect_ms_max(&client, 0).await;
-        Some(Self { single, client, url, db })
+        Self { single, client, url, db }
     }
 
     async fn order(&self, key: &str) -> Ended {
@@ -99,8 +95,9 @@ impl Shop {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn concurrent_requests_commit_once() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..4 {
         let (order, mut db) = (charge(&shop.client, "k").wait(Duration::from_secs(30)), connect(&shop.url).await);
@@ -113,8 +110,9 @@ async fn concurrent_requests_commit_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn a_rollback_frees_the_key_and_an_unconfirmed_commit_does_not() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     let attempt = async |sql, outcome| {
         shop.run(charge(&shop.client, "k"), async |tx| tx.batch_execute(sql).await.map(|()| outcome)).await
     };
@@ -138,8 +136,9 @@ async fn a_rollback_frees_the_key_and_an_unconfirmed_commit_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn a_receipt_answers_where_semel_does_not_know() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     shop.commit_unrecorded("forgotten").await;
     let other = charge(&shop.client, "forgotten").request_json("{}");
     assert!(matches!(shop.run(other, insert).await, Ok(Done::Conflict(_))));
@@ -151,8 +150,9 @@ async fn a_receipt_answers_where_semel_does_not_know() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn a_settler_waits_for_an_owner_that_holds_the_row() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     let locked = Notify::new();
     let owner = shop.run(charge(&shop.client, "k"), async |transaction| {
         locked.notify_one();
@@ -169,8 +169,9 @@ async fn a_settler_waits_for_an_owner_that_holds_the_row() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn a_tombstone_stops_an_owner_that_comes_late() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     // The owner's statements go nowhere until its connection is driven.
     let (mut paused, connection) = tokio_postgres::connect(&shop.url, NoTls).await.unwrap();
     let (receipts, client) = (Receipts::default(), &shop.client);
@@ -187,8 +188,9 @@ async fn a_tombstone_stops_an_owner_that_comes_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn reconcile_reads_the_table() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     shop.commit_unrecorded("damaged").await;
     shop.db.batch_execute("UPDATE semel_receipts SET fingerprint = NULL").await.unwrap();
     shop.commit_unrecorded("committed").await;
@@ -210,8 +212,9 @@ async fn reconcile_reads_the_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn clean_up_keeps_recent_rows_and_those_of_open_records() {
-    let Some(shop) = Shop::open().await else { return };
+    let shop = Shop::open().await;
     shop.commit_unrecorded("open").await;
     time_out(&shop.client, "open").await;
     let age = "INSERT INTO semel_receipts SELECT n, 1, NULL, NULL, now() FROM generate_series(1, 2500) n;

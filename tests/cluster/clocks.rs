@@ -1,8 +1,9 @@
-//! Wall clocks that are an hour off or jump about. Needs libfaketime; where it is not installed nothing is tried, and said.
+//! Wall clocks that are an hour off or jump about.
 
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
@@ -16,15 +17,18 @@ use crate::{
     node::Node,
 };
 
-const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 /// A lease, and how long it may last in real time at most: twice that and two seconds.
 const LEASE_MS: u64 = 2000;
 
 /// Starts a node whose wall clock reads what the file says: `+3600` for an hour ahead.
 fn start_with_clock(node: &mut Node, offset: &Path) {
     let file = offset.to_str().unwrap();
+    // The `faketime` command knows where this system keeps its library.
+    let found =
+        Command::new("faketime").args(["-f", "+0", "printenv", "LD_PRELOAD"]).output().expect("install faketime");
+    assert!(found.status.success(), "{found:?}");
     node.start_with(&[
-        ("LD_PRELOAD", LIBRARY),
+        ("LD_PRELOAD", str::from_utf8(&found.stdout).unwrap().trim()),
         ("FAKETIME_TIMESTAMP_FILE", file),
         ("FAKETIME_NO_CACHE", "1"),
         ("DONT_FAKE_MONOTONIC", "1"),
@@ -55,11 +59,8 @@ async fn lease_lasts(cluster: &Cluster, node: usize, key: &str) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs faketime"]
 async fn one_wrong_clock_neither_stops_nor_rushes_time() {
-    if !Path::new(LIBRARY).exists() {
-        println!("skipped: {LIBRARY} is not installed (Debian's package libfaketime)");
-        return;
-    }
     let mut cluster = Cluster::unformed(3).await;
     let dir = tempfile::tempdir().unwrap();
     let offsets: Vec<PathBuf> = (0..3).map(|at| dir.path().join(format!("clock-{at}"))).collect();

@@ -29,13 +29,16 @@ struct Small {
 }
 
 impl Small {
-    /// None where this machine doesn't let it be mounted.
-    fn under(node: &Node, mebibytes: u64) -> Option<Self> {
+    fn under(node: &Node, mebibytes: u64) -> Self {
         let path = node.data_dir();
         fs::create_dir_all(&path).unwrap();
         let size = format!("size={mebibytes}m");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&path).output();
-        mounted.is_ok_and(|output| output.status.success()).then_some(Self { path })
+        assert!(
+            mounted.as_ref().is_ok_and(|output| output.status.success()),
+            "run as root to mount a tmpfs: {mounted:?}"
+        );
+        Self { path }
     }
 
     fn ballast(&self) -> PathBuf {
@@ -65,20 +68,13 @@ impl Drop for Small {
     }
 }
 
-/// Three nodes that serve, each on a small disk; none where there can't be any.
-async fn small_cluster(mebibytes: [u64; 3]) -> Option<(Cluster, Vec<Small>)> {
+/// Three nodes that serve, each on a small disk.
+async fn small_cluster(mebibytes: [u64; 3]) -> (Cluster, Vec<Small>) {
     let mut cluster = Cluster::unformed(3).await;
-    let mut disks = Vec::new();
-    for (node, mebibytes) in cluster.nodes.iter().zip(mebibytes) {
-        let Some(disk) = Small::under(node, mebibytes) else {
-            eprintln!("skipped: this machine lets nobody mount a small file system");
-            return None;
-        };
-        disks.push(disk);
-    }
+    let disks = cluster.nodes.iter().zip(mebibytes).map(|(node, size)| Small::under(node, size)).collect();
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.init().await;
-    Some((cluster, disks))
+    (cluster, disks)
 }
 
 /// Large outcomes that were acknowledged.
@@ -172,8 +168,9 @@ async fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the right to mount a tmpfs"]
 async fn full_disks_refuse_and_lose_nothing_and_the_nodes_go_on_when_there_is_room() {
-    let Some((mut cluster, disks)) = small_cluster([72, 72, 160]).await else { return };
+    let (mut cluster, disks) = small_cluster([72, 72, 160]).await;
     // The third node's engine takes several times as much as the others'. What is freed later leaves room for writing each
     // anew, beside what is there.
     disks.iter().zip([54, 54, 138]).for_each(|(disk, mebibytes)| disk.fill(mebibytes << 20));
@@ -240,8 +237,9 @@ async fn full_disks_refuse_and_lose_nothing_and_the_nodes_go_on_when_there_is_ro
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the right to mount a tmpfs"]
 async fn one_full_disk_stops_no_cluster_whoever_has_it() {
-    let Some((mut cluster, disks)) = small_cluster([96; 3]).await else { return };
+    let (mut cluster, disks) = small_cluster([96; 3]).await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), 2);
     let mut large = Large::default();
     for leads in [false, true] {

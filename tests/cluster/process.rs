@@ -95,10 +95,8 @@ async fn a_flood_of_connections_is_answered_whatever_the_soft_limit_of_files() {
     let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let numbers: Vec<u64> = files.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     assert_eq!(numbers[0], numbers[1], "{files}");
-    if numbers[1] < 2 * FLOOD as u64 + 1000 {
-        eprintln!("skipped: this machine allows {} files", numbers[1]);
-        return;
-    }
+    let needed = 2 * FLOOD as u64 + 1000;
+    assert!(numbers[1] >= needed, "raise the hard limit of open files (`ulimit -Hn`) to {needed}");
     // This process needs as many.
     let hard = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let all = rustix::process::Rlimit { current: hard, maximum: hard };
