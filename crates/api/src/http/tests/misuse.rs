@@ -279,11 +279,11 @@ async fn a_node_that_stops_answers_what_runs_and_ends_its_streams() {
 async fn health_and_reflection() {
     use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
     use tonic_reflection::pb::{
-        v1alpha,
-        wire::{
+        v1::{
             ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
             server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
         },
+        v1alpha,
     };
 
     let server = Server::start().await;
