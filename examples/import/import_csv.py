@@ -37,8 +37,6 @@ def insert(connection: sqlite3.Connection, rows: list[tuple[int, Payment]]) -> N
 
 def load(file: Path, encoding: str | None, database: Path, total: int) -> ImportReport:
     with semel.Client() as client:
-        # Receipts fence off a killed import, so the next run need not wait for it.
-        client.records.set_policy({"effect_ms_max": 0}, operation=OPERATION)
         ledger = prepare(database)
         receipts = Receipts(client, SQLite(database))
         receipts.create_table()

@@ -16,6 +16,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 
 import semel
+from semel._bridge import run_blocking
 
 Command = dict[str, Any]
 
@@ -43,8 +44,14 @@ def emit(event: str, **members: Any) -> None:
 
 
 def arguments(run: Command) -> Command:
-    named = {name: run[name] for name in ("operation", "key", "request")}
-    return {**named, "lease_s": run["lease_ms"] / 1000, "wait_s": run["wait_ms"] / 1000}
+    names = ("operation", "key", "request", "on_failure", "resend_for_s", "service", "keep_request")
+    named = {name: run[name] for name in names if name in run}
+    return {**named, "lease_s": run["lease_ms"] / 1000 if "lease_ms" in run else None, "wait_s": run["wait_ms"] / 1000}
+
+
+def entered(run: Command, claim: semel.Claim | semel.AsyncClaim) -> None:
+    members = {name: getattr(claim, name) for name in ("fence", "downstream_key", "attempt", "recovering")}
+    emit("handler", id=run["id"], downstream_uuid=claim.downstream_uuid(), **members)
 
 
 def obey(command: Command) -> Any:
@@ -71,11 +78,18 @@ def serve(client: semel.Client) -> None:
 
     def call(run: Command) -> None:
         def handler(claim: semel.Claim) -> Any:
-            emit("handler", id=run["id"], fence=claim.fence, downstream_key=claim.downstream_key)
+            entered(run, claim)
             return obey(inboxes[run["id"]].get())
 
         with reporting_errors(run):
-            report(run, client.run(handler=handler, **arguments(run)))
+            if run.get("on_failure") != "receipt":
+                return report(run, client.run(handler=handler, **arguments(run)))
+            once = client.claim(**arguments(run))
+            if once.claim is None:
+                return report(run, semel.Done(once.outcome, True))
+            once.claim.start()
+            with once.claim as claim:
+                report(run, run_blocking(claim._record(handler(claim))))
 
     emit("ready", cancel=False)
     for command in map(json.loads, sys.stdin.buffer):
@@ -92,11 +106,18 @@ async def serve_async(client: semel.AsyncClient) -> None:
 
     async def call(run: Command) -> None:
         async def handler(claim: semel.AsyncClaim) -> Any:
-            emit("handler", id=run["id"], fence=claim.fence, downstream_key=claim.downstream_key)
+            entered(run, claim)
             return obey(await inboxes[run["id"]].get())
 
         with reporting_errors(run):
-            report(run, await client.run(handler=handler, **arguments(run)))
+            if run.get("on_failure") != "receipt":
+                return report(run, await client.run(handler=handler, **arguments(run)))
+            once = await client.claim(**arguments(run))
+            if once.claim is None:
+                return report(run, semel.Done(once.outcome, True))
+            await once.claim.start()
+            async with once.claim as claim:
+                report(run, await claim._record(await handler(claim)))
 
     emit("ready", cancel=True)
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):

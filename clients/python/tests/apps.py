@@ -31,7 +31,7 @@ def respond(path, query, size, context):
     body = json.dumps({"id": uuid.uuid4().hex, "size": size, "fence": claim and claim.fence}).encode()
     if path == "slow":
         time.sleep(1)
-    elif path == "raise":
+    elif path == "raise" or "raise" in query:
         raise TimeoutError
     elif path == "broken":
         body = broken()
@@ -43,7 +43,8 @@ def respond(path, query, size, context):
         headers["content-encoding"], body = "gzip", gzip.compress(body)
     if "again" in query:
         headers["x-should-retry"] = "true"
-    status = int(query.get("status", 201))
+    statuses = query.get("status", "201").split(",")  # One for each attempt.
+    status = int(statuses[min(claim.attempt if claim else 1, len(statuses)) - 1])
     return status, headers, b"" if status == 204 else body
 
 

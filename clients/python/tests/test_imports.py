@@ -67,13 +67,12 @@ class Rows(ClientTest):
 class WithReceipts(ClientTest):
     def setUp(self):
         super().setUp()
-        path = self.directory() / "db"
+        self.path = path = self.directory() / "db"
         self.database = sqlite3.connect(path)
         self.addCleanup(self.database.close)
         self.database.execute("CREATE TABLE items (id)")
         self.receipts = Receipts(self.client, SQLite(path))
         self.receipts.create_table()
-        self.set_policy(effect_ms_max=0)
 
     def load(self, rows, after=lambda: None):
         def insert(connection, new):
@@ -90,8 +89,16 @@ class WithReceipts(ClientTest):
         self.assertEqual((self.state("0"), counts(self.load(ROWS))), ("absent", (10, 0, [])))
         self.assert_each_row_once()
 
-    def test_rows_in_doubt_are_settled_either_way(self):
+    def test_a_row_that_promised_no_receipt_is_held_until_it_is_adopted(self):
+        self.set_policy(effect_ms_max=0)
         self.client.records.claim(self.record("9"), request=ROWS[9], lease_ms=100)
+        self.assertEqual(counts(self.load(ROWS)), (9, 0, [(10, "indeterminate")]))
+        self.receipts = Receipts(self.client, SQLite(self.path), adopt=True)
+        self.assertEqual(counts(self.load(ROWS)), (1, 9, []))
+        self.assert_each_row_once()
+
+    def test_rows_in_doubt_are_settled_either_way(self):
+        self.client.records.claim(self.record("9"), request=ROWS[9], lease_ms=100, on_failure="receipt")
         down = mock.patch.object(self.client.records, "call", side_effect=semel.TimedOut(1))
         with contextlib.ExitStack() as stack:
             self.assertRaises(semel.Unrecorded, self.load, ROWS[:4], lambda: stack.enter_context(down))

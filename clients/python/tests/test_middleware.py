@@ -68,6 +68,30 @@ class Cases:
         run = subprocess.run([BINARY, "conformance", *options.split()], capture_output=True, text=True)
         self.assertEqual(run.returncode, 0, run.stdout + run.stderr)
 
+    def route(self, **policy):
+        path = f"/{self.operation}"
+        self.operation = f"POST {path}"
+        self.set_policy(**policy)
+        return path
+
+    def test_every_failure_may_be_in_flight(self):
+        path = self.route(on_failure="hold")
+        for query in ["raise", *(f"status={status}&again" for status in (408, 429, 500, 502, 503, 504))]:
+            self.new_key()
+            self.post(f"{path}?{query}", connect_protocol_version="1")
+            self.assert_in_flight(self.key)
+
+    def test_a_refusal_does_not_erase_an_earlier_failure(self):
+        path = self.route(on_failure="retry") + "?status=500,429,201"
+        statuses = [self.post(path, body).status for body in [b"100", b"100", b"999", b"100"]]
+        self.assertEqual((statuses, self.result(path, b"100")), ([500, 429, 422, 201], "replayed"))
+
+    def test_a_retry_waits_unless_the_view_has_ended(self):
+        path = self.route(on_failure="retry")
+        for query, second in [("raise", "ran"), ("status=503", "ran"), ("status=504", "in_progress")]:
+            self.new_key()
+            self.assertEqual([self.result(f"{path}?{query}") for _ in range(2)], ["ran", second], query)
+
     def test_a_replay_has_the_headers_but_no_cookie(self):
         first, again = self.post(), self.post()
         self.assertEqual((first.headers["set-cookie"], again.headers["set-cookie"]), ("s=1", None))

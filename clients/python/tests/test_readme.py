@@ -18,7 +18,7 @@ class Readme(WithNode):
         blocks = re.findall(r"^```python\n(.*?)^```\n(?:\nIt prints\n\n```\n(.*?)^```\n)?", README, re.S | re.M)
         self.assertEqual(len(blocks), 3)
         names: dict = {}
-        for code, expected in blocks[:3]:
+        for code, expected in blocks:
             out = io.StringIO()
             with contextlib.redirect_stdout(out):
                 exec(compile(code.replace("http://127.0.0.1:7171", self.node.endpoint), "README.md", "exec"), names)

@@ -11,13 +11,16 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import time
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import psycopg
 import semel
 from semel import receipts
+from semel.consumer import consume
 from semel.resolver import Question
 
 from . import shops
@@ -49,7 +52,6 @@ class Cases:
         self.addCleanup(self.shop.close)
         self.sql("CREATE TABLE IF NOT EXISTS orders (item text)")
         self.shop.call("create_table")
-        self.set_policy(effect_ms_max=0)
 
     def database_url(self):
         return str(self.directory() / "shop.db")
@@ -78,9 +80,9 @@ class Cases:
         self.addCleanup(process.kill)
         return process
 
-    def abandoned(self, key="k"):
+    def abandoned(self, key="k", on_failure="receipt"):
         """Lets a lease expire. Returns a function with which its owner reaches the database late."""
-        grant = self.client.records.claim(self.record(key), request=1, lease_ms=100)
+        grant = self.client.records.claim(self.record(key), request=1, lease_ms=100, on_failure=on_failure)
         self.wait_for("indeterminate", key)
         headers = {
             "Semel-Fence": grant["fence"],
@@ -130,13 +132,14 @@ class Cases:
 
     def test_an_owner_paused_before_its_transaction_is_fenced_off(self):
         commit = self.abandoned()
-        self.assertEqual(self.verdict().verdict, "no_effect")
+        self.assertEqual(self.verdict().to_wire()["basis"], "receipt")
         self.assertRaises(semel.OwnershipLost, commit)
         self.assertEqual((self.order().value, commit().value, self.orders()), ("retry", "retry", 1))
 
     def test_the_receipt_outweighs_a_wrong_verdict(self):
         self.abandoned()()
         self.assertEqual(self.verdict().outcome.value(), "late")
+        self.set_policy(effect_ms_max=0)
         self.resolve_no_effect()
         self.assertRaises(semel.Conflict, self.order, request=2)
         self.assertEqual((self.order().value, self.orders(), self.state()), ("late", 1, "completed"))
@@ -149,6 +152,14 @@ class Cases:
         self.order(key="recent")
         self.assertEqual(self.shop.call("clean_up", 3600), 1)
         self.assertEqual((self.order().value, self.sql("SELECT count(*) FROM semel_receipts")), ("late", [(2,)]))
+
+    def test_a_missing_receipt_frees_no_key_that_did_not_promise_one(self):
+        self.set_policy(effect_ms_max=0)
+        commit = self.abandoned(on_failure=None)
+        self.assertRaises(semel.Indeterminate, self.order)
+        self.assertEqual((self.verdict().verdict, self.orders()), ("unknown", 0))
+        commit()
+        self.assertEqual((self.order().value, self.orders()), ("late", 1))
 
 
 class PostgresCases(Cases):
@@ -200,13 +211,25 @@ class Psycopg(PostgresCases, ClientTest):
             self.assertEqual(self.order(lambda: "first", key=key).replayed, key == "database stays down")
         self.assertEqual(self.orders(), 2)
 
-    def test_the_default_policy_delays_settling(self):
-        self.set_policy(effect_ms_max=60_000)
-        self.abandoned()
+    def test_adopting_takes_only_undeclared_records_after_the_wait(self):
+        self.shop = self.kind(self.client, self.url, adopt=True)
+        commit = self.abandoned(on_failure=None)
         with self.assertRaises(semel.Indeterminate) as caught:
             self.order()
         self.assertEqual(caught.exception.__cause__.code, "owner_may_act")
         self.assertIsNone(self.client.records.get(self.record()).get("investigation"))
+        self.set_policy(effect_ms_max=0)
+        self.assertEqual((self.order().value, commit().value), ("retry", "retry"))
+        for method in ["hold", "retry"]:
+            self.abandoned(method, on_failure=method)
+            self.assertRaises(semel.Indeterminate, self.order, key=method)
+        self.assertEqual(self.orders(), 1)
+
+    def test_recovery_makes_only_the_calls_of_an_owner(self):
+        self.abandoned()
+        with mock.patch.object(self.client.transport, "post", wraps=self.client.transport.post) as post:
+            self.order(lease_s=60, on_lapse="hold", keep_request=True)
+        self.assertEqual([call.args[0] for call in post.mock_calls], ["/v1/claim", "/v1/begin", "/v1/complete"])
 
     def test_the_tombstone_is_the_version(self):
         self.abandoned()
@@ -257,11 +280,55 @@ class Django(PostgresCases, ClientTest):
 class SQLite(Cases, ClientTest):
     kind = shops.SQLiteShop
 
+    def clean_up_everything(self):
+        self.sql("UPDATE semel_receipts SET touched_at = '2001-01-01 00:00:00'")
+        return self.shop.call("clean_up", 3600)
+
+    def test_clean_up_keeps_the_open_keys_of_another_tenant_and_fails_closed(self):
+        self.client.tenant = "another"
+        self.abandoned()()
+        self.client.tenant = None
+        self.sql(
+            "INSERT INTO semel_receipts (id, fence, touched_at) VALUES "
+            + ",".join(f"('sml_{n:040}', 0, '')" for n in range(600))
+        )
+        with mock.patch.object(self.client.records, "call", side_effect=semel.TimedOut(1)):
+            self.assertRaises(semel.TimedOut, self.clean_up_everything)
+        self.assertEqual(self.clean_up_everything(), 600)
+        self.assertEqual((self.order(tenant="another").value, self.orders()), ("late", 1))
+
+    def test_a_paused_owner_does_not_outlive_a_cleaned_up_receipt(self):
+        def run(paused):
+            paused.run(self.operation, "k", must_not_run, request=1, lease_s=60)
+
+        def load(paused):
+            paused.import_batches(self.operation, [1], must_not_run, key=lambda _: "k", lease_s=60)
+
+        for owner, clock in [(run, "monotonic"), (run, "time"), (load, "monotonic"), (load, "time")]:
+            self.operation += "x"
+            with contextlib.ExitStack() as later, semel.Client(self.node.endpoint) as client:
+                paused = receipts.Receipts(client, receipts.SQLite(functools.partial(self.connect_late, later, clock)))
+                self.assertRaises(semel.OwnershipLost, owner, paused)
+            self.assertEqual(self.orders(), 1)
+
+    def connect_late(self, later, clock):
+        """Connects after another attempt has completed, its receipt is gone, and one clock has moved on."""
+        if not self.orders():
+            self.client.records.suspend(self.record(), self.client.records.get(self.record())["fence"], "paused")
+            self.order()
+            self.clean_up_everything()
+            now = getattr(time, clock)
+            moved = later.enter_context(mock.patch("semel._lease.time", wraps=time))
+            setattr(moved, clock, lambda: now() + 3600)
+        return sqlite3.connect(self.url)
+
     def test_an_owner_paused_inside_its_transaction_keeps_the_key_indeterminate(self):
         owner = self.owner("before-commit", "SIGSTOP")
         self.assertTrue(os.WIFSTOPPED(os.waitpid(owner.pid, os.WUNTRACED)[1]))
         self.shop = self.kind(self.client, lambda: sqlite3.connect(self.url, timeout=0.1))
-        self.assertRaises(semel.Indeterminate, self.order, wait_s=30)
+        options = {"request": 1, "wait_s": 30, "dead_letter_indeterminate": True}
+        decision = consume(self.shop.receipts, self.operation, "k", must_not_run, **options)
+        self.assertEqual((decision.action, type(decision.error)), ("retry", semel.Indeterminate))
         owner.send_signal(signal.SIGCONT)
         self.assertEqual((owner.wait(LONG_S), self.order().value, self.orders()), (0, "first", 1))
 

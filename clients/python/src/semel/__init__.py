@@ -12,6 +12,7 @@
 
 from pkgutil import extend_path as _extend_path
 
+from ._recovery import downstream_uuid
 from .aio import AsyncClaim, AsyncClient, AsyncOnce
 from .claim import Claim, Once
 from .client import Client, Done
@@ -77,5 +78,6 @@ __all__ = [
     "TimedOut",
     "Unreachable",
     "Unrecorded",
+    "downstream_uuid",
     "record_id",
 ]

@@ -102,6 +102,12 @@ class Parameters:
         bound.apply_defaults()
         return bound
 
+    def request(self, args: tuple[Any, ...], kwargs: dict[str, Any], bound: inspect.BoundArguments | None) -> Any:
+        """The call as a request to keep: its arguments by name."""
+        if bound is None:
+            return {"args": args[1:] if self._receiver else args, "kwargs": kwargs}
+        return {name: value for name, value in bound.arguments.items() if name != self._receiver}
+
     def fingerprints(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], bound: inspect.BoundArguments | None, ignore: Iterable[str]
     ) -> list[Fingerprint]:

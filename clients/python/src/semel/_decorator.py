@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ._arguments import Parameters
 from ._codec import register
+from ._recovery import check_recovery
 from ._results import NOT_STORED, VALUE, Done
 from .errors import ConfigurationError
 
@@ -39,6 +40,7 @@ def decorator(
     request: Callable[..., Any] | None,
     options: dict[str, Any],
 ) -> Callable[[F], F]:
+    check_recovery(options)
     ignore = options.pop("ignore", ())
     ignore = ignore if isinstance(ignore, str) else list(ignore)
 
@@ -61,6 +63,8 @@ def decorator(
                 return {**call, "request": _apply(request, args, kwargs, bound), "ignore": ignore}
             if not (args or kwargs or parameters.is_empty or (bound and (bound.args or bound.kwargs))):
                 warnings.warn(_NO_REQUEST.format(name), stacklevel=3)
+            if options.get("keep_request"):
+                call["request"] = parameters.request(args, kwargs, bound)
             return {**call, "fingerprint": parameters.fingerprints(args, kwargs, bound, ignore)}
 
         def run(*args: Any, **kwargs: Any) -> Any:

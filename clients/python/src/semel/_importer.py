@@ -6,17 +6,19 @@ import itertools
 import logging
 import time
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, NamedTuple, TypeVar
 
-from ._arguments import fingerprint_of
-from ._lease import Lease
+from ._kept import identify
+from ._lease import Lease, SuspendWatch
 from ._owner import RENEWAL_PAUSE_S_MIN
+from ._recovery import check_recovery, resend_seconds
 from ._results import result_of
 from ._retry import Backoff
 from .client import Client
-from .errors import ConfigurationError, SemelError, Unrecorded, refused
+from .errors import ConfigurationError, OwnershipLost, Refused, SemelError, Unrecorded, refused
 from .fingerprint import Fingerprint, FingerprintError
 from .outcome import Outcome
 from .records import Answer, given, prints, record_id, statement
@@ -26,6 +28,9 @@ Row = TypeVar("Row")
 log = logging.getLogger("semel")
 
 BATCH_ROWS_MAX = 256
+#: A batch ends early at this size of kept requests, so that its claims fit into one call.
+BATCH_KEPT_BYTES_MAX = 1 << 20
+LEASE_S = 10.0
 KEY_BYTES_MAX = 255
 PROBLEMS_KEPT_MAX = 1000
 POLL_S = 0.25
@@ -79,19 +84,24 @@ class Item:
     def __init__(self, number: int, row: Any) -> None:
         self.number, self.row = number, row
         self.status, self.detail = "in_progress", ""
-        self.taken_over = False
+        self.kept_request: str | None = None
+        self.grant: Answer = {}
+        #: Set for an indeterminate row that this import cannot settle.
+        self.is_held = False
 
     def complete(self, status: str, outcome: Outcome | None = None) -> None:
         self.status, self.report = status, ("complete", {"outcome": outcome.to_wire() if outcome else _IMPORTED_WIRE})
 
     def release(self, evidence: str) -> None:
-        if self.taken_over:
+        if self.grant["attempt"] > 1 and not self.grant.get("on_failure"):
             self.in_doubt("an earlier attempt under `retake` may have imported this row")
         else:
             self.status, self.report = "in_progress", ("release", {"evidence": statement(evidence)})
 
-    def in_doubt(self, reason: str) -> None:
+    def in_doubt(self, reason: str, *, ended: bool = False) -> None:
         self.status, self.report = "indeterminate", ("suspend", {"reason": statement(reason), "in_flight": True})
+        if ended and self.grant.get("on_failure"):
+            self.report[1]["ended"] = True
 
     def command(self, verb: str, fields: dict[str, Any]) -> Answer:
         return {verb: {"record": self.record, "fence": self.fence, **fields}}
@@ -121,9 +131,9 @@ def _send(client: Client, commands: list[Answer], limit_s: float) -> list[Answer
 class Batch:
     """Rows that this process owns. Their leases are renewed together until they are reported."""
 
-    def __init__(self, client: Client, items: list[Item], lease: Lease) -> None:
+    def __init__(self, client: Client, items: list[Item], lease: Lease, watch: SuspendWatch) -> None:
         self.items = items
-        self._client, self._lease = client, lease
+        self._client, self._lease, self._watch = client, lease, watch
         self._reported = False
         self._schedule()
 
@@ -131,6 +141,20 @@ class Batch:
     def is_live(self) -> bool:
         """Whether enough of the lease is left to start an effect."""
         return time.monotonic() < self._lease.last_start_at
+
+    def begin(self, item: Item) -> bool:
+        """Whether the row may start. For one that an earlier attempt left, the store checks the resend window."""
+        if self.is_live and item.grant.get("recovering"):
+            try:
+                self._client.records.begin(item.record, item.fence)
+            except OwnershipLost:
+                return False
+        return self.is_live
+
+    def confirm(self) -> None:
+        """Renews the leases if they may have expired, and raises if that fails."""
+        if self._watch.may_have_expired(self._lease):
+            self._renew()
 
     def report(self) -> None:
         try:
@@ -149,17 +173,23 @@ class Batch:
 
     def _schedule(self) -> None:
         when = max(self._lease.renew_at, time.monotonic() + RENEWAL_PAUSE_S_MIN)
-        self._ticket = self._client.renewals.at(when, self._renew)
+        self._ticket = self._client.renewals.at(when, self._keep_alive)
 
     def _renew(self) -> None:
+        sent_at = time.monotonic()
+        answers = _send(self._client, [item.command("renew", {}) for item in self.items], self._client.deadline_s)
+        for answer in answers:
+            if "refused" in answer:
+                raise refused(answer["refused"])
+        self._lease = Lease(sent_at, min(answer["renew"]["lease_ms"] for answer in answers))
+
+    def _keep_alive(self) -> None:
         if self._reported:
             return
-        sent_at = time.monotonic()
         try:
-            answers = _send(self._client, [item.command("renew", {}) for item in self.items], self._client.deadline_s)
-            if any("refused" in answer for answer in answers):
-                return
-            self._lease = Lease(sent_at, min(answer["renew"]["lease_ms"] for answer in answers))
+            self._renew()
+        except OwnershipLost:
+            return
         except SemelError as error:
             log.debug("could not renew the leases of a batch: %s", error)
         self._schedule()
@@ -173,10 +203,14 @@ class Importer:
     request: Callable[[Any], Any] | None = None
     progress: Callable[[ImportReport], object] | None = None
     batch_size: int = BATCH_ROWS_MAX
-    lease_s: float = 10.0
+    lease_s: float | None = None
     wait_s: float = 120.0
     principal: str | None = None
     evidence_s: int | None = None
+    on_failure: str | None = None
+    resend_for_s: float | timedelta | None = None
+    keep_request: bool = False
+    service: str | None = None
 
     def run(
         self, rows: Iterable[Any], apply: Callable[[Batch], None], settle: Callable[[Item], float] | None = None
@@ -185,8 +219,9 @@ class Importer:
             raise ConfigurationError("imports are blocking: pass client.blocking, and call from asyncio.to_thread")
         if not 1 <= self.batch_size <= BATCH_ROWS_MAX:
             raise ConfigurationError(f"batch_size must be between 1 and {BATCH_ROWS_MAX}")
+        check_recovery(vars(self), allow_receipt=settle is not None)
         report, items = ImportReport(), itertools.starmap(self._item, enumerate(rows, 1))
-        while chunk := list(itertools.islice(items, self.batch_size)):
+        while chunk := list(self._next_batch(items)):
             self._finish(chunk, apply, settle)
             for item in chunk:
                 if item.status == "imported":
@@ -202,6 +237,14 @@ class Importer:
                 self.progress(report)
         return report
 
+    def _next_batch(self, items: Iterator[Item]) -> Iterator[Item]:
+        kept_bytes = 0
+        for item in itertools.islice(items, self.batch_size):
+            yield item
+            kept_bytes += len((item.kept_request or "").encode())
+            if kept_bytes >= BATCH_KEPT_BYTES_MAX:
+                return
+
     def _item(self, number: int, row: Any) -> Item:
         item, key = Item(number, row), self.key(row)
         text = str(key) if isinstance(key, (str, int, uuid.UUID)) else ""
@@ -210,8 +253,9 @@ class Importer:
             return item
         item.record = self.client.named(record_id(self.operation, text, self.principal))
         try:
-            item.fingerprints = [fingerprint_of(self.request(row) if self.request else row)]
-        except FingerprintError as error:
+            request = self.request(row) if self.request else row
+            item.fingerprints, item.kept_request = identify(request, keep_request=self.keep_request)
+        except (FingerprintError, Refused) as error:
             item.status, item.detail = "invalid", str(error)
         return item
 
@@ -221,7 +265,7 @@ class Importer:
         """Claims the rows again and again, until each has a final status or `wait_s` is over."""
         unfinished = ("in_progress", "indeterminate") if settle else ("in_progress",)
         give_up, pause = time.monotonic() + self.wait_s, 0.0
-        while items := [item for item in items if item.status in unfinished]:
+        while items := [item for item in items if item.status in unfinished and not item.is_held]:
             if pause:
                 if time.monotonic() + pause > give_up:
                     return
@@ -233,32 +277,44 @@ class Importer:
                 if settle and item.status == "indeterminate" and (pause := settle(item)):
                     break
 
+    def _claim(self, item: Item) -> Answer:
+        # Where attempts may overlap, the store picks a shorter lease.
+        lease_s = self.lease_s or (None if self.on_failure in ("resend", "receipt") else LEASE_S)
+        return given(
+            record=item.record,
+            fingerprints=prints(item.fingerprints),
+            attempt_id=str(uuid.uuid4()),
+            lease_ms=lease_s and int(lease_s * 1000),
+            evidence_s=self.evidence_s,
+            on_failure=self.on_failure,
+            resend_for_s=resend_seconds(self.resend_for_s),
+            service=self.service or self.client.service,
+            kept_request=item.kept_request,
+        )
+
     def _round(self, items: list[Item], apply: Callable[[Batch], None]) -> None:
         self.client.check_open()
-        options = given(lease_ms=int(self.lease_s * 1000), on_lapse="hold", evidence_s=self.evidence_s)
-        claims = [
-            dict(options, record=item.record, fingerprints=prints(item.fingerprints), attempt_id=str(uuid.uuid4()))
-            for item in items
-        ]
-        sent_at = time.monotonic()
-        answers = _send(self.client, [{"claim": claim} for claim in claims], self.client.deadline_s)
+        watch, sent_at = SuspendWatch(), time.monotonic()
+        answers = _send(self.client, [{"claim": self._claim(item)} for item in items], self.client.deadline_s)
         owned, leases_ms, failure = [], [], None
         for item, answer in zip(items, answers):
             claim = answer.get("claim")
-            if claim is None and answer["refused"]["code"] == "invalid_argument":
-                item.status, item.detail = "invalid", answer["refused"]["detail"]
-            elif claim is None:
-                failure = refused(answer["refused"])
+            if claim is None:
+                error = refused(answer["refused"])
+                if error.code == "invalid_argument" and not isinstance(error, ConfigurationError):
+                    item.status, item.detail = "invalid", error.detail
+                else:
+                    failure = error
             elif claim["answer"] == "new":
                 item.fence, item.downstream_key = claim["fence"], claim["downstream_key"]
-                item.taken_over = claim["attempt"] > 1
+                item.grant = claim
                 item.release("the import never started this row")
                 owned.append(item)
                 leases_ms.append(claim["lease_ms"])
             else:
                 item.status = "skipped" if claim["answer"] in ("completed", "expired") else claim["answer"]
         if owned:
-            batch = Batch(self.client, owned, Lease(sent_at, min(leases_ms)))
+            batch = Batch(self.client, owned, Lease(sent_at, min(leases_ms)), watch)
             try:
                 apply(batch)
             finally:

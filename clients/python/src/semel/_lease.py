@@ -44,6 +44,20 @@ class Lease:
         return other if other.ends_at > self.ends_at else self
 
 
+class SuspendWatch:
+    """Detects a suspend of the machine, during which the wall clock advances and the monotonic one may not.
+
+    Create it before sending the claim.
+    """
+
+    def __init__(self) -> None:
+        self._offset_s = time.time() - time.monotonic()
+
+    def may_have_expired(self, lease: Lease) -> bool:
+        """Whether the lease is too far gone to start an effect, by either clock."""
+        return max(time.monotonic(), time.time() - self._offset_s) >= lease.last_start_at
+
+
 class Renewals:
     """One thread for all claims of a client that waits for the first renewal that is due. What is due gets a thread of its
     own, so that one slow answer keeps no other lease from being renewed; a claim that ends before costs none."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._bridge import resolved, run_blocking
 from ._lease import Lease
+from ._recovery import downstream_uuid
 from ._results import UNSTORABLE, Done, not_stored, result_of
 from .errors import ConfigurationError, Indeterminate, LeaseSpent, NoEffect, SemelError, Unrecorded, ends_ownership
 from .outcome import Outcome
@@ -32,6 +33,11 @@ def describe(error: BaseException) -> str:
         return f"{type(error).__name__}: {error}"
     except Exception:
         return type(error).__name__
+
+
+def has_ended(error: BaseException) -> bool:
+    """Whether a handler that raised this has stopped. A cancellation or interrupt may leave its threads running."""
+    return isinstance(error, Exception)
 
 
 def proves_no_effect(
@@ -68,6 +74,10 @@ class Owner:
         self.fence = str(grant["fence"])
         #: 1 for the first attempt.
         self.attempt = int(grant["attempt"])
+        #: The recovery method that the claim or the policy declared, if any.
+        self.on_failure: str | None = grant.get("on_failure")
+        #: Whether an earlier attempt may have had an effect. Known only if `on_failure` is set.
+        self.recovering: bool = grant.get("recovering") is True
         #: The idempotency key to send to a provider. It is the same for every attempt.
         self.downstream_key = str(grant["downstream_key"])
         checkpoint = grant.get("checkpoint")
@@ -102,6 +112,15 @@ class Owner:
     def time_left_s(self) -> float:
         """How much longer an effect may start without a renewal."""
         return max(0.0, self._lease.last_start_at - time.monotonic())
+
+    @property
+    def _may_run_again(self) -> bool:
+        """For messages only: the store decides."""
+        return self.on_failure not in (None, "hold")
+
+    def downstream_uuid(self, step: str | None = None) -> str:
+        """The downstream key as a UUID. Name a `step` for each call if the handler makes several."""
+        return downstream_uuid(self.downstream_key, step)
 
     def check(self) -> None:
         """Call before each effect. Raises `LeaseSpent` if the record is lost or 95% of the lease has passed."""
@@ -194,10 +213,12 @@ class Owner:
         elif not self.begun:
             await self._try_free("the block ended before anything was started")
         elif error is None:
-            await self._suspend("the block ended without an outcome")
-            raise Indeterminate({"reason": "the block ended without an outcome", "retry_after_ms": 60_000})
+            reason = "the block ended without an outcome"
+            await self._suspend(reason, ended=True)
+            outlook = {"next": "retry", "retry_after_ms": 0} if self._may_run_again else {"retry_after_ms": 60_000}
+            raise Indeterminate({"reason": reason, **outlook})
         else:
-            await self._suspend(describe(error))
+            await self._suspend(describe(error), ended=has_ended(error))
 
     async def _close(self) -> None:
         if self._reported:
@@ -211,9 +232,10 @@ class Owner:
         """Ends an attempt that had no effect.
 
         After a `retake`, an earlier attempt may have had one. A release would erase its checkpoint and fingerprint,
-        so that record is left for the next claim to take over when the lease expires.
+        so that record is left for the next claim to take over when the lease expires. Under `on_failure` the store
+        keeps such a record by itself.
         """
-        if self.attempt > 1:
+        if self.attempt > 1 and self.on_failure is None:
             self._stop_renewing()
             if self.last_checkpoint is not None:
                 return
@@ -228,15 +250,19 @@ class Owner:
         except SemelError as error:
             log.warning("could not release a key; its lease will expire: %s", error)
 
-    async def _suspend(self, reason: str) -> None:
+    async def _suspend(self, reason: str, *, ended: bool = False) -> None:
         """Ends an attempt whose request may still take effect.
 
         Server 0.1.0 refuses `in_flight`. The lease then expires, which delays `no_effect` in the same way.
         """
         try:
-            await self._report("suspend", reason=reason, in_flight=True)
+            await self._report_failure(reason, True, ended)
         except SemelError as error:
             log.warning("could not mark a key indeterminate; its lease will expire: %s", error)
+
+    async def _report_failure(self, reason: str, in_flight: bool, ended: bool) -> None:
+        # Older servers refuse `ended`, and never answer with `on_failure`.
+        await self._report("suspend", reason=reason, in_flight=in_flight, ended=ended and self.on_failure is not None)
 
     async def _report(self, verb: str, **fields: Any) -> None:
         give_up = time.monotonic() + self._client.report_s

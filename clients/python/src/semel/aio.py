@@ -8,18 +8,19 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mappin
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
-from ._arguments import fingerprints_of
 from ._async_transport import AsyncTransport
 from ._bridge import resolved
 from ._decorator import F, decorator, refuse_generator
+from ._kept import identify
 from ._owner import Owner
+from ._recovery import check_recovery
 from ._results import Done
 from .claim import found
 from .client import Client
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
 from .outcome import Outcome
-from .records import MISSING, Answer, Commands, given, record_id
+from .records import MISSING, Answer, Commands, _services, given, record_id
 
 __all__ = ["AsyncClaim", "AsyncClient", "AsyncOnce", "AsyncRecords"]
 
@@ -52,12 +53,13 @@ class AsyncClient:
         ignore: Iterable[str] = (),
         principal: str | None = None,
         tenant: str | None = None,
+        keep_request: bool = False,
         **options: Any,
     ) -> AsyncOnce:
         """Claims a key to drive by hand. See `Client.claim` for the options."""
-        fingerprints = fingerprints_of(request, fingerprint, ignore)
+        fingerprints, kept = identify(request, fingerprint, ignore, keep_request)
         record, answer, sent_at = await self.blocking._claim(
-            self.records, record_id(operation, key, principal, tenant), fingerprints, **options
+            self.records, record_id(operation, key, principal, tenant), fingerprints, kept_request=kept, **options
         )
         if answer.get("answer") == "new":
             return AsyncOnce(AsyncClaim(self, record, answer, sent_at))
@@ -66,6 +68,7 @@ class AsyncClient:
     @asynccontextmanager
     async def once(self, operation: str, key: str, **options: Any) -> AsyncIterator[AsyncOnce]:
         """Runs the block's effect at most once. See `Client.once`. Cancelling the block makes the key indeterminate."""
+        check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:
             yield once
@@ -77,6 +80,7 @@ class AsyncClient:
     async def run(self, operation: str, key: str, handler: Callable[[AsyncClaim], Any], **options: Any) -> Done:
         """Awaits the handler if the key is new, and records its result. See `Client.run`."""
         refuse_generator(handler)
+        check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:
             return Done(once.outcome, True)
@@ -164,12 +168,12 @@ class AsyncClaim(Owner):
         return await self._complete(outcome, body, content_type)
 
     async def release(self, evidence: str) -> None:
-        """Frees the key: no effect happened and none can still happen. `evidence` says how that is known."""
+        """Says that this attempt had no effect, and how that is known. Frees the key unless it is `recovering`."""
         await self._report("release", evidence=evidence)
 
-    async def suspend(self, reason: str, *, in_flight: bool = False) -> None:
-        """Makes the record indeterminate. Pass `in_flight=True` after a timeout."""
-        await self._report("suspend", reason=reason, in_flight=in_flight)
+    async def suspend(self, reason: str, *, in_flight: bool = False, ended: bool = False) -> None:
+        """Makes the record indeterminate. See `Claim.suspend`."""
+        await self._report_failure(reason, in_flight, ended)
 
     async def aclose(self) -> None:
         """Ends an unreported claim: releases it if staged, suspends it if begun."""
@@ -206,6 +210,7 @@ class AsyncRecords(Commands[Coroutine[Any, Any, Answer]]):
 
     def list(self, *, tenant: str | None = None, **filters: Any) -> AsyncIterator[Answer]:
         """The records that match the filters of `Records.list`."""
+        filters["services"] = _services(filters.get("services"))
         return self._pages("/v1/list", given(tenant=tenant or self._client.tenant, **filters), "records")
 
     async def _pages(self, path: str, body: Mapping[str, Any], member: str) -> AsyncIterator[Answer]:

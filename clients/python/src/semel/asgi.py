@@ -14,7 +14,6 @@ from ._middleware.options import Options
 from ._middleware.problems import Problem
 from ._middleware.recorder import DRAIN_S_MAX, Recorder
 from ._middleware.request import Request
-from ._owner import describe
 from .aio import AsyncClient
 from .client import Client
 
@@ -68,9 +67,9 @@ class IdempotencyMiddleware:
         try:
             await self.app(scope, channel.receive, channel.send)
         except BaseException as error:
-            await recorder.fail(describe(error))
+            await recorder.raised(error)
             raise
-        await recorder.fail("the application returned without finishing its response")
+        await recorder.fail("the application returned without finishing its response", ended=False)
 
 
 class _Channel:

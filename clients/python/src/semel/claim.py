@@ -95,12 +95,14 @@ class Claim(Owner):
         return run_blocking(self._complete(outcome, body, content_type))
 
     def release(self, evidence: str) -> None:
-        """States that no effect happened and none can happen any more, and how that is known."""
+        """States that no effect happened and none can happen any more, and how that is known. If this attempt is
+        `recovering`, the record stays, and only the same request can run again."""
         run_blocking(self._report("release", evidence=evidence))
 
-    def suspend(self, reason: str, *, in_flight: bool = False) -> None:
-        """Makes the record indeterminate. Pass `in_flight=True` after a timeout: the request may still take effect."""
-        run_blocking(self._report("suspend", reason=reason, in_flight=in_flight))
+    def suspend(self, reason: str, *, in_flight: bool = False, ended: bool = False) -> None:
+        """Makes the record indeterminate. Pass `in_flight=True` after a timeout: the request may still take effect.
+        Add `ended=True` if your own code has stopped, so that `on_failure="retry"` need not wait."""
+        run_blocking(self._report_failure(reason, in_flight, ended))
 
     def __enter__(self) -> Claim:
         return self

@@ -15,12 +15,14 @@ import time
 import uuid
 import warnings
 from contextlib import contextmanager
+from datetime import timedelta
 from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
-from ._arguments import fingerprints_of
 from ._bridge import resolved, run_blocking
 from ._decorator import decorator, refuse_generator
+from ._kept import identify
 from ._lease import Renewals
+from ._recovery import check_recovery, check_service
 from ._results import Done
 from ._retry import Budget
 from ._settings import endpoints_and_tls
@@ -49,7 +51,8 @@ class Client:
     bundle for `https://` nodes; default SEMEL_CA, else the system's roots. `certificate`: the client certificate and key
     files; default SEMEL_CERT and SEMEL_KEY. `deadline_s`:
     how long a call may take in all, retries included; `attempt_s`: one try of it; `report_s`: an owner's report, longer
-    than anything else because an effect has happened whose outcome is known to nobody else.
+    than anything else because an effect has happened whose outcome is known to nobody else. `service`: the name that tells
+    resolvers whose records these are; default SEMEL_SERVICE.
     """
 
     def __init__(
@@ -68,6 +71,7 @@ class Client:
         attempt_s: float = 5.0,
         report_s: float = 60.0,
         watch_idle_s: float = 60.0,
+        service: Optional[str] = None,
     ) -> None:
         if endpoints is None:
             endpoints = os.environ.get("SEMEL_ENDPOINT") or ENDPOINT
@@ -78,6 +82,8 @@ class Client:
         plaintext_anywhere = insecure_plaintext or (token is None and tls is None)
         self.tenant = tenant if tenant is not None else os.environ.get("SEMEL_TENANT") or None
         self.principal = principal
+        self.service = service if service is not None else os.environ.get("SEMEL_SERVICE", "").strip() or None
+        check_service(self.service, "SEMEL_SERVICE" if service is None else "service")
         self.deadline_s = deadline_s
         self.attempt_s = attempt_s
         self.report_s = report_s
@@ -139,27 +145,41 @@ class Client:
         first_sent_at: Optional[str] = None,
         replay_s: Optional[int] = None,
         evidence_s: Optional[int] = None,
+        on_failure: Optional[str] = None,
+        resend_for_s: Union[float, timedelta, None] = None,
+        keep_request: bool = False,
+        service: Optional[str] = None,
     ) -> Once:
         """Claims a record, to be driven by hand: the guard is staged, and `begin` comes before the first effect. Its lease
         is renewed in the background until it is reported or closed.
 
         `request` (a JSON value; `ignore` names parts of it that don't count) or `fingerprint` tells a retry from another
-        request under the key. `wait_s`: how long to wait for another attempt that is at it. `on_lapse="retake"`: for
-        effects that are safe to repeat. Where the record is completed the guard holds its outcome and owns nothing.
+        request under the key. `wait_s`: how long to wait for another attempt that is at it. Where the record is
+        completed the guard holds its outcome and owns nothing.
+
+        `on_failure` says whether the next claim runs after an exception or a crash; the default is the policy's. `"hold"`:
+        not until the key is resolved. `"resend"`: at once, for the `resend_for_s` that the provider remembers the downstream
+        key. `"retry"`: once this attempt has ended. `"receipt"`: at once, because you write and check receipts.
+        `keep_request` stores `request` for the resolver while the record is open.
 
         Raises `Conflict`, `InProgress`, `Indeterminate` or `Expired` where the key isn't free.
         """
         if wait_s > 0 and asyncio._get_running_loop() is not None:
             warnings.warn("wait_s blocks the running event loop; use semel.AsyncClient", RuntimeWarning, stacklevel=2)
+        fingerprints, kept_request = identify(request, fingerprint, ignore, keep_request)
         record, answer, sent_at = run_blocking(
             self._claim(
                 self.records,
                 record_id(operation, key, principal, tenant),
-                fingerprints_of(request, fingerprint, ignore),
+                fingerprints,
                 lease_s=lease_s,
                 wait_s=wait_s,
                 begun=begun,
                 on_lapse=on_lapse,
+                on_failure=on_failure,
+                resend_for_s=resend_for_s,
+                kept_request=kept_request,
+                service=service,
                 labels=labels,
                 first_sent_at=first_sent_at,
                 replay_s=replay_s,
@@ -182,6 +202,7 @@ class Client:
         **options: Any,
     ) -> Tuple[Dict[str, Any], Answer, float]:
         """Sends a claim for either client. Returns the record's full id, the answer and the time of sending."""
+        check_recovery(options, allow_receipt=True)
         record = self.named(record)
         if type(record.get("key")) is int or isinstance(record.get("key"), uuid.UUID):
             record["key"] = str(record["key"])
@@ -190,7 +211,11 @@ class Client:
         sent_at = time.monotonic()
         try:
             sent = records.claim(record, lease_ms=lease_ms, wait_ms=int(wait_s * 1000), staged=not begun, **options)
-            return record, await resolved(sent), sent_at
+            answer = await resolved(sent)
+            if answer.get("recovering") and not begun:
+                # The record is begun, but this attempt is not: its `begin` checks the resend window.
+                answer = {**answer, "phase": "staged"}
+            return record, answer, sent_at
         except (TypeError, ValueError):
             # Bad arguments: nothing was sent.
             raise
@@ -207,8 +232,9 @@ class Client:
         Options are those of `claim`. Where the record is completed, `once.claim` is None and `once.outcome` is there already.
         Else the block owns it: it is begun, the lease is renewed while the block runs, and the block ends with
         `once.claim.complete(…)`. A block that raises `NoEffect` releases the key; one that raises anything else, or that
-        ends without an outcome, leaves the record indeterminate, because nobody knows what happened.
+        ends without an outcome, leaves the record indeterminate, and `on_failure` decides whether a retry runs.
         """
+        check_recovery(options)
         once = self.claim(operation, key, **options)
         if once.claim is None:
             yield once

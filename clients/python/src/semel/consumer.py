@@ -14,7 +14,7 @@ from ._decorator import refuse_generator
 from ._results import Done
 from .aio import AsyncClient
 from .client import Client, _check_plain
-from .errors import ConfigurationError, Conflict, Expired, Indeterminate, NotStored, SemelError
+from .errors import ConfigurationError, Conflict, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
 from .fingerprint import FingerprintError
 
 if TYPE_CHECKING:
@@ -57,7 +57,8 @@ def consume(
 ) -> Decision:
     """Calls `client.run` and maps its result or error to a decision. Only wrong arguments raise.
 
-    An indeterminate key is retried until a resolver settles it, unless `dead_letter_indeterminate` is set.
+    A failure that `on_failure` lets run again is always retried. A key that the store holds is retried until a resolver
+    settles it, unless `dead_letter_indeterminate` is set.
     """
     _check_plain(handler)
     if inspect.iscoroutinefunction(client.run):
@@ -106,14 +107,14 @@ def _decide(error: Exception, entered: bool, dead_letter_indeterminate: bool) ->
         # The error may come from a nested call, so its type says nothing about this key. The next delivery will.
         log.warning("a message failed and will be delivered again", exc_info=error)
         return Decision(Action.RETRY, RETRY_DELAY_S_MIN, error=error)
-    if isinstance(error, (ConfigurationError, TypeError)):
+    if isinstance(error.refusal if isinstance(error, RefusedAtLast) else error, (ConfigurationError, TypeError)):
         raise error
     if isinstance(error, NotStored) or (isinstance(error, Expired) and error.reason != "too_old"):
         return Decision(Action.ACK, error=error)
     if (
         isinstance(error, (Conflict, Expired, FingerprintError, UnicodeError))
-        or (isinstance(error, SemelError) and error.code == "invalid_argument")
-        or (isinstance(error, Indeterminate) and dead_letter_indeterminate)
+        or (isinstance(error, SemelError) and error.code in ("invalid_argument", "request_too_large"))
+        or (isinstance(error, Indeterminate) and dead_letter_indeterminate and error.answer.get("next") != "retry")
     ):
         return Decision(Action.DEAD_LETTER, error=error)
     delay_ms = error.retry_after_ms if isinstance(error, SemelError) else None

@@ -79,7 +79,7 @@ class IdempotencyMiddleware:
                 response = await resolved(self._get_response(native))
                 await self._record(recorder, response)
             except BaseException as error:
-                await recorder.fail(describe(error))
+                await recorder.raised(error)
                 raise
             return response
 
@@ -133,7 +133,7 @@ class _AsyncRelay:
             await self._put(None)
         except (Exception, asyncio.CancelledError) as error:
             self._error = error
-            await self._recorder.fail(describe(error))
+            await self._recorder.fail(describe(error), ended=False)
             self._discard()
             self._queue.put_nowait(None)
         finally:

@@ -6,6 +6,7 @@ succeed later; `effect`, whether it may still take place: "none" (it did not and
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Mapping, Optional
 
 if TYPE_CHECKING:
@@ -79,6 +80,10 @@ class Refused(SemelError):
 
 class OwnershipLost(Refused):
     """`stale_fence`, `lease_lapsed`, `wrong_state` or `outcome_immutable`: the owner is none any more."""
+
+
+class _SettingRefused(Refused, ConfigurationError):
+    """The server rejected a recovery option. Unlike other invalid arguments, it is no fault of the request at hand."""
 
 
 class RefusedAtLast(SemelError):
@@ -158,7 +163,7 @@ class LeaseSpent(SemelError):
 
 class Unrecorded(SemelError):
     """The effect happened, but its outcome could not be recorded. The record becomes indeterminate when its lease ends, if
-    it isn't completed: nothing runs again by itself."""
+    it isn't completed. `on_failure` then decides whether a retry runs."""
 
     def __init__(self, outcome: Outcome, source: SemelError) -> None:
         self.outcome = outcome
@@ -227,6 +232,8 @@ class Indeterminate(NotOwned):
         #: The owner's words, `lease_lapsed` or `restored`.
         self.reason = str(answer.get("reason"))
         advice = "the key is blocked until `semel reconcile` or `semel resolve` settles it"
+        if answer.get("next") == "retry":
+            advice = "retry with the same key"
         super().__init__(f"the outcome of an attempt with this key is unknown ({self.reason}); {advice}", answer)
 
 
@@ -252,10 +259,19 @@ class NotStored(NotOwned):
 
 
 _OWNERSHIP = frozenset(("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable"))
+_UNKNOWN_OPTION = re.compile(
+    r"\b(on_failure|resend_for_s|attempts_max|services?|kept_request|resend|basis|ended): unknown field"
+)
+_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|upgrade every node)\b")
 
 
 def refused(problem: Mapping[str, Any]) -> Refused:
     """The refusal that a problem, or a batch's `refused`, tells."""
+    code, detail = problem.get("code"), str(problem.get("detail"))
+    if code == "invalid_argument" and (unknown := _UNKNOWN_OPTION.search(detail)):
+        detail = f"the server does not support {unknown[1]}; upgrade every node to 0.3.0 first"
+    if code == "invalid_argument" and _REFUSED_OPTION.search(detail):
+        return _SettingRefused({**problem, "detail": detail})
     return OwnershipLost(problem) if problem.get("code") in _OWNERSHIP else Refused(problem)
 
 

@@ -31,18 +31,18 @@ def import_rows(
 
     If the handler raises `NoEffect`, the row is reported as failed, its key stays free and the import goes on. Any
     other exception makes that row indeterminate, frees the rows not yet started, and propagates. A killed process
-    leaves its current batch indeterminate.
+    leaves its current batch indeterminate. `on_failure` says whether the next run repeats such rows.
 
     Options: `request(row)` is what to fingerprint (the row). `progress(report)` is called after each batch.
     `batch_size` (256). `wait_s` (120) bounds a batch's wait for rows that another import holds. `lease_s` (10),
-    `principal` and `evidence_s` are as in `Client.claim`.
+    `principal`, `evidence_s`, `on_failure`, `resend_for_s`, `keep_request` and `service` are as in `Client.claim`.
     """
     _check_plain(handler)
 
     def apply(batch: Batch) -> None:
         for item in batch.items:
-            if not batch.is_live:
-                return
+            if not batch.begin(item):
+                continue
             started_at = time.monotonic()
             item.in_doubt("the import was interrupted during this row")
             try:
@@ -51,7 +51,7 @@ def import_rows(
                     raise ConfigurationError("the handler returned a coroutine; imports take a blocking function")
             except Exception as error:
                 if not proves_no_effect(error, started_at):
-                    item.in_doubt(describe(error))
+                    item.in_doubt(describe(error), ended=True)
                     raise
                 item.release(describe(error))
                 item.status, item.detail = "no_effect", str(error)

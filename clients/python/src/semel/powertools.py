@@ -7,7 +7,7 @@
     def handler(event, context): ...
 
 The handler runs at most once for each key until somebody has said that a run came to nothing. That is where it differs
-from the layer for DynamoDB: a run that died, or that raised, isn't run again by itself.
+from the layer for DynamoDB: a run that died, or that raised, isn't run again unless `on_failure` allows it.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from __future__ import annotations
 import hashlib
 import threading
 import time
-from datetime import datetime
-from typing import Any, Dict, Optional, Tuple, Type
+from datetime import datetime, timedelta
+from typing import Any, Callable, Dict, Mapping, Optional, Tuple, Type, Union
 
 from aws_lambda_powertools.utilities.idempotency.exceptions import (
     IdempotencyAlreadyInProgressError,
@@ -28,14 +28,16 @@ from aws_lambda_powertools.utilities.idempotency.persistence.base import BasePer
 from aws_lambda_powertools.utilities.idempotency.persistence.datarecord import STATUS_CONSTANTS, DataRecord
 
 from ._bridge import run_blocking
+from ._kept import without_credentials
 from ._owner import describe, proves_no_effect
+from ._recovery import check_recovery
 from ._results import NOT_STORED, not_stored
 from .claim import Claim
 from .client import Client
-from .errors import Conflict, Expired, InProgress, Indeterminate, NoEffect, NotStored, Refused
+from .errors import ConfigurationError, Conflict, Expired, InProgress, Indeterminate, NoEffect, NotStored, Refused
 from .fingerprint import Fingerprint
 from .outcome import Outcome
-from .records import record_id
+from .records import MISSING, record_id
 
 __all__ = ["SemelPersistenceLayer"]
 
@@ -52,6 +54,9 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
     that nothing happened and nothing can happen any more; they release the key, as does `semel.NoEffect`. After any other
     the key is indeterminate. `evidence_s`: how long after `expires_after_seconds` a key still doesn't run again; default
     the policy's. As much as `expires_after_seconds` itself: the key runs again as soon as its outcome isn't replayed.
+
+    `on_failure`, `resend_for_s` and `service` are as in `Client.claim`. The key is a hash, so give a resolver something
+    to look for: `labels(event)` returns the record's labels, and `keep_request` keeps the event.
     """
 
     def __init__(
@@ -61,6 +66,11 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         no_effect: Tuple[Type[Exception], ...] = (),
         evidence_s: Optional[int] = None,
         principal: Optional[str] = None,
+        on_failure: Optional[str] = None,
+        resend_for_s: Union[float, timedelta, None] = None,
+        keep_request: bool = False,
+        service: Optional[str] = None,
+        labels: Optional[Callable[[Any], Mapping[str, object]]] = None,
     ) -> None:
         super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
         self.client = client or Client()
@@ -71,9 +81,26 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         # By key and thread: a handler that outlived its lease must not report with its successor's claim.
         self._owned: Dict[str, Dict[int, Claim]] = {}
         self._raised = threading.local()
+        self._claiming = threading.local()
+        self._recovery = dict(on_failure=on_failure, resend_for_s=resend_for_s, keep_request=keep_request, service=service)
+        check_recovery(self._recovery)
+        if labels is not None and not callable(labels):
+            raise ConfigurationError('labels: expected a function such as lambda event: {"order": event["order_id"]}')
+        self._labels = labels
+
+    @property
+    def claim(self) -> Claim:
+        """The claim of the handler that runs on this thread, with its `downstream_key`."""
+        thread = threading.get_ident()
+        with self._lock:
+            claims = [owners[thread] for owners in self._owned.values() if thread in owners]
+        if not claims:
+            raise ConfigurationError("no claim: read `claim` in the decorated function, for an event that has a key")
+        return max(claims, key=lambda claim: claim._claimed_at)
 
     def save_inprogress(self, data: Any, remaining_time_in_millis: Optional[int] = None) -> None:
         """Claims the key, or raises what keeps Powertools from running the handler."""
+        self._claiming.event = data
         try:
             super().save_inprogress(data, remaining_time_in_millis)
         except IdempotencyItemAlreadyExistsError as exists:
@@ -82,6 +109,8 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
                 record = _OwnedElsewhere(record.idempotency_key)
             exists.old_data_record = record
             raise
+        finally:
+            self._claiming.event = None
 
     def save_success(self, data: Any, result: Any) -> None:
         """Completes the key, even if the result cannot be serialized."""
@@ -107,6 +136,8 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         run_s = None
         if data_record.in_progress_expiry_timestamp is not None:
             run_s = max(1.0, data_record.in_progress_expiry_timestamp / 1000 - time.time())
+        event = getattr(self._claiming, "event", None)
+        labels = None if self._labels is None else {name: str(value) for name, value in self._labels(event).items()}
         try:
             once = self.client.claim(
                 operation,
@@ -114,10 +145,13 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
                 principal=self.principal,
                 fingerprint=Fingerprint.raw((data_record.payload_hash or "").encode("utf-8")),
                 # As long as the function may run: then it is over for certain, whatever became of it.
-                lease_s=run_s,
-                on_lapse="hold",
+                # Under `resend` attempts may overlap, so the store's short lease is enough.
+                lease_s=None if self._recovery["on_failure"] == "resend" else run_s,
+                request=without_credentials(event) if self._recovery["keep_request"] else MISSING,
+                labels=labels,
                 replay_s=self.expires_after_seconds,
                 evidence_s=self.evidence_s,
+                **self._recovery,
             )
         except Conflict as conflict:
             raise IdempotencyValidationError("Payload does not match stored record for this event key") from conflict
@@ -153,7 +187,7 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         ):
             run_blocking(claim._free(describe(exception)))
         else:
-            run_blocking(claim._suspend(describe(exception)))
+            run_blocking(claim._suspend(describe(exception), ended=True))
 
     def _get_record(self, idempotency_key: str) -> DataRecord:
         operation, key = _identity(idempotency_key)

@@ -10,13 +10,15 @@ import base64
 import json
 import time
 import uuid
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Callable, Coroutine, Dict, Generic, Iterable, Iterator, List, Mapping, Optional
 from typing import Tuple, TypeVar, Union
 from urllib.parse import urlencode
 
 from ._bridge import resolved, run_blocking
+from ._recovery import resend_seconds
 from ._retry import Backoff, repeat
-from .errors import Refused, SemelError
+from .errors import ConfigurationError, Refused, SemelError
 from .errors import refused as refusal_of
 from .fingerprint import Fingerprint
 from .outcome import Outcome
@@ -59,6 +61,10 @@ def prints(fingerprints: Union[Fingerprint, Iterable[Fingerprint]]) -> List[Dict
 def given(**fields: Any) -> Dict[str, Any]:
     """The fields that are there."""
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def _services(services: Union[str, Iterable[str], None]) -> Optional[List[str]]:
+    return None if services is None else [services] if isinstance(services, str) else list(services)
 
 
 class Commands(Generic[R]):
@@ -109,6 +115,10 @@ class Commands(Generic[R]):
         replay_s: Optional[int] = None,
         evidence_s: Optional[int] = None,
         ttl_ms: Optional[int] = None,
+        on_failure: Optional[str] = None,
+        resend_for_s: Union[float, timedelta, None] = None,
+        service: Optional[str] = None,
+        kept_request: Optional[str] = None,
     ) -> R:
         """May I? The answer's `answer` is `new`, `completed`, `in_progress`, `conflict`, `indeterminate` or `expired`.
         Without an attempt id one is made, so that every try is one and the same claim."""
@@ -122,6 +132,10 @@ class Commands(Generic[R]):
             lease_ms=lease_ms,
             staged=staged,
             on_lapse=on_lapse,
+            on_failure=on_failure,
+            resend_for_s=resend_seconds(resend_for_s),
+            service=client.service if service is None else service,
+            kept_request=kept_request,
             labels=None if labels is None else dict(labels),
             first_sent_at=first_sent_at,
             replay_s=replay_s,
@@ -182,9 +196,14 @@ class Commands(Generic[R]):
         evidence = None if evidence is None else statement(evidence)
         return self._owner("release", record, fence, given(evidence=evidence), **kw)
 
-    def suspend(self, record: Mapping[str, Any], fence: str, reason: str = "", *, in_flight: bool = False, **kw: Any) -> R:
-        """Makes the record indeterminate. `in_flight`: the request may still take effect, so `no_effect` has to wait."""
-        return self._owner("suspend", record, fence, given(reason=statement(reason), in_flight=in_flight or None), **kw)
+    def suspend(
+        self, record: Mapping[str, Any], fence: str, reason: str = "", *, in_flight: bool = False, ended: bool = False, **kw: Any
+    ) -> R:
+        """Makes the record indeterminate. `in_flight`: the request may still take effect, so `no_effect` has to wait.
+        `ended`: the handler itself has stopped, so `on_failure="retry"` need not."""
+        # A suspend without `in_flight` already says that the handler has stopped.
+        fields = given(reason=statement(reason), in_flight=in_flight or None, ended=(in_flight and ended) or None)
+        return self._owner("suspend", record, fence, fields, **kw)
 
     def get(self, record: Mapping[str, Any], *, with_outcome: bool = False) -> R:
         """Reads a record without claiming it; `not_found` is refused."""
@@ -196,6 +215,8 @@ class Commands(Generic[R]):
             own = {kind: {**body, "record": self._client.named(body["record"])} for kind, body in item.items()}
             if "claim" in own and not own["claim"].get("attempt_id"):
                 own["claim"]["attempt_id"] = str(uuid.uuid4())
+            if "claim" in own and self._client.service is not None:
+                own["claim"].setdefault("service", self._client.service)
             named.append(own)
         answers = (await resolved(self.call("/v1/batch", {"items": named}, owner=True)))["items"]
         return list(answers)
@@ -207,9 +228,13 @@ class Commands(Generic[R]):
         actor: str,
         lease_ms: Optional[int] = None,
         version: Optional[str] = None,
+        services: Optional[Iterable[str]] = None,
+        resend: bool = False,
     ) -> R:
-        """Takes up an indeterminate record: one reconciler at a time."""
+        """Takes up an indeterminate record: one reconciler at a time. An automatic resolver names its `services`, and
+        sets `resend` if it may send the request again."""
         body = given(record=self._client.named(record), actor=actor, lease_ms=lease_ms, version=version)
+        body.update(given(services=_services(services), resend=resend or None))
         return self.call("/v1/investigate", body)
 
     def resolve(
@@ -223,6 +248,8 @@ class Commands(Generic[R]):
         outcome: Optional[Outcome] = None,
         check_again_at: Optional[str] = None,
         request_id: Optional[str] = None,
+        services: Optional[Iterable[str]] = None,
+        basis: Optional[str] = None,
     ) -> R:
         """Settles an indeterminate record: `completed` with its outcome, `no_effect`, or `unknown` until `check_again_at`.
         `owner_may_act` is left to the caller: by the time that it may be repeated, the evidence is old."""
@@ -234,9 +261,23 @@ class Commands(Generic[R]):
             actor=actor,
             outcome=None if outcome is None else outcome.to_wire(),
             check_again_at=check_again_at,
+            services=_services(services),
+            basis=basis,
             request_id=request_id or str(uuid.uuid4()),
         )
         return self.call("/v1/resolve", body)
+
+    def open_keys(self, downstream_keys: Iterable[str]) -> R:
+        """Answers in `open` which of up to 1,000 downstream keys are in progress or indeterminate, in any tenant."""
+        return self._run(self._open_keys(list(downstream_keys)))
+
+    async def _open_keys(self, downstream_keys: List[str]) -> Answer:
+        try:
+            return await resolved(self.call("/v1/open-keys", {"downstream_keys": downstream_keys}))
+        except Refused as error:
+            if error.code != "not_found":
+                raise
+            raise ConfigurationError("the server cannot list open keys; upgrade every node to 0.3.0 first") from error
 
     def forget(self, record: Mapping[str, Any], reason: Optional[str] = None) -> R:
         """Erases a completed outcome's body early; the evidence that it was done stays."""
@@ -274,6 +315,7 @@ class Records(Commands[Answer]):
         tenant: Optional[str] = None,
         older_than_ms: Optional[int] = None,
         page_size: Optional[int] = None,
+        services: Optional[Iterable[str]] = None,
     ) -> Iterator[Answer]:
         """The records that fit, without outcomes, page by page."""
         body = given(
@@ -283,6 +325,7 @@ class Records(Commands[Answer]):
             tenant=tenant or self._client.tenant,
             older_than_ms=older_than_ms,
             page_size=page_size,
+            services=_services(services),
         )
         return self._pages("/v1/list", body, "records")
 

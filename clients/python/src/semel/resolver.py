@@ -17,6 +17,7 @@ from typing import Any
 
 from . import _gateway
 from ._bridge import resolved, run_blocking
+from ._recovery import downstream_uuid
 from ._results import result_of
 from ._settings import read_secret
 from .errors import ConfigurationError
@@ -48,6 +49,18 @@ class Question:
     labels: Mapping[str, str]
     #: The name and data of the owner's last checkpoint.
     checkpoint: tuple[str, bytes] | None
+    service: str | None = None
+    #: The recovery method that the attempt declared, if any.
+    on_failure: str | None = None
+    attempt: int = 1
+    #: The JSON value that `keep_request` stored, if any.
+    request: Any = None
+    #: For how much longer the resolver may send the request again. At 0 it must not.
+    resend_ms_left: int = 0
+
+    def downstream_uuid(self, step: str | None = None) -> str:
+        """What `Claim.downstream_uuid` gave the handler."""
+        return downstream_uuid(self.downstream_key, step)
 
     @classmethod
     def of_wire(cls, wire: Mapping[str, Any]) -> Question:
@@ -67,6 +80,11 @@ class Question:
             since=wire.get("since") or "",
             labels=dict(wire.get("labels") or {}),
             checkpoint=(checkpoint["name"], base64.b64decode(checkpoint["data"])) if checkpoint else None,
+            service=wire.get("service"),
+            on_failure=wire.get("on_failure"),
+            attempt=int(wire.get("attempt", 1)),
+            request=json.loads(wire["kept_request"]) if wire.get("kept_request") else wire.get("request"),
+            resend_ms_left=int(wire.get("resend_ms_left") or 0),
         )
 
 
@@ -77,6 +95,8 @@ class Verdict:
     verdict: str
     evidence: str = ""
     outcome: Outcome | None = None
+    #: `receipt` or `adopted_receipt` if `no_effect` rests on a missing receipt.
+    basis: str | None = None
 
     def __post_init__(self) -> None:
         if self.verdict != "unknown" and not self.evidence.strip():
@@ -100,7 +120,7 @@ class Verdict:
     def to_wire(self) -> dict[str, Any]:
         """As the resolver protocol's response."""
         outcome = given(**self.outcome.to_wire()) if self.outcome else None
-        return given(verdict=self.verdict, evidence=statement(self.evidence) or None, outcome=outcome)
+        return given(verdict=self.verdict, evidence=statement(self.evidence) or None, outcome=outcome, basis=self.basis)
 
 
 class Resolver:

@@ -14,7 +14,6 @@ from ._middleware.options import Options
 from ._middleware.problems import Problem
 from ._middleware.recorder import Recorder, Relay
 from ._middleware.request import Request
-from ._owner import describe
 from .client import Client
 
 __all__ = ["IdempotencyMiddleware"]
@@ -58,7 +57,7 @@ class IdempotencyMiddleware:
             try:
                 return self._run(environ, recorder, start_response)
             except BaseException as error:
-                await recorder.fail(describe(error))
+                await recorder.raised(error)
                 raise
 
     def _run(self, environ: dict[str, Any], recorder: Recorder, start_response: Callable[..., Any]) -> Relay:

@@ -20,6 +20,7 @@ from ..aio import AsyncClient
 from ..client import Client
 from ..errors import ConfigurationError, SemelError
 from ..fingerprint import Fingerprint
+from ..records import MISSING
 from .options import Options
 from .problems import Problem, unclaimed
 from .recorder import Recorder
@@ -99,7 +100,11 @@ class Engine:
                 principal=principal,
                 lease_s=self.options.lease_s,
                 wait_s=min(int(preferred[1]), PREFERRED_WAIT_S_MAX) if preferred else self.options.wait_s,
-                on_lapse="hold",
+                on_failure=self.options.on_failure,
+                resend_for_s=self.options.resend_for_s,
+                service=self.options.service,
+                keep_request=self.options.keep_request,
+                request=request.kept(body, self.options.keep_headers) if self.options.keep_request else MISSING,
                 labels={name: re.sub("[^ -~]", "?", text[:LABEL_BYTES_MAX]) for name, text in labels.items() if text},
             )
             once = await resolved(claiming)
@@ -108,7 +113,7 @@ class Engine:
             await resolved(once.claim.start())
         except SemelError as error:
             raise unclaimed(error, credentials_count) from error
-        return Recorder(once.claim, self.options, request.headers.get("origin"))
+        return Recorder(once.claim, self.options, request.headers)
 
     async def _principal(self, request: Request) -> str | None:
         caller = await resolved(self.options.principal(request.native)) if callable(self.options.principal) else None

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Literal
 
+from .._kept import is_credential
+from .._recovery import check_recovery
 from ..errors import ConfigurationError
 from ..fingerprint import canonical
 from .replay import is_recordable
@@ -28,11 +31,17 @@ class Options:
     body_bytes_max: int = 16 << 20
     buffer_bytes_max: int = 64 << 20
     outcome_bytes_max: int = 1 << 20
+    on_failure: Literal["hold", "resend", "retry"] | None = None
+    resend_for_s: float | timedelta | None = None
+    service: str | None = None
+    keep_request: bool = False
+    keep_headers: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         if not (self.principal in (None, "shared") or callable(self.principal)):
             raise ConfigurationError('principal: expected a function that returns the id of the caller, or "shared"')
-        for name in ("required", "methods", "fingerprint_headers", "ignore", "record_headers", "release"):
+        lists = ("required", "methods", "fingerprint_headers", "ignore", "record_headers", "release", "keep_headers")
+        for name in lists:
             if type(getattr(self, name)) in (str, int):
                 raise ConfigurationError(f"{name}: expected a list, such as [{getattr(self, name)!r}]")
         if not all(isinstance(status, int) and 300 <= status <= 599 for status in self.release):
@@ -46,3 +55,10 @@ class Options:
         for name in self.record_headers:
             if not is_recordable(name):
                 raise ConfigurationError(f"record_headers: {name} cannot be listed; remove it")
+        check_recovery(vars(self))
+        self.keep_headers = [name.strip().lower() for name in self.keep_headers]
+        for name in self.keep_headers:
+            if is_credential(name):
+                raise ConfigurationError(f"keep_headers: {name} is a credential, which is never kept; remove it")
+        if self.keep_headers and not self.keep_request:
+            raise ConfigurationError("keep_headers needs keep_request=True")

@@ -9,7 +9,7 @@ import time
 from datetime import datetime
 
 from .._gateway import Response
-from ..errors import Conflict, Expired, Indeterminate, InProgress, NotStored, Refused, SemelError
+from ..errors import ConfigurationError, Conflict, Expired, Indeterminate, InProgress, NotStored, Refused, SemelError
 
 log = logging.getLogger("semel")
 
@@ -68,7 +68,7 @@ def unclaimed(error: SemelError, credentials_count: bool) -> Problem:
         age_s = (
             time.time() - datetime.fromisoformat(error.since.replace("Z", "+00:00")).timestamp() if error.since else 0
         )
-        detail = "a request with this key is still running; send the same request again later"
+        detail = "a request with this key is running, or waiting to run again; send the same request again later"
         return Problem("in_progress", detail, min(age_s / 2, RETRY_AFTER_S_MAX))
     if isinstance(error, Indeterminate):
         detail = "the first request with this key may have taken effect; retry with the same key once it is reconciled"
@@ -77,7 +77,10 @@ def unclaimed(error: SemelError, credentials_count: bool) -> Problem:
         return Problem("key_expired", "the request with this key completed too long ago to be replayed")
     if isinstance(error, NotStored):
         return Problem("outcome_not_stored", "the request with this key completed, but its response was not stored")
-    if isinstance(error, Refused) and error.code in ("invalid_argument", "quota_exceeded", "rate_limited"):
-        return Problem(error.code, error.detail, retry_after_s)
+    if isinstance(error, Refused) and not isinstance(error, ConfigurationError):
+        if error.code == "request_too_large":
+            return Problem("body_too_large", error.detail)
+        if error.code in ("invalid_argument", "quota_exceeded", "rate_limited"):
+            return Problem(error.code, error.detail, retry_after_s)
     log.error("refused a request because its key could not be claimed: %s", error)
     return Problem("store_unavailable", "the key could not be checked, so the request was not run; retry later")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 import weakref
 from collections.abc import Generator, Iterable, Iterator, Mapping
 
 from .._bridge import run_blocking
-from .._owner import Owner, describe
+from .._owner import Owner, describe, has_ended
 from .._results import not_stored
 from ..errors import SemelError
 from .options import Options
@@ -21,16 +22,19 @@ log = logging.getLogger("semel")
 DRAIN_S_MAX = 60.0
 #: The statuses that say that the request was not processed.
 _RELEASED = (307, 308, 401, 403, 407, 421, 425, 429)
+#: A time-out or a gateway gave up on a handler that may still be running.
+_ABANDONED = (408, 502, 504, *range(520, 600))
 _EVENT_STREAMS = ("text/event-stream", "application/x-ndjson", "application/jsonl")
 
 
 class Recorder:
     """Event streams, and responses too large to store, pass as they come. Only their end is held back."""
 
-    def __init__(self, claim: Owner, options: Options, origin: str | None) -> None:
+    def __init__(self, claim: Owner, options: Options, request_headers: Mapping[str, str]) -> None:
         self.claim = claim
         self.is_event_stream = False
-        self._options, self._origin = options, origin
+        self._options, self._origin = options, request_headers.get("origin")
+        self._is_connect_rpc = "connect-protocol-version" in request_headers
         self._status = 500
         self._headers: Mapping[str, str] = {}
         self._body: bytearray | None = bytearray()
@@ -66,26 +70,35 @@ class Recorder:
         """Reports the response and returns the rest of its body. Raises `Problem` if it could not be recorded."""
         status = self._status
         invites_retry = any(self._headers.get(name, "").lower() == "true" for name in SHOULD_RETRY)
-        is_refusal = status == 503 or (400 <= status < 500 and status != 408)
+        is_refusal = 400 <= status < 500 and status != 408
+        # Connect's RESOURCE_EXHAUSTED, which servers also send after the handler ran, when its reply is too large.
+        is_exhausted = status == 429 and self._is_connect_rpc
+        is_unprocessed = not is_exhausted and (status in _RELEASED or (invites_retry and is_refusal))
         if self.claim._reported:
             pass  # The application has reported through the claim.
-        elif status in _RELEASED or status in self._options.release or (invites_retry and is_refusal):
+        elif is_unprocessed or status in self._options.release:
             await self.claim._try_free(f"the application answered {status}")
-        elif status >= 500 or status == 408:
-            await self.fail(f"the application answered {status}")
+        elif status >= 500 or status == 408 or is_exhausted:
+            await self.fail(f"the application answered {status}", ended=status not in _ABANDONED)
         else:
             await self._complete()
         return bytes(self._held)
 
-    async def fail(self, reason: str) -> None:
+    async def raised(self, error: BaseException) -> None:
+        # A time-out around the application cancels it, which does not stop a view in a worker thread.
+        timed_out = isinstance(error.__context__, asyncio.CancelledError)
+        await self.fail(describe(error), ended=has_ended(error) and not timed_out)
+
+    async def fail(self, reason: str, *, ended: bool) -> None:
         if not self.claim._reported:
             log.warning(
-                "%s is indeterminate (%r, downstream key %s); see `semel list --state indeterminate`",
+                "%s is indeterminate (%r, downstream key %s); %s",
                 self.claim.record["operation"],
                 reason,
                 self.claim.downstream_key,
+                "a retry may run it again" if self.claim._may_run_again else "see `semel list --state indeterminate`",
             )
-            await self.claim._suspend(reason)
+            await self.claim._suspend(reason, ended=ended)
 
     async def _complete(self) -> None:
         outcome = not_stored(self._status)
@@ -124,7 +137,7 @@ class Relay:
             yield from filter(None, map(recorder.feed, chunks))
             yield run_blocking(recorder.finish())
         except BaseException as error:
-            run_blocking(recorder.fail(describe(error)))
+            run_blocking(recorder.raised(error))
             raise
         finally:
             if hasattr(source, "close"):

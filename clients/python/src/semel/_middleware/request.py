@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import posixpath
 import re
+import string
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from email.message import Message
 from email.parser import HeaderParser
 from email.utils import collapse_rfc2231_value
 from typing import Any
-from urllib.parse import parse_qsl, quote, urlencode
+from urllib.parse import parse_qsl, quote, unquote_plus, urlencode
 
+from .._kept import KEPT_BYTES_MAX, is_credential
 from ..errors import ConfigurationError
 from ..fingerprint import Fingerprint, FingerprintError, Part
 from .encoding import DECODABLE, decompress
@@ -63,6 +66,20 @@ class Request:
 
     def credential_names(self) -> list[str]:
         return [name for name in self.headers if _CREDENTIAL.search(name) and not _NOT_CREDENTIAL.search(name)]
+
+    def kept(self, body: bytes, names: Iterable[str]) -> dict[str, Any]:
+        """What a resolver needs to send the request again, without credentials."""
+        if len(body) > KEPT_BYTES_MAX:
+            raise Problem("body_too_large", f"keep_request allows a request of {KEPT_BYTES_MAX} bytes, as JSON")
+        fields = quote(self.query, safe=string.punctuation).split("&")
+        query = "&".join(field for field in fields if not is_credential(unquote_plus(field.partition("=")[0])))
+        names = ("content-type", "content-encoding", *names)
+        return {
+            "method": self.method,
+            "url": f"{self.quoted_path}?{query}" if query else self.quoted_path,
+            "headers": {name: self.headers[name] for name in names if name in self.headers},
+            "body": base64.b64encode(body).decode(),
+        }
 
     def fingerprint(self, body: bytes, names: Iterable[str], ignore: Sequence[str], limit: int) -> Fingerprint:
         chosen = {name: self.headers[name] for name in sorted(names) if name in self.headers}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -14,7 +13,7 @@ from ..claim import Claim
 from ..resolver import Question, Verdict
 from ._databases import Tx
 from ._imports import apply_batch, settle_row
-from ._protocol import ReceiptProtocol
+from ._protocol import ReceiptProtocol, declare_receipt
 
 
 class Receipts(ReceiptProtocol[Tx]):
@@ -30,8 +29,7 @@ class Receipts(ReceiptProtocol[Tx]):
         """Like `Client.run`, but calls `handler(connection, claim)` in a transaction that also stores its result.
 
         The handler must not commit or roll back, and is called again after a serialization failure. If it raises, the
-        transaction rolls back and the key is free. An indeterminate key is settled from the table first, which needs
-        the `reconcile` permission.
+        transaction rolls back and a retry runs. After a crash, the retry reads the receipt and replays or runs.
         """
         return run_blocking(self._run(operation, key, handler, options))
 
@@ -44,7 +42,7 @@ class Receipts(ReceiptProtocol[Tx]):
         return run_blocking(self._commit_proxied(headers, handler))
 
     def resolve(self, question: Question) -> Verdict:
-        """The function to give to `Resolver`. Ask it only about operations that write their receipts to this table."""
+        """The function to give to `Resolver`. A missing receipt frees only a record that promised one."""
         return run_blocking(self._verdict(question))
 
     def import_batches(
@@ -61,15 +59,19 @@ class Receipts(ReceiptProtocol[Tx]):
         A later run settles the batch that a crash interrupted, so every row is imported exactly once.
         """
         self._check_handler(handler)
+        declare_receipt(options)
         importer = Importer(self._client, operation, key, **options)
-        return importer.run(rows, lambda batch: apply_batch(self, handler, batch), lambda row: settle_row(self, row))
+        return importer.run(
+            rows, lambda batch: apply_batch(self, handler, batch), lambda row: settle_row(self, row, importer.service)
+        )
 
     def clean_up(self, older_than_s: float, *, tenants: list[str] | None = None) -> int:
         """Deletes receipts untouched for `older_than_s`, except those of open records, and returns their number.
 
-        Pass at least the longest evidence window, and every tenant that uses the table (default: the client's).
+        Pass at least the longest evidence window. Needs the `reconcile` permission. `tenants` is ignored: the open
+        records of every tenant count.
         """
-        return run_blocking(self._table.delete_older(older_than_s, self._open_keys(self._client, tenants)))
+        return run_blocking(self._clean_up(older_than_s))
 
 
 class AsyncReceipts(ReceiptProtocol[Tx]):
@@ -95,5 +97,4 @@ class AsyncReceipts(ReceiptProtocol[Tx]):
 
     async def clean_up(self, older_than_s: float, *, tenants: list[str] | None = None) -> int:
         """See `Receipts.clean_up`."""
-        keep = await asyncio.to_thread(self._open_keys, self._client.blocking, tenants)
-        return await self._table.delete_older(older_than_s, keep)
+        return await self._clean_up(older_than_s)

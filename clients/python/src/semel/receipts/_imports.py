@@ -12,7 +12,7 @@ from .._importer import IMPORTED, Batch, Item
 from .._owner import describe
 from ..errors import SemelError
 from ..outcome import Outcome
-from ._protocol import ReceiptProtocol, _explain
+from ._protocol import ReceiptProtocol, Settling, _explain
 from ._table import Attempt
 
 log = logging.getLogger("semel")
@@ -23,6 +23,7 @@ def apply_batch(receipts: ReceiptProtocol[Any], handler: Callable[..., object], 
     attempts = [Attempt(key, int(item.fence), item.fingerprints) for key, item in items.items()]
 
     async def work(tx: object, allowed: list[Attempt]) -> Outcome:
+        batch.confirm()  # Under the row locks: after a long pause, `clean_up` may have deleted a later receipt.
         await receipts._call(handler, tx, [items[attempt.id].row for attempt in allowed])
         return IMPORTED
 
@@ -52,10 +53,12 @@ def apply_batch(receipts: ReceiptProtocol[Any], handler: Callable[..., object], 
             item.status = "conflict"
 
 
-def settle_row(receipts: ReceiptProtocol[Any], item: Item) -> float:
+def settle_row(receipts: ReceiptProtocol[Any], item: Item, service: str | None) -> float:
     """Tries to settle an indeterminate row. Returns the seconds to wait before claiming it again."""
     try:
-        return 0.0 if run_blocking(receipts._settle(item.record)) else 0.25
+        settling = run_blocking(receipts._settle(item.record, service))
+        item.is_held = settling is Settling.HELD
+        return 0.25 if settling is Settling.RACED else 0.0
     except SemelError as error:
         if error.code != "owner_may_act":
             raise

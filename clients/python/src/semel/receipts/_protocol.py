@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import inspect
 import logging
 import random
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timezone
 from typing import Any, Generic
 
-from .._arguments import fingerprints_of
 from .._bridge import resolved
 from .._decorator import refuse_generator
 from .._gateway import joined
-from .._owner import Owner, describe, proves_no_effect
+from .._kept import identify
+from .._lease import SuspendWatch
+from .._owner import Owner, describe, has_ended, proves_no_effect
 from .._results import NOT_STORED, UNSTORABLE, Done, not_stored, result_of
 from ..aio import AsyncClient
 from ..client import Client, _check_plain
@@ -36,6 +38,16 @@ SETTLE_ATTEMPTS_MAX = 5
 INVESTIGATION_MS = 5000
 #: The errors that mean that somebody else is settling the key, or has settled it.
 _RACES = ("wrong_state", "version_changed", "not_found")
+
+
+class Settling(enum.Enum):
+    """How an attempt to settle an indeterminate record ended."""
+
+    SETTLED = enum.auto()
+    #: Somebody else got in between.
+    RACED = enum.auto()
+    #: The table cannot settle it.
+    HELD = enum.auto()
 
 
 class Rollback(Exception):
@@ -58,11 +70,15 @@ class ReceiptProtocol(Generic[Tx]):
         lock_timeout_s: float = 5.0,
         idle_timeout_s: float = 30.0,
         outcome_bytes_max: int = 1 << 20,
+        adopt: bool = False,
     ) -> None:
         """`client` may be None behind the proxy, where only `commit` and `resolve` are needed.
 
         On PostgreSQL, `lock_timeout_s` bounds the wait for a lock, and `idle_timeout_s` the time for which a paused
         owner holds one. A result over `outcome_bytes_max`, which should equal the policy's, rolls back.
+
+        `adopt` vouches that attempts which declared no `on_failure`, such as those of SDK 0.2.0, wrote their receipts
+        to this table too. Without it, a missing receipt does not free their keys.
         """
         if not isinstance(database, Database):
             raise ConfigurationError("database: expected an adapter from semel.receipts, such as Psycopg(url)")
@@ -70,6 +86,9 @@ class ReceiptProtocol(Generic[Tx]):
             raise ConfigurationError(
                 "use Receipts with a blocking client and driver, and AsyncReceipts with async ones"
             )
+        if not isinstance(adopt, bool):
+            raise ConfigurationError("adopt: expected True or False")
+        self._adopt = adopt
         self._optional_client = client
         self._table = Table(database, table, lock_timeout_s, idle_timeout_s)
         self._outcome_bytes_max = outcome_bytes_max
@@ -84,10 +103,13 @@ class ReceiptProtocol(Generic[Tx]):
 
     async def _run(self, operation: str, key: str, handler: Callable[[Tx, Any], Any], options: dict[str, Any]) -> Done:
         self._check_handler(handler)
-        if options.setdefault("on_lapse", "hold") != "hold":
-            raise ConfigurationError('on_lapse: receipts need "hold"')
+        declare_receipt(options)
         request = {name: options.pop(name) for name in ("request", "fingerprint", "ignore") if name in options}
-        fingerprints = options["fingerprint"] = fingerprints_of(**request)
+        fingerprints, kept = identify(**request, keep_request=options.get("keep_request", False))
+        options["fingerprint"] = fingerprints
+        if kept is not None:
+            options["request"] = request["request"]
+        watch = SuspendWatch()
         once = await self._claim(operation, key, options)
         if once.claim is None:
             return Done(once.outcome, True)
@@ -102,14 +124,22 @@ class ReceiptProtocol(Generic[Tx]):
             returned = True
             return value
 
+        async def confirm() -> None:
+            # During a long pause another attempt may have committed, and `clean_up` may have deleted its receipt.
+            if claim.lost.is_set() or watch.may_have_expired(claim._lease):
+                await claim._renew(claim._records)
+
         await claim._start()
         try:
             try:
-                done = await self._commit(attempt, work)
+                done = await self._commit(attempt, work, confirm)
             except Exception as error:
                 proves_no_effect(error, claim._claimed_at)  # Used up here, so that it cannot free an outer key.
                 if not entered:
                     await claim._try_free(f"the handler was never started: {describe(error)}")
+                    if claim.recovering and not isinstance(error, SemelError):
+                        reason = f"could not read the receipt: {describe(error)}"
+                        raise Indeterminate({"reason": reason, "next": "retry", "retry_after_ms": 1000}) from error
                     raise
                 outcome = await self._recover(claim, attempt, error)
                 if outcome is None or not returned or NOT_STORED in outcome.headers:
@@ -119,7 +149,7 @@ class ReceiptProtocol(Generic[Tx]):
             await self._complete(claim, done.outcome)
         except BaseException as error:
             if not claim._reported and not isinstance(error, GeneratorExit):
-                await claim._suspend(describe(error))
+                await claim._suspend(describe(error), ended=has_ended(error))
             claim._stop_renewing()
             raise
         return _stored(done)
@@ -138,21 +168,28 @@ class ReceiptProtocol(Generic[Tx]):
                 return await resolved(self._client.claim(operation, key, **options))
             except Indeterminate as indeterminate:
                 try:
-                    settled = await self._settle(record)
+                    settling = await self._settle(record, options.get("service"))
                 except ConfigurationError:
                     raise
                 except Exception as error:
                     log.warning("could not settle a key of %r from its receipt: %s", operation, _explain(error))
                     indeterminate.retry_after_ms = getattr(error, "retry_after_ms", None) or 1000
                     raise indeterminate from error
-            if not settled:
+                if settling is Settling.HELD:
+                    raise
+            if settling is Settling.RACED:
                 await resolved(self._sleep(random.uniform(0.02, 0.06) * 2**attempt))
         return await resolved(self._client.claim(operation, key, **options))
 
-    async def _commit(self, attempt: Attempt, handler: Callable[[Tx], Any]) -> Done:
+    async def _commit(
+        self, attempt: Attempt, handler: Callable[[Tx], Any], confirm: Callable[[], Awaitable[None]] | None = None
+    ) -> Done:
+        """`confirm` runs under the row lock, before the handler."""
         results: list[Done] = []
 
         async def work(tx: Tx, _: object) -> Outcome:
+            if confirm is not None:
+                await confirm()
             results.append(result_of(await resolved(handler(tx))))
             if len(results[-1].outcome.body or b"") > self._outcome_bytes_max:
                 raise ValueError(f"rolled back: the result is over outcome_bytes_max ({self._outcome_bytes_max} bytes)")
@@ -163,7 +200,7 @@ class ReceiptProtocol(Generic[Tx]):
         except Rollback as rollback:
             # A second transaction instead of a savepoint, so that an ORM also drops its pending objects and hooks.
             result = rollback.result
-            return await self._commit(attempt, lambda _: result)
+            return await self._commit(attempt, lambda _: result, confirm)
         if receipt is None:
             return results[-1]
         if receipt.outcome is None:
@@ -206,24 +243,39 @@ class ReceiptProtocol(Generic[Tx]):
         except SemelError as error:
             log.warning("a transaction committed, and its key will be settled from the receipt: %s", error)
 
-    async def _verdict(self, question: Question) -> Verdict:
-        # The tombstone becomes the record's version, which is above every earlier grant even after a restore.
-        attempt = Attempt(question.downstream_key, max(question.fence, question.version - 1), question.fingerprints)
-        receipt = (await self._table.fence_off([attempt]))[attempt.id]
-        if outcome := receipt.outcome_for(attempt):
-            return Verdict.completed(outcome, f"{self._table.name} has a receipt with fence {receipt.fence}")
-        return Verdict.no_effect(f"{self._table.name} has no receipt for this request, and its owner is fenced off")
+    def _adopts(self, question: Question) -> bool:
+        return self._adopt and question.on_failure is None
 
-    async def _settle(self, record: Mapping[str, Any]) -> bool:
-        """Resolves an indeterminate record from its receipt. False if somebody else got in between."""
-        records, actor = self._client.records, f"receipts-{uuid.uuid4().hex[:12]}"
+    async def _verdict(self, question: Question) -> Verdict:
+        attempt, table = _last_attempt(question), self._table
+        basis = "receipt" if question.on_failure == "receipt" else "adopted_receipt" if self._adopts(question) else None
+        if basis is None:
+            outcome = await table.committed(attempt)
+        else:
+            outcome = (await table.fence_off([attempt]))[attempt.id].outcome_for(attempt)
+        if outcome is not None:
+            return Verdict.completed(outcome, f"{table.name} has a receipt for this request")
+        if basis is None:
+            return Verdict("unknown", f"{table.name} has no receipt, but the attempt did not promise one; see `adopt`")
+        evidence = f"{table.name} has no receipt for this request, and its owner is fenced off"
+        return Verdict("no_effect", evidence, basis=basis)
+
+    async def _settle(self, record: Mapping[str, Any], service: str | None) -> Settling:
+        """For a record that the store holds: completes it if it has a receipt, or frees it under `adopt`."""
+        records = self._client.records
+        service = service or (self._client.blocking if self._is_async else self._client).service
+        by = {"actor": f"receipts-{uuid.uuid4().hex[:12]}", "services": ["", service] if service else [""]}
 
         async def resolve(verdict: Verdict, **changes: Any) -> None:
             fields = {**vars(verdict), **changes}
-            await resolved(records.resolve(record, version=found["version"], actor=actor, **fields))
+            await resolved(records.resolve(record, version=found["version"], **by, **fields))
 
         try:
-            found: Answer = await resolved(records.investigate(record, actor=actor, lease_ms=INVESTIGATION_MS))
+            # Read first, so that retries of a held key do not get in its resolver's way.
+            held = Question.of_wire(await resolved(records.get(record)))
+            if not self._adopts(held) and await self._table.committed(_last_attempt(held)) is None:
+                return Settling.HELD
+            found: Answer = await resolved(records.investigate(record, lease_ms=INVESTIGATION_MS, **by))
             try:
                 verdict = await self._verdict(Question.of_wire(found))
                 try:
@@ -239,19 +291,30 @@ class ReceiptProtocol(Generic[Tx]):
                 raise
         except SemelError as error:
             if error.code in _RACES:
-                return False
+                return Settling.RACED
             raise
-        return True
+        return Settling.SETTLED
 
-    @staticmethod
-    def _open_keys(client: Client, tenants: list[str] | None) -> set[str]:
-        # In this order, so that a record whose lease expires during the listing is not missed.
-        return {
-            record["downstream_key"]
-            for tenant in tenants or [""]
-            for state in ("in_progress", "indeterminate")
-            for record in client.records.list(state=state, tenant=tenant, page_size=1000)
-        }
+    async def _clean_up(self, older_than_s: float) -> int:
+        records = self._client.records
+
+        async def open_among(keys: list[str]) -> set[str]:
+            answer: Answer = await resolved(records.open_keys(keys))
+            return set(answer["open"])
+
+        return await self._table.delete_older(older_than_s, open_among)
+
+
+def declare_receipt(options: dict[str, Any]) -> None:
+    """Adds the promise of a receipt to the options of a claim."""
+    if options.pop("on_lapse", None) not in (None, "hold") or options.get("on_failure") not in (None, "receipt"):
+        raise ConfigurationError('receipts set on_failure="receipt" themselves; remove on_failure and on_lapse')
+    options["on_failure"] = "receipt"
+
+
+def _last_attempt(question: Question) -> Attempt:
+    # The fence row gets the record's version, which is above every earlier grant even after a restore.
+    return Attempt(question.downstream_key, max(question.fence, question.version - 1), question.fingerprints)
 
 
 def _stored(done: Done) -> Done:
@@ -262,7 +325,7 @@ def _stored(done: Done) -> Done:
 
 def _explain(error: Exception) -> str:
     advice = {
-        "owner_may_act": "; with receipts, set effect_ms_max = 0 in the operation's policy to skip this wait",
+        "owner_may_act": "; an adopted record waits for the policy's effect_ms_max",
         "forbidden": "; the token needs the `reconcile` permission",
     }
     return f"{error}{advice.get(error.code, '') if isinstance(error, SemelError) else ''}"

@@ -130,23 +130,25 @@ class Table(Generic[Tx]):
         """Returns each attempt's row, after committing a tombstone above its fence where there is no outcome."""
         return await self._transact(lambda tx: self._lock(tx, [one._replace(fence=one.fence + 1) for one in attempts]))
 
-    async def delete_older(self, age_s: float, keep: set[str]) -> int:
+    async def committed(self, attempt: Attempt) -> Outcome | None:
+        """The outcome in the request's receipt. Unlike `fence_off`, it does not stop an owner."""
+        rows = await self._transact(lambda tx: self._lock(tx, [attempt._replace(fence=0)]))
+        return rows[attempt.id].outcome_for(attempt)
+
+    async def delete_older(self, age_s: float, open_among: Callable[[list[str]], Awaitable[set[str]]]) -> int:
         cutoff = "now() - CAST(CAST(? AS text) AS interval)" if self._postgres else "datetime('now', '-' || ?)"
         old, age = f"{self.name} WHERE touched_at < {cutoff}", f"{int(age_s)} seconds"
         deleted, after = 0, ""
 
-        async def delete_page(tx: Tx) -> tuple[int, str]:
-            sql = f"SELECT id FROM {old} AND id > ? ORDER BY id LIMIT {CLEAN_UP_ROWS_MAX}"
-            page = [row[0] for row in await self._execute(tx, sql, [age, after])]
-            ids = [one for one in page if one not in keep]
-            sql = f"DELETE FROM {old} AND id IN ({_repeat('?', ids)}) RETURNING id"
-            return len(await self._execute(tx, sql, [age, *ids])) if ids else 0, page[-1] if page else ""
+        async def ids(sql: str, *parameters: str) -> list[str]:
+            return [row[0] for row in await self._transact(lambda tx: self._execute(tx, sql, [age, *parameters]))]
 
-        while True:
-            count, after = await self._transact(delete_page)
-            deleted += count
-            if not after:
-                return deleted
+        while page := await ids(f"SELECT id FROM {old} AND id > ? ORDER BY id LIMIT {CLEAN_UP_ROWS_MAX}", after):
+            if closed := sorted(set(page) - await open_among(page)):
+                # The age is checked again: an owner that has come since then has touched its row.
+                deleted += len(await ids(f"DELETE FROM {old} AND id IN ({_repeat('?', closed)}) RETURNING id", *closed))
+            after = page[-1]
+        return deleted
 
     async def _lock(self, tx: Tx, attempts: Sequence[Attempt]) -> dict[str, Receipt]:
         """Creates, locks and reads the rows, in id order to avoid deadlocks. Raises each tombstone to its fence."""

@@ -1,0 +1,59 @@
+"""The recovery options of a claim. The client checks their form and passes them on; the store applies them."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import uuid
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any
+
+from .errors import ConfigurationError
+
+SERVICE_BYTES_MAX = 128
+RESEND_FOR_S_MAX = 2**32 - 1
+
+_RESEND_FORM = 'for a provider that remembers keys for 24 hours, pass on_failure="resend", resend_for_s=86400'
+
+
+def downstream_uuid(downstream_key: str, step: str | None = None) -> str:
+    """A downstream key as a UUID, for providers that limit a key's length. Each named `step` gets its own."""
+    name = f"{downstream_key}/{step}" if step else downstream_key
+    return str(uuid.UUID(bytes=hashlib.sha256(name.encode()).digest()[:16], version=4))
+
+
+def check_recovery(options: Mapping[str, Any], *, allow_receipt: bool = False) -> None:
+    """Raises for recovery options that are wrong under any policy."""
+    on_failure, resend_for_s = options.get("on_failure"), resend_seconds(options.get("resend_for_s"))
+    if on_failure not in (None, "hold", "resend", "retry", "receipt"):
+        raise ConfigurationError(f'on_failure: expected "hold", "resend" or "retry", not {on_failure!r}')
+    if on_failure == "receipt" and not allow_receipt:
+        raise ConfigurationError('on_failure: this call writes no receipt; use semel.receipts, which sets "receipt"')
+    if on_failure is not None and options.get("on_lapse") is not None:
+        raise ConfigurationError("on_failure replaces on_lapse; remove on_lapse")
+    if on_failure == "resend" and resend_for_s is None:
+        raise ConfigurationError(f'on_failure="resend" needs resend_for_s; {_RESEND_FORM}')
+    if on_failure not in (None, "resend") and resend_for_s is not None:
+        raise ConfigurationError(f'resend_for_s does not apply to on_failure="{on_failure}"; {_RESEND_FORM}')
+    if options.get("keep_request") not in (None, False, True):
+        raise ConfigurationError("keep_request: expected True or False")
+    check_service(options.get("service"))
+
+
+def check_service(service: object, setting: str = "service") -> None:
+    if service is None or (isinstance(service, str) and re.fullmatch(f"[!-)+-~]{{1,{SERVICE_BYTES_MAX}}}", service)):
+        return
+    raise ConfigurationError(
+        f"{setting}: expected 1 to {SERVICE_BYTES_MAX} printable ASCII characters without spaces or *"
+    )
+
+
+def resend_seconds(window: float | timedelta | None) -> int | None:
+    """Rounds down, because a window that is too long is unsafe."""
+    seconds = window.total_seconds() if isinstance(window, timedelta) else window
+    if seconds is None:
+        return None
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 1 <= seconds <= RESEND_FOR_S_MAX:
+        raise ConfigurationError(f"resend_for_s: expected a timedelta or a number of seconds from 1; {_RESEND_FORM}")
+    return int(seconds)
