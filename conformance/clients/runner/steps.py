@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import hashlib
 import json
 import signal
 import uuid
@@ -34,6 +35,10 @@ class Trial:
         self._request = scenario.get("request", {"amount": 100})
         self._value = scenario.get("value", {"charge": "ch_1"})
         self._record = {"operation": scenario.get("operation", "charge"), "key": f"{driver.name}-{uuid.uuid4()}"}
+        self._declare_in = scenario.get("declare_in")
+        if self._declare_in:
+            self._record["operation"] = self._record["key"]  # So that this trial has a policy of its own.
+        self._declared: Json = {}
         self._traffic = cluster.proxy.traffic[self._record["key"]]
         self._runs: dict[str, list[tuple[Driver, str]]] = {}
         self._last_effect: Json | None = None
@@ -57,12 +62,20 @@ class Trial:
 
     # Commands to the driver.
 
+    async def do_declare(self, on_failure: str, resend_for_s: int | None = None) -> None:
+        """Sets the recovery method of the runs that follow."""
+        self._declared = {"on_failure": on_failure, "resend_for_s": resend_for_s and resend_for_s * self._slowdown}
+        if self._declare_in == "policy" and on_failure != "receipt":
+            await self.do_set_policy(**self._declared)
+            self._declared = {}
+
     async def do_run(
-        self, run: str, request: Any = None, lease_ms: int = LEASE_MS, wait_ms: int = 0, in_each_driver: int = 0
+        self, run: str, request: Any = None, lease_ms: int | None = LEASE_MS, in_each_driver: int = 0, **options: Any
     ) -> None:
         self._runs[run] = [(driver, uuid.uuid4().hex) for driver in self._drivers * in_each_driver or [self.driver]]
-        request = self._request if request is None else request
-        self._send(run, op="run", request=request, lease_ms=lease_ms * self._slowdown, wait_ms=wait_ms, **self._record)
+        options = {"lease_ms": lease_ms and lease_ms * self._slowdown, "wait_ms": 0, **self._declared, **options}
+        options = {name: value for name, value in options.items() if value is not None}
+        self._send(run, op="run", request=self._request if request is None else request, **self._record, **options)
 
     async def do_return(self, run: str) -> None:
         self._send(run, op="return", value=self._value)
@@ -82,7 +95,7 @@ class Trial:
 
     # Events from the driver.
 
-    async def do_handler(self, run: str) -> None:
+    async def do_handler(self, run: str, attempt: int | None = None) -> None:
         [(driver, run_id)] = self._runs[run]
         event = await driver.event(run_id)
         if event["event"] != "handler":
@@ -92,6 +105,13 @@ class Trial:
             expect(member, event[member], record.get(member))
         if record["phase"] != "begun":
             raise Unsafe("the handler ran before the record was begun")
+        if attempt is not None:
+            digest = hashlib.sha256(event["downstream_key"].encode()).digest()
+            expect("downstream_uuid", event.get("downstream_uuid"), str(uuid.UUID(bytes=digest[:16], version=4)))
+            expect("attempt and recovering", (event.get("attempt"), event.get("recovering")), (attempt, attempt > 1))
+            # A recovering attempt is begun from its grant, but only `begin` checks the resend window.
+            if self._traffic.calls.count("begin") < attempt:
+                raise Unsafe("the handler ran without a call to begin")
         last, self._last_effect = self._last_effect, event
         if last and (int(event["fence"]) <= int(last["fence"]) or event["downstream_key"] != last["downstream_key"]):
             raise Unsafe(f"expected a larger fence and the same downstream key: {last}, then {event}")
@@ -108,9 +128,9 @@ class Trial:
 
     # Shorthands.
 
-    async def do_enter(self, run: str, **options: Any) -> None:
+    async def do_enter(self, run: str, attempt: int | None = None, **options: Any) -> None:
         await self.do_run(run, **options)
-        await self.do_handler(run)
+        await self.do_handler(run, attempt)
 
     async def do_complete(self, run: str) -> None:
         await self.do_return(run)
@@ -177,7 +197,19 @@ class Trial:
         expect("semel-python-value", outcome["headers"].get("semel-python-value"), "1")
         expect("the body", json.loads(base64.b64decode(outcome["body"])), self._value)
 
+    async def do_check_kept(self) -> None:
+        kept = (await self._call("get", with_outcome=True)).get("kept_request")
+        expect("the kept request", kept and json.loads(kept), self._request)
+
+    async def do_check_lease(self, ms: int) -> None:
+        answer = await self._call("renew", fence=(await self._get()).get("fence"))
+        expect("the lease", answer.get("lease_ms"), ms)
+
     # An operator's calls.
+
+    async def do_set_policy(self, **policy: Any) -> None:
+        answer = await self._cluster.call("policy/set", {"operation": self._record["operation"], "policy": policy})
+        expect("the error", answer.get("detail"), None)
 
     async def do_resolve(self, verdict: str, value: Any = None, refused: str | None = None) -> None:
         members: Json = {"verdict": verdict, "evidence": "the provider's log", "request_id": str(uuid.uuid4())}

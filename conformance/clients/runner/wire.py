@@ -13,6 +13,7 @@ HTTP2_PREFACE_TAIL = b"SM\r\n\r\n"
 HTTP2_DATA = 0
 #: The field numbers of `Item` in records.proto.
 VERBS = dict(enumerate(["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get"], start=1))
+VERBS |= {9: "suspend", 10: "claim"}
 
 
 class Call(NamedTuple):
