@@ -16,7 +16,7 @@ README = (Path(__file__).resolve().parents[1] / "README.md").read_text("utf-8")
 class Readme(WithNode):
     def test_the_examples(self) -> None:
         blocks = re.findall(r"^```python\n(.*?)^```\n(?:\nIt prints\n\n```\n(.*?)^```\n)?", README, re.S | re.M)
-        self.assertEqual(len(blocks), 3)
+        self.assertEqual(len(blocks), 4)
         names: dict = {}
         for code, expected in blocks:
             out = io.StringIO()

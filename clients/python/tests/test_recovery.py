@@ -99,9 +99,9 @@ class EntryPoint:
         self.deliver(effect, **RETRY)
         with contextlib.suppress(semel.NoEffect):
             self.deliver(effect, **RETRY)
-        question = self.question()
-        self.assertEqual(question.attempt, 2)
-        self.assert_in_flight(question.record["key"])
+        [found] = self.client.records.list(operation=self.operation)
+        self.assertEqual((found["attempt"], found["next"]), (2, "retry"))
+        self.assert_in_flight(found["record"]["key"])
 
     def test_a_resolver_gets_what_it_needs(self):
         effect = mock.Mock(side_effect=TimeoutError())
@@ -234,6 +234,51 @@ class Powertools(EntryPoint, RecoveryTest):
         with self.assertRaises(Exception) as caught:
             self.call(must_not_run, event)
         self.assertIsInstance(caught.exception.__cause__, semel.Indeterminate)
+
+
+class RetakePolicy(RecoveryTest):
+    def assert_held_until_resolved(self, call):
+        self.set_policy(on_lapse="retake", effect_ms_max=0)
+
+        def crash(*_):
+            [found] = self.client.records.list(operation=self.operation)
+            self.key = found["record"]["key"]
+            down.enter_context(mock.patch.object(self.client.records, "call", side_effect=semel.TimedOut(1)))
+            raise TimeoutError
+
+        with contextlib.ExitStack() as down, self.assertRaises((TimeoutError, semel.TimedOut)):
+            call(crash)
+        effect = mock.Mock(return_value="done")
+
+        def retry():
+            with contextlib.suppress(Exception):
+                call(effect)
+            return self.state(self.key) != "in_progress"
+
+        until("the lease has lapsed", retry)
+        self.assertEqual((effect.call_count, self.state(self.key)), (0, "indeterminate"))
+        self.resolve_no_effect(self.key)
+        call(effect)
+        effect.assert_called_once()
+
+    def test_middleware(self):
+        path, self.operation = f"/{self.operation}", f"POST /{self.operation}"
+
+        def call(effect):
+            app = wsgi.IdempotencyMiddleware(lambda *args: Response(effect())(*args), self.client, lease_s=2)
+            WsgiClient(app).post(path, headers={"idempotency-key": "k"}, buffered=True)
+
+        self.assert_held_until_resolved(call)
+
+    def test_import(self):
+        self.assert_held_until_resolved(
+            lambda effect: import_rows(self.client, self.operation, ["k"], effect, key=str, lease_s=2)
+        )
+
+    def test_powertools(self):
+        self.assert_held_until_resolved(
+            lambda effect: lambda_handler(self.client, self.operation, effect)({"id": 1}, lambda_context(2000))
+        )
 
 
 class Claims(RecoveryTest):

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, NamedTuple, TypeVar
 
+from ._bridge import run_blocking
 from ._kept import identify
 from ._lease import Lease, SuspendWatch
-from ._owner import RENEWAL_PAUSE_S_MIN
+from ._owner import RENEWAL_PAUSE_S_MIN, RETAKEN, is_retake
 from ._recovery import check_recovery, resend_seconds
 from ._results import result_of
 from ._retry import Backoff
@@ -144,6 +145,9 @@ class Batch:
 
     def begin(self, item: Item) -> bool:
         """Whether the row may start. For one that an earlier attempt left, the store checks the resend window."""
+        if run_blocking(is_retake(self._client.records, item.record, item.grant)):
+            item.in_doubt(RETAKEN)
+            return False
         if self.is_live and item.grant.get("recovering"):
             try:
                 self._client.records.begin(item.record, item.fence)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("semel")
 
 RENEWAL_PAUSE_S_MIN = 0.1 / 3
+RETAKEN = "an earlier attempt's lease lapsed; set on_failure to run it again"
 
 
 def describe(error: BaseException) -> str:
@@ -53,6 +54,20 @@ def proves_no_effect(
         return False
     vars(error)["_semel_used_at"] = time.monotonic()
     return True
+
+
+async def is_retake(records: Commands[Any], record: Mapping[str, Any], grant: Mapping[str, Any]) -> bool:
+    """Whether a grant repeats an attempt only because of `on_lapse=retake`.
+
+    Middleware, imports and Powertools do not obey that policy. They cannot override it with `on_lapse=hold`, which
+    would also turn off the policy's `on_failure`.
+    """
+    if grant.get("on_failure"):
+        return grant["on_failure"] == "hold" and grant.get("recovering") is True
+    if grant["attempt"] <= 1:
+        return False
+    current: Answer = await resolved(records.get(record))
+    return current.get("on_lapse") == "retake"
 
 
 class Owner:
@@ -90,6 +105,7 @@ class Owner:
         #: Set once the server says that this attempt no longer owns the record.
         self.lost = threading.Event()
         self._client = client
+        self._grant = grant
         self._records = records
         # Serializes this owner's commands, so that a retry never overtakes a later command.
         self._order = order
@@ -156,6 +172,16 @@ class Owner:
             else:
                 await self._try_free("the handler was never started")
             raise
+
+    async def _start_unless_retake(self) -> None:
+        try:
+            if await is_retake(self._records, self.record, self._grant):
+                await self._suspend(RETAKEN)
+                raise Indeterminate({"reason": RETAKEN, "retry_after_ms": 60_000})
+        except BaseException:
+            self._stop_renewing()
+            raise
+        await self._start()
 
     async def _renew(self, records: Commands[Any]) -> None:
         sent_at = time.monotonic()

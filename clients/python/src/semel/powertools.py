@@ -165,7 +165,7 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
             raise IdempotencyItemAlreadyExistsError(old_data_record=found)
         # Whatever ends the handler without a word (SystemExit, a killed thread) must not be renewed for ever.
         once.claim.renew_until(time.monotonic() + (RUN_S_MAX if run_s is None else run_s))
-        once.claim.start()
+        run_blocking(once.claim._start_unless_retake())
         with self._lock:
             self._owned.setdefault(data_record.idempotency_key, {})[threading.get_ident()] = once.claim
 

@@ -110,7 +110,7 @@ class Engine:
             once = await resolved(claiming)
             if once.claim is None:
                 return replay(once.outcome, request.headers)
-            await resolved(once.claim.start())
+            await once.claim._start_unless_retake()
         except SemelError as error:
             raise unclaimed(error, credentials_count) from error
         return Recorder(once.claim, self.options, request.headers)
