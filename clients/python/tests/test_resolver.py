@@ -26,6 +26,19 @@ MINIMAL = {"record": {}, "downstream_key": "d", "fence": "1", "version": "2", "f
 JSON = st.recursive(
     st.none() | st.floats() | st.text(), lambda one: st.lists(one) | st.dictionaries(st.text(), one), max_leaves=4
 )
+RECEIPT_RESOLVER = """
+import sys
+from semel.receipts import Receipts, SQLite
+from semel.resolver import Resolver
+
+def ask(question):
+    assert question.request == ({"order": 7} if question.on_failure else None)
+    return receipts.resolve(question)
+
+receipts = Receipts(None, SQLite(sys.argv[1]))
+receipts.create_table()
+Resolver(ask, secret=None).main()
+"""
 
 
 def signed(body, key=KEY, age_s=0):
@@ -65,6 +78,14 @@ class Handler(ClientTest):
         command += ["--exec", shlex.join([sys.executable, "-c", f"{script}.main()"])]
         subprocess.run(command, check=True, timeout=LONG_S)
         self.assertEqual(self.state(), "absent")
+
+    def test_semel_reconcile_frees_only_what_promised_a_receipt(self):
+        options = {"on_failure": "receipt", "keep_request": True, "begun": True}
+        self.client.claim(self.operation, "promised", request={"order": 7}, **options).claim.close()
+        command = [BINARY, "reconcile", "--once", "--operation", self.operation, "--endpoint", self.node.endpoint]
+        command += ["--exec", shlex.join([sys.executable, "-c", RECEIPT_RESOLVER, str(self.directory() / "db")])]
+        subprocess.run(command, timeout=LONG_S)
+        self.assertEqual((self.state("promised"), self.state()), ("absent", "indeterminate"))
 
     def test_an_async_function_and_a_plain_secret(self):
         async def ask(question):
