@@ -30,34 +30,58 @@ fn json(command: &Json, name: &str) -> String {
 }
 
 fn operation(client: &Client, command: &Json) -> Result<Operation, Failure> {
-    Ok(client
+    let mut operation = client
         .operation(text(command, "operation"))
         .key(text(command, "key"))
         .request_json(json(command, "request"))
-        .lease(Duration::from_millis(json(command, "lease_ms").parse()?))
-        .wait(Duration::from_millis(json(command, "wait_ms").parse()?)))
+        .wait(Duration::from_millis(json(command, "wait_ms").parse()?))
+        .keep_request(json(command, "keep_request") == "true");
+    let option = |name| command.member(name).filter(|value| **value != Json::Null).map(|_| text(command, name));
+    if let Some(ms) = option("lease_ms") {
+        operation = operation.lease(Duration::from_millis(ms.parse()?));
+    }
+    if let Some(method) = option("on_failure") {
+        operation = operation.on_failure(method.parse()?);
+    }
+    if let Some(seconds) = option("resend_for_s") {
+        operation = operation.resend_for(Duration::from_secs(seconds.parse()?));
+    }
+    if let Some(service) = option("service") {
+        operation = operation.service(service);
+    }
+    Ok(operation)
+}
+
+fn emit_done(id: &str, (result, value): (&str, Option<Json>), detail: &str) {
+    emit([
+        ("event", "done".into()),
+        ("id", id.into()),
+        ("result", result.into()),
+        ("value", value.into()),
+        ("detail", detail.into()),
+    ]);
 }
 
 fn start(id: String, operation: Operation) -> Run {
     let (verdicts, mut verdict) = mpsc::channel(1);
     let (cancel, mut cancelled) = mpsc::channel(1);
     tokio::spawn(async move {
-        let run = operation.run(async |claim| {
-            let (fence, key) = (Json::u64_text(claim.fence()), claim.downstream_key().into());
-            emit([("event", "handler".into()), ("id", id.as_str().into()), ("fence", fence), ("downstream_key", key)]);
+        let run = operation.run_with_receipt(async |claim| {
+            emit([
+                ("event", "handler".into()),
+                ("id", id.as_str().into()),
+                ("fence", Json::u64_text(claim.fence())),
+                ("downstream_key", claim.downstream_key().into()),
+                ("downstream_uuid", claim.downstream_uuid("").into()),
+                ("attempt", claim.attempt().into()),
+                ("recovering", claim.recovering().into()),
+            ]);
             verdict.recv().await.unwrap_or_else(|| Verdict::unknown("the driver is exiting"))
         });
-        let ((result, value), detail) = tokio::select! {
-            ended = run => (classify(&ended), format!("{ended:?}")),
-            _ = cancelled.recv() => (("cancelled", None), String::new()),
-        };
-        emit([
-            ("event", "done".into()),
-            ("id", id.into()),
-            ("result", result.into()),
-            ("value", value.into()),
-            ("detail", detail.into()),
-        ]);
+        tokio::select! {
+            ended = run => emit_done(&id, classify(&ended), &format!("{ended:?}")),
+            _ = cancelled.recv() => emit_done(&id, ("cancelled", None), ""),
+        }
     });
     Run { verdicts, cancel }
 }
@@ -89,7 +113,10 @@ fn main() -> Result<(), Failure> {
         let command: Json = line?.parse()?;
         let (op, id) = (text(&command, "op"), text(&command, "id"));
         if op == "run" {
-            runs.insert(id.clone(), start(id, operation(&client, &command)?));
+            match operation(&client, &command) {
+                Ok(operation) => _ = runs.insert(id.clone(), start(id, operation)),
+                Err(error) => emit_done(&id, ("error", None), &error.to_string()),
+            }
             continue;
         }
         let run = runs.get(&id).ok_or("unknown run id")?;

@@ -5,11 +5,13 @@ use std::{
     net::{Ipv4Addr, SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use anyhow::Context;
 use clap::Args;
-use semel_client::{Builder, Client};
+use http::HeaderName;
+use semel_client::{Builder, Client, OnFailure};
 use semel_node::{
     Node, World,
     config::{Config as NodeConfig, Exposure, Overrides, Purpose, Source, dev_log, serve_log},
@@ -18,6 +20,7 @@ use semel_proxy::{
     config::{Config, ConfigError},
     engine,
     inside::Inside,
+    layer::Recovery,
     serving::{Options, Serving},
 };
 use semel_runtime::{
@@ -30,7 +33,7 @@ use tokio::{
 };
 
 use super::{
-    args::{url, urls},
+    args::{duration_s, url, urls},
     call::secret,
     failure::Failure,
     logging::{self, Format, LogFlags},
@@ -62,6 +65,22 @@ pub(super) struct Proxy {
     /// Configuration file (TOML) with routes and settings.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// After a 5xx, a time-out or a crash: hold the key, resend (the provider deduplicates by the downstream key),
+    /// retry (a repeat is harmless), or receipt (the handler commits one). Default: the policy's, else hold.
+    #[arg(long, value_name = "METHOD")]
+    on_failure: Option<OnFailure>,
+    /// With resend: how long the provider remembers a key, such as 24h.
+    #[arg(long, value_name = "DURATION", value_parser = duration_s)]
+    resend_for: Option<u32>,
+    /// The application's name, which tells resolvers whose records these are. Default: derived from the settings.
+    #[arg(long, env = "SEMEL_SERVICE", value_name = "NAME")]
+    service: Option<String>,
+    /// Keep each request while its key is open, so that a resolver can finish it.
+    #[arg(long)]
+    keep_request: bool,
+    /// A further header to keep with the request. Can be repeated.
+    #[arg(long, alias = "keep-headers", value_name = "NAME", value_delimiter = ',')]
+    keep_header: Vec<HeaderName>,
     /// Store keys in an embedded node.
     #[arg(long)]
     dev: bool,
@@ -134,7 +153,12 @@ impl Proxy {
         if self.upstream.contains(':') {
             self.upstream = url(&self.upstream, self.upstream_ca.is_some());
         }
-        let config = self.config.as_deref().map_or_else(|| Ok(Config::default()), Config::read)?;
+        if self.config.is_none() && self.resend_for.is_some() != (self.on_failure == Some(OnFailure::Resend)) {
+            let text = "resend goes with the time for which the provider remembers a key: --on-failure resend --resend-for 24h";
+            return Err(Failure::Usage(text.to_owned()));
+        }
+        let mut config = Config::load(self.config.as_deref(), &self.recovery())?;
+        config.set_own_store(self.dev);
         if !self.dev && self.endpoint.is_none() {
             let text = "the proxy needs a store for its keys: pass --endpoint URL for a cluster, or --dev for an embedded node";
             return Err(Failure::Usage(text.to_owned()));
@@ -144,7 +168,10 @@ impl Proxy {
             Some(path) => Some(Trust::new(&file(path)?, None).map_err(|error| Failure::Usage(error.to_string()))?),
         };
         let format = self.log.format();
-        logging::init(&if format == Format::Json { serve_log() } else { dev_log() }, format);
+        logging::init(
+            &if format == Format::Json { serve_log() } else { dev_log() + ",semel_client::resolver=info" },
+            format,
+        );
         node::keep_memory_off_the_disk();
         node::open_many_files();
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("the runtime")?;
@@ -154,6 +181,23 @@ impl Proxy {
         // A thread that hangs in the file system must not keep the process.
         runtime.shutdown_background();
         ended
+    }
+
+    fn recovery(&self) -> Recovery {
+        let mut recovery = Recovery::default();
+        if let Some(method) = self.on_failure {
+            recovery = recovery.on_failure(method);
+        }
+        if let Some(seconds) = self.resend_for {
+            recovery = recovery.resend_for(Duration::from_secs(seconds.into()));
+        }
+        if let Some(name) = self.service.as_deref().map(str::trim).filter(|name| !name.is_empty()) {
+            recovery = recovery.service(name);
+        }
+        if self.keep_request {
+            recovery = recovery.keep_request(true);
+        }
+        if self.keep_header.is_empty() { recovery } else { recovery.keep_headers(self.keep_header.clone()) }
     }
 
     /// Binds the embedded node's API if no flag says otherwise. A proxy on any free port takes no fixed one.
@@ -238,7 +282,7 @@ impl Proxy {
         let store = self.store(node.as_ref().map(|(node, inside)| (node, inside)))?;
         let help = node.as_ref().filter(|_| self.admin_listen.is_some());
         let help = help.map(|(node, _)| format!("http://{}/problems/", node.admin_listen()));
-        let isolation = config.isolation();
+        let (isolation, service) = (config.isolation(), config.services(&self.upstream));
         let options = Options {
             listener,
             store,
@@ -259,7 +303,7 @@ impl Proxy {
                 return Err(Failure::Usage(error.to_string()));
             }
         };
-        self.welcome(&serving, &isolation, node.as_ref().map(|(node, _)| node));
+        self.welcome(&serving, &isolation, &service, node.as_ref().map(|(node, _)| node));
         let status = format!("listening on {}", serving.listen());
         tokio::select! {
             _ = terminate.recv() => {}
@@ -276,15 +320,18 @@ impl Proxy {
         Ok(())
     }
 
-    fn welcome(&self, serving: &Serving, isolation: &str, node: Option<&Node>) {
+    fn welcome(&self, serving: &Serving, isolation: &str, service: &str, node: Option<&Node>) {
         if self.log.format() == Format::Json {
             let metrics = serving.metrics_listen().map(tracing::field::display);
             let api = node.filter(|_| !self.no_api).map(|node| tracing::field::display(node.listen()));
-            return tracing::info!(listen = %serving.listen(), upstream = self.upstream, isolation, metrics, api, "serving");
+            return tracing::info!(listen = %serving.listen(), upstream = self.upstream, isolation, service, metrics, api, "serving");
         }
         println!("semel proxy: {}://{} forwarding to {}", serving.scheme(), serving.listen(), self.upstream);
         println!("  store      {}", self.endpoint.as_ref().filter(|_| node.is_none()).unwrap_or(&self.data_dir));
         println!("  isolation  {isolation}");
+        if node.is_none() || !service.starts_with("proxy:") {
+            println!("  service    {service}");
+        }
         if let Some(metrics) = serving.metrics_listen() {
             println!("  metrics    http://{metrics}/metrics");
         }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use http::request;
-use semel_client::{Claim, Client, Error, Found, Operation, Outcome};
+use semel_client::{Claim, Client, Error, Found, OnFailure, Operation, Outcome};
 use semel_core::{fingerprint::Fingerprint, limits, refusal::Code};
 use semel_proto::v1;
 use tokio::time::timeout;
@@ -16,7 +16,10 @@ use crate::{
     bounds,
     engine::Intent,
     fingerprint::{self, Fingerprints},
-    identity, path,
+    identity,
+    ownership::Ownership,
+    path,
+    recovery::Recovery,
     route::Route,
     upstream::Upstream,
 };
@@ -43,6 +46,10 @@ pub(crate) struct Claimant<'a> {
     head: &'a request::Parts,
     fingerprints: Fingerprints,
     wait: Duration,
+    recovery: &'a Recovery,
+    pub kept_request: Option<String>,
+    /// None in the layer, which gives itself no name.
+    pub ownership: Option<&'a Ownership>,
     pub record: v1::RecordId,
     aliases: Vec<v1::RecordId>,
     /// The record from before the principal was hashed. It is only read: its name holds a secret.
@@ -50,7 +57,7 @@ pub(crate) struct Claimant<'a> {
 }
 
 impl<'a> Claimant<'a> {
-    pub(crate) fn new(store: &'a Client, intent: &Intent<'a>, fingerprints: Fingerprints, wait: Duration) -> Self {
+    pub(crate) fn new(store: &'a Client, intent: &'a Intent<'_>, fingerprints: Fingerprints, wait: Duration) -> Self {
         let Intent { route, keyed, who, head, .. } = intent;
         let id = |route: &Route, method, path: &str, key: &str| v1::RecordId {
             tenant: who.tenant.clone(),
@@ -69,7 +76,19 @@ impl<'a> Claimant<'a> {
         aliases.dedup();
         let unhashed = keyed.unhashed_principal.clone();
         let unhashed = unhashed.map(|principal| v1::RecordId { principal: Some(principal), ..record.clone() });
-        Self { store, route, head, fingerprints, wait, record, aliases, unhashed }
+        Self {
+            store,
+            route,
+            head,
+            fingerprints,
+            wait,
+            recovery: &keyed.rules.recovery,
+            kept_request: None,
+            ownership: None,
+            record,
+            aliases,
+            unhashed,
+        }
     }
 
     /// Claims and begins in one write if the request can be sent right after it. A crash then leaves the key indeterminate
@@ -79,7 +98,7 @@ impl<'a> Claimant<'a> {
         // A short lease could lapse while a claim whose answer was lost is being retried.
         let may_lapse = self.route.lease.is_some_and(|lease| lease <= Duration::from_millis(limits::DOOR_STORE_MS));
         if !has_other_records && !may_lapse && upstream.reserve() {
-            match self.own_operation().begun().claim().await? {
+            match self.claim_own(Operation::begun).await? {
                 Found::New(claim) => return Ok(Claimed::Owned(claim, Aliases(Vec::new()))),
                 // A waiting claim is staged, because it can be granted after this proxy has crashed.
                 Found::InProgress(_) if !self.wait.is_zero() => {}
@@ -88,6 +107,56 @@ impl<'a> Claimant<'a> {
             }
         }
         self.claim().await
+    }
+
+    /// Claims the request's own record, with the route's recovery settings.
+    async fn claim_own(&self, shape: impl Fn(Operation) -> Operation) -> Result<Found, Error> {
+        let Recovery { on_failure, service, .. } = self.recovery;
+        // What a cluster before 0.3.0 can do too. Only the automatic mark is lost.
+        let is_plain =
+            matches!(on_failure, None | Some(OnFailure::Hold)) && service.is_none() && self.kept_request.is_none();
+        let plain = || Box::pin(shape(self.own_operation().hold()).claim());
+        if is_plain && self.ownership.is_some_and(Ownership::is_cluster_old) {
+            return plain().await;
+        }
+        match shape(self.with_recovery(self.own_operation())).claim().await {
+            Err(error) if is_plain && error.needs_upgrade() => {
+                self.ownership.into_iter().for_each(Ownership::note_old_cluster);
+                plain().await
+            }
+            Ok(Found::New(claim)) if claim.attempt() > 1 => {
+                if !Box::pin(self.is_retake(&claim)).await? {
+                    return Ok(Found::New(claim));
+                }
+                Box::pin(hold_retaken(claim)).await?;
+                plain().await
+            }
+            found => found,
+        }
+    }
+
+    /// Whether a takeover may be due to `on_lapse = retake`.
+    async fn is_retake(&self, claim: &Claim) -> Result<bool, Error> {
+        Ok(match claim.on_failure() {
+            Some(method) => method == OnFailure::Hold && claim.recovering(),
+            None => self.get(&self.record).await?.is_none_or(|record| record.on_lapse() != v1::OnLapse::Hold),
+        })
+    }
+
+    fn with_recovery(&self, mut operation: Operation) -> Operation {
+        if let Some(method) = self.recovery.on_failure {
+            operation = operation.on_failure(method);
+        }
+        if let Some(window) = self.recovery.resend_for {
+            operation = operation.resend_for(window);
+        }
+        if let Some(service) = self.recovery.service.clone().or_else(|| Some(self.ownership?.mark(self.head))) {
+            operation = operation.service(service);
+        }
+        if let Some(request) = &self.kept_request {
+            operation = operation.keep_json(request);
+        }
+        operation
     }
 
     fn own_operation(&self) -> Operation {
@@ -102,7 +171,7 @@ impl<'a> Claimant<'a> {
     /// Makes a staged claim.
     pub(crate) async fn claim(&self) -> Result<Claimed, Error> {
         for _ in 0..bounds::CLAIM_ROUNDS_MAX {
-            match self.own_operation().wait(self.wait).claim().await? {
+            match self.claim_own(|operation| operation.wait(self.wait)).await? {
                 Found::New(claim) => match self.take_aliases(claim).await? {
                     Claimed::Conflict => {}
                     claimed => return Ok(claimed),
@@ -129,19 +198,25 @@ impl<'a> Claimant<'a> {
         let mut held = Vec::new();
         for id in &self.aliases {
             let target = &self.record.operation;
-            let blocked = match self.operation(id, fingerprint::alias(target)).label(ALIAS_OF, target).claim().await {
-                Ok(Found::New(alias)) => {
-                    held.push(alias);
-                    continue;
-                }
-                // Left by an earlier attempt at this very record.
-                Ok(Found::Completed(_) | Found::Expired(_) | Found::InProgress(_)) => continue,
-                // Nothing can have run under an operation that the proxy's token doesn't cover.
-                Err(error) if error.code() == Some(Code::Forbidden) => continue,
-                Err(error) => return Err(error),
-                Ok(Found::Conflict(_)) => Claimed::Conflict,
-                Ok(found @ Found::Indeterminate(_)) => Claimed::Existing(id.clone(), found),
-            };
+            let blocked =
+                match self.operation(id, fingerprint::alias(target)).label(ALIAS_OF, target).hold().claim().await {
+                    // An earlier attempt may have acted, so the alias must stay however this one ends.
+                    Ok(Found::New(alias)) if claim.recovering() => {
+                        complete(vec![alias]).await;
+                        continue;
+                    }
+                    Ok(Found::New(alias)) => {
+                        held.push(alias);
+                        continue;
+                    }
+                    // Left by an earlier attempt at this very record.
+                    Ok(Found::Completed(_) | Found::Expired(_) | Found::InProgress(_)) => continue,
+                    // Nothing can have run under an operation that the proxy's token doesn't cover.
+                    Err(error) if error.code() == Some(Code::Forbidden) => continue,
+                    Err(error) => return Err(error),
+                    Ok(Found::Conflict(_)) => Claimed::Conflict,
+                    Ok(found @ Found::Indeterminate(_)) => Claimed::Existing(id.clone(), found),
+                };
             Aliases(held).release().await;
             give_back(claim).await;
             return Ok(blocked);
@@ -162,7 +237,11 @@ impl<'a> Claimant<'a> {
                 record = target;
             }
             let Some(fingerprint) = self.matching(&record) else { continue };
-            return Ok(match self.operation(&id, fingerprint).wait(self.wait).claim().await? {
+            return Ok(match self.operation(&id, fingerprint).hold().wait(self.wait).claim().await? {
+                Found::New(claim) if claim.attempt() > 1 && record.on_lapse() == v1::OnLapse::Retake => {
+                    hold_retaken(claim).await?;
+                    Claimed::Contended
+                }
                 // That attempt never began. Running under its fingerprint would leave the credentials out.
                 Found::New(claim) => {
                     give_back(claim).await;
@@ -188,28 +267,6 @@ impl<'a> Claimant<'a> {
         }
     }
 
-    /// `on_failure = "retry"`: frees an indeterminate record. The store refuses with `owner_may_act` while the earlier
-    /// attempt may still be running.
-    pub(crate) async fn free_for_retry(&self, id: &v1::RecordId) -> Result<(), Error> {
-        let is_stuck = |record: &v1::Record| record.state() == v1::State::Indeterminate;
-        let Some(record) = self.get(id).await?.filter(is_stuck) else { return Ok(()) };
-        let request = v1::ResolveRequest {
-            record: Some(id.clone()),
-            version: Some(record.version),
-            verdict: v1::Verdict::NoEffect.into(),
-            actor: Some("semel proxy".to_owned()),
-            evidence: "the route is safe to repeat (on_failure = \"retry\") and the client retried".to_owned(),
-            ..v1::ResolveRequest::default()
-        };
-        match self.store.resolve(request).await {
-            // Another retry or a reconciler came first.
-            Err(error) if matches!(error.code(), Some(Code::VersionChanged | Code::WrongState | Code::NotFound)) => {
-                Ok(())
-            }
-            result => result.map(drop),
-        }
-    }
-
     async fn get(&self, id: &v1::RecordId) -> Result<Option<v1::Record>, Error> {
         match self.store.get(v1::GetRequest { record: Some(id.clone()), with_outcome: None }).await {
             Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(None),
@@ -218,8 +275,7 @@ impl<'a> Claimant<'a> {
     }
 
     fn operation(&self, id: &v1::RecordId, fingerprint: Fingerprint) -> Operation {
-        // `hold` overrides the policy: a lapsed lease alone never lets a request be sent again.
-        let mut operation = self.store.operation(&id.operation).key(&id.key).fingerprint(fingerprint).hold();
+        let mut operation = self.store.operation(&id.operation).key(&id.key).fingerprint(fingerprint);
         if let Some(tenant) = &id.tenant {
             operation = operation.tenant(tenant);
         }
@@ -247,6 +303,12 @@ impl<'a> Claimant<'a> {
             .filter(|(_, value)| (1..=limits::LABEL_VALUE_BYTES_MAX).contains(&value.len()))
             .filter(|(_, value)| value.bytes().all(|byte| (b' '..=b'~').contains(&byte)))
     }
+}
+
+/// A policy's `on_lapse = retake` does not apply to HTTP requests: only `on_failure` lets one be sent again. A claim can't
+/// override the first and still inherit the second, so such a takeover is undone.
+async fn hold_retaken(claim: Claim) -> Result<(), Error> {
+    claim.suspend_in_flight("the lease of an earlier attempt lapsed").await
 }
 
 /// Releases a claim that never began. If that fails, its lease lapses.

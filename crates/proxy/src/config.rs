@@ -8,6 +8,7 @@ pub(crate) mod server;
 mod value;
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
@@ -20,7 +21,7 @@ use semel_runtime::tls::TlsFiles;
 use serde::Deserialize;
 
 use self::{proxy_table::ProxyTable, value::Wrong};
-use super::{connect::Protocol, route::Routes, who::Sources};
+use super::{connect::Protocol, ownership::Ownership, recovery::Recovery, route::Routes, who::Sources};
 
 /// Everything that a proxy can be told in its file.
 #[derive(Clone, Debug)]
@@ -92,13 +93,20 @@ impl Config {
     /// # Errors
     /// [`ConfigError`], with file, line and key.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        Self::load(Some(path), &Recovery::default())
+    }
+
+    /// Reads the file, if there is one. `flags` override its `[proxy]` table.
+    #[doc(hidden)]
+    pub fn load(path: Option<&Path>, flags: &Recovery) -> Result<Self, ConfigError> {
+        let Some(path) = path else { return Self::parse_with(Path::new(""), "", flags) };
         let unreadable = |source| ConfigError::Read { path: path.to_owned(), source };
         if fs::metadata(path).map_err(unreadable)?.len() > limits::DOOR_CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLarge { path: path.to_owned() });
         }
         let not_text =
             |_| unreadable(io::Error::new(io::ErrorKind::InvalidData, "not valid UTF-8; save the file as UTF-8"));
-        Self::parse(path, &String::from_utf8(fs::read(path).map_err(unreadable)?).map_err(not_text)?)
+        Self::parse_with(path, &String::from_utf8(fs::read(path).map_err(unreadable)?).map_err(not_text)?, flags)
     }
 
     /// Reads this text of a file of that name.
@@ -106,6 +114,10 @@ impl Config {
     /// # Errors
     /// [`ConfigError`], with file, line and key.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        Self::parse_with(path, text, &Recovery::default())
+    }
+
+    fn parse_with(path: &Path, text: &str, flags: &Recovery) -> Result<Self, ConfigError> {
         let text = text.trim_start_matches('\u{feff}');
         let place_in = |text: &str, offset: usize| {
             let before = &text[..text.floor_char_boundary(offset)];
@@ -119,8 +131,35 @@ impl Config {
             place: place(error.span().map_or(0, |span| span.start)),
             reason: error.message().replace('\n', " "),
         })?;
-        let Some(table) = file.proxy else { return Ok(Self::default()) };
-        table.check().map_err(|Wrong { at, key, reason }| ConfigError::Value { place: place(at), key, reason })
+        let Some(table) = file.proxy else { return Self::parse_with(path, "[proxy]", flags) };
+        table.check(flags).map_err(|Wrong { at, key, reason }| ConfigError::Value {
+            place: at.map_or_else(|| "the command line".to_owned(), place),
+            key,
+            reason,
+        })
+    }
+
+    /// Declares that the store is an embedded node.
+    #[doc(hidden)]
+    pub fn set_own_store(&mut self, is_embedded: bool) {
+        self.routes.server.has_own_store = is_embedded;
+    }
+
+    pub(crate) fn ownership(&self, upstream: &str) -> Ownership {
+        let mut settings = vec![upstream.trim_end_matches('/').to_owned()];
+        settings.extend(self.routes.server.resolvers.iter().map(|resolver| resolver.url.clone()));
+        for (route, _) in self.routes.iter() {
+            settings.extend(route.pattern.iter().map(ToString::to_string).chain(route.operation.clone()));
+        }
+        Ownership::new(settings, self.routes.server.has_own_store)
+    }
+
+    /// The services that records are marked with, for the start-up banner.
+    #[doc(hidden)]
+    pub fn services(&self, upstream: &str) -> String {
+        let automatic = self.ownership(upstream);
+        let names = self.routes.iter().map(|(_, rules)| rules.recovery.service.as_deref().unwrap_or(automatic.name()));
+        Vec::from_iter(BTreeSet::from_iter(names)).join(", ")
     }
 
     /// Who can get a recorded response, for the start-up banner.

@@ -14,7 +14,6 @@ use semel_core::{
     id, limits,
     refusal::{Code, Effect},
 };
-use semel_proto::v1;
 use semel_runtime::traces;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -35,6 +34,7 @@ use crate::{
     encoding::Accepted,
     fingerprint::{BodyDigests, Fingerprints},
     grpc, identity, json_rpc,
+    ownership::Ownership,
     parsers::{Content, Parsers},
     prefer,
     problem::{self, Naming, Problem},
@@ -74,6 +74,7 @@ struct Inner {
     parsers: Parsers,
     cors: Cors,
     counts: Counts,
+    ownership: Option<Arc<Ownership>>,
     #[cfg(feature = "server")]
     resolvers: Option<Resolvers>,
 }
@@ -88,6 +89,7 @@ impl Inner {
             parsers: Parsers::new(),
             cors: Cors::default(),
             counts: Counts::default(),
+            ownership: None,
             #[cfg(feature = "server")]
             resolvers: None,
         }
@@ -165,7 +167,11 @@ impl Door {
 
     #[cfg(feature = "server")]
     pub(crate) fn for_proxy(store: Client, settings: Settings, buffer_bytes: usize, resolvers: Resolvers) -> Self {
-        Self(Arc::new(Inner { resolvers: Some(resolvers), ..Inner::new(store, settings, buffer_bytes) }))
+        Self(Arc::new(Inner {
+            ownership: Some(resolvers.ownership()),
+            resolvers: Some(resolvers),
+            ..Inner::new(store, settings, buffer_bytes)
+        }))
     }
 
     /// What it has done, and is doing.
@@ -205,6 +211,10 @@ impl Door {
 
     pub(super) fn settings(&self) -> &Settings {
         &self.0.settings
+    }
+
+    pub(super) fn ownership(&self) -> Option<&Ownership> {
+        self.0.ownership.as_deref()
     }
 
     pub(super) fn store(&self) -> &Client {
@@ -279,14 +289,12 @@ impl Door {
         let rules = &intent.keyed.rules;
         let fingerprints = self.fingerprints(&intent).await?;
         let rpc_id = self.rpc_id(&intent).await?;
-        let claimant = Claimant::new(&self.0.store, &intent, fingerprints, wait.or(rules.wait).unwrap_or_default());
-        let mut claimed = claimant.claim_for(&mut upstream).await.map_err(|error| unclaimed(&error))?;
+        let mut claimant = Claimant::new(&self.0.store, &intent, fingerprints, wait.or(rules.wait).unwrap_or_default());
+        claimant.kept_request = rules.recovery.kept(intent.head, &intent.body.bytes)?;
+        claimant.ownership = self.ownership();
+        let claimed = claimant.claim_for(&mut upstream).await.map_err(|error| unclaimed(&error))?;
         #[cfg(feature = "server")]
-        self.0.resolvers.iter().for_each(|resolvers| resolvers.watch(intent.who.tenant.as_deref()));
-        if let Claimed::Existing(record, Found::Indeterminate(unknown)) = &claimed {
-            Box::pin(self.settle(&claimant, rules, record, unknown)).await?;
-            claimed = claimant.claim().await.map_err(|error| unclaimed(&error))?;
-        }
+        let claimed = self.resolve(&claimant, rules, claimed).await?;
         match claimed {
             Claimed::Owned(claim, aliases) => {
                 if id::is_guessable_key(intent.keyed.key.as_str()) {
@@ -314,8 +322,10 @@ impl Door {
                 intent.unreplayable(Code::KeyExpired, detail).map(Answer::Again)
             }
             Claimed::Existing(_, Found::Indeterminate(unknown)) => Err(indeterminate(rules, &unknown)),
-            Claimed::Existing(_, Found::InProgress(other)) => Err(in_progress(other.since)),
-            Claimed::Contended => Err(in_progress(None)),
+            Claimed::Existing(_, Found::InProgress(other)) => {
+                Err(in_progress(retry_hint(other.since).min(other.retry_after)))
+            }
+            Claimed::Contended => Err(in_progress(retry_hint(None))),
             Claimed::Conflict | Claimed::Existing(_, Found::New(_) | Found::Conflict(_)) => Err(intent.conflict()),
         }
     }
@@ -349,35 +359,17 @@ impl Door {
         self.0.parsers.run(&head.headers, &body.bytes, route.body_bytes_max, id).await
     }
 
-    /// Tries to settle the indeterminate record that a retry has met. `Ok` means that claiming again is worthwhile.
-    async fn settle(
-        &self,
-        claimant: &Claimant<'_>,
-        rules: &Rules,
-        record: &v1::RecordId,
-        unknown: &Indeterminate,
-    ) -> Result<(), Problem> {
-        static LOG: Throttle = Throttle::new();
-        #[cfg(feature = "server")]
-        if let (Some(resolvers), Some(index)) = (&self.0.resolvers, rules.resolver)
-            && resolvers.settle(index, record).await
+    /// Asks the route's resolver about a held record, and claims again if that settles it.
+    #[cfg(feature = "server")]
+    async fn resolve(&self, claimant: &Claimant<'_>, rules: &Rules, claimed: Claimed) -> Result<Claimed, Problem> {
+        let Some(resolvers) = &self.0.resolvers else { return Ok(claimed) };
+        resolvers.watch(claimant.record.tenant.as_deref());
+        if let Claimed::Existing(record, Found::Indeterminate(_)) = &claimed
+            && Box::pin(resolvers.settle(rules, record)).await
         {
-            return Ok(());
+            return claimant.claim().await.map_err(|error| unclaimed(&error));
         }
-        if !rules.retry_on_failure {
-            return Err(indeterminate(rules, unknown));
-        }
-        claimant.free_for_retry(record).await.map_err(|error| {
-            if error.code() == Some(Code::OwnerMayAct) {
-                let detail = "the first request with this key may still be running; a later retry will be sent again";
-                let wait = Duration::from_millis(error.retry_after_ms().unwrap_or_default());
-                return Problem::new(Code::OutcomeIndeterminate, detail).retry_after(wait);
-            }
-            if LOG.allows() {
-                tracing::warn!(%error, "could not free a key for a retry; check that the token has the reconcile permission");
-            }
-            indeterminate(rules, unknown)
-        })
+        Ok(claimed)
     }
 
     async fn replay(
@@ -437,16 +429,16 @@ fn retry_hint(since: Option<SystemTime>) -> Duration {
     (age / 2).clamp(Duration::from_secs(1), bounds::RETRY_HINT_MAX)
 }
 
-fn in_progress(since: Option<SystemTime>) -> Problem {
-    let detail = "a request with this key is still in progress; retry it later with the same key";
-    Problem::new(Code::InProgress, detail).retry_after(retry_hint(since))
+fn in_progress(retry_after: Duration) -> Problem {
+    let detail = "a request with this key is still in progress or has just failed; retry it later with the same key";
+    Problem::new(Code::InProgress, detail).retry_after(retry_after)
 }
 
 fn indeterminate(rules: &Rules, unknown: &Indeterminate) -> Problem {
     let detail =
         "the first request with this key may have taken effect; it is not sent again until its outcome is resolved";
     let problem = Problem::new(Code::OutcomeIndeterminate, detail);
-    if rules.settles_itself() {
+    if rules.resolver.is_some() {
         return problem.retry_after(retry_hint(unknown.since));
     }
     problem.retry_after(unknown.retry_after).needing_operator()
@@ -454,7 +446,15 @@ fn indeterminate(rules: &Rules, unknown: &Indeterminate) -> Problem {
 
 /// What a claim that came to nothing means for the caller: nothing was sent to the upstream.
 fn unclaimed(error: &Error) -> Problem {
+    static LOG: Throttle = Throttle::new();
     match error {
+        error if error.is_refused_setting() => {
+            if LOG.allows() {
+                tracing::error!(%error, "the store refuses the route's recovery settings; requests are not forwarded");
+            }
+            Problem::new(Code::StoreUnavailable, format!("the request was not forwarded: {error}"))
+                .with_effect(Effect::None)
+        }
         Error::Refused(refusal) if matches!(refusal.code, Code::QuotaExceeded | Code::RateLimited) => {
             let after = refusal.retry_after_ms.unwrap_or(u64::from(limits::RETRY_AFTER_MS_MIN));
             Problem::new(refusal.code, refusal.detail.clone()).retry_after(Duration::from_millis(after))

@@ -21,8 +21,9 @@
 //! ```
 //!
 //! Layers inside this one run once for each key. Layers outside it, such as authorization, run for replays too. The handler
-//! gets the headers `Semel-Fence`, `Semel-Downstream-Key` and `Semel-Fingerprint`. It runs in a task of its own, so it
-//! continues if the client disconnects. If it panics, the key is indeterminate.
+//! gets the headers `Semel-Downstream-Key`, `Semel-Downstream-Uuid`, `Semel-Fence`, `Semel-Attempt`, `Semel-Recovering` and
+//! `Semel-Fingerprint`. It runs in a task of its own, so it continues if the client disconnects. After a 5xx or a panic,
+//! [`IdempotencyLayer::recovery`] decides whether a retry runs.
 //!
 //! A recorded response goes only to a caller with the same credential headers and cookies. Use [`IdempotencyLayer::who`] if
 //! tokens are renewed between retries, or if callers are identified in another way.
@@ -37,8 +38,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, request};
 use hyper::body::Body as HttpBody;
+use semel_client::{Error, OnFailure};
 use tower::{Layer, Service};
 
+pub use super::recovery::Recovery;
 use super::{
     body::{self, Body, BoxError},
     cors::CrossOrigin,
@@ -60,12 +63,19 @@ pub struct IdempotencyLayer {
     routes: Arc<Routes>,
     who: Arc<Asked>,
     shared: bool,
+    recovery: Recovery,
 }
 
 impl IdempotencyLayer {
     /// This door: a key is looked at in POST and PATCH where there is one.
     pub fn new(door: Door) -> Self {
-        Self { door, routes: Arc::default(), who: Arc::new(|_| Ok(Who::default())), shared: false }
+        Self {
+            door,
+            routes: Arc::default(),
+            who: Arc::new(|_| Ok(Who::default())),
+            shared: false,
+            recovery: Recovery::default(),
+        }
     }
 
     /// Replays a response to any caller without a principal that sends the same key and request, whatever its credentials.
@@ -75,8 +85,36 @@ impl IdempotencyLayer {
     }
 
     /// With routes.
-    pub fn routes(self, routes: Routes) -> Self {
+    pub fn routes(self, mut routes: Routes) -> Self {
+        routes.inherit(&self.recovery);
         Self { routes: Arc::new(routes), ..self }
+    }
+
+    /// Sets how keys recover, where that is not set yet. For different methods, give each route a layer of its own.
+    ///
+    /// ```
+    /// # mod semel { pub use {semel_client as client, semel_proxy as proxy}; }
+    /// # use {semel_proxy::{Door, IdempotencyLayer}, std::time::Duration};
+    /// # fn example(door: Door) -> Result<(), semel_client::Error> {
+    /// use semel::{client::OnFailure, proxy::layer::Recovery};
+    ///
+    /// let resend = Recovery::default().on_failure(OnFailure::Resend).resend_for(Duration::from_hours(24));
+    /// let layer = IdempotencyLayer::new(door).recovery(resend)?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if the settings contradict each other or would keep a credential.
+    pub fn recovery(mut self, recovery: Recovery) -> Result<Self, Error> {
+        if recovery.on_failure == Some(OnFailure::Receipt) {
+            let problem =
+                "for receipt, call receipts::Receipts::run in the handler instead of using the layer".to_owned();
+            return Err(Error::Configuration { option: "on_failure", problem });
+        }
+        recovery.check(&[]).map_err(|(option, problem)| Error::Configuration { option, problem })?;
+        self.recovery = self.recovery.or(&recovery);
+        Arc::make_mut(&mut self.routes).inherit(&self.recovery);
+        Ok(self)
     }
 
     /// With this way to say whose a request is. Default: the store's own tenant, and no principal.
@@ -192,6 +230,10 @@ where
         let ready = poll_fn(|context| service.poll_ready(context)).await;
         ready.map_err(|error| error.into().to_string())?;
         Ok(Ready(service))
+    }
+
+    fn is_in_process(&self) -> bool {
+        true
     }
 }
 

@@ -1,8 +1,8 @@
 //! The Idempotency-Key proxy and tower middleware: they make a service's requests safe to retry.
 //!
 //! A request with a key is buffered and claimed in the store. The first one runs, in a task that outlives its client. A
-//! retry gets the recorded response, or an error that says why there is none. If the outcome is unknown, nothing is sent
-//! again until it is settled.
+//! retry gets the recorded response, or an error that says why there is none. If the outcome is unknown, the store
+//! decides by `on_failure` whether a retry is sent again.
 //!
 //! # Reading order
 //!
@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | find the route and the key | `route`, `rules`, `path`, `selection`, `key`, `key_source` |
 //! | read and fingerprint the request | `buffer`, `parsers`, `fingerprint`, `credentials`, `identity` |
-//! | claim it | `engine`, `claimant`, `resolvers` |
+//! | claim it | `engine`, `claimant`, `recovery`, `ownership`, `resolvers` |
 //! | run it | `work`, `upstream`, `verdict`, `caller` |
 //! | respond | `replay`, `problem`, `cors`, `grpc`, `json_rpc` |
 //! | as middleware | `layer` |
@@ -29,8 +29,10 @@ mod grpc;
 mod json_pointer;
 mod json_rpc;
 mod key_source;
+mod ownership;
 mod parsers;
 mod path;
+mod recovery;
 mod rules;
 mod selection;
 mod throttle;

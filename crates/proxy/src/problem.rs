@@ -38,6 +38,7 @@ pub struct Problem {
     effect: Effect,
     retry_after_ms: Option<u64>,
     needs_operator: bool,
+    runs_at_once: bool,
 }
 
 impl Problem {
@@ -49,6 +50,7 @@ impl Problem {
             detail: detail.into(),
             effect: code.effect(),
             needs_operator: false,
+            runs_at_once: false,
             retry_after_ms: code.retryable().then_some(u64::from(limits::RETRY_AFTER_MS_MIN)),
         }
     }
@@ -76,6 +78,16 @@ impl Problem {
     /// A retry helps only after somebody has resolved the key, so an SDK shouldn't block its caller on one.
     pub(crate) fn needing_operator(self) -> Self {
         Self { needs_operator: true, ..self }
+    }
+
+    /// The store lets a retry run now, so only the client's own backoff should delay it.
+    pub(crate) fn retry_at_once(self) -> Self {
+        Self { retry_after_ms: Some(0), runs_at_once: true, ..self }
+    }
+
+    /// Adds what the client should do next.
+    pub(crate) fn advising(self, advice: &str) -> Self {
+        Self { detail: format!("{}; {advice}", self.detail).into(), ..self }
     }
 
     /// The code.
@@ -114,7 +126,8 @@ impl Problem {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(ms) = self.retry_after_ms {
-            headers.insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000).max(1)));
+            headers
+                .insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000).max(u64::from(!self.runs_at_once))));
         }
         let should_retry = if self.needs_operator { "false" } else { self.retryable_word() };
         for name in SHOULD_RETRY {

@@ -1,10 +1,14 @@
 //! The routes' resolvers: asked when a retry meets an indeterminate key, and in the background.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use semel_client::{
-    Client,
+    Client, Unresolved,
     resolver::{HttpResolver, Options, Report, Settler},
 };
 use semel_core::limits;
@@ -15,9 +19,16 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{fingerprint, metrics::DoorMetrics, route::Routes, throttle::Throttle};
+use crate::{
+    fingerprint,
+    metrics::DoorMetrics,
+    ownership::Ownership,
+    route::{Route, Routes},
+    rules::Rules,
+    throttle::Throttle,
+};
 
-/// Background loops: one for each resolver and tenant. Further tenants are settled when their clients retry.
+/// Background loops: one for each resolver, service and tenant. Further tenants are settled when their clients retry.
 const LOOPS_MAX: usize = 256;
 /// How long a retry is held while the resolver is asked.
 const RETRY_WAIT: Duration = Duration::from_secs(10);
@@ -28,13 +39,22 @@ pub(crate) struct Resolvers {
     store: Client,
     routes: Arc<Routes>,
     endpoints: Vec<Arc<HttpResolver>>,
+    scopes: BTreeSet<Scope>,
+    ownership: Arc<Ownership>,
     metrics: Arc<DoorMetrics>,
     running: Mutex<Running>,
 }
 
+/// A resolver's index, and the configured service that it answers for.
+type Scope = (usize, Option<String>);
+
+fn scope(rules: &Rules) -> Option<Scope> {
+    Some((rules.resolver?, rules.recovery.service.clone()))
+}
+
 #[derive(Default)]
 struct Running {
-    settlers: HashMap<(usize, Option<String>), Settler>,
+    settlers: HashMap<(Scope, Option<String>), Arc<Settler>>,
     loops: JoinSet<()>,
 }
 
@@ -42,6 +62,7 @@ impl Resolvers {
     pub(crate) fn new(
         store: Client,
         routes: &Routes,
+        ownership: Ownership,
         trust: Option<&Trust>,
         metrics: Arc<DoorMetrics>,
     ) -> Result<Self, String> {
@@ -49,13 +70,26 @@ impl Resolvers {
         let endpoints =
             endpoints.map(|one| HttpResolver::new(&one.url, one.secret.clone(), trust.cloned()).map(Arc::new));
         let endpoints = endpoints.collect::<Result<_, _>>()?;
-        Ok(Self { store, routes: Arc::new(routes.clone()), endpoints, metrics, running: Mutex::default() })
+        let scopes = routes.iter().filter_map(|(_, rules)| scope(rules)).collect();
+        Ok(Self {
+            store,
+            routes: Arc::new(routes.clone()),
+            endpoints,
+            scopes,
+            ownership: Arc::new(ownership),
+            metrics,
+            running: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn ownership(&self) -> Arc<Ownership> {
+        Arc::clone(&self.ownership)
     }
 
     /// Makes sure that the tenant's records are settled in the background.
     pub(crate) fn watch(&self, tenant: Option<&str>) {
-        for index in 0..self.endpoints.len() {
-            self.settler(index, tenant);
+        for scope in &self.scopes {
+            self.settler(scope, tenant);
         }
     }
 
@@ -63,10 +97,12 @@ impl Resolvers {
         self.running.lock().loops.abort_all();
     }
 
-    /// Asks about one record now. Returns whether it is no longer indeterminate.
-    pub(crate) async fn settle(&self, index: usize, record: &v1::RecordId) -> bool {
+    /// Asks about the record that a retry has matched, which shows it to be this service's unless it names another.
+    /// Returns whether it is no longer indeterminate.
+    pub(crate) async fn settle(&self, rules: &Rules, record: &v1::RecordId) -> bool {
         static LOG: Throttle = Throttle::new();
-        let settler = self.settler(index, record.tenant.as_deref());
+        let Some(scope) = scope(rules) else { return false };
+        let settler = self.settler(&scope, record.tenant.as_deref());
         match timeout(RETRY_WAIT, settler.settle(record.clone())).await {
             Ok(Ok(settled)) => settled.claim_again(),
             Ok(Err(error)) if LOG.allows() => {
@@ -77,8 +113,8 @@ impl Resolvers {
         }
     }
 
-    fn settler(&self, index: usize, tenant: Option<&str>) -> Settler {
-        let name = (index, tenant.map(str::to_owned));
+    fn settler(&self, own: &Scope, tenant: Option<&str>) -> Arc<Settler> {
+        let name = (own.clone(), tenant.map(str::to_owned));
         let mut running = self.running.lock();
         if let Some(settler) = running.settlers.get(&name) {
             return settler.clone();
@@ -87,13 +123,21 @@ impl Resolvers {
         let options = Options {
             actor: "semel proxy".to_owned(),
             tenant: name.1.clone(),
-            filter: Some(Arc::new(move |record: &v1::Record| resolver_of(&routes, record) == Some(index))),
             observer: Some(Arc::new(move |report: &Report| {
                 metrics.resolved(report.result.as_ref().map_or("store_error", |settled| settled.as_str()));
             })),
             ..Options::default()
         };
-        let settler = Settler::new(&self.store, self.endpoints[index].clone(), options);
+        let services = own.1.iter().cloned().chain(["proxy:*".to_owned()]).collect();
+        let settler = Settler::new(&self.store, self.endpoints[own.0].clone(), options).services(services, true);
+        let (own, ownership) = (own.clone(), self.ownership());
+        let settler = Arc::new(settler.resend(true).owning(move |record| {
+            let route = route_of(&routes, record).filter(|(_, rules)| scope(rules).as_ref() == Some(&own));
+            route.is_some_and(|(route, _)| match &own.1 {
+                Some(service) => record.service() == Some(service),
+                None => ownership.owns(record, route),
+            })
+        }));
         if running.settlers.len() < LOOPS_MAX {
             running.settlers.insert(name, settler.clone());
             running.loops.spawn(keep_running(settler.clone()));
@@ -102,7 +146,7 @@ impl Resolvers {
     }
 }
 
-async fn keep_running(settler: Settler) {
+async fn keep_running(settler: Arc<Settler>) {
     loop {
         let Err(error) = settler.run().await;
         tracing::error!(%error, "can't settle keys in the background; resolver_url needs a token with the reconcile permission");
@@ -110,17 +154,17 @@ async fn keep_running(settler: Settler) {
     }
 }
 
-/// The resolver of the route that made this record. A resolver would answer `no_effect` for a record that it has never
+/// The route that made this record. A resolver would answer `no_effect` for a record that it has never
 /// heard of, so one whose route is uncertain gets none.
-fn resolver_of(routes: &Routes, record: &v1::Record) -> Option<usize> {
-    let operation = &record.record.as_ref()?.operation;
-    let is_from_proxy = record.fingerprints.iter().any(|one| one.scheme == fingerprint::SCHEME);
+fn route_of<'a>(routes: &'a Routes, record: &Unresolved) -> Option<(&'a Route, &'a Rules)> {
+    let operation = &record.operation;
+    let is_from_proxy = record.fingerprints.iter().any(|one| one.scheme() == fingerprint::SCHEME);
     let (method, path) = match (record.labels.get("method"), record.labels.get("path")) {
         (Some(method), Some(path)) if is_from_proxy => (method.as_str(), path.as_str()),
         _ => {
             let mut named = routes.iter().filter(|(route, _)| route.operation.as_ref() == Some(operation));
-            if let Some((_, first)) = named.next() {
-                return first.resolver.filter(|_| named.all(|(_, other)| other.resolver == first.resolver));
+            if let Some(first) = named.next() {
+                return named.all(|(_, other)| scope(other) == scope(first.1)).then_some(first);
             }
             let is_shortened = |path: &str| path.as_bytes().get(limits::DOOR_OPERATION_PATH_BYTES) == Some(&b'~');
             operation.split_once(' ').filter(|(_, path)| !is_shortened(path))?
@@ -129,5 +173,5 @@ fn resolver_of(routes: &Routes, record: &v1::Record) -> Option<usize> {
     let selection = routes.select_path(&method.parse().ok()?, path);
     let is_its =
         selection.route.operation.as_ref().map_or_else(|| operation.contains(" /"), |named| named == operation);
-    selection.rules.resolver.filter(|_| is_its && (is_from_proxy || selection.route.pattern.is_some()))
+    (is_its && (is_from_proxy || selection.route.pattern.is_some())).then_some((selection.route, selection.rules))
 }

@@ -8,7 +8,7 @@ use http::{HeaderName, Method, request};
 pub use pattern::{Pattern, PatternError};
 use semel_core::{fingerprint::Ignore, limits};
 
-use crate::{path, rules::Rules, selection::Selection};
+use crate::{path, recovery::Recovery, rules::Rules, selection::Selection};
 
 /// Headers with which a POST asks to be treated as another method.
 pub(crate) const METHOD_OVERRIDES: [&str; 3] = ["x-http-method", "x-http-method-override", "x-method-override"];
@@ -121,6 +121,14 @@ impl Routes {
             otherwise: entry(otherwise),
             #[cfg(feature = "server")]
             server: Default::default(),
+        }
+    }
+
+    /// Applies these recovery settings wherever a route has none of its own.
+    pub(crate) fn inherit(&mut self, base: &Recovery) {
+        for entry in self.routes.iter_mut().chain([&mut self.otherwise]) {
+            let rules = Arc::make_mut(&mut entry.rules);
+            rules.recovery = std::mem::take(&mut rules.recovery).or(base);
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::HeaderName;
 
-use crate::key_source::KeyRecipe;
+use crate::{key_source::KeyRecipe, recovery::Recovery};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
@@ -29,17 +29,9 @@ pub(crate) struct Rules {
     pub errors: ErrorFormat,
     /// Origins that may read the proxy's own responses. `None`: follow the upstream.
     pub cors_origins: Option<Vec<String>>,
-    /// `on_failure = "retry"`.
-    pub retry_on_failure: bool,
+    pub recovery: Recovery,
     /// Index into the configuration's resolvers.
     pub resolver: Option<usize>,
-}
-
-impl Rules {
-    /// Whether a retry can get past an indeterminate key without an operator.
-    pub(crate) fn settles_itself(&self) -> bool {
-        self.retry_on_failure || self.resolver.is_some()
-    }
 }
 
 /// What kind of requests a route carries.

@@ -27,6 +27,7 @@ use super::{
     engine::{Door, Settings},
     problem::Naming,
     proxy::Proxy,
+    recovery::Recovery,
     resolvers::Resolvers,
     who::Source,
 };
@@ -119,15 +120,17 @@ impl Serving {
     /// # Errors
     /// What kept it from starting.
     pub fn start(options: Options) -> Result<Self, StartError> {
-        let Options { listener, store, config, upstream, trust, net, metrics, help } = options;
+        let Options { listener, store, mut config, upstream, trust, net, metrics, help } = options;
+        config.routes.inherit(&Recovery { service: store.service().map(str::to_owned), ..Recovery::default() });
         let listen = listener.local_addr()?;
         // Whoever is told that it runs can connect.
         listener.open()?;
         review::warnings(&config).iter().for_each(|warning| tracing::warn!("{warning}"));
+        let ownership = config.ownership(&upstream);
         let base = config.problem_base.unwrap_or_else(|| problems::BASE.to_owned());
         let settings = Settings { naming: Naming { base, help }, outcome_bytes_max: config.outcome_bytes_max };
         let counters = Arc::default();
-        let resolvers = Resolvers::new(store.clone(), &config.routes, trust.as_ref(), Arc::clone(&counters));
+        let resolvers = Resolvers::new(store.clone(), &config.routes, ownership, trust.as_ref(), Arc::clone(&counters));
         let resolvers = resolvers.map_err(|why| io::Error::other(format!("`resolver_url`: {why}")))?;
         if let Source::Fixed(tenant) = &config.who.tenant {
             resolvers.watch(Some(tenant));

@@ -22,6 +22,12 @@ pub trait Upstream: Send + 'static {
     fn reserve(&mut self) -> bool {
         false
     }
+
+    /// Whether a panic while sending is the handler's own, and so shows that it has ended.
+    #[doc(hidden)]
+    fn is_in_process(&self) -> bool {
+        false
+    }
 }
 
 /// A way on which one request can be sent, once.

@@ -18,7 +18,7 @@ pub(crate) enum Verdict {
     Completed,
     /// Nothing happened, and the key is free again.
     Released,
-    /// Indeterminate: the handler has ended, perhaps after its effect.
+    /// Indeterminate: the handler has ended, but what it sent may still take effect.
     Failed,
     /// Indeterminate: the handler may still be running.
     InFlight,
@@ -78,6 +78,8 @@ impl Classifier {
             .iter()
             .any(|name| headers.get(*name).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true")));
         self.configured(status).unwrap_or(match status {
+            // A time-out or a gateway gave up on the handler.
+            408 | 502 | 504 | 520.. => Verdict::InFlight,
             // A forged delivery must not use up the id of the real one.
             400..=499 if self.rules.traffic == Traffic::Webhook => Verdict::Released,
             // The transport rejects an unknown session before it dispatches the call.
@@ -85,9 +87,7 @@ impl Classifier {
             // Connect's spelling of RESOURCE_EXHAUSTED.
             429 if self.is_connect_rpc => Verdict::Failed,
             307 | 308 | 401 | 403 | 407 | 421 | 425 | 429 => Verdict::Released,
-            // A time-out or a gateway gave up on the handler.
-            408 | 502 | 504 | 520.. => Verdict::InFlight,
-            400..=499 | 503 if asks_for_retry => Verdict::Released,
+            400..=499 if asks_for_retry => Verdict::Released,
             500.. => Verdict::Failed,
             _ => Verdict::Completed,
         })

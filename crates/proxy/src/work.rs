@@ -5,7 +5,7 @@ use std::{mem, pin::pin, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header, response};
 use http_body_util::BodyExt;
-use semel_client::{Claim, Error, Outcome};
+use semel_client::{Claim, Error, OnFailure, Outcome};
 use semel_core::{
     fingerprint::Fingerprint,
     id::hex,
@@ -27,7 +27,8 @@ use crate::{
     encoding::Accepted,
     engine::{Door, Intent},
     grpc, identity,
-    problem::Problem,
+    ownership::Endpoint,
+    problem::{Problem, SHOULD_RETRY},
     replay::{self, IDEMPOTENT_REPLAYED, Recording},
     route::IDEMPOTENCY_KEY,
     rules::Rules,
@@ -58,7 +59,13 @@ pub(super) fn request(intent: Intent<'_>, claim: &Claim, fingerprint: Fingerprin
         head.headers.entry(IDEMPOTENCY_KEY).or_insert(line);
     }
     head.headers.insert("semel-fence", HeaderValue::from(claim.fence()));
-    for (name, value) in [("semel-downstream-key", claim.downstream_key()), ("semel-fingerprint", &fingerprint.hex())] {
+    head.headers.insert("semel-attempt", HeaderValue::from(claim.attempt()));
+    for (name, value) in [
+        ("semel-downstream-key", claim.downstream_key()),
+        ("semel-downstream-uuid", &claim.downstream_uuid("")),
+        ("semel-recovering", if claim.recovering() { "true" } else { "false" }),
+        ("semel-fingerprint", &fingerprint.hex()),
+    ] {
         if let Ok(value) = HeaderValue::from_str(value) {
             head.headers.insert(name, value);
         }
@@ -82,6 +89,8 @@ pub(super) struct Work {
     rules: Arc<Rules>,
     classifier: Classifier,
     recording: Recording,
+    /// Set if a resolver depends on the automatic mark.
+    endpoint: Option<Endpoint>,
     /// Counts against the limit on concurrent requests.
     _slot: OwnedSemaphorePermit,
 }
@@ -102,7 +111,9 @@ impl Work {
     ) -> Self {
         let (route, rules, headers) = (intent.route, &intent.keyed.rules, &intent.head.headers);
         let origin = headers.get(header::ORIGIN).cloned();
+        let ownership = door.ownership().filter(|_| rules.resolver.is_some() && rules.recovery.service.is_none());
         Self {
+            endpoint: ownership.map(|ownership| Endpoint::new(&ownership.mark(intent.head), route, &record.operation)),
             door,
             record,
             aliases,
@@ -134,7 +145,7 @@ impl Work {
             Ok(Ok(response)) => self.answered(told, claim, response, until, is_head).await,
             Ok(Err(Failure::NeverSent(why))) => self.unsent(told, claim, &why, &upstream::unreachable(&why)).await,
             Ok(Err(Failure::Untaken(why))) => {
-                let caller = Caller::waits(told, self.door.tell(&Problem::new(Code::UpstreamUnreachable, UNTAKEN)));
+                let caller = self.refused(told, &claim, &Problem::new(Code::UpstreamUnreachable, UNTAKEN));
                 self.release(claim, format!("the upstream refused the stream unprocessed: {why}"), caller).await;
             }
             Ok(Err(Failure::Lost(why))) => self.unknown(told, claim, &End::Broken(why)).await,
@@ -144,14 +155,32 @@ impl Work {
     }
 
     async fn unsent(&mut self, told: Told, claim: Claim, why: &str, problem: &Problem) {
-        let caller = Caller::waits(told, self.door.tell(problem));
+        let caller = self.refused(told, &claim, problem);
         self.release(claim, format!("no byte of the request was sent: {why}"), caller).await;
+    }
+
+    /// Tells the client that this attempt did nothing, which says nothing about earlier ones.
+    fn refused(&self, told: Told, claim: &Claim, problem: &Problem) -> Caller {
+        let effect = if claim.recovering() { Effect::Unknown } else { problem.effect() };
+        Caller::waits(told, self.door.tell(&problem.clone().with_effect(effect)))
+    }
+
+    fn note_left_open(&self, claim: &Claim) {
+        if let (Some(ownership), Some(_)) = (self.door.ownership(), &self.endpoint) {
+            ownership.note_left_open(claim.fence());
+        }
     }
 
     async fn release(&mut self, claim: Claim, evidence: String, caller: Caller) {
         self.door.counts().ended(Verdict::Released);
+        if claim.recovering() {
+            self.note_left_open(&claim);
+        }
         let report = async {
-            self.aliases.release().await;
+            // After a lapse, a retry or a resolver may have sent the request, and then the record stays.
+            if claim.is_live() || !may_run_again(&claim) {
+                self.aliases.release().await;
+            }
             claim.release(evidence).await
         };
         settle(report, caller).await;
@@ -159,16 +188,17 @@ impl Work {
 
     /// The request was sent, and no complete response came.
     async fn unknown(&self, told: Told, claim: Claim, end: &End) {
-        let caller = Caller::waits(told, self.door.tell(&end.problem(&self.rules)));
+        let caller = Caller::waits(told, self.door.tell(&end.problem(&claim, &self.rules)));
         self.suspend(claim, Verdict::InFlight, end.reason(), caller).await;
     }
 
     async fn suspend(&self, claim: Claim, verdict: Verdict, reason: String, caller: Caller) {
         self.door.counts().ended(verdict);
-        let next_step = match *self.rules {
-            Rules { resolver: Some(_), .. } => "the route's resolver will be asked",
-            Rules { retry_on_failure: true, .. } => "a retry will be sent again",
-            _ => "check the upstream, then run `semel list --state indeterminate` and `semel resolve`",
+        self.note_left_open(&claim);
+        let next_step = match self.rules.resolver {
+            _ if may_run_again(&claim) => "a retry can be sent again",
+            Some(_) => "the route's resolver will be asked",
+            None => "check the upstream, then run `semel list --state indeterminate` and `semel resolve`",
         };
         // The key itself may be as good as a credential.
         let key_hash = hex(&Sha256::digest(&self.record.key)[..8]);
@@ -177,7 +207,7 @@ impl Work {
         if verdict == Verdict::InFlight {
             settle(claim.suspend_in_flight(reason), caller).await;
         } else {
-            settle(claim.suspend(reason), caller).await;
+            settle(claim.fail(reason), caller).await;
         }
     }
 
@@ -227,6 +257,14 @@ impl Work {
             head.headers.remove(header::TRAILER);
         }
         let verdict = self.classifier.classify(head.status, &head.headers, trailers.as_ref(), !held.is_empty());
+        if matches!(verdict.0, Verdict::Failed | Verdict::InFlight)
+            && may_run_again(&claim)
+            && !SHOULD_RETRY.iter().any(|name| head.headers.contains_key(*name))
+        {
+            for name in SHOULD_RETRY {
+                head.headers.insert(name, HeaderValue::from_static("true"));
+            }
+        }
         let answer = Response::from_parts(head, replay::whole(held, trailers));
         self.conclude(claim, verdict, outcome, Caller::waits(told, answer)).await;
     }
@@ -276,6 +314,11 @@ impl Work {
     /// Reports the verdict on a complete response, then gives the client the rest of it.
     async fn conclude(&mut self, claim: Claim, (verdict, status): (Verdict, String), outcome: Outcome, caller: Caller) {
         let said = || format!("the upstream answered {status}");
+        let is_success =
+            verdict == Verdict::Completed && (200..300).contains(&outcome.status) && !status.ends_with("UNIMPLEMENTED");
+        if let (Some(ownership), Some(endpoint)) = (self.door.ownership(), self.endpoint.take_if(|_| is_success)) {
+            ownership.note_served(endpoint);
+        }
         match verdict {
             Verdict::Completed => self.complete(claim, outcome, caller).await,
             Verdict::Released => self.release(claim, said(), caller).await,
@@ -351,16 +394,26 @@ impl End {
         }
     }
 
-    fn problem(&self, rules: &Rules) -> Problem {
+    fn problem(&self, claim: &Claim, rules: &Rules) -> Problem {
         let problem = match self {
             End::Broken(_) => upstream::lost(),
             End::TooLate => upstream::timed_out(),
         };
-        if rules.settles_itself() {
-            return problem;
+        match claim.on_failure() {
+            Some(OnFailure::Resend | OnFailure::Receipt) => {
+                problem.advising("it is safe to retry with the same key").retry_at_once()
+            }
+            Some(OnFailure::Retry) => problem.advising("a retry with the same key runs once this one must have ended"),
+            _ if rules.resolver.is_some() => problem,
+            _ => problem
+                .retry_after(Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into()))
+                .needing_operator(),
         }
-        problem.retry_after(Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into())).needing_operator()
     }
+}
+
+fn may_run_again(claim: &Claim) -> bool {
+    claim.on_failure().is_some_and(|method| method != OnFailure::Hold)
 }
 
 /// Sends the request once. Where the way turned out to be closed before a byte was handed to it, there is a second one; what
@@ -371,6 +424,9 @@ async fn send<U: Upstream>(
     way: U::Way,
     request: Request<Bytes>,
 ) -> Result<Response<Body>, Failure> {
+    if upstream.is_in_process() {
+        return claim.supervise(way.send(request)).await;
+    }
     match way.send(request.clone()).await {
         Err(Failure::NeverSent(why)) => tracing::debug!(why, "the connection was closed before the request"),
         other => return other,

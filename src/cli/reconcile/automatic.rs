@@ -9,11 +9,16 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use clap::{ArgGroup, Args};
-use semel_client::resolver::{HttpResolver, Options, Report, Resolver, Secret, Settler};
+use semel_client::{
+    check_service,
+    receipts::Receipts,
+    resolver::{HttpResolver, Options, Report, Resolver, Secret, Settler},
+};
 use semel_core::{
     id::{Operation, Tenant},
     json::Json,
     limits,
+    records::recovery::SERVICES_MAX,
 };
 use semel_runtime::tls::Trust;
 
@@ -41,7 +46,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("resolver").required(true), after_help = r#"Examples:
-  semel reconcile --operation charge --url http://127.0.0.1:3000/resolve \
+  semel reconcile --service checkout --url http://127.0.0.1:3000/resolve \
       --secret @resolver.secret
   semel reconcile --operation charge --exec ./find-charge.sh --dry-run
   semel reconcile --operation order.create \
@@ -53,7 +58,7 @@ A resolver receives the record as JSON and answers with one of:
   {"verdict": "no_effect", "evidence": "..."}
   {"verdict": "unknown"}
 
-Anything else counts as unknown and is asked again later. no_effect counts only if the question was asked after the request could no longer take effect. It is safe to run several reconcilers and to kill them at any time. The token needs the reconcile permission."#)]
+Anything else counts as unknown and is asked again later. no_effect counts only if the question was asked after the request could no longer take effect. It is safe to run several reconcilers and to kill them at any time. The token needs the reconcile permission, and read_outcomes to pass kept requests on."#)]
 pub(in crate::cli) struct Reconcile {
     /// POST each question to this URL.
     #[arg(long, group = "resolver")]
@@ -67,6 +72,17 @@ pub(in crate::cli) struct Reconcile {
     /// Settle only this operation. Can be repeated. Default: all that the token may see.
     #[arg(long, value_name = "OP", value_parser = Operation::parse)]
     operation: Vec<Operation>,
+    /// Settle only this service's records. Can be repeated; a trailing * matches any suffix. Default: records without a
+    /// service, and with --operation also those of proxies that have no name configured.
+    #[arg(long, env = "SEMEL_SERVICE", value_name = "NAME", value_parser = service)]
+    service: Vec<String>,
+    /// Also settle records without a service. With --postgres, a missing receipt then also frees records that declared
+    /// no on_failure: use it only if all their attempts wrote receipts.
+    #[arg(long)]
+    adopt: bool,
+    /// Never let the resolver send a request again: resend_ms_left is always 0.
+    #[arg(long)]
+    no_resend: bool,
     /// The tenant. Default: the token's, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]
     tenant: Option<String>,
@@ -91,6 +107,9 @@ pub(in crate::cli) struct Reconcile {
     /// How many questions to ask at once. Default: 32 with --url, otherwise 8.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=CONCURRENCY_MAX))]
     concurrency: Option<u16>,
+    /// Most repeated questions per second that settle nothing. New records are not delayed. Default: 10.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["once", "dry_run"])]
+    rate: Option<u32>,
     /// Skip records that have been open for less than this.
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration_ms)]
     older_than: u32,
@@ -111,6 +130,15 @@ pub(in crate::cli) struct Reconcile {
 
 fn positive_ms(text: &str) -> Result<u32, String> {
     Some(duration_ms(text)?).filter(|ms| *ms > 0).ok_or_else(|| "it must be longer than 0, such as 10s".to_owned())
+}
+
+fn service(text: &str) -> Result<String, semel_client::Error> {
+    let pattern = text.trim();
+    let stem = pattern.strip_suffix('*').unwrap_or(pattern);
+    if !stem.is_empty() {
+        check_service(stem)?;
+    }
+    Ok(pattern.to_owned())
 }
 
 fn actor(text: &str) -> Result<String, String> {
@@ -145,11 +173,22 @@ impl Reconcile {
     async fn reconcile(&self) -> Result<(), Failure> {
         let tenant = self.tenant.as_deref().filter(|tenant| !tenant.is_empty());
         tenant.map(Tenant::parse).transpose().map_err(invalid("--tenant"))?;
+        if self.service.len() + usize::from(self.adopt) > SERVICES_MAX {
+            return Err(invalid("--service")(format!(
+                "at most {SERVICES_MAX} are allowed, counting --adopt; use a trailing *"
+            )));
+        }
+        // An empty SEMEL_SERVICE counts as unset.
+        let services = if self.service == [""] { Vec::new() } else { self.service.clone() };
         let resolver = self.resolver().await?;
         let builder = builder(&self.connection, tenant)?;
         let client = if self.is_once() { builder.connect().await } else { builder.connect_lazy() };
         let metrics = ReconcileMetrics::zeroed();
         let settler = Settler::new(&client.map_err(failure)?, resolver, self.options(Arc::clone(&metrics)));
+        let mut settler = settler.services(services, self.adopt).resend(!self.no_resend && self.postgres.is_none());
+        if let Some(rate) = self.rate {
+            settler = settler.rate(rate);
+        }
         if self.is_once() {
             settler.run_once().await.map_err(failure)?;
             let note = if self.dry_run { " (dry run: nothing was changed)" } else { "" };
@@ -199,11 +238,12 @@ impl Reconcile {
         };
         if self.operation.is_empty() {
             return Err(invalid("--postgres")(
-                "name each operation that writes receipts with --operation; any other operation has no receipt \
-                 even when it took effect, and would run twice",
+                "name each operation that writes receipts to this table with --operation; any other has no receipt \
+                 there even when it took effect, and would run twice",
             ));
         }
-        let resolver = PostgresResolver::new(database, &self.table, trust, self.dry_run)?;
+        let receipts = Receipts::new(&self.table).map_err(failure)?.adopt(self.adopt);
+        let resolver = PostgresResolver::new(database, receipts, trust, self.dry_run)?;
         let checked = tokio::time::timeout(millis(self.resolver_timeout), resolver.check()).await;
         let checked = checked.unwrap_or_else(|_| Err("the database did not respond in time".to_owned()));
         checked.map_err(|problem| anyhow!("--postgres: {}", printable(&problem)))?;

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use rustix::process::{Pid, Signal, kill_process_group};
 use semel_client::{
     Finding, Unresolved,
-    resolver::{ANSWER_BYTES_MAX, Resolver, decode_answer, encode_question},
+    resolver::{ANSWER_BYTES_MAX, Resolver, decode_answer_to, encode_question},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -39,14 +39,14 @@ impl ExecResolver {
         Ok(Self { command: command.to_owned() })
     }
 
-    async fn run(&self, question: String) -> Result<Finding, String> {
+    async fn run(&self, question: &Unresolved) -> Result<Finding, String> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &self.command]).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut group = Group(command.spawn().map_err(|error| format!("could not start the command: {error}"))?);
         let (mut stdin, stdout) = group.0.stdin.take().zip(group.0.stdout.take()).expect("both are piped");
         let write = async move {
             // The command may answer without reading.
-            let _ = stdin.write_all(question.as_bytes()).await;
+            let _ = stdin.write_all((encode_question(question) + "\n").as_bytes()).await;
             Ok(())
         };
         let read = async {
@@ -59,7 +59,7 @@ impl ExecResolver {
         };
         let ((), answer) = tokio::try_join!(write, read)?;
         match group.0.wait().await {
-            Ok(status) if status.success() => decode_answer(&answer),
+            Ok(status) if status.success() => decode_answer_to(question, &answer),
             Ok(status) => Err(format!("the command ended with {status}")),
             Err(error) => Err(format!("could not wait for the command: {error}")),
         }
@@ -68,6 +68,6 @@ impl ExecResolver {
 
 impl Resolver for ExecResolver {
     fn ask<'a>(&'a self, question: &'a Unresolved) -> BoxFuture<'a, Result<Finding, String>> {
-        Box::pin(self.run(encode_question(question) + "\n"))
+        Box::pin(self.run(question))
     }
 }

@@ -19,7 +19,7 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::cli::{call::secret, client::failure, failure::Failure};
+use crate::cli::{call::secret, failure::Failure};
 
 pub(super) struct PostgresResolver {
     config: Config,
@@ -43,8 +43,7 @@ impl Drop for Connection {
 }
 
 impl PostgresResolver {
-    pub(super) fn new(url: &str, table: &str, trust: Option<Trust>, dry_run: bool) -> Result<Self, Failure> {
-        let receipts = Receipts::new(table).map_err(failure)?;
+    pub(super) fn new(url: &str, receipts: Receipts, trust: Option<Trust>, dry_run: bool) -> Result<Self, Failure> {
         let url = if url.starts_with('@') { secret(url)? } else { url.to_owned() };
         let mut config = parse(&url, trust.is_some()).map_err(|problem| {
             Failure::Usage(format!("--postgres: {problem}; expected postgresql://USER@HOST:PORT/DATABASE"))

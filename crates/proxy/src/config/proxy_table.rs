@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     connect::Protocol,
+    recovery::Recovery,
     route::{Route, Routes},
     rules::Rules,
     who::{HashedSource, Source, Sources},
@@ -59,7 +60,7 @@ enum Identity {
 }
 
 impl ProxyTable {
-    pub(super) fn check(self) -> Result<Config, Wrong> {
+    pub(super) fn check(self, flags: &Recovery) -> Result<Config, Wrong> {
         let mut server = self.server()?;
         let mut rules = Rules {
             credential_headers: header_names("credential_headers", &self.credential_headers)?.unwrap_or_default(),
@@ -83,7 +84,7 @@ impl ProxyTable {
         let drain = seconds("drain_timeout_s", &self.drain_timeout_s, limits::DOOR_TIME_S_LIMIT)?;
         Ok(Config {
             who,
-            routes: self.routes(rules, server)?,
+            routes: self.routes(rules, server, flags)?,
             tls: self.tls.map(TlsTable::check).transpose()?,
             auth_url: self.auth_url,
             upstream: if self.upstream_http2 == Some(true) { Protocol::Http2 } else { Protocol::Http1 },
@@ -111,15 +112,22 @@ impl ProxyTable {
         })
     }
 
-    fn routes(&self, mut rules: Rules, mut server: ServerSettings) -> Result<Routes, Wrong> {
+    fn routes(&self, mut rules: Rules, mut server: ServerSettings, flags: &Recovery) -> Result<Routes, Wrong> {
         if let Some(route) = self.route.get(limits::DOOR_ROUTES_MAX) {
             return Err(wrong(route, "route", format!("appears more than {} times", limits::DOOR_ROUTES_MAX)));
         }
         let (top, mut default) = (self.inheritable(), Route::default());
         top.apply(&top, (&mut default, &mut rules), &mut server.resolvers)?;
+        let mut secrets = rules.credential_headers.clone();
+        if let Some(HashedSource::Of(Source::Header(name))) = &server.hashed_principal {
+            secrets.push(name.clone());
+        }
+        rules.recovery = flags.clone().or(&rules.recovery);
+        top.check_recovery(&rules.recovery, &secrets)?;
         let mut routes: Vec<(Route, Rules)> = Vec::new();
         for table in self.route.iter().map(Spanned::get_ref) {
             let route = table.check(&top, (default.clone(), rules.clone()), &mut server.resolvers)?;
+            table.inheritable().check_recovery(&route.1.recovery, &secrets)?;
             if routes.iter().any(|earlier| earlier.0.pattern == route.0.pattern) {
                 return Err(wrong(&table.r#match, "match", "is the same as in an earlier route; merge the two"));
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use semel_client::OnFailure;
 use semel_core::limits;
 
 use super::Config;
@@ -49,7 +50,18 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
             warnings.push(format!("the route \"{pattern}\" is hidden by the earlier \"{earlier}\"; move it up"));
         }
     }
-    let settling = config.routes.iter().filter(|(_, rules)| rules.settles_itself());
+    if !config.routes.server.has_own_store
+        && config.routes.iter().any(|(_, rules)| rules.resolver.is_some() && rules.recovery.service.is_none())
+    {
+        warnings.push(
+            "`resolver_url` has no `service`, so some keys are settled only when their client retries; \
+             give each application its own name, like service = \"checkout\""
+                .to_owned(),
+        );
+    }
+    let settling = config.routes.iter().filter(|(_, rules)| {
+        rules.resolver.is_some() || matches!(rules.recovery.on_failure, Some(OnFailure::Retry | OnFailure::Resend))
+    });
     if let Some(longest) = settling.map(|(route, _)| route.upstream_timeout).max()
         && longest > Duration::from_millis(limits::EFFECT_MS_MAX_DEFAULT.into())
     {

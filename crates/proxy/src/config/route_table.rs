@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use http::HeaderName;
 use semel_client::resolver::Secret;
 use semel_core::{fingerprint::Ignore, id::Operation, limits};
+use semel_runtime::duration::Unit;
 use serde::Deserialize;
 use toml::{Spanned, Value};
 
@@ -14,6 +16,7 @@ use super::{
 };
 use crate::{
     key_source::{KeyRecipe, KeySource},
+    recovery::Recovery,
     replay,
     route::{KeyRule, Pattern, Route},
     rules::{ErrorFormat, Rules},
@@ -24,7 +27,8 @@ use crate::{
 macro_rules! with_inheritable {
     (struct $Name:ident { $($fields:tt)* }) => {
         with_inheritable!($Name { $($fields)* } body_bytes_max: u64, wait_ms_max: u64, wait_s: u64, upstream_timeout_s: u64,
-            errors: String, on_failure: String, resolver_url: String, resolver_secret: String);
+            errors: String, on_failure: String, resend_for: Value, resend_for_s: u64, service: String,
+            keep_request: bool, keep_headers: Vec<String>, resolver_url: String, resolver_secret: String);
     };
     ($Name:ident { $($fields:tt)* } $($shared:ident: $Type:ty),*) => {
         #[derive(Deserialize)]
@@ -32,7 +36,7 @@ macro_rules! with_inheritable {
         pub(super) struct $Name { $($fields)* $($shared: Setting<$Type>,)* }
 
         impl $Name {
-            fn inheritable(&self) -> Inheritable<'_> {
+            pub(super) fn inheritable(&self) -> Inheritable<'_> {
                 Inheritable { $($shared: &self.$shared,)* }
             }
         }
@@ -48,6 +52,11 @@ pub(super) struct Inheritable<'a> {
     pub upstream_timeout_s: &'a Setting<u64>,
     pub errors: &'a Setting<String>,
     pub on_failure: &'a Setting<String>,
+    pub resend_for: &'a Setting<Value>,
+    pub resend_for_s: &'a Setting<u64>,
+    pub service: &'a Setting<String>,
+    pub keep_request: &'a Setting<bool>,
+    pub keep_headers: &'a Setting<Vec<String>>,
     pub resolver_url: &'a Setting<String>,
     pub resolver_secret: &'a Setting<String>,
 }
@@ -70,8 +79,7 @@ impl Inheritable<'_> {
         route.upstream_timeout = timeout.unwrap_or(route.upstream_timeout);
         let formats = [("problem", ErrorFormat::Problem), ("stripe", ErrorFormat::Stripe)];
         rules.errors = one_of("errors", self.errors, &formats)?.unwrap_or(rules.errors);
-        let retries = one_of("on_failure", self.on_failure, &[("hold", false), ("retry", true)])?;
-        rules.retry_on_failure = retries.unwrap_or(rules.retry_on_failure);
+        rules.recovery = self.recovery()?.or(&rules.recovery);
 
         let secret = if self.resolver_secret.is_some() { self.resolver_secret } else { top.resolver_secret };
         let secret =
@@ -81,6 +89,39 @@ impl Inheritable<'_> {
             resolvers.push(endpoint);
         }
         Ok(())
+    }
+
+    fn recovery(&self) -> Result<Recovery, Wrong> {
+        if let (Some(_), Some(twice)) = (self.resend_for, self.resend_for_s) {
+            return Err(wrong(twice, "resend_for_s", "is the same setting as `resend_for`; remove one of them"));
+        }
+        let resend_for = parsed("resend_for", self.resend_for, |value| {
+            let text = value.as_str().ok_or(r#"must be a duration with a unit, like "24h""#)?;
+            Unit::SECONDS.parse(text).map(Duration::from_secs).map_err(|why| format!("is invalid: {why}"))
+        })?;
+        let unknown = |_| r#"must be "hold" or "retry" or "resend" or "receipt""#.to_owned();
+        Ok(Recovery {
+            on_failure: parsed("on_failure", self.on_failure, |name| name.parse().map_err(unknown))?,
+            resend_for: resend_for.or(seconds("resend_for_s", self.resend_for_s, u32::MAX.into())?),
+            service: self.service.clone().map(Spanned::into_inner),
+            keep_request: self.keep_request.clone().map(Spanned::into_inner),
+            keep_headers: header_names("keep_headers", self.keep_headers)?,
+        })
+    }
+
+    /// Checks the settings that result from this table and those that it inherits.
+    pub(super) fn check_recovery(&self, recovery: &Recovery, secrets: &[HeaderName]) -> Result<(), Wrong> {
+        fn at<T>(setting: &Setting<T>) -> Option<usize> {
+            setting.as_ref().map(|value| value.span().start)
+        }
+        recovery.check(secrets).map_err(|(key, reason)| {
+            let at = match key {
+                "service" => at(self.service),
+                "keep_headers" => at(self.keep_headers),
+                _ => at(self.resend_for).or(at(self.resend_for_s)).or(at(self.on_failure)),
+            };
+            Wrong { at, key, reason }
+        })
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct ServerSettings {
     pub header_count_max: usize,
     pub buffer_bytes_max: usize,
     pub resolvers: Vec<ResolverEndpoint>,
+    /// The store is an embedded node.
+    pub has_own_store: bool,
 }
 
 impl Default for ServerSettings {
@@ -37,6 +39,7 @@ impl Default for ServerSettings {
             header_count_max: limits::HEAD_FIELDS_MAX,
             buffer_bytes_max: bounds::BUFFER_BYTES_DEFAULT,
             resolvers: Vec::new(),
+            has_own_store: false,
         }
     }
 }

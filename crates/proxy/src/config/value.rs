@@ -14,13 +14,14 @@ pub(super) type Setting<T> = Option<Spanned<T>>;
 /// An invalid value.
 #[derive(Debug)]
 pub(super) struct Wrong {
-    pub at: usize,
+    /// The offset in the file. None: it comes from a flag.
+    pub at: Option<usize>,
     pub key: &'static str,
     pub reason: String,
 }
 
 pub(super) fn wrong<T>(value: &Spanned<T>, key: &'static str, reason: impl ToString) -> Wrong {
-    Wrong { at: value.span().start, key, reason: reason.to_string() }
+    Wrong { at: Some(value.span().start), key, reason: reason.to_string() }
 }
 
 /// Converts a value if it is set.
