@@ -2,11 +2,13 @@ package semel
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const (
@@ -25,6 +27,10 @@ type Claim struct {
 	Fence uint64
 	// Attempt counts from 1.
 	Attempt int
+	// OnFailure is what the client or the policy declared, if either did.
+	OnFailure OnFailure
+	// Recovering reports that an earlier attempt may have taken effect. It is known only if OnFailure is set.
+	Recovering bool
 	// Fingerprints are those of the request.
 	Fingerprints []fingerprint.Fingerprint
 	// Checkpoint is the last recovery point of an earlier attempt, or nil.
@@ -47,6 +53,8 @@ func newClaim(client *Client, request claimRequest, answer *claimAnswer) *Claim 
 		DownstreamKey: answer.DownstreamKey,
 		Fence:         answer.Fence,
 		Attempt:       answer.Attempt,
+		OnFailure:     answer.OnFailure,
+		Recovering:    answer.Recovering,
 		Fingerprints:  request.Fingerprints,
 		Checkpoint:    answer.Checkpoint,
 		client:        client,
@@ -55,10 +63,16 @@ func newClaim(client *Client, request claimRequest, answer *claimAnswer) *Claim 
 	}
 }
 
+// DownstreamUUID returns the downstream key as a UUID, for providers that limit a key's length. A handler that makes
+// several calls names a step for each; otherwise step is "".
+func (c *Claim) DownstreamUUID(step string) string { return downstreamUUID(c.DownstreamKey, step) }
+
 // Check returns an error with [CodeLeaseLapsed] if it is too late to start an effect. The handler's context is then
-// canceled too, but Check also notices at once that the process was paused.
+// canceled too, but Check also notices at once that the process was paused or the machine suspended.
 func (c *Claim) Check() error {
-	if c.timeLeft() <= 0 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ended || untilByEitherClock(c.usableUntil) <= 0 {
 		return leaseLapsed(nil)
 	}
 	return nil
@@ -82,6 +96,29 @@ func (c *Claim) timeLeft() time.Duration {
 		return 0
 	}
 	return time.Until(c.usableUntil)
+}
+
+// untilByEitherClock also reads the wall clock, because the monotonic one may stop while the machine is suspended.
+func untilByEitherClock(t time.Time) time.Duration { return min(time.Until(t), time.Until(t.Round(0))) }
+
+// isRetake reports whether this attempt follows another only because of on_lapse=retake.
+func (c *Claim) isRetake(ctx context.Context) (bool, error) {
+	if c.OnFailure != "" || c.Attempt <= 1 {
+		return c.OnFailure == OnFailureHold && c.Recovering, nil
+	}
+	record, err := get[recordAnswer](ctx, c.client, getRequest{Record: c.grant.Record})
+	return err == nil && record.OnLapse == OnLapseRetake, err
+}
+
+// refuseRetake implements [call.Options.NoRetake]. After an error the key must not be released.
+func (c *Claim) refuseRetake(ctx context.Context) error {
+	if retake, err := c.isRetake(ctx); !retake {
+		return err
+	}
+	const reason = "an earlier attempt's lease ran out, and on_lapse=retake does not apply to this caller"
+	c.suspend(ctx, reason, false)
+	_, err := (&claimAnswer{Answer: string(CodeIndeterminate), Reason: reason, Since: time.Now()}).result()
+	return err
 }
 
 // beginRequest also restarts the lease, most of which may have passed while the claim was waiting.
@@ -161,10 +198,11 @@ func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error)
 	}
 	c.mu.Unlock()
 
+	// A handler whose context has ended may have stopped waiting for goroutines that are still at work.
 	returned := false
 	defer func() {
 		if !returned {
-			c.suspend(ctx, "the handler panicked")
+			c.suspend(ctx, "the handler panicked", handlerCtx.Err() == nil)
 		}
 	}()
 	err := handler(handlerCtx)
@@ -174,14 +212,23 @@ func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error)
 	}
 	reason := fmt.Sprint("the handler failed: ", err)
 	if !isNoEffect(err) {
-		c.suspend(ctx, reason)
-		return &Error{Code: CodeIndeterminate, Message: "the handler failed and may have taken effect", Err: err}
+		c.suspend(ctx, reason, handlerCtx.Err() == nil && !errors.Is(err, call.ErrMayStillRun))
+		failure := &Error{Code: CodeIndeterminate, Message: "the handler failed and may have taken effect", Err: err}
+		if failure.MayRunAgain = c.OnFailure.MayRunAgain(); failure.MayRunAgain {
+			failure.Message += " (retry with the same key)"
+		}
+		return failure
 	}
-	if releaseErr := c.release(ctx, reason); releaseErr != nil {
+	freed, releaseErr := c.release(ctx, reason)
+	if releaseErr != nil {
 		failure := details(releaseErr)
 		failure.Message = "the handler had no effect, but the key could not be freed"
 		failure.Err = fmt.Errorf("%w; %w", err, releaseErr)
 		return &failure
+	}
+	if !freed {
+		const message = "the handler failed without effect, but an earlier attempt may have had one (retry with the same key)"
+		return &Error{Code: CodeNoEffect, Message: message, StillOpen: true, Err: err}
 	}
 	return &Error{Code: CodeNoEffect, Message: "the handler failed without effect", Err: err}
 }
@@ -207,29 +254,43 @@ func unrecorded(err error) error {
 	return &Error{Code: CodeUnrecorded, Message: message, MayHaveApplied: details(err).MayHaveApplied, Err: err}
 }
 
-func (c *Claim) release(ctx context.Context, evidence string) error {
+// release ends an attempt that had no effect, and reports whether that freed the key.
+func (c *Claim) release(ctx context.Context, evidence string) (freed bool, err error) {
 	defer c.end(nil)
+	ctx = context.WithoutCancel(ctx)
+	// Without OnFailure the store would forget the earlier attempt, so the lease of a retake runs out instead.
+	if c.OnFailure == "" {
+		if retake, err := c.isRetake(ctx); retake || err != nil {
+			return false, err
+		}
+	}
 	request := c.grant
 	request.Evidence = statement(evidence)
-	return c.client.call(context.WithoutCancel(ctx), "release", request, nil)
+	var answer ownerAnswer
+	err = c.client.call(ctx, "release", request, &answer)
+	return err == nil && answer.State != StateIndeterminate, err
 }
 
-// abandon frees a key whose handler never started, unless that would erase an earlier attempt's checkpoint.
+// releaseErasesCheckpoint reports whether an earlier attempt's checkpoint would be lost. Under OnFailure it stays.
+func (c *Claim) releaseErasesCheckpoint() bool { return c.Checkpoint != nil && c.OnFailure == "" }
+
+// abandon releases a key whose handler never started.
 func (c *Claim) abandon(ctx context.Context) {
-	if c.Checkpoint != nil {
+	if c.releaseErasesCheckpoint() {
 		return
 	}
-	if err := c.release(ctx, neverStarted); err != nil {
+	if _, err := c.release(ctx, neverStarted); err != nil {
 		c.warn("could not free an unused key; its lease will run out", "error", err)
 	}
 }
 
 // suspend makes the key indeterminate. If the server predates in_flight, the lease runs out to the same effect. A
 // suspend without the flag would let a resolver free the key while a request is still on its way.
-func (c *Claim) suspend(ctx context.Context, reason string) {
+func (c *Claim) suspend(ctx context.Context, reason string, handlerEnded bool) {
 	c.end(nil)
 	request := c.grant
 	request.Reason, request.InFlight = statement(reason), true
+	request.Ended = handlerEnded && c.OnFailure != "" // A server before 0.3.0 would refuse it.
 	if err := c.client.call(context.WithoutCancel(ctx), "suspend", request, nil); err != nil {
 		c.warn("could not suspend a key; its lease will run out", "error", err)
 	}

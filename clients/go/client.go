@@ -1,20 +1,19 @@
 // Package semel is the Go client of Semel, a replicated idempotency store. It makes retries safe: a request takes
 // effect at most once, and every retry gets the first result.
 //
-// [Run] protects a function, [Consume] a message handler and [Import] a bulk load. [NewResolverHandler] settles keys
-// whose outcome is unknown. Package semelhttp has net/http middleware, and package semelsql runs a database
-// transaction exactly once.
+// [Run] protects a function, [Consume] a message handler and [Import] a bulk load. [Client.WithRecovery] says what a retry
+// does after a failure, and [NewResolverHandler] settles keys whose outcome is unknown. Package semelhttp has net/http
+// middleware, and package semelsql runs a database transaction exactly once.
 package semel
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"iter"
 	"log/slog"
-	"strconv"
+	"os"
 	"sync"
 	"time"
+
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const (
@@ -24,10 +23,6 @@ const (
 	maxWaitPerCall = 10 * time.Second
 	// waitPollInterval paces a waiting claim when the server's policy allows only short waits.
 	waitPollInterval = time.Second
-	listPageSize     = 500
-	// investigationLease is how long Settle keeps other reconcilers away from a key.
-	investigationLease = 15 * time.Second
-	actor              = "semel-go"
 )
 
 // A Client talks to a Semel cluster. It is safe for concurrent use; create one and share it.
@@ -36,9 +31,10 @@ type Client struct {
 	tenant                 string
 	timeout, recordTimeout time.Duration
 	logger                 *slog.Logger
+	recovery               *Recovery
 
 	cleanups chan struct{} // a semaphore
-	closing  sync.Mutex
+	closing  *sync.Mutex
 }
 
 // NewClient checks the configuration and returns a client, which connects when it is first used.
@@ -51,14 +47,16 @@ func NewClient(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{
+	client := &Client{
 		transport:     transport,
 		tenant:        config.Tenant,
 		timeout:       config.Timeout,
 		recordTimeout: config.RecordTimeout,
 		logger:        config.Logger,
 		cleanups:      make(chan struct{}, maxCleanups),
-	}, nil
+		closing:       new(sync.Mutex),
+	}
+	return client.WithRecovery(Recovery{Service: os.Getenv("SEMEL_SERVICE")})
 }
 
 // Close waits until the keys of canceled calls are freed, and closes idle connections. It does not interrupt calls.
@@ -78,7 +76,8 @@ func (c *Client) Close() {
 func (c *Client) Do(
 	ctx context.Context, params Params, handler func(context.Context, *Claim) (Outcome, error),
 ) (result Result[Outcome], err error) {
-	request, err := params.claimRequest(c.tenant)
+	ctx, options := call.Take(ctx)
+	request, err := params.claimRequest(c, options)
 	if err != nil {
 		return result, err
 	}
@@ -94,6 +93,11 @@ func (c *Client) Do(
 	}
 	claim := newClaim(c, request, answer)
 	defer claim.end(nil)
+	if options.NoRetake {
+		if err := claim.refuseRetake(ctx); err != nil {
+			return result, err
+		}
+	}
 	if err := claim.begin(ctx); err != nil {
 		c.cleanUp(ctx, claim.abandon)
 		return result, err
@@ -106,104 +110,6 @@ func (c *Client) Do(
 		return Result[Outcome]{}, err
 	}
 	return result, claim.complete(ctx, result.Value)
-}
-
-// Get reads a record without claiming it. A key without a record is an error with [CodeNotFound].
-func (c *Client) Get(ctx context.Context, id RecordID) (*Record, error) {
-	id.Tenant = cmp.Or(id.Tenant, c.tenant)
-	var record Record
-	if err := c.call(ctx, "get", map[string]any{"record": id}, &record); err != nil {
-		return nil, err
-	}
-	return &record, nil
-}
-
-// List iterates over records, fetching pages as needed. An error ends the sequence.
-func (c *Client) List(ctx context.Context, params ListParams) iter.Seq2[*Record, error] {
-	params.Tenant = cmp.Or(params.Tenant, c.tenant)
-	return func(yield func(*Record, error) bool) {
-		request := struct {
-			ListParams
-			PageSize int    `json:"page_size"`
-			Cursor   string `json:"cursor,omitempty"`
-		}{ListParams: params, PageSize: listPageSize}
-		for {
-			var page struct {
-				Records []*Record `json:"records"`
-				Cursor  string    `json:"cursor"`
-			}
-			if err := c.call(ctx, "list", request, &page); err != nil {
-				yield(nil, err)
-				return
-			}
-			for _, record := range page.Records {
-				if !yield(record, nil) {
-					return
-				}
-			}
-			if request.Cursor = page.Cursor; page.Cursor == "" {
-				return
-			}
-		}
-	}
-}
-
-// Settle asks a resolver about one indeterminate key and records its verdict. It needs the reconcile permission.
-//
-// [VerdictNoEffect] counts only if the last attempt could no longer act when the resolver was asked. Otherwise the error
-// has the code "owner_may_act" and says when to try again. A 0.1.0 server checks this only when the verdict arrives, so
-// there the resolver must itself rule out a late effect, as receipts do.
-func (c *Client) Settle(ctx context.Context, id RecordID, resolver Resolver) (Verdict, error) {
-	id.Tenant = cmp.Or(id.Tenant, c.tenant)
-	record, err := c.investigate(ctx, id)
-	if err != nil {
-		return VerdictUnknown, err
-	}
-	request := resolveRequest{Record: id, Version: record.Version, Actor: actor}
-	resolve := func(outcome *Outcome) error {
-		request.Outcome, request.RequestID = outcome, newUUID()
-		return c.call(ctx, "resolve", request, nil)
-	}
-	resolution, err := resolver.ask(ctx, &record.Record)
-	request.Resolution = resolution
-	switch resolution.Verdict {
-	case VerdictCompleted:
-		_, err = storeOutcome(*resolution.Outcome, resolve)
-	case VerdictNoEffect:
-		if wait := millis(record.OwnerMayActMS); wait > 0 {
-			err = &Error{Code: codeOwnerMayAct, Message: "the last attempt could still take effect", RetryAfter: wait}
-		} else {
-			err = resolve(nil)
-		}
-	}
-	if resolution.Verdict == VerdictUnknown || ErrorCode(err) == codeOwnerMayAct {
-		// End the investigation, so that other reconcilers need not wait for its lease.
-		request.Resolution = Resolution{Verdict: VerdictUnknown, Evidence: "the resolver could not settle the key yet"}
-		request.CheckAgainAt = time.Now().Add(time.Second).UTC().Truncate(time.Millisecond)
-		err = errors.Join(err, resolve(nil))
-	}
-	if err != nil {
-		return VerdictUnknown, err
-	}
-	return resolution.Verdict, nil
-}
-
-// investigate takes a record that nobody is investigating. The server sees all callers with one token as one actor, so
-// without this check concurrent retries would keep invalidating each other's version.
-func (c *Client) investigate(ctx context.Context, id RecordID) (record investigation, err error) {
-	if err := c.call(ctx, "get", map[string]any{"record": id}, &record); err != nil {
-		return record, err
-	}
-	if record.Running != nil {
-		return record, &Error{Code: "wrong_state", Message: "another reconciler is investigating the key"}
-	}
-	err = c.call(ctx, "investigate", map[string]any{
-		"record":   id,
-		"actor":    actor,
-		"version":  strconv.FormatUint(record.Version, 10),
-		"lease_ms": investigationLease.Milliseconds(),
-	}, &record)
-	return record, err
 }
 
 func (c *Client) call(ctx context.Context, verb string, request, answer any) error {

@@ -41,8 +41,9 @@ var nullOutcome = jsonOutcome([]byte("null"))
 
 // Decide maps the error of [Run], [Client.Do] or semelsql.Run to a decision.
 //
-// An indeterminate key is retried, because a resolver can still free it. The handler does not run until then, and the
-// broker's delivery limit dead-letters a message whose key is never resolved.
+// An indeterminate key is retried, because [OnFailure] may let it run again, or a resolver may free it. The broker's
+// delivery limit dead-letters a message whose key is never resolved. [CodeMisconfigured] is retried too, because the
+// message is not at fault.
 func Decide(err error) Decision {
 	switch e := details(err); {
 	case err == nil, completedEarlier(err):

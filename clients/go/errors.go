@@ -13,15 +13,16 @@ type Code string
 const (
 	// CodeConflict means that the key was used with a different request.
 	CodeConflict Code = "conflict"
-	// CodeInProgress means that another attempt holds the key.
+	// CodeInProgress means that another attempt holds the key, or that the next one has to wait.
 	CodeInProgress Code = "in_progress"
-	// CodeIndeterminate means that the effect may have happened. The key is blocked until it is resolved.
+	// CodeIndeterminate means that the effect may have happened. Unless [Error.MayRunAgain] is set, the key is blocked
+	// until it is resolved.
 	CodeIndeterminate Code = "indeterminate"
 	// CodeExpired means that the key is too old to replay. It does not run again.
 	CodeExpired Code = "expired"
 	// CodeNotStored means that an earlier attempt completed, but its value was not kept or does not fit the result type.
 	CodeNotStored Code = "not_stored"
-	// CodeNoEffect means that the handler returned [NoEffect], and the key is free.
+	// CodeNoEffect means that the handler returned [NoEffect]. The key is free, unless [Error.StillOpen] is set.
 	CodeNoEffect Code = "no_effect"
 	// CodeUnrecorded means that the handler succeeded, but its value could not be recorded. The result holds the value.
 	CodeUnrecorded Code = "unrecorded"
@@ -35,6 +36,8 @@ const (
 	CodeClusterChanged Code = "cluster_changed"
 	// CodeInvalidArgument means that a setting or parameter is wrong.
 	CodeInvalidArgument Code = "invalid_argument"
+	// CodeMisconfigured means that a [Recovery] setting is wrong, or that the server is too old for it.
+	CodeMisconfigured Code = "misconfigured"
 	// CodeNotFound means that there is no such record.
 	CodeNotFound Code = "not_found"
 
@@ -52,6 +55,11 @@ type Error struct {
 	Reason string
 	// MayHaveApplied reports that the failed call may still have changed the record, because an answer was lost.
 	MayHaveApplied bool
+	// MayRunAgain, with [CodeIndeterminate], reports that this attempt failed and [OnFailure] lets a retry run.
+	MayRunAgain bool
+	// StillOpen, with [CodeNoEffect], reports that an earlier attempt may have taken effect. The same request can be
+	// retried, and a different one conflicts.
+	StillOpen bool
 	// Err is the cause, such as the handler's error or the context's.
 	Err error
 
@@ -84,6 +92,10 @@ func details(err error) Error {
 
 func invalid(format string, args ...any) error {
 	return &Error{Code: CodeInvalidArgument, Message: fmt.Sprintf(format, args...)}
+}
+
+func misconfigured(format string, args ...any) error {
+	return &Error{Code: CodeMisconfigured, Message: fmt.Sprintf(format, args...)}
 }
 
 // NoEffect marks a handler's error as proof that nothing happened and nothing still can, which frees the key for a

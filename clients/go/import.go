@@ -7,11 +7,15 @@ import (
 	"iter"
 	"runtime/debug"
 	"sync"
+
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const (
 	maxBatchSize         = 256
 	maxImportConcurrency = 64
+	// maxBatchKeptBytes ends a batch early, so that its claims fit into one call.
+	maxBatchKeptBytes = 1 << 20
 )
 
 // ImportParams describes an import of rows of type T. Params and Apply are required.
@@ -33,7 +37,7 @@ type ImportParams[T any] struct {
 type ImportStats struct {
 	// Applied rows took effect in this run, and Skipped rows earlier.
 	Applied, Skipped int
-	// Indeterminate rows are blocked until they are resolved.
+	// Indeterminate rows are blocked until they are resolved, unless [OnFailure] lets the next run repeat them.
 	Indeterminate int
 	// Failed rows did not take effect in this run, for example because of a conflict or an invalid key.
 	Failed int
@@ -43,8 +47,9 @@ type ImportStats struct {
 // rows. It returns nil only if every row is applied or skipped.
 //
 // Canceling ctx frees the rows that have not started. Killing the process leaves up to BatchSize × Concurrency rows
-// indeterminate; resolve them with semel reconcile and run the import again. A row that another attempt holds, such as
-// a killed run, is put off to the end of its batch and awaited for one lease, or for [Params.Wait] if that is longer.
+// indeterminate. Unless [OnFailure] lets the next run repeat them, resolve them with semel reconcile first. A row that
+// another attempt holds, such as a killed run, is put off to the end of its batch and awaited for one lease, or for
+// [Params.Wait] if that is longer.
 func Import[T any](
 	ctx context.Context, client *Client, rows iter.Seq2[T, error], params ImportParams[T],
 ) (ImportStats, error) {
@@ -96,16 +101,20 @@ func (im *importer[T]) dispatch(ctx context.Context, rows iter.Seq2[T, error]) (
 		}()
 	}
 	var batch []*importRow[T]
+	keptBytes := 0
 	for value, err := range rows {
 		if readErr = err; err != nil || im.running.Err() != nil {
 			break
 		}
 		row := &importRow[T]{value: value, params: im.Params(value)}
-		if row.request, err = row.params.claimRequest(im.client.tenant); err != nil {
+		if row.request, err = row.params.claimRequest(im.client, call.Options{}); err != nil {
 			im.finish(row, false, err)
-		} else if batch = append(batch, row); len(batch) == im.BatchSize {
+			continue
+		}
+		batch, keptBytes = append(batch, row), keptBytes+len(row.request.KeptRequest)
+		if len(batch) == im.BatchSize || keptBytes >= maxBatchKeptBytes {
 			start(batch)
-			batch = nil
+			batch, keptBytes = nil, 0
 		}
 	}
 	start(batch)

@@ -27,6 +27,7 @@ type importBatch[T any] struct {
 	busy      []*importRow[T] // held by another attempt, or by a duplicate in this batch
 	applied   []*importRow[T] // not yet recorded
 	unstarted []*importRow[T] // to be freed
+	takenOver []*importRow[T] // to be freed one by one, since each may be a retake
 }
 
 func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
@@ -127,7 +128,11 @@ func (b *importBatch[T]) complete(ctx context.Context) {
 
 // abandon is the batched form of Claim.abandon.
 func (b *importBatch[T]) abandon(row *importRow[T]) {
-	if row.claim.end(nil); row.claim.Checkpoint == nil {
+	switch row.claim.end(nil); {
+	case row.claim.releaseErasesCheckpoint():
+	case row.claim.OnFailure == "" && row.claim.Attempt > 1:
+		b.takenOver = append(b.takenOver, row)
+	default:
 		b.unstarted = append(b.unstarted, row)
 	}
 }
@@ -141,6 +146,12 @@ func (b *importBatch[T]) release(ctx context.Context) {
 	for i, row := range b.unstarted {
 		if err := results[i].err; err != nil {
 			row.claim.warn("could not free a row that was never started; its lease will run out", "error", err)
+		}
+	}
+	for _, row := range b.takenOver {
+		if _, err := row.claim.release(ctx, neverStarted); err != nil {
+			row.claim.warn("could not free the rows that were never started; their leases will run out", "error", err)
+			return
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
 
@@ -21,11 +22,12 @@ type Params struct {
 	Tenant string
 
 	// Request tells a retry from a different request under the same key. It is encoded with encoding/json, and only its
-	// fingerprint is sent. Wrap JSON text in a json.RawMessage. If Request is always nil, the key alone counts.
+	// fingerprint is sent, unless [Recovery.KeepRequest] is set. Wrap JSON text in a json.RawMessage. If Request is always
+	// nil, the key alone counts.
 	Request any
 	// Ignore lists JSON pointers to parts of Request that may differ in a retry, such as "/sent_at".
 	Ignore []string
-	// Fingerprints replaces Request and Ignore.
+	// Fingerprints replaces Request and Ignore. With [Recovery.KeepRequest], Request is then only kept.
 	Fingerprints []fingerprint.Fingerprint
 
 	// Wait is how long to wait for another attempt that holds the key, before returning [CodeInProgress].
@@ -33,6 +35,7 @@ type Params struct {
 	// Lease is how long the key stays held after this process dies. It is renewed while the handler runs.
 	Lease time.Duration
 	// OnLapse says what happens when the lease runs out. It, Lease and the windows default to the server's policy.
+	// Prefer [Recovery.OnFailure], which covers errors too. Setting OnLapse turns off the policy's on_failure.
 	OnLapse OnLapse
 	// ReplayWindow is how long the value is replayed, and EvidenceWindow how long the key cannot run again.
 	ReplayWindow, EvidenceWindow time.Duration
@@ -58,15 +61,25 @@ func (p Params) ID() RecordID {
 }
 
 // claimRequest returns the claim of a new attempt.
-func (p Params) claimRequest(defaultTenant string) (claimRequest, error) {
+func (p Params) claimRequest(client *Client, options call.Options) (claimRequest, error) {
 	if p.Operation == "" || p.Key == "" {
 		return claimRequest{}, invalid("Operation and Key are required")
 	}
 	if err := checkDurations(p.Lease, p.ReplayWindow, p.EvidenceWindow); err != nil {
 		return claimRequest{}, err
 	}
-	p.Tenant = cmp.Or(p.Tenant, defaultTenant)
-	fingerprints, err := p.fingerprints()
+	recovery := *client.recovery
+	if options.Receipt {
+		if recovery.OnFailure != "" || recovery.ResendFor != 0 {
+			return claimRequest{}, misconfigured("receipts recover by themselves; use a client without OnFailure and ResendFor")
+		}
+		recovery.OnFailure, p.OnLapse = OnFailureReceipt, ""
+	}
+	if recovery.OnFailure != "" && p.OnLapse != "" {
+		return claimRequest{}, misconfigured("Recovery.OnFailure replaces Params.OnLapse; remove OnLapse")
+	}
+	p.Tenant = cmp.Or(p.Tenant, client.tenant)
+	fingerprints, kept, err := p.identify(recovery.KeepRequest)
 	return claimRequest{
 		Record:       p.ID(),
 		Fingerprints: fingerprints,
@@ -78,25 +91,39 @@ func (p Params) claimRequest(defaultTenant string) (claimRequest, error) {
 		FirstSentAt:  p.FirstSentAt.UTC().Truncate(time.Millisecond),
 		ReplayS:      inUnits(p.ReplayWindow, time.Second),
 		EvidenceS:    inUnits(p.EvidenceWindow, time.Second),
+		OnFailure:    recovery.OnFailure,
+		ResendForS:   inUnits(recovery.ResendFor.Truncate(time.Second), time.Second), // A longer window is unsafe.
+		Service:      recovery.Service,
+		KeptRequest:  kept,
 	}, err
 }
 
-func (p Params) fingerprints() ([]fingerprint.Fingerprint, error) {
-	if len(p.Fingerprints) > 0 {
-		if p.Request != nil || len(p.Ignore) > 0 {
-			return nil, invalid("set either Fingerprints, or Request and Ignore")
-		}
-		return p.Fingerprints, nil
-	}
+// identify returns the request's fingerprints, and its JSON if that is to be kept.
+func (p Params) identify(keep bool) (fingerprints []fingerprint.Fingerprint, kept string, err error) {
 	text, err := jsonvalue.Marshal(p.Request)
 	if err = cmp.Or(err, jsonvalue.CheckRequest(reflect.TypeOf(p.Request))); err != nil {
-		return nil, invalid("cannot encode the request: %v", err)
+		return nil, "", invalid("cannot encode the request: %v", err)
 	}
-	body, err := fingerprint.JSON(text, p.Ignore...)
-	if err != nil {
-		return nil, invalid("cannot fingerprint the request: %v", err)
+	if keep && p.Request != nil {
+		if len(text) > call.MaxKeptBytes {
+			const format = "the request takes %d bytes as JSON, and KeepRequest allows %d; send a smaller one"
+			return nil, "", invalid(format, len(text), call.MaxKeptBytes)
+		}
+		kept = string(text)
 	}
-	return []fingerprint.Fingerprint{body.Fingerprint}, nil
+	switch {
+	case len(p.Fingerprints) == 0:
+		body, err := fingerprint.JSON(text, p.Ignore...)
+		if err != nil {
+			return nil, "", invalid("cannot fingerprint the request: %v", err)
+		}
+		return []fingerprint.Fingerprint{body.Fingerprint}, kept, nil
+	case p.Request != nil && !keep, len(p.Ignore) > 0:
+		return nil, "", invalid("set either Fingerprints, or Request and Ignore")
+	case p.Request == nil && keep:
+		return nil, "", misconfigured("KeepRequest needs Params.Request beside Fingerprints, as the value to keep")
+	}
+	return p.Fingerprints, kept, nil
 }
 
 // checkDurations catches a number of seconds written without its unit, which would make a key expire at once.

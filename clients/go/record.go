@@ -43,6 +43,36 @@ type Record struct {
 	Checkpoint *Checkpoint `json:"checkpoint"`
 }
 
+// DownstreamUUID returns what [Claim.DownstreamUUID] gave the handler.
+func (r *Record) DownstreamUUID(step string) string { return downstreamUUID(r.DownstreamKey, step) }
+
+// RecordDetails is a record together with how it recovers.
+type RecordDetails struct {
+	_ struct{} // Rules out unkeyed literals, so that fields can be added.
+	Record
+	Service string `json:"service"`
+	Attempt int    `json:"attempt"`
+	// OnFailure is set while the record is open, if its claim or policy declared one.
+	OnFailure OnFailure `json:"on_failure"`
+	// Next is set if OnFailure is, and no attempt holds the key.
+	Next   Next      `json:"next"`
+	NextAt time.Time `json:"next_at"`
+	// ResendUntil is when the window of [OnFailureResend] closes.
+	ResendUntil time.Time `json:"resend_until"`
+	// HasKeptRequest reports that [Client.KeptRequest] has something to return.
+	HasKeptRequest bool `json:"has_kept_request"`
+}
+
+// Next says what an indeterminate record is waiting for.
+type Next string
+
+const (
+	// NextRetry means that a retry runs from [RecordDetails.NextAt] on.
+	NextRetry Next = "retry"
+	// NextResolve means that the record needs a resolver or a person.
+	NextResolve Next = "resolve"
+)
+
 // A Checkpoint is a recovery point that a handler saved with [Claim.SaveCheckpoint].
 type Checkpoint struct {
 	Name string `json:"name"`

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const (
@@ -42,12 +44,13 @@ type Resolution struct {
 }
 
 // A Resolver finds out whether an indeterminate request took effect, usually by looking up its downstream key at the
-// provider. An error means unknown.
+// provider. An error means unknown. [QuestionFromContext] has the kept request, and says whether it may be sent again.
 type Resolver func(ctx context.Context, record *Record) (Resolution, error)
 
 // ask calls the resolver and checks its answer. With an error the verdict is unknown.
-func (r Resolver) ask(ctx context.Context, record *Record) (Resolution, error) {
-	resolution, err := r(ctx, record)
+func (r Resolver) ask(ctx context.Context, question Question) (resolverAnswer, error) {
+	ctx, citedBasis := call.CollectBasis(context.WithValue(ctx, questionKey{}, question))
+	resolution, err := r(ctx, &question.Record)
 	resolution.Evidence = statement(resolution.Evidence)
 	switch verdict := resolution.Verdict; {
 	case err != nil || verdict == "" || verdict == VerdictUnknown:
@@ -57,10 +60,12 @@ func (r Resolver) ask(ctx context.Context, record *Record) (Resolution, error) {
 		err = invalid("the verdict %s needs Evidence", verdict)
 	case (verdict == VerdictCompleted) != (resolution.Outcome != nil):
 		err = invalid("VerdictCompleted needs an Outcome, and no other verdict can have one")
+	case verdict == VerdictNoEffect:
+		return resolverAnswer{Resolution: resolution, Basis: citedBasis()}, nil
 	default:
-		return resolution, nil
+		return resolverAnswer{Resolution: resolution}, nil
 	}
-	return Resolution{Verdict: VerdictUnknown}, err
+	return resolverAnswer{Resolution: Resolution{Verdict: VerdictUnknown}}, err
 }
 
 // ResolverConfig configures [NewResolverHandler].
@@ -101,6 +106,7 @@ func (h *resolverHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "use POST", http.StatusMethodNotAllowed)
 		return
 	}
+	receivedAt := time.Now()
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxQuestionBytes))
 	if err != nil {
 		http.Error(w, "the request body is incomplete or too large", http.StatusBadRequest)
@@ -110,14 +116,14 @@ func (h *resolverHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "the signature is missing, wrong or too old; check the secret and clocks", http.StatusUnauthorized)
 		return
 	}
-	record, ok := parseQuestion(body)
+	question, ok := parseQuestion(body, receivedAt)
 	if !ok {
 		http.Error(w, "the body is not a request from semel reconcile", http.StatusBadRequest)
 		return
 	}
-	resolution, err := h.resolver.ask(r.Context(), record)
+	resolution, err := h.resolver.ask(r.Context(), question)
 	if err != nil {
-		h.logger.Error("semel: the resolver failed", "downstream_key", record.DownstreamKey, "error", err)
+		h.logger.Error("semel: the resolver failed", "downstream_key", question.DownstreamKey, "error", err)
 		http.Error(w, "the resolver failed; see its log", http.StatusInternalServerError)
 		return
 	}
@@ -141,10 +147,4 @@ func (h *resolverHandler) verify(header http.Header, body []byte) bool {
 		}
 	}
 	return false
-}
-
-func parseQuestion(body []byte) (*Record, bool) {
-	record := &Record{State: StateIndeterminate}
-	err := json.Unmarshal(body, record)
-	return record, err == nil && record.ID.Key != "" && record.DownstreamKey != "" && record.Version != 0
 }

@@ -84,7 +84,6 @@ func TestSettleIgnoresNoEffectFromWhenTheOwnerCouldStillAct(t *testing.T) {
 }
 
 func TestResolverHandlerAnswersTheReconciler(t *testing.T) {
-	const secret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
 	client, charged := test.Client(t, semel.Config{}), test.Params()
 	test.SetPolicy(t, charged.Operation, test.Object{"effect_ms_max": 0})
 	neverSent := charged
@@ -101,12 +100,7 @@ func TestResolverHandlerAnswersTheReconciler(t *testing.T) {
 		outcome, err := semel.JSONOutcome(string(record.Checkpoint.Data))
 		return semel.Resolution{Verdict: semel.VerdictCompleted, Evidence: "found", Outcome: &outcome}, err
 	}
-	server := httptest.NewServer(test.Must(semel.NewResolverHandler(resolver, semel.ResolverConfig{Secret: secret})))
-	defer server.Close()
-	output, err := test.Command(t, "reconcile", "--once", "--endpoint=http://"+test.Shared(t).Address,
-		"--operation", charged.Operation, "--url", server.URL, "--secret", secret).CombinedOutput()
-	t.Logf("%s", output)
-	test.NoError(t, err)
+	test.Reconcile(t, charged.Operation, resolver)
 	test.Equal(t, test.Must(run(client, charged, "ch_2", nil)).Value, "ch_1")
 	test.Equal(t, test.Must(run(client, neverSent, "ch_2", nil)).Value, "ch_2")
 }

@@ -22,9 +22,9 @@ type Result[T any] struct {
 
 // Run calls the handler at most once for a key, stores its value as JSON, and returns that value to every retry.
 //
-// If the handler returns an error or panics, it may have taken effect, so the key becomes indeterminate and does not run
-// again until it is resolved. Wrap an error in [NoEffect] to free the key instead. To replay a failure, such as a declined
-// card, return it as a value.
+// If the handler returns an error or panics, it may have taken effect, so the key becomes indeterminate. By default it
+// does not run again until it is resolved; [Client.WithRecovery] lets a retry run. Wrap an error in [NoEffect] to free
+// the key instead. To replay a failure, such as a declined card, return it as a value.
 //
 // The handler's context ends with ctx, or when the lease cannot be renewed. A value that the handler returns is recorded
 // even then. A type that JSON cannot carry is rejected before the handler runs. A value that turns out too large or not

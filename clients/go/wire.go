@@ -4,15 +4,21 @@ package semel
 
 import (
 	"crypto/rand"
+	"encoding/json"
 	"fmt"
 	"math"
+	"regexp"
 	"strings"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
-const maxStatementBytes = 1024
+const (
+	maxStatementBytes = 1024
+	upgradeAdvice     = "upgrade every node to 0.3.0 first"
+)
 
 type claimRequest struct {
 	Record       RecordID                  `json:"record"`
@@ -27,12 +33,18 @@ type claimRequest struct {
 	FirstSentAt  time.Time                 `json:"first_sent_at,omitzero"`
 	ReplayS      uint32                    `json:"replay_s,omitempty"`
 	EvidenceS    uint32                    `json:"evidence_s,omitempty"`
+	OnFailure    OnFailure                 `json:"on_failure,omitempty"`
+	ResendForS   uint32                    `json:"resend_for_s,omitempty"`
+	Service      string                    `json:"service,omitempty"`
+	KeptRequest  string                    `json:"kept_request,omitempty"`
 }
 
 type claimAnswer struct {
 	Answer        string      `json:"answer"`
 	Fence         uint64      `json:"fence,string"`
 	Attempt       int         `json:"attempt"`
+	OnFailure     OnFailure   `json:"on_failure"`
+	Recovering    bool        `json:"recovering"`
 	LeaseMS       uint32      `json:"lease_ms"`
 	DownstreamKey string      `json:"downstream_key"`
 	Checkpoint    *Checkpoint `json:"checkpoint"`
@@ -57,7 +69,7 @@ func (a *claimAnswer) result() (Result[Outcome], error) {
 	case CodeConflict:
 		err.Message = "the key was already used with a different request; use a new key"
 	case CodeInProgress:
-		err.Message = "another attempt with this key is in progress; retry later"
+		err.Message = "another attempt with this key is in progress, or the next one has to wait; retry later"
 	case CodeIndeterminate:
 		err.Message = fmt.Sprintf("an earlier attempt may have taken effect (%q); resolve the key first", a.Reason)
 	case CodeExpired:
@@ -77,6 +89,7 @@ type ownerRequest struct {
 	Evidence string   `json:"evidence,omitempty"`
 	Reason   string   `json:"reason,omitempty"`
 	InFlight bool     `json:"in_flight,omitempty"`
+	Ended    bool     `json:"ended,omitempty"`
 	*Checkpoint
 }
 
@@ -85,17 +98,47 @@ type ownerAnswer struct {
 	LeaseMS uint32 `json:"lease_ms"`
 }
 
-type investigation struct {
-	Record
-	Running       *struct{} `json:"investigation"`
+type getRequest struct {
+	Record      RecordID `json:"record"`
+	WithOutcome bool     `json:"with_outcome,omitempty"`
+}
+
+// A recordAnswer is the answer to get or investigate.
+type recordAnswer struct {
+	RecordDetails
+	OnLapse       OnLapse   `json:"on_lapse"`
+	KeptRequest   string    `json:"kept_request"`
+	Investigation *struct{} `json:"investigation"`
 	OwnerMayActMS uint32    `json:"owner_may_act_ms"`
 }
 
-type resolveRequest struct {
+func (a *recordAnswer) request() json.RawMessage {
+	if a.KeptRequest == "" {
+		return nil
+	}
+	return json.RawMessage(a.KeptRequest)
+}
+
+func (a *recordAnswer) question() Question {
+	return Question{Record: a.Record, Service: a.Service, OnFailure: a.OnFailure, Attempt: a.Attempt, Request: a.request()}
+}
+
+type reconcileRequest struct {
+	Record   RecordID `json:"record"`
+	Version  uint64   `json:"version,string"`
+	Actor    string   `json:"actor"`
+	Services []string `json:"services,omitempty"`
+	LeaseMS  uint32   `json:"lease_ms,omitempty"`
+}
+
+type resolverAnswer struct {
 	Resolution
-	Record       RecordID  `json:"record"`
-	Version      uint64    `json:"version,string"`
-	Actor        string    `json:"actor"`
+	Basis call.Basis `json:"basis,omitempty"`
+}
+
+type resolveRequest struct {
+	reconcileRequest
+	resolverAnswer
 	RequestID    string    `json:"request_id"`
 	CheckAgainAt time.Time `json:"check_again_at,omitzero"`
 }
@@ -118,6 +161,12 @@ type problem struct {
 	} `json:"leader"`
 }
 
+// The server calls a wrong setting an invalid argument too, but it is no fault of the request at hand.
+var (
+	unknownSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|services?|kept_request|basis): unknown field`)
+	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|upgrade every node)\b`)
+)
+
 func (p *problem) toError() *Error {
 	err := &Error{
 		Code:           p.Code,
@@ -127,8 +176,15 @@ func (p *problem) toError() *Error {
 		// By the time the owner can no longer act, a verdict's evidence is old and must be gathered again.
 		retryable: p.Retryable && p.Code != codeOwnerMayAct,
 	}
-	if p.Code == CodeUnavailable || p.Code == "result_unknown" {
+	switch p.Code {
+	case CodeUnavailable, "result_unknown":
 		err.Code, err.Message = CodeUnavailable, "the store is unavailable: "+p.Detail
+	case CodeInvalidArgument:
+		if match := unknownSetting.FindStringSubmatch(p.Detail); match != nil {
+			err.Code, err.Message = CodeMisconfigured, "the server does not support "+match[1]+"; "+upgradeAdvice
+		} else if refusedSetting.MatchString(p.Detail) {
+			err.Code, err.Message = CodeMisconfigured, p.Detail
+		}
 	}
 	return err
 }
@@ -151,6 +207,11 @@ func statement(text string) string {
 func newUUID() string {
 	var b [16]byte
 	rand.Read(b[:])
+	return formatUUID(b)
+}
+
+// formatUUID sets the bits of version 4.
+func formatUUID(b [16]byte) string {
 	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

@@ -79,6 +79,11 @@ func asksForRetry(header http.Header) bool {
 	return containsFold([]string{header.Get("Stripe-Should-Retry"), header.Get("X-Should-Retry")}, "true")
 }
 
+func setShouldRetry(header http.Header, retry bool) {
+	header.Set("Stripe-Should-Retry", strconv.FormatBool(retry))
+	header.Set("X-Should-Retry", strconv.FormatBool(retry))
+}
+
 // expose lets a browser's script read headers of a response that CORS middleware has allowed.
 func expose(header http.Header, names string) {
 	if header.Get("Access-Control-Allow-Origin") != "" {

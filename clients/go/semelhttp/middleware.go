@@ -16,6 +16,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 // Options configures [Middleware]. The zero value is safe.
@@ -96,32 +97,40 @@ func (o Options) check() error {
 }
 
 // Middleware returns middleware that runs a handler at most once for each key and replays its response to retries. It
-// panics if the options are invalid.
+// panics if the options are invalid. The client's [semel.Recovery] says what a retry does after a failure.
 //
 // Put it inside authentication and CORS middleware, because a replay does not reach the handlers that it wraps. A client
 // that disconnects does not cancel the handler, so its retry gets the response.
 func Middleware(client *semel.Client, options Options) func(http.Handler) http.Handler {
 	options = options.withDefaults()
-	if err := options.check(); err != nil {
+	recovery := client.Recovery()
+	if err := cmp.Or(options.check(), checkKeepHeaders(recovery.KeepHeaders)); err != nil {
 		panic("semelhttp: " + err.Error())
 	}
 	bodies := &bodyBudget{perRequest: options.MaxBodyBytes, total: options.MaxBufferedBytes}
-	return func(next http.Handler) http.Handler { return &handler{options, client, bodies, next} }
+	return func(next http.Handler) http.Handler { return &handler{options, client, recovery, bodies, next} }
 }
 
-type claimKey struct{}
+type protectionKey struct{}
+
+// A protection is a request's claim, and the settings that it was made with.
+type protection struct {
+	claim    *semel.Claim
+	recovery *semel.Recovery
+}
 
 // ClaimFromContext returns the claim of a request that the middleware protects. It reports false if there is no key.
 func ClaimFromContext(ctx context.Context) (*semel.Claim, bool) {
-	claim, ok := ctx.Value(claimKey{}).(*semel.Claim)
-	return claim, ok
+	p, ok := ctx.Value(protectionKey{}).(protection)
+	return p.claim, ok
 }
 
 type handler struct {
 	Options
-	client *semel.Client
-	bodies *bodyBudget
-	next   http.Handler
+	client   *semel.Client
+	recovery semel.Recovery
+	bodies   *bodyBudget
+	next     http.Handler
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -140,8 +149,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	// Under an outer instance of this middleware, claiming again would find the request's own key in progress.
-	if claim, ok := ClaimFromContext(r.Context()); ok && claim.ID.Key == key {
-		h.next.ServeHTTP(w, r)
+	if outer, ok := r.Context().Value(protectionKey{}).(protection); ok && outer.claim.ID.Key == key {
+		h.serveNested(w, r, outer)
 		return
 	}
 	body, err := h.bodies.read(w, r)
@@ -150,7 +159,28 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer h.bodies.free(len(body))
-	h.serveOnce(w, r, h.params(r, key, body), body)
+	params := h.params(r, key, body)
+	if h.recovery.KeepRequest {
+		var fits bool
+		if params.Request, fits = keptRequest(r, body, h.recovery.KeepHeaders); !fits {
+			const format = "This request is kept for recovery, so it can take at most %d bytes with its body in base64."
+			bodyTooLarge.write(w, fmt.Sprintf(format, call.MaxKeptBytes))
+			return
+		}
+	}
+	h.serveOnce(w, r, params, body)
+}
+
+// serveNested runs under an outer instance's claim, unless that would recover differently than this instance declares.
+func (h *handler) serveNested(w http.ResponseWriter, r *http.Request, outer protection) {
+	own, theirs := h.recovery, outer.recovery
+	if own.OnFailure != theirs.OnFailure || own.ResendFor != theirs.ResendFor || own.Service != theirs.Service {
+		const advice = "Nested idempotency middleware has different recovery settings. Wrap each route only once."
+		h.Logger.Error("semel: rejected a request", "operation", outer.claim.ID.Operation, "error", advice)
+		misconfigured.write(w, advice)
+		return
+	}
+	h.next.ServeHTTP(w, r)
 }
 
 func (h *handler) params(r *http.Request, key string, body []byte) semel.Params {
@@ -172,7 +202,6 @@ func (h *handler) params(r *http.Request, key string, body []byte) semel.Params 
 		Labels:         map[string]string{"method": fit(r.Method), "path": fit(target.EscapedPath())},
 		Wait:           h.Wait,
 		Lease:          h.Lease,
-		OnLapse:        semel.OnLapseHold,
 		ReplayWindow:   h.ReplayWindow,
 		EvidenceWindow: h.EvidenceWindow,
 	}
@@ -183,7 +212,7 @@ func (h *handler) serveOnce(w http.ResponseWriter, r *http.Request, params semel
 	if prefersWait {
 		params.Wait = min(wait, h.MaxWait)
 	}
-	ctx, cancel := keepDeadline(r.Context())
+	ctx, cancel := keepDeadline(call.With(r.Context(), call.Options{NoRetake: true}))
 	defer cancel()
 	// The client's leaving cancels the claim, but not a handler that has started.
 	detach := context.AfterFunc(r.Context(), cancel)
@@ -195,13 +224,19 @@ func (h *handler) serveOnce(w http.ResponseWriter, r *http.Request, params semel
 		if !detach() {
 			return semel.Outcome{}, semel.NoEffect(r.Context().Err())
 		}
-		response, downstreamKey = newRecorder(w, h.MaxResponseBytes), claim.DownstreamKey
-		return h.record(response, withBody(context.WithValue(ctx, claimKey{}, claim), r, body))
+		response, downstreamKey = newRecorder(w, h.MaxResponseBytes, claim.OnFailure), claim.DownstreamKey
+		ctx = context.WithValue(ctx, protectionKey{}, protection{claim, &h.recovery})
+		return h.record(response, withBody(ctx, r, body))
 	})
 	if response != nil {
 		if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect {
-			h.Logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it",
-				"operation", params.Operation, "downstream_key", downstreamKey, "error", err)
+			logger := h.Logger.With("operation", params.Operation, "downstream_key", downstreamKey, "error", err)
+			if response.onFailure.MayRunAgain() {
+				logger.Warn("semel: a request failed, and its retry may run again")
+				response.inviteRetry()
+			} else {
+				logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it")
+			}
 		}
 		response.finish(semel.ErrorCode(err) != semel.CodeUnrecorded)
 		return
@@ -220,8 +255,6 @@ func (h *handler) serveOnce(w http.ResponseWriter, r *http.Request, params semel
 	problem.write(w, detail)
 }
 
-var releaseStatuses = []int{307, 308, 401, 403, 407, 421, 425, 429}
-
 // record calls the wrapped handler, and decides from its status what becomes of the key.
 func (h *handler) record(response *recorder, r *http.Request) (semel.Outcome, error) {
 	limitEncodings(r.Header)
@@ -233,22 +266,14 @@ func (h *handler) record(response *recorder, r *http.Request) (semel.Outcome, er
 	h.next.ServeHTTP(response, r)
 	if err := r.Context().Err(); err != nil && response.status == 0 {
 		// The handler gave up without a response, which net/http would turn into an empty 200.
-		outcomeLost.write(response, "The request was interrupted and may have taken effect.")
+		writeOutcomeLost(response, response.onFailure, "The request was interrupted and may have taken effect.")
 		return semel.Outcome{}, err
 	}
 	response.WriteHeader(http.StatusOK)
-
-	status := response.status
-	switch failure := fmt.Errorf("it answered HTTP %d", status); {
-	case slices.Contains(releaseStatuses, status) || slices.Contains(h.ReleaseStatuses, status):
-		return semel.Outcome{}, semel.NoEffect(failure)
-	case status >= 500 || status == http.StatusRequestTimeout:
-		return semel.Outcome{}, failure
-	case status >= 400 && asksForRetry(response.sent):
-		return semel.Outcome{}, semel.NoEffect(failure)
-	default:
-		return response.outcome(h.RecordHeaders, r.Header.Get("Origin")), nil
+	if err := statusError(response, r.Header, h.ReleaseStatuses); err != nil {
+		return semel.Outcome{}, err
 	}
+	return response.outcome(h.RecordHeaders, r.Header.Get("Origin")), nil
 }
 
 func withBody(ctx context.Context, r *http.Request, body []byte) *http.Request {

@@ -30,10 +30,14 @@ type service struct {
 }
 
 func serve(t *testing.T, config semel.Config, options Options, handler http.HandlerFunc) *service {
+	return serveWith(t, test.Client(t, config), options, handler)
+}
+
+func serveWith(t *testing.T, client *semel.Client, options Options, handler http.HandlerFunc) *service {
 	s := &service{key: rand.Text()}
 	options.Logger = test.Quiet
 	counted := func(w http.ResponseWriter, r *http.Request) { s.effects.Add(1); handler(w, r) }
-	s.Server = httptest.NewServer(Middleware(test.Client(t, config), options)(http.HandlerFunc(counted)))
+	s.Server = httptest.NewServer(Middleware(client, options)(http.HandlerFunc(counted)))
 	t.Cleanup(s.Close)
 	return s
 }

@@ -46,24 +46,40 @@ func (p problem) after(delay time.Duration) problem {
 }
 
 func (p problem) write(w http.ResponseWriter, detail string) {
-	header, retryable := w.Header(), p.retryAfter > 0
+	p.setHeaders(w.Header())
+	p.send(w, detail)
+}
+
+// writeOutcomeLost answers a request that reached the handler, but has no response to deliver.
+func writeOutcomeLost(w http.ResponseWriter, onFailure semel.OnFailure, detail string) {
+	outcomeLost.setHeaders(w.Header())
+	setShouldRetry(w.Header(), onFailure.MayRunAgain())
+	if onFailure == semel.OnFailureResend {
+		w.Header().Set("Retry-After", "0")
+	}
+	outcomeLost.send(w, detail)
+}
+
+func (p problem) setHeaders(header http.Header) {
+	retryable := p.retryAfter > 0
 	header.Set("Content-Type", "application/problem+json")
 	header.Set("Cache-Control", "no-store")
 	if retryable {
 		header.Set("Retry-After", strconv.Itoa(int((p.retryAfter+time.Second-1)/time.Second)))
 	}
 	// An SDK's automatic retries would be used up long before an indeterminate key is resolved.
-	shouldRetry := strconv.FormatBool(retryable && p.Code != indeterminate.Code)
-	header.Set("Stripe-Should-Retry", shouldRetry)
-	header.Set("X-Should-Retry", shouldRetry)
+	setShouldRetry(header, retryable && p.Code != indeterminate.Code)
 	expose(header, "Retry-After, Stripe-Should-Retry, X-Should-Retry")
+}
+
+func (p problem) send(w http.ResponseWriter, detail string) {
 	w.WriteHeader(p.Status)
 	_ = json.NewEncoder(w).Encode(struct {
 		Type string `json:"type"`
 		problem
 		Detail    string `json:"detail"`
 		Retryable bool   `json:"retryable"`
-	}{problemBase + strings.ReplaceAll(p.Code, "_", "-"), p, detail, retryable})
+	}{problemBase + strings.ReplaceAll(p.Code, "_", "-"), p, detail, p.retryAfter > 0})
 }
 
 // claimProblem explains why a request did not reach the handler.
@@ -80,7 +96,8 @@ func claimProblem(err error, credentialsCount bool) (problem, string) {
 	case semel.CodeInProgress:
 		// Most requests end long before their lease, so the delay grows with the request's age.
 		delay := min(time.Since(failure.Since)/2, failure.RetryAfter)
-		return inProgress.after(delay), "A request with this key is in progress. Retry with the same key."
+		return inProgress.after(delay),
+			"A request with this key is in progress, or waiting to run again. Retry with the same key."
 	case semel.CodeIndeterminate:
 		return indeterminate.after(failure.RetryAfter),
 			"An earlier request with this key may have taken effect. Retry later with the same key."

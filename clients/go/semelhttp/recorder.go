@@ -13,8 +13,9 @@ import (
 // A recorder holds a response back until it is recorded. If the handler flushes, or the body outgrows the limit, it
 // streams instead, and only the end of the response is held back.
 type recorder struct {
-	client http.ResponseWriter
-	limit  int
+	client    http.ResponseWriter
+	limit     int
+	onFailure semel.OnFailure
 
 	outer  http.Header // set by outer middleware, which sets them again on a replay
 	header http.Header // the handler's own copy
@@ -24,10 +25,11 @@ type recorder struct {
 	body       []byte
 	streaming  bool
 	overflowed bool
+	timedOut   bool // the status may come from a time-out that left the handler running
 }
 
-func newRecorder(w http.ResponseWriter, limit int) *recorder {
-	return &recorder{client: w, limit: limit, outer: w.Header().Clone(), header: w.Header().Clone()}
+func newRecorder(w http.ResponseWriter, limit int, onFailure semel.OnFailure) *recorder {
+	return &recorder{client: w, limit: limit, onFailure: onFailure, outer: w.Header().Clone(), header: w.Header().Clone()}
 }
 
 func (r *recorder) Header() http.Header { return r.header }
@@ -35,6 +37,7 @@ func (r *recorder) Header() http.Header { return r.header }
 func (r *recorder) WriteHeader(status int) {
 	if r.status == 0 && status >= 200 {
 		r.status, r.sent = status, r.header.Clone()
+		r.timedOut = status == http.StatusServiceUnavailable && calledByTimeoutHandler()
 	}
 }
 
@@ -81,13 +84,21 @@ func (r *recorder) send() {
 	_, _ = r.client.Write(r.body)
 }
 
+// inviteRetry makes SDKs retry a failure, unless the handler has given its own advice.
+func (r *recorder) inviteRetry() {
+	if !r.streaming && r.sent.Get("Stripe-Should-Retry") == "" && r.sent.Get("X-Should-Retry") == "" {
+		setShouldRetry(r.sent, true)
+		expose(r.sent, "Stripe-Should-Retry, X-Should-Retry")
+	}
+}
+
 // finish ends the response. A client never gets a whole response that should have been recorded and was not.
 func (r *recorder) finish(deliver bool) {
 	switch {
 	case !deliver && r.streaming:
 		panic(http.ErrAbortHandler)
 	case !deliver:
-		outcomeLost.write(r.client, "The request was processed, but its response could not be recorded.")
+		writeOutcomeLost(r.client, r.onFailure, "The request was processed, but its response could not be recorded.")
 		return
 	case !r.streaming:
 		r.send()

@@ -12,10 +12,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 // Schema creates the receipts table. Run it once, or add it to your migrations.
@@ -34,22 +34,16 @@ const (
 ) AS settings (name, value) WHERE current_setting(name) IN ('0', 'off')`
 	lockSQL = `INSERT INTO semel_receipts (id, fence, touched_at) VALUES ($1, 0, now())
 ON CONFLICT (id) DO UPDATE SET touched_at = now() RETURNING fence, fingerprint, outcome`
-	writeSQL     = `UPDATE semel_receipts SET fence = $2, fingerprint = $3, outcome = $4 WHERE id = $1`
-	tombstoneSQL = `UPDATE semel_receipts SET fence = greatest(fence, $2) WHERE id = $1`
-	// The outer test of touched_at spares a row that was locked and touched after the subquery chose it.
-	cleanUpSQL = `DELETE FROM semel_receipts WHERE touched_at < $1 AND id IN (
-  SELECT id FROM semel_receipts
-  WHERE touched_at < $1 AND id NOT IN (SELECT json_array_elements_text($2::text::json)) LIMIT $3)`
+	writeSQL = `UPDATE semel_receipts SET fence = $2, fingerprint = $3, outcome = $4 WHERE id = $1`
+	fenceSQL = `UPDATE semel_receipts SET fence = greatest(fence, $2) WHERE id = $1`
+	readSQL  = `SELECT fence, fingerprint, outcome FROM semel_receipts WHERE id = $1`
 
-	cleanUpBatchSize     = 1000
-	minReceiptAge        = time.Minute
-	maxOpenKeys          = 1_000_000
 	defaultMaxValueBytes = 1 << 20
 )
 
 // Receipts ties a Semel client to the table semel_receipts. It is safe for concurrent use.
 type Receipts struct {
-	// Client needs the permissions claim and reconcile.
+	// Client needs the permission claim. CleanUp, and settling keys that promised no receipt, also need reconcile.
 	Client *semel.Client
 	// DB must be the primary, never a replica.
 	DB *sql.DB
@@ -59,7 +53,7 @@ type Receipts struct {
 	MaxValueBytes int
 }
 
-// A receipt is a locked row of the table. Without an outcome it is a tombstone, which stops attempts with a lower fence.
+// A receipt is a row of the table. Without an outcome it is a fence row, which stops attempts with a lower fence.
 type receipt struct {
 	fence   uint64
 	digest  []byte
@@ -72,17 +66,25 @@ func (r receipt) matches(fingerprints []fingerprint.Fingerprint) bool {
 	})
 }
 
+func (r receipt) completed() semel.Resolution {
+	return semel.Resolution{Verdict: semel.VerdictCompleted, Evidence: "its receipt committed", Outcome: r.outcome}
+}
+
 // lock creates a receipt if it is missing, locks it and reads it.
 func lock(ctx context.Context, tx *sql.Tx, id string) (row receipt, err error) {
 	if _, err := tx.ExecContext(ctx, guardSQL); err != nil {
 		return row, err
 	}
+	return read(ctx, tx, lockSQL, id)
+}
+
+func read(ctx context.Context, db Tx, query, id string) (row receipt, err error) {
 	var outcome []byte
-	if err := tx.QueryRowContext(ctx, lockSQL, id).Scan(&row.fence, &row.digest, &outcome); err != nil {
+	if err := db.QueryRowContext(ctx, query, id).Scan(&row.fence, &row.digest, &outcome); err != nil {
 		if sqlState(err) == undefinedTable {
 			return row, fmt.Errorf("create the receipts table with semelsql.Schema: %w", err)
 		}
-		return row, fmt.Errorf("locking the receipt: %w", err)
+		return row, fmt.Errorf("reading the receipt: %w", err)
 	}
 	if outcome != nil {
 		row.outcome = &semel.Outcome{}
@@ -93,8 +95,9 @@ func lock(ctx context.Context, tx *sql.Tx, id string) (row receipt, err error) {
 	return row, nil
 }
 
-// Resolver returns a resolver that answers from the table. It answers unknown for operations that are not named here,
-// because a missing receipt proves nothing about an operation that writes none.
+// Resolver returns a resolver that answers from the table, for the operations named here. A missing receipt frees a key
+// only if [Run] claimed it, or under [semel.Recovery.Adopt]; otherwise the answer is unknown. A resolver that wraps this
+// one must pass on its context.
 func (r *Receipts) Resolver(operation string, more ...string) semel.Resolver {
 	return func(ctx context.Context, record *semel.Record) (semel.Resolution, error) {
 		if record.ID.Operation != operation && !slices.Contains(more, record.ID.Operation) {
@@ -104,9 +107,38 @@ func (r *Receipts) Resolver(operation string, more ...string) semel.Resolver {
 	}
 }
 
+// basis returns why a missing receipt proves that a record had no effect, or "" if it does not.
+func (r *Receipts) basis(declared semel.OnFailure) call.Basis {
+	switch {
+	case declared == semel.OnFailureReceipt:
+		return call.BasisReceipt
+	case declared == "" && r.Client.Recovery().Adopt:
+		return call.BasisAdoptedReceipt
+	default:
+		return ""
+	}
+}
+
+// lookUp answers completed or unknown. It writes nothing, so it stops no owner.
+func (r *Receipts) lookUp(ctx context.Context, record *semel.Record) (unknown semel.Resolution, err error) {
+	switch row, err := read(ctx, r.DB, readSQL, record.DownstreamKey); {
+	case errors.Is(err, sql.ErrNoRows):
+		return unknown, nil
+	case err != nil || row.outcome == nil || !row.matches(record.Fingerprints):
+		return unknown, err
+	default:
+		return row.completed(), nil
+	}
+}
+
 func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown semel.Resolution, err error) {
 	if len(record.Fingerprints) == 0 {
 		return unknown, errors.New("the record has no fingerprint to compare with its receipt")
+	}
+	question := semel.QuestionFromContext(ctx)
+	basis := r.basis(question.OnFailure)
+	if basis == "" || question.DownstreamKey != record.DownstreamKey {
+		return r.lookUp(ctx, record)
 	}
 	tx, err := r.DB.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {
@@ -119,7 +151,7 @@ func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown s
 	}
 	if row.outcome == nil {
 		// The version is above every earlier fence and below every later one, even after Semel was restored.
-		if _, err := tx.ExecContext(ctx, tombstoneSQL, record.DownstreamKey, int64(record.Version)); err != nil {
+		if _, err := tx.ExecContext(ctx, fenceSQL, record.DownstreamKey, int64(record.Version)); err != nil {
 			return unknown, err
 		}
 	}
@@ -127,55 +159,10 @@ func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown s
 		return unknown, err
 	}
 	if row.outcome == nil || !row.matches(record.Fingerprints) {
+		call.CiteBasis(ctx, basis)
 		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "no receipt of this request can commit"}, nil
 	}
-	return semel.Resolution{Verdict: semel.VerdictCompleted, Evidence: "its receipt committed", Outcome: row.outcome}, nil
-}
-
-// CleanUp deletes receipts that are older than age, except those of keys that are in progress or indeterminate, and
-// returns how many it deleted. The age must be at least the evidence window (30 days by default). If other tenants than
-// the client's write to the table, pass a client for each of them.
-func (r *Receipts) CleanUp(ctx context.Context, age time.Duration, otherTenants ...*semel.Client) (int64, error) {
-	if age < minReceiptAge {
-		return 0, fmt.Errorf("semelsql: the age %v is too short; use the evidence window, such as 30*24*time.Hour", age)
-	}
-	var now time.Time
-	if err := r.DB.QueryRowContext(ctx, "SELECT now()").Scan(&now); err != nil {
-		return 0, err
-	}
-	keep, err := openKeys(ctx, append([]*semel.Client{r.Client}, otherTenants...))
-	if err != nil {
-		return 0, err
-	}
-	for total := int64(0); ; {
-		result, err := r.DB.ExecContext(ctx, cleanUpSQL, now.Add(-age), string(keep), cleanUpBatchSize)
-		if err != nil {
-			return total, err
-		}
-		deleted, err := result.RowsAffected()
-		if total += deleted; err != nil || deleted == 0 {
-			return total, err
-		}
-	}
-}
-
-// openKeys returns the downstream keys of all unsettled records as a JSON array.
-func openKeys(ctx context.Context, clients []*semel.Client) ([]byte, error) {
-	keys := []string{}
-	for _, client := range clients {
-		// In this order, so that a record whose lease runs out meanwhile is in at least one list.
-		for _, state := range []semel.State{semel.StateInProgress, semel.StateIndeterminate} {
-			for record, err := range client.List(ctx, semel.ListParams{State: state}) {
-				if err != nil {
-					return nil, err
-				}
-				if keys = append(keys, record.DownstreamKey); len(keys) > maxOpenKeys {
-					return nil, fmt.Errorf("semelsql: more than %d keys are unsettled; reconcile them first", maxOpenKeys)
-				}
-			}
-		}
-	}
-	return json.Marshal(keys)
+	return row.completed(), nil
 }
 
 // write stores a handler's value in its locked receipt.

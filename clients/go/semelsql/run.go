@@ -11,11 +11,12 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
 
 const (
-	// maxTries bounds both the repeats of a transaction and the rounds of settling.
+	// maxTries bounds both the repeats of a transaction and the claims of one call.
 	maxTries  = 6
 	basePause = 10 * time.Millisecond
 	// minSettleWait is how long to wait for someone else to settle the key, unless Params.Wait is longer.
@@ -40,50 +41,79 @@ type Tx interface {
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// Run calls the handler in a transaction that commits at most once for a key, and returns its value to every retry. If
-// the key is indeterminate, Run settles it from the table first.
+// Run calls the handler in a transaction that commits at most once for a key, and returns its value to every retry. It
+// declares [semel.OnFailureReceipt], so a retry after a crash takes the key over, and replays the receipt or runs.
 //
-// An error from the handler rolls back, frees the key and has [semel.CodeNoEffect]. After a serialization failure or a
-// deadlock the handler is called again in a new transaction.
+// An error from the handler rolls back and has [semel.CodeNoEffect]. After a serialization failure, a deadlock or a lost
+// COMMIT, the handler is called again in a new transaction.
 func Run[T any](
 	ctx context.Context, receipts *Receipts, params semel.Params, handler func(context.Context, Tx) (T, error),
 ) (none semel.Result[T], err error) {
 	if err := jsonvalue.CheckResult(reflect.TypeFor[T]()); err != nil {
 		return none, &semel.Error{Code: semel.CodeInvalidArgument, Message: "cannot store the result type", Err: err}
 	}
-	params.OnLapse = semel.OnLapseHold
+	ctx = call.With(ctx, call.Options{Receipt: true})
 	var ambiguousCommit error
-	waitUntil := time.Now().Add(max(params.Wait, minSettleWait))
-	for settled, waits := 0, 0; ; {
-		result, err := (&attempt[T]{receipts: receipts, handler: handler}).run(ctx, params)
+	for try := 1; ; try++ {
+		a := &attempt[T]{receipts: receipts, handler: handler}
+		result, err := a.run(ctx, params)
 		var failure *semel.Error
-		if !errors.As(err, &failure) || failure.Code != semel.CodeIndeterminate || settled == maxTries {
+		switch {
+		case !errors.As(err, &failure) || failure.Code != semel.CodeIndeterminate || a.receiptUnread || try == maxTries:
 			if err != nil && ambiguousCommit != nil {
 				// A later error, such as "unavailable", must not hide that this call may have committed.
 				return none, errors.Join(ambiguousCommit, err)
 			}
 			return result, err
+		case failure.MayRunAgain:
+			ambiguousCommit = failure // The next claim reads the receipt.
+		default:
+			if failure.Err = receipts.settle(ctx, params); failure.Err != nil {
+				return none, failure
+			}
 		}
-		if failure.Err != nil {
-			ambiguousCommit = failure
-		}
-		_, err = receipts.Client.Settle(ctx, params.ID(), receipts.resolve)
-		if err == nil {
-			settled++
-			continue
-		}
+	}
+}
+
+// settle settles a key that the store holds, or waits for another retry or a reconciler that is doing so.
+func (r *Receipts) settle(ctx context.Context, params semel.Params) error {
+	waitUntil := time.Now().Add(max(params.Wait, minSettleWait))
+	for waits := 1; ; waits++ {
+		err := r.trySettle(ctx, params.ID())
 		switch semel.ErrorCode(err) {
-		case "version_changed", "wrong_state", semel.CodeNotFound: // Another retry or a reconciler is settling it.
-			if waits++; time.Now().Before(waitUntil) {
+		case semel.CodeNotFound:
+			return nil
+		case "version_changed", "wrong_state":
+			if time.Now().Before(waitUntil) {
 				pause(ctx, min(waits, maxTries))
 				continue
 			}
 		case "owner_may_act":
-			err = fmt.Errorf("set effect_ms_max to 0 in this operation's policy to settle without waiting: %w", err)
+			return fmt.Errorf("an adopted key waits for the policy's effect_ms_max: %w", err)
 		}
-		failure.Err = errors.Join(failure.Err, err)
-		return none, failure
+		return err
 	}
+}
+
+// trySettle completes a key that has a receipt, or frees an adopted one that has none.
+func (r *Receipts) trySettle(ctx context.Context, id semel.RecordID) error {
+	record, err := r.Client.GetDetails(ctx, id)
+	if err != nil || record.State != semel.StateIndeterminate {
+		return err
+	}
+	if r.basis(record.OnFailure) != call.BasisAdoptedReceipt {
+		// Read first, so that retries of a held key do not get in its resolver's way.
+		switch resolution, err := r.lookUp(ctx, &record.Record); {
+		case err != nil:
+			return err
+		case resolution.Outcome == nil && record.OnFailure == semel.OnFailureReceipt:
+			return errors.New("it has no receipt, and the policy's attempts_max allows no further attempt")
+		case resolution.Outcome == nil:
+			return errors.New("it has no receipt, but its attempt did not promise one; see Recovery.Adopt")
+		}
+	}
+	_, err = r.Client.Settle(ctx, id, r.resolve)
+	return err
 }
 
 // An attempt is one claim of a key, and the transactions under it.
@@ -91,13 +121,15 @@ type attempt[T any] struct {
 	receipts *Receipts
 	handler  func(context.Context, Tx) (T, error)
 
-	value    T
-	replayed bool // the table already had this request's receipt
-	conflict bool // it had another request's
+	value         T
+	replayed      bool // the table already had this request's receipt
+	conflict      bool // it had another request's
+	receiptUnread bool // an earlier attempt may have committed, and this one has not found out
 }
 
 func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.Result[T], err error) {
 	raw, err := a.receipts.Client.Do(ctx, params, func(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
+		a.receiptUnread = claim.Recovering
 		for try := 1; ; try++ {
 			outcome, err := a.transact(ctx, claim)
 			if !isTransient(err) || try == maxTries {
@@ -109,6 +141,9 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 	switch {
 	case a.conflict:
 		return none, &semel.Error{Code: semel.CodeConflict, Message: "the key was already used with a different request"}
+	case a.receiptUnread:
+		const message = "an earlier attempt may have committed, and its receipt could not be read"
+		return none, &semel.Error{Code: semel.CodeIndeterminate, Message: message, MayRunAgain: true, Err: err}
 	case err != nil && semel.ErrorCode(err) != semel.CodeUnrecorded:
 		return none, err
 	// From here on the receipt is committed. If Semel missed the outcome, the next retry settles it from the table.
@@ -138,9 +173,12 @@ func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Ou
 }
 
 func (a *attempt[T]) mutate(ctx context.Context, tx *sql.Tx, claim *semel.Claim) (none semel.Outcome, err error) {
-	switch row, err := lock(ctx, tx, claim.DownstreamKey); {
-	case err != nil:
+	row, err := lock(ctx, tx, claim.DownstreamKey)
+	if err != nil {
 		return none, err
+	}
+	a.receiptUnread = false
+	switch {
 	case row.outcome != nil && row.matches(claim.Fingerprints):
 		a.replayed = true
 		return *row.outcome, nil
@@ -149,6 +187,10 @@ func (a *attempt[T]) mutate(ctx context.Context, tx *sql.Tx, claim *semel.Claim)
 		return none, errors.New("the key's receipt belongs to a different request")
 	case row.fence > claim.Fence:
 		return none, errors.New("the key was settled before this attempt reached the database")
+	}
+	// During a long pause another attempt may have committed, and CleanUp may have deleted its receipt.
+	if err := claim.Check(); err != nil {
+		return none, err
 	}
 	if _, err := tx.ExecContext(ctx, "SAVEPOINT semel_handler"); err != nil {
 		return none, err

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 type command struct {
@@ -20,6 +21,11 @@ type command struct {
 	Request, Value                   any
 	LeaseMS                          int64 `json:"lease_ms"`
 	WaitMS                           int64 `json:"wait_ms"`
+
+	Service     string
+	OnFailure   semel.OnFailure `json:"on_failure"`
+	ResendForS  int64           `json:"resend_for_s"`
+	KeepRequest bool            `json:"keep_request"`
 }
 
 type event map[string]any
@@ -67,6 +73,19 @@ func main() {
 }
 
 func run(ctx context.Context, client *semel.Client, c command, ending <-chan command) {
+	if c.OnFailure == semel.OnFailureReceipt {
+		ctx, c.OnFailure = call.With(ctx, call.Options{Receipt: true}), ""
+	}
+	client, err := client.WithRecovery(semel.Recovery{
+		OnFailure:   c.OnFailure,
+		ResendFor:   time.Duration(c.ResendForS) * time.Second,
+		Service:     c.Service,
+		KeepRequest: c.KeepRequest,
+	})
+	if err != nil {
+		emit(event{"event": "done", "id": c.ID, "result": "error", "detail": err.Error()})
+		return
+	}
 	params := semel.Params{
 		Operation: c.Operation,
 		Key:       c.Key,
@@ -76,8 +95,11 @@ func run(ctx context.Context, client *semel.Client, c command, ending <-chan com
 	}
 	// The handler watches the caller's context and not its own, so that it outlives a lost lease.
 	result, err := semel.Run(ctx, client, params, func(_ context.Context, claim *semel.Claim) (any, error) {
-		fence := strconv.FormatUint(claim.Fence, 10)
-		emit(event{"event": "handler", "id": c.ID, "fence": fence, "downstream_key": claim.DownstreamKey})
+		emit(event{
+			"event": "handler", "id": c.ID, "fence": strconv.FormatUint(claim.Fence, 10),
+			"downstream_key": claim.DownstreamKey, "downstream_uuid": claim.DownstreamUUID(""),
+			"attempt": claim.Attempt, "recovering": claim.Recovering,
+		})
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -96,6 +118,8 @@ func run(ctx context.Context, client *semel.Client, c command, ending <-chan com
 	switch {
 	case errors.Is(err, context.Canceled):
 		done["result"] = "cancelled"
+	case semel.ErrorCode(err) == semel.CodeMisconfigured:
+		done["result"], done["detail"] = "error", err.Error()
 	case err != nil:
 		done["result"], done["detail"] = semel.ErrorCode(err), err.Error()
 	case result.Replayed:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"math"
@@ -30,8 +31,9 @@ func TestMain(m *testing.M) { test.Main(m) }
 // A shop has its own schema, and one key whose effect is a row in the table orders.
 type shop struct {
 	*semelsql.Receipts
-	t      *testing.T
-	params semel.Params
+	t         *testing.T
+	params    semel.Params
+	connector driver.Connector
 	// commitFault is "request" or "answer": what is lost of the next COMMIT.
 	commitFault atomic.Value
 }
@@ -48,12 +50,13 @@ func newShop(t *testing.T) *shop {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		return faultyConn{conn, &s.commitFault}, err
 	}
-	s.Receipts = &semelsql.Receipts{Client: test.Client(t, semel.Config{}), DB: stdlib.OpenDB(*config)}
+	s.connector = stdlib.GetConnector(*config)
+	s.Receipts = &semelsql.Receipts{Client: test.Client(t, semel.Config{}), DB: sql.OpenDB(s.connector)}
 	s.exec("CREATE SCHEMA " + schema)
 	t.Cleanup(func() { s.exec("DROP SCHEMA " + schema + " CASCADE"); s.DB.Close() })
 	s.exec(semelsql.Schema)
 	s.exec("CREATE TABLE orders (id serial UNIQUE DEFERRABLE INITIALLY DEFERRED)")
-	test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
+	s.params.Lease = time.Minute // outlasts a stall of the machine
 	return s
 }
 
@@ -92,7 +95,27 @@ func (s *shop) through(config semel.Config) *shop {
 // crashAfterCommit commits an order that Semel never hears of.
 func (s *shop) crashAfterCommit() {
 	s.through(semel.Config{RecordTimeout: 50 * time.Millisecond, WrapTransport: test.Drop("complete")}).expectOneOrder(false)
-	test.Suspend(s.t, s.params)
+	s.crash("receipt")
+}
+
+// crash leaves the key indeterminate and in flight. If nobody holds it, it first claims it with onFailure.
+func (s *shop) crash(onFailure string) {
+	claim := test.Object{"record": s.params.ID(), "request": s.params.Request}
+	if onFailure != "" {
+		claim["on_failure"] = onFailure
+	}
+	test.Call(s.t, "claim", claim)
+	fence := test.Call(s.t, "get", test.Object{"record": s.params.ID()})["fence"]
+	test.Call(s.t, "suspend", test.Object{"record": s.params.ID(), "fence": fence, "in_flight": true})
+}
+
+func (s *shop) adopt() { s.Client = test.RecoveringClient(s.t, semel.Recovery{Adopt: true}) }
+
+func (s *shop) expectHeld(hint string) {
+	s.t.Helper()
+	_, err := s.order()
+	test.HasCode(s.t, err, semel.CodeIndeterminate)
+	test.Mentions(s.t, err, hint)
 }
 
 type faultyConn struct {
@@ -116,15 +139,21 @@ func (c faultyConn) Write(p []byte) (int, error) {
 func TestCrashAfterCommitReplaysFromTheReceipt(t *testing.T) {
 	s := newShop(t)
 	s.crashAfterCommit()
-	s.expectOneOrder(true)
+	s.through(semel.Config{WrapTransport: test.Drop("investigate")}).expectOneOrder(true)
 	test.Equal(t, s.count(`semel_receipts WHERE convert_from(outcome, 'UTF8')::json->>'body' = 'MQ=='`), 1)
 }
 
 func TestConcurrentRetriesSettleACrashBeforeCommit(t *testing.T) {
-	for _, isolation := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelSerializable} {
+	for _, c := range []struct {
+		isolation sql.IsolationLevel
+		onFailure string
+	}{{sql.LevelReadCommitted, "receipt"}, {sql.LevelSerializable, "receipt"}, {sql.LevelSerializable, ""}} {
 		s := newShop(t)
-		s.Isolation, s.params.Wait = isolation, time.Minute
-		test.Suspend(t, s.params)
+		s.Isolation, s.params.Wait = c.isolation, time.Minute
+		if s.crash(c.onFailure); c.onFailure == "" {
+			s.adopt()
+			test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
+		}
 		var retries sync.WaitGroup
 		for range 8 {
 			retries.Go(func() {
@@ -164,7 +193,7 @@ func TestPausedOwnerIsFencedOff(t *testing.T) {
 	settleAfterBegin := test.Intercept("begin", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
 		response := test.Must(next.RoundTrip(r))
 		test.Must(httputil.DumpResponse(response, true)) // buffers the body
-		test.Suspend(t, s.params)
+		s.crash("receipt")
 		test.Equal(t, test.Must(s.Client.Settle(t.Context(), s.params.ID(), s.Resolver("another"))), semel.VerdictUnknown)
 		verdict := test.Must(s.Client.Settle(t.Context(), s.params.ID(), s.Resolver(s.params.Operation)))
 		test.Equal(t, verdict, semel.VerdictNoEffect)
@@ -178,14 +207,18 @@ func TestPausedOwnerIsFencedOff(t *testing.T) {
 func TestReceiptOutlivesALostRecord(t *testing.T) {
 	s := newShop(t)
 	s.crashAfterCommit()
+	test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
 	test.Must(s.Client.Settle(t.Context(), s.params.ID(), func(context.Context, *semel.Record) (semel.Resolution, error) {
 		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "an operator's mistake"}, nil
 	}))
 	other := s.through(semel.Config{})
 	other.params.Request = "different"
-	test.Suspend(t, other.params)
+	other.crash("")
+	other.expectHeld("did not promise")
+	other.adopt()
 	_, err := other.order()
 	test.HasCode(t, err, semel.CodeConflict)
+	s.crash("") // A matching receipt completes even a key that promised none.
 	s.expectOneOrder(true)
 }
 
@@ -229,24 +262,99 @@ func TestDeclineIsReplayedWithoutItsWrites(t *testing.T) {
 
 func TestSetupMistakesSayWhatToDo(t *testing.T) {
 	s := newShop(t)
-	test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 600_000})
-	test.Call(t, "claim", test.Object{"record": s.params.ID(), "request": s.params.Request, "lease_ms": 100})
-	s.params.Wait = time.Minute
-	for _, hint := range []string{"set effect_ms_max to 0", "semelsql.Schema"} {
-		_, err := s.order()
-		test.HasCode(t, err, semel.CodeIndeterminate)
-		if !strings.Contains(fmt.Sprint(err), hint) {
-			t.Errorf("got %v, want an error with %q", err, hint)
+	s.crashAfterCommit()
+	s.exec("DROP TABLE semel_receipts")
+	s.expectHeld("semelsql.Schema")
+	s.Client = test.RecoveringClient(t, semel.Recovery{OnFailure: semel.OnFailureRetry})
+	_, err := s.order()
+	test.Mentions(t, err, "without OnFailure")
+}
+
+func TestMissingReceiptProvesNothingUnlessPromised(t *testing.T) {
+	for _, onFailure := range []string{"", "hold", "retry"} {
+		s := newShop(t)
+		test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
+		if s.crash(onFailure); onFailure != "" {
+			s.adopt()
 		}
-		s.exec("DROP TABLE IF EXISTS semel_receipts")
+		s.expectHeld("did not promise")
+		verdict := test.Must(s.Client.Settle(t.Context(), s.params.ID(), s.Resolver(s.params.Operation)))
+		test.Equal(t, verdict, semel.VerdictUnknown)
+		test.Equal(t, s.count("orders")+s.count("semel_receipts"), 0)
 	}
+}
+
+func TestAdoptedKeyWaitsForItsOwner(t *testing.T) {
+	s := newShop(t)
+	s.crash("")
+	s.adopt()
+	s.expectHeld("effect_ms_max")
+}
+
+func TestNestedCallPromisesNoReceipt(t *testing.T) {
+	s := newShop(t)
+	declared := func(_ context.Context, claim *semel.Claim) (semel.OnFailure, error) { return claim.OnFailure, nil }
+	result, err := semelsql.Run(t.Context(), s.Receipts, s.params, func(ctx context.Context, _ semelsql.Tx) (any, error) {
+		nested, err := semel.Run(ctx, s.Client, test.Params(), declared)
+		return string(nested.Value), err
+	})
+	test.NoError(t, err)
+	test.Equal(t, result.Value, "")
+}
+
+func TestReconcilerFreesAKeyWithoutItsPromisedReceipt(t *testing.T) {
+	s := newShop(t)
+	s.crash("receipt")
+	test.Reconcile(t, s.params.Operation, s.Resolver(s.params.Operation))
+	_, err := s.Client.Get(t.Context(), s.params.ID())
+	test.HasCode(t, err, semel.CodeNotFound)
+}
+
+// pausedConnector blocks a new connection, and ignores its context as a paused process would.
+type pausedConnector struct {
+	driver.Connector
+	meanwhile func()
+}
+
+func (c pausedConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	c.meanwhile()
+	return c.Connector.Connect(context.WithoutCancel(ctx))
+}
+
+func TestPausedOwnerDoesNotOutliveACleanedUpReceipt(t *testing.T) {
+	t.Parallel()
+	s := newShop(t)
+	s.params.Wait = time.Minute
+	// The renewal hangs, so nothing cancels the owner's context.
+	paused := s.through(semel.Config{WrapTransport: test.Intercept("renew",
+		func(*http.Request, http.RoundTripper) (*http.Response, error) {
+			<-t.Context().Done()
+			return nil, context.Canceled
+		})})
+	paused.params.Lease = time.Second
+	paused.DB = sql.OpenDB(pausedConnector{s.connector, func() {
+		s.expectOneOrder(false)
+		s.exec("UPDATE semel_receipts SET touched_at = now() - interval '31 days'")
+		test.Equal(t, test.Must(s.CleanUp(t.Context(), 30*24*time.Hour)), 1)
+	}})
+	defer paused.DB.Close()
+	test.Eventually(t, func() bool { // On a stalled machine the lease can run out before the pause.
+		_, err := paused.order()
+		test.Equal(t, err != nil, true)
+		return s.count("orders") > 0
+	})
+	s.expectOneOrder(true)
 }
 
 func TestCleanUpKeepsRecentAndUnsettledReceipts(t *testing.T) {
 	s := newShop(t)
+	s.params.Tenant = "another"
 	s.crashAfterCommit()
 	s.exec("INSERT INTO semel_receipts (id, fence, touched_at) SELECT generate_series(1, 2500), 1, now()")
 	s.exec("UPDATE semel_receipts SET touched_at = now() - interval '31 days' WHERE id <> '1'")
+	cutOff := s.through(semel.Config{Timeout: 50 * time.Millisecond, WrapTransport: test.Drop("open-keys")})
+	_, err := cutOff.CleanUp(t.Context(), 30*24*time.Hour)
+	test.HasCode(t, err, semel.CodeUnavailable)
 	test.Equal(t, test.Must(s.CleanUp(t.Context(), 30*24*time.Hour)), 2499)
 	s.expectOneOrder(true)
 }

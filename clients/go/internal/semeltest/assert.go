@@ -3,6 +3,7 @@ package semeltest
 import (
 	"os"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -41,6 +42,14 @@ func HasCode(t testing.TB, err error, want semel.Code) {
 	t.Helper()
 	if got := semel.ErrorCode(err); got != want || want == "" && err != nil {
 		t.Errorf("got code %q (%v), want %q", got, err, want)
+	}
+}
+
+// Mentions fails the test unless err's message contains the text.
+func Mentions(t testing.TB, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want an error with %q", err, text)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -129,6 +130,24 @@ func Client(t testing.TB, config semel.Config) *semel.Client {
 	NoError(t, err)
 	t.Cleanup(client.Close)
 	return client
+}
+
+// RecoveringClient returns a client of the shared node with recovery settings.
+func RecoveringClient(t testing.TB, recovery semel.Recovery) *semel.Client {
+	t.Helper()
+	return Must(Client(t, semel.Config{}).WithRecovery(recovery))
+}
+
+// Reconcile serves a resolver to one pass of "semel reconcile" over an operation.
+func Reconcile(t testing.TB, operation string, resolver semel.Resolver) {
+	t.Helper()
+	const secret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3"
+	server := httptest.NewServer(Must(semel.NewResolverHandler(resolver, semel.ResolverConfig{Secret: secret})))
+	defer server.Close()
+	output, err := Command(t, "reconcile", "--once", "--endpoint=http://"+Shared(t).Address,
+		"--operation", operation, "--url", server.URL, "--secret", secret).CombinedOutput()
+	t.Logf("%s", output)
+	NoError(t, err)
 }
 
 // Params returns a request under an operation that no other test uses.

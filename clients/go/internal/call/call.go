@@ -1,0 +1,64 @@
+// Package call carries what semelhttp and semelsql tell the client, and users must not.
+package call
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+)
+
+// MaxKeptBytes is the server's limit for a kept request.
+const MaxKeptBytes = 64 << 10
+
+// ErrMayStillRun marks the failure of a handler that was abandoned, as by a timeout, and is not known to have stopped.
+var ErrMayStillRun = errors.New("the handler may still be running")
+
+// Options modify one call of Client.Do or Client.Settle.
+type Options struct {
+	// Receipt promises that the effect commits together with a receipt.
+	Receipt bool
+	// NoRetake keeps a policy's on_lapse=retake from repeating the handler. Sending on_lapse=hold instead would also turn
+	// off the policy's on_failure.
+	NoRetake bool
+}
+
+type optionsKey struct{}
+
+// With attaches options to a context.
+func With(ctx context.Context, options Options) context.Context {
+	return context.WithValue(ctx, optionsKey{}, options)
+}
+
+// Take removes the options from a context, so that calls nested in a handler do not inherit them.
+func Take(ctx context.Context) (context.Context, Options) {
+	options, ok := ctx.Value(optionsKey{}).(Options)
+	if ok {
+		ctx = With(ctx, Options{})
+	}
+	return ctx, options
+}
+
+// A Basis tells the store that a no_effect verdict rests on a missing receipt.
+type Basis string
+
+// The record promised a receipt, or the user vouches that it wrote one.
+const (
+	BasisReceipt        Basis = "receipt"
+	BasisAdoptedReceipt Basis = "adopted_receipt"
+)
+
+type basisKey struct{}
+
+// CollectBasis returns a context for a resolver, and a function that reads the basis that it cited, if any.
+func CollectBasis(ctx context.Context) (context.Context, func() Basis) {
+	var cited atomic.Value
+	cited.Store(Basis(""))
+	return context.WithValue(ctx, basisKey{}, &cited), func() Basis { return cited.Load().(Basis) }
+}
+
+// CiteBasis sets the basis of the verdict that a resolver is about to return.
+func CiteBasis(ctx context.Context, basis Basis) {
+	if cited, ok := ctx.Value(basisKey{}).(*atomic.Value); ok {
+		cited.Store(basis)
+	}
+}
