@@ -32,12 +32,13 @@ FRAGMENTS = """
 import dev.semel.*;
 import dev.semel.servlet.*;
 import jakarta.servlet.http.*;
+import java.time.Duration;
 import java.util.*;
 
 class Fragments {
     record Order(String id) {}
-    interface Provider { void charge(Order order, String key); Optional<String> findCharge(String key); }
-    interface Message { void ack(); void nakWithDelay(java.time.Duration delay); void term(); }
+    interface Provider { String charge(Order order, String key); Optional<String> findCharge(String key); }
+    interface Message { void ack(); void nakWithDelay(Duration delay); void term(); }
 
     void all(SemelClient semel, jakarta.servlet.ServletContext servletContext, javax.sql.DataSource dataSource,
             Order order, List<Order> orders, Provider provider, Message message) throws Exception {

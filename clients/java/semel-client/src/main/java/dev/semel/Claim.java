@@ -4,21 +4,30 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import java.time.Duration;
 import java.util.Collections;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.UUID;
 import java.util.WeakHashMap;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.stream.Stream;
 
 /** Ownership of a key. Its lease is renewed until it is completed, released, suspended or closed. Thread-safe. */
 public final class Claim implements ClaimResult, AutoCloseable {
     static final String NOT_STARTED = "the handler was never started";
+    private static final String RETAKEN = "an earlier attempt's lease lapsed; set on_failure to run it again";
+    private static final int MAX_CAUSES = 32;
     private static final Set<String> OWNERSHIP_LOST =
             Set.of("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable", "not_found");
     private static final Set<Throwable> USED_EVIDENCE =
@@ -62,6 +71,26 @@ public final class Claim implements ClaimResult, AutoCloseable {
     /** An idempotency key for the provider that you call. It is the same in every attempt. */
     public String downstreamKey() {
         return Wire.text(grant, "downstream_key");
+    }
+
+    /** The downstream key as a UUID, for providers that limit a key's length or form. */
+    public UUID downstreamUuid() {
+        return downstreamUuid("");
+    }
+
+    /** A separate UUID for each named provider call of one handler. */
+    public UUID downstreamUuid(String step) {
+        return DownstreamUuid.of(downstreamKey(), step);
+    }
+
+    /** The recovery method that the request or the policy declared. */
+    public Optional<OnFailure> onFailure() {
+        return Wire.onFailure(grant);
+    }
+
+    /** Whether an earlier attempt may have had an effect. Known only if a recovery method is declared. */
+    public boolean isRecovering() {
+        return grant.path("recovering").asBoolean();
     }
 
     /** The last recovery point of an earlier attempt. */
@@ -110,6 +139,9 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     /** Saves a recovery point. Implies {@link #begin}. */
     public void checkpoint(String name, byte[] data) {
+        if (!begun && isRecovering()) {
+            begin();
+        }
         begun = true;
         api.call("checkpoint", command().put("name", name).put("data", data));
     }
@@ -128,7 +160,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
         }
     }
 
-    /** Frees the key. The evidence says how you know that nothing happened and nothing can still happen. */
+    /**
+     * Frees the key. The evidence says how you know that nothing happened and nothing can still happen. If an earlier
+     * attempt may have had an effect, the store keeps the record, and only the same request can run again.
+     */
     public void release(String evidence) {
         finish(() -> api.report("release", releaseCommand(evidence)));
     }
@@ -138,21 +173,38 @@ public final class Claim implements ClaimResult, AutoCloseable {
      * the lease lapses with the same result, so nothing is thrown.
      */
     public void suspend(String reason) {
-        finish(() -> Background.bestEffort(() -> api.report("suspend", suspendCommand(reason))));
+        reportFailure(reason, false);
     }
 
-    /** Reports a handler's exception: releases the key for a {@link NoEffectException}, and suspends it otherwise. */
+    /** Like {@link #suspend}, for a handler that has stopped, so that {@link OnFailure#RETRY} need not wait for it. */
+    public void suspendEnded(String reason) {
+        reportFailure(reason, true);
+    }
+
+    /** Reports the exception that ended a handler: releases for a {@link NoEffectException}, and suspends otherwise. */
     public void fail(Throwable error) {
         if (provesNoEffect(error)) {
             try {
-                release(error.getMessage());
+                finish(() -> releaseUnlessRetaken(error.getMessage()));
             } catch (SemelException e) {
                 e.addSuppressed(error);
                 throw e;
             }
         } else {
-            suspend(error.toString());
+            reportFailure(error.toString(), hasEnded(error));
         }
+    }
+
+    private void reportFailure(String reason, boolean ended) {
+        finish(() -> Background.bestEffort(() -> api.report("suspend", suspendCommand(reason, ended))));
+    }
+
+    /** A handler that was interrupted, or gave up on a future, may have left its work running in another thread. */
+    static boolean hasEnded(Throwable error) {
+        return !Thread.currentThread().isInterrupted() && Stream.iterate(error, Objects::nonNull, Throwable::getCause)
+                .limit(MAX_CAUSES)
+                .noneMatch(cause -> cause instanceof InterruptedException || cause instanceof CancellationException
+                        || cause instanceof TimeoutException);
     }
 
     /** Evidence frees one key. When it escapes from a nested run, it says nothing about the outer handler. */
@@ -171,21 +223,55 @@ public final class Claim implements ClaimResult, AutoCloseable {
     }
 
     /**
-     * Whether an earlier attempt may have had an effect. A release would erase its checkpoint and fingerprint, so such
-     * a claim is left for the next one to take over.
+     * Whether a release could erase the checkpoint and fingerprint of an earlier attempt under {@code on_lapse=retake}.
+     * Such a claim is left for the next one to take over. With a recovery method, the store keeps them by itself.
      */
-    boolean isTakeover() {
+    boolean mustNotRelease() {
         try {
-            return attempt() > 1 && (lastCheckpoint().isPresent()
-                    || "retake".equals(api.call("get", id.command()).path("on_lapse").asText()));
+            return attempt() > 1 && onFailure().isEmpty() && (lastCheckpoint().isPresent() || isRetake());
         } catch (SemelException e) {
             return true;
         }
     }
 
+    /** Whether this grant repeats an attempt only because of {@code on_lapse=retake}. */
+    private boolean isRetake() {
+        if (onFailure().isPresent()) {
+            return onFailure().get() == OnFailure.HOLD && isRecovering();
+        }
+        return attempt() > 1 && "retake".equals(api.call("get", id.command()).path("on_lapse").asText());
+    }
+
+    void rejectRetake() {
+        try {
+            if (isRetake()) {
+                suspend(RETAKEN);
+                throw new IndeterminateException(RETAKEN, Duration.ofMinutes(1));
+            }
+        } catch (SemelException e) {
+            stopRenewing();
+            throw e;
+        }
+    }
+
+    /** Renews a lease that may have run out by either clock, and throws if that fails. */
+    void confirmOwnership(long clockOffsetMillis) {
+        try {
+            if (lost || !lease().isLiveByBothClocks(clockOffsetMillis)) {
+                extend("renew");
+            }
+        } catch (SemelException e) {
+            throw lost ? new LeaseLostException() : e;
+        }
+    }
+
     private void releaseUnstarted() {
-        if (!isTakeover()) {
-            api.report("release", releaseCommand(NOT_STARTED));
+        releaseUnlessRetaken(NOT_STARTED);
+    }
+
+    private void releaseUnlessRetaken(String evidence) {
+        if (!mustNotRelease()) {
+            api.report("release", releaseCommand(evidence));
         }
     }
 
@@ -201,8 +287,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
         return command().put("evidence", Wire.statement(evidence));
     }
 
-    ObjectNode suspendCommand(String reason) {
-        return command().put("reason", Wire.statement(reason)).put("in_flight", true);
+    ObjectNode suspendCommand(String reason, boolean ended) {
+        ObjectNode command = command().put("reason", Wire.statement(reason)).put("in_flight", true);
+        // Older servers reject "ended", and never answer with a recovery method.
+        return ended && onFailure().isPresent() ? command.put("ended", true) : command;
     }
 
     Lease lease() {

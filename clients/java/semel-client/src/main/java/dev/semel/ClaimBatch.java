@@ -41,18 +41,20 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     void release(Claim claim, String evidence) {
-        reports.put(claim, item("release", claim.releaseCommand(evidence)));
+        if (!claim.mustNotRelease()) {
+            reports.put(claim, item("release", claim.releaseCommand(evidence)));
+        }
     }
 
-    void suspend(Claim claim, String reason) {
-        reports.put(claim, item("suspend", claim.suspendCommand(reason)));
+    void suspend(Claim claim, Throwable error) {
+        reports.put(claim, item("suspend", claim.suspendCommand(error.toString(), Claim.hasEnded(error))));
     }
 
-    /** Sends the reports, and releases every claim that has none, except takeovers. */
+    /** Sends the reports, and releases every claim that has none. */
     @Override
     public void close() {
         claims.stream()
-                .filter(claim -> !reports.containsKey(claim) && !claim.isTakeover())
+                .filter(claim -> !reports.containsKey(claim))
                 .forEach(claim -> release(claim, Claim.NOT_STARTED));
         List<JsonNode> items = claims.stream().filter(reports::containsKey).map(reports::get).toList();
         try {

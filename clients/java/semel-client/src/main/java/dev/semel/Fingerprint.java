@@ -102,7 +102,7 @@ public final class Fingerprint {
         hash.update(ByteBuffer.allocate(Integer.BYTES).putInt(length).array());
     }
 
-    private static MessageDigest sha256() {
+    static MessageDigest sha256() {
         try {
             return MessageDigest.getInstance("SHA-256");
         } catch (NoSuchAlgorithmException e) {

@@ -14,7 +14,7 @@ public enum ImportStatus {
     INVALID,
     /** The handler threw {@link NoEffectException}. The next run tries it again. */
     NO_EFFECT,
-    /** Another run still owns it. */
+    /** Another run still owns it, or its next attempt has to wait. */
     IN_PROGRESS,
     /** An earlier run may have imported it. It is skipped until it is resolved. */
     INDETERMINATE

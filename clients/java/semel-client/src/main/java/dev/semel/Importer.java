@@ -11,6 +11,7 @@ import java.util.EnumMap;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import java.util.function.BiConsumer;
 import java.util.function.Consumer;
 
@@ -20,6 +21,8 @@ import java.util.function.Consumer;
  */
 public final class Importer<R> {
     private static final int MAX_BATCH_SIZE = 256;
+    /** A batch ends early at this size of kept requests, so that its claims fit into one call. */
+    private static final int MAX_BATCH_KEPT_BYTES = 1 << 20;
     private static final long POLL_NANOS = 250_000_000;
 
     private final SemelClient client;
@@ -38,6 +41,15 @@ public final class Importer<R> {
 
     /** A row that this run owns. */
     public record Row<R>(R value, String downstreamKey, long fence) {
+        /** See {@link Claim#downstreamUuid()}. */
+        public UUID downstreamUuid() {
+            return downstreamUuid("");
+        }
+
+        /** See {@link Claim#downstreamUuid(String)}. */
+        public UUID downstreamUuid(String step) {
+            return DownstreamUuid.of(downstreamKey, step);
+        }
     }
 
     /** What became of a row. The detail explains an invalid, skipped or indeterminate one, and may be empty. */
@@ -100,11 +112,17 @@ public final class Importer<R> {
 
         private List<Pending<R>> readBatch(Iterator<? extends R> rows) {
             List<Pending<R>> batch = new ArrayList<>();
-            for (int read = 0; read < batchSize && rows.hasNext(); read++) {
+            int keptBytes = 0;
+            for (int read = 0; read < batchSize && keptBytes < MAX_BATCH_KEPT_BYTES && rows.hasNext(); read++) {
                 R row = rows.next();
                 try {
-                    batch.add(new Pending<>(row, client.prepare(RunRequest.of(r -> request.accept(row, r)))));
-                } catch (IllegalArgumentException e) {
+                    ObjectNode claim = client.prepare(RunRequest.of(r -> request.accept(row, r)).requireNoReceipt());
+                    keptBytes += claim.has("kept_request") ? Wire.bytes(claim.get("kept_request")).length : 0;
+                    batch.add(new Pending<>(row, claim));
+                } catch (IllegalArgumentException | SemelException e) {
+                    if (e instanceof SemelException semel && !semel.code().equals("request_too_large")) {
+                        throw e;
+                    }
                     results.add(new Result<>(row, ImportStatus.INVALID, e.getMessage()));
                 }
             }
@@ -160,7 +178,7 @@ public final class Importer<R> {
                 sink.write(group.stream().map(Owned::row).toList());
             } catch (Throwable e) {
                 if (!Claim.provesNoEffect(e)) {
-                    group.forEach(row -> batch.suspend(row.claim(), e.toString()));
+                    group.forEach(row -> batch.suspend(row.claim(), e));
                     throw e;
                 }
                 for (Owned<R> row : group) {

@@ -6,6 +6,7 @@ import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
@@ -14,9 +15,12 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.HashSet;
+import java.util.List;
+import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
 import java.util.function.Consumer;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 
 /**
@@ -27,16 +31,17 @@ import javax.sql.DataSource;
  */
 public final class JdbcReceipts implements Resolver {
     private static final int MAX_ATTEMPTS = 5;
-    private static final int MAX_OPEN_KEYS = 200_000;
     private static final int PAGE_SIZE = 1000;
     private static final String ACTOR = "jdbc-receipts";
     private static final Duration SETTLE_PAUSE = Duration.ofMillis(100);
+    private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
 
     private final SemelClient client;
     private final DataSource dataSource;
     private final String table;
     private final Duration lockTimeout;
     private final Duration idleTimeout;
+    private final boolean adopt;
 
     private JdbcReceipts(Builder builder) {
         client = builder.client;
@@ -44,6 +49,7 @@ public final class JdbcReceipts implements Resolver {
         table = builder.table;
         lockTimeout = builder.lockTimeout;
         idleTimeout = builder.idleTimeout;
+        adopt = builder.adopt;
     }
 
     /** Changes the database through this connection only. It is called again after a serialization failure. */
@@ -70,8 +76,8 @@ public final class JdbcReceipts implements Resolver {
     }
 
     /**
-     * Runs the handler in a transaction, or replays its value. An exception from the handler rolls back and frees
-     * the key. An indeterminate key is settled from the table first, which needs the {@code reconcile} permission.
+     * Runs the handler in a transaction, or replays its value. An exception from the handler rolls back, and a
+     * retry runs. After a crash, the retry takes the key over and finds the receipt if there is one.
      */
     public <T> RunResult<T> runOnce(RunRequest request, Class<T> type, TransactionHandler<T> handler)
             throws SQLException {
@@ -90,62 +96,93 @@ public final class JdbcReceipts implements Resolver {
         return run(request, client.codec().resultType(type.getType()), handler);
     }
 
-    /** Answers from the table. Use it only for operations that write receipts: no receipt means no effect. */
+    /** Answers from the table. A missing receipt means no effect only if the attempt promised one or is adopted. */
     @Override
     public Verdict resolve(ResolverRequest request) throws SQLException {
+        boolean promised = adopts(request) || request.onFailure().equals(Optional.of(OnFailure.RECEIPT));
+        Optional<Outcome> outcome = findOutcome(request, promised);
+        if (outcome.isPresent()) {
+            return Verdict.completed(outcome.get(), "found its receipt in " + table);
+        }
+        String evidence = "no receipt for this request in " + table + "; earlier owners cannot commit";
+        return promised ? Verdict.missingReceipt(evidence, adopts(request)) : Verdict.unknown();
+    }
+
+    private boolean adopts(ResolverRequest request) {
+        return adopt && request.onFailure().isEmpty();
+    }
+
+    private Optional<Outcome> findOutcome(ResolverRequest request, boolean fenceOff) throws SQLException {
         try (ReceiptTransaction transaction = open()) {
             ReceiptTransaction.Receipt receipt = transaction.lock(request.downstreamKey());
             if (receipt.outcome() == null) {
+                if (!fenceOff) {
+                    return Optional.empty();
+                }
                 // The version is a log position: above every earlier fence and below every later one.
                 transaction.fenceOff(request.downstreamKey(), request.version());
             }
             transaction.commit();
-            return receipt.outcome() != null && request.fingerprints().contains(receipt.fingerprint())
-                    ? Verdict.completed(receipt.outcome(), "found its receipt in " + table)
-                    : Verdict.noEffect("no receipt for this request in " + table + "; earlier owners cannot commit");
+            return Optional.ofNullable(receipt.outcome())
+                    .filter(outcome -> request.fingerprints().contains(receipt.fingerprint()));
         }
     }
 
     /**
-     * Deletes receipts older than the evidence window, except those of keys that are still open, and returns how
-     * many. Name every tenant that shares the table; the default is the client's.
+     * Deletes receipts older than the evidence window, except those of keys that are open in any tenant, and returns
+     * how many. Needs the {@code reconcile} permission. {@code tenants} is ignored.
      */
     public long cleanUp(Duration evidenceWindow, String... tenants) throws SQLException {
         if (evidenceWindow.toMillis() <= 0) {
             throw new IllegalArgumentException("evidenceWindow must be positive");
         }
-        Set<String> keep = new HashSet<>();
-        for (String tenant : tenants.length == 0 ? new String[] {client.tenant()} : tenants) {
-            // In this order, so that a lease that lapses in between is not missed.
-            collectKeys(tenant, "in_progress", keep);
-            collectKeys(tenant, "indeterminate", keep);
-        }
-        long total = 0;
-        int deleted;
-        do {
+        long deleted = 0;
+        String after = "";
+        while (true) {
+            List<String> page;
             try (ReceiptTransaction transaction = open()) {
-                deleted = transaction.deleteOlderThan(evidenceWindow, keep, PAGE_SIZE);
+                page = transaction.findOlderThan(evidenceWindow, after, PAGE_SIZE);
+            }
+            if (page.isEmpty()) {
+                return deleted;
+            }
+            Set<String> closed = closedAmong(page);
+            try (ReceiptTransaction transaction = open()) {
+                deleted += transaction.deleteIfOlderThan(evidenceWindow, closed);
                 transaction.commit();
             }
-            total += deleted;
-        } while (deleted == PAGE_SIZE);
-        return total;
+            after = page.get(page.size() - 1);
+        }
     }
 
-    private void collectKeys(String tenant, String state, Set<String> keys) {
-        ObjectNode query = Wire.object().put("tenant", tenant).put("state", state).put("page_size", PAGE_SIZE);
-        do {
-            JsonNode page = client.api().call("list", query);
-            page.required("records").forEach(entry -> keys.add(Wire.text(entry, "downstream_key")));
-            if (keys.size() > MAX_OPEN_KEYS) {
-                throw new IllegalStateException("Over " + MAX_OPEN_KEYS + " keys are open. Reconcile them first.");
-            }
-            query.set("cursor", page.get("cursor"));
-        } while (query.hasNonNull("cursor"));
+    private Set<String> closedAmong(List<String> downstreamKeys) {
+        ObjectNode query = Wire.object();
+        downstreamKeys.forEach(query.putArray("downstream_keys")::add);
+        JsonNode open;
+        try {
+            open = client.api().call("open-keys", query).path("open");
+        } catch (SemelException e) {
+            throw e.code().equals("not_found") ? Wire.unsupported("cleanUp") : e;
+        }
+        if (!open.isArray()) {
+            throw Wire.malformed("open");
+        }
+        Set<String> closed = new HashSet<>(downstreamKeys);
+        open.forEach(key -> closed.remove(key.asText()));
+        return closed;
+    }
+
+    private ObjectNode prepare(RunRequest request) {
+        RecoveryOptions recovery = request.recovery();
+        if (recovery.resendFor() != null || recovery.onFailure() != null && recovery.onFailure() != OnFailure.RECEIPT) {
+            throw new ConfigurationException("JdbcReceipts sets RECEIPT itself. Remove onFailure and resendFor.");
+        }
+        return client.prepare(request).put("on_failure", "receipt").without("on_lapse");
     }
 
     private <T> RunResult<T> run(RunRequest request, JavaType type, TransactionHandler<T> handler) throws SQLException {
-        ObjectNode template = client.prepare(request).put("on_lapse", "hold");
+        ObjectNode template = prepare(request);
+        long clockOffset = Lease.clockOffsetMillis();
         String fingerprint = template.at("/fingerprints/0/digest").asText();
         IndeterminateException doubt = null;
         for (int attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
@@ -155,7 +192,7 @@ public final class JdbcReceipts implements Resolver {
                 result = client.claim(body, request.maxWait());
             } catch (IndeterminateException e) {
                 doubt = e;
-                settle(RecordId.fromJson(body.get("record")), e);
+                settle(RecordId.fromJson(body.get("record")), body.path("service").asText(), e);
                 continue;
             }
             if (result instanceof Replay replay) {
@@ -163,9 +200,14 @@ public final class JdbcReceipts implements Resolver {
             }
             try (Claim claim = (Claim) result) {
                 claim.begin();
-                return own(claim, fingerprint, type, handler);
+                return own(claim, fingerprint, type, connection -> {
+                    // The row is locked by now. During a long pause before that, another attempt may have committed,
+                    // and cleanUp may have deleted its receipt.
+                    claim.confirmOwnership(clockOffset);
+                    return handler.handle(connection);
+                });
             } catch (CommitUnknown e) {
-                doubt = new IndeterminateException(e.getMessage(), Duration.ZERO);
+                doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
                 doubt.addSuppressed(e);
             }
         }
@@ -179,7 +221,7 @@ public final class JdbcReceipts implements Resolver {
             try {
                 committed = transact(claim, fingerprint, type, handler);
             } catch (CommitUnknown e) {
-                claim.suspend(e.getMessage());
+                claim.suspendEnded(e.getMessage());
                 throw e;
             } catch (SQLException | RuntimeException e) {
                 if (attempt == MAX_ATTEMPTS || !hasState(e, "40001|40P01")) {
@@ -196,9 +238,10 @@ public final class JdbcReceipts implements Resolver {
 
     private <T> Committed<T> transact(Claim claim, String fingerprint, JavaType type, TransactionHandler<T> handler)
             throws SQLException, CommitUnknown {
+        ReceiptTransaction.Receipt receipt = null;
         try (ReceiptTransaction transaction = open()) {
             String id = claim.downstreamKey();
-            ReceiptTransaction.Receipt receipt = transaction.lock(id);
+            receipt = transaction.lock(id);
             if (receipt.outcome() != null) {
                 if (!receipt.fingerprint().equals(fingerprint)) {
                     throw new ConflictException();
@@ -221,29 +264,51 @@ public final class JdbcReceipts implements Resolver {
                 throw new CommitUnknown(e);
             }
             return new Committed<>(outcome, value, false);
+        } catch (SQLException e) {
+            if (receipt != null || !claim.isRecovering() || hasState(e, "40001|40P01")) {
+                throw e;
+            }
+            // A plain SQLException would say "rolled back", but the earlier attempt may have committed.
+            IndeterminateException doubt = new IndeterminateException("could not read the receipt", RETRY_DELAY, false);
+            doubt.addSuppressed(e);
+            throw doubt;
         }
     }
 
-    /** Returns when the key is worth claiming again, and throws if it stays indeterminate. */
-    private void settle(RecordId id, IndeterminateException doubt) {
+    /**
+     * Completes a held key that has a receipt, or frees an adopted one that has none. Returns when the key is worth
+     * claiming again, and throws if it stays held.
+     */
+    private void settle(RecordId id, String service, IndeterminateException doubt) {
         Api api = client.api();
+        ObjectNode command = id.command().put("actor", ACTOR);
+        Stream.of("", service).distinct().forEach(command.putArray("services")::add);
         try {
-            // Concurrent retries share one investigation. A new one would invalidate the others' version.
             JsonNode current = api.call("get", id.command());
+            if (!current.path("state").asText().equals("indeterminate")) {
+                return;
+            }
+            // Read first, so that retries of a held key do not get in its resolver's way.
+            ResolverRequest held = ResolverRequest.fromJson(current);
+            if (!adopts(held) && findOutcome(held, false).isEmpty()) {
+                throw doubt;
+            }
+            // Concurrent retries share one investigation. A new one would invalidate the others' version.
             if (!current.hasNonNull("investigation")) {
                 long lease = lockTimeout.plusSeconds(1).toMillis();
-                current = api.call("investigate", id.command().put("actor", ACTOR).put("lease_ms", lease));
+                current = api.call("investigate", command.deepCopy().put("lease_ms", lease));
             }
             ResolverRequest question = ResolverRequest.fromJson(current);
             Verdict verdict = resolve(question);
-            ObjectNode body = id.command()
-                    .put("actor", ACTOR)
+            ObjectNode body = command
                     .put("version", Long.toString(question.version()))
                     .put("request_id", UUID.randomUUID().toString())
                     .setAll(verdict.toJson());
             verdict.outcome().ifPresentOrElse(
                     outcome -> outcome.sendWithFallback(json -> api.call("resolve", body.set("outcome", json))),
                     () -> api.call("resolve", body));
+        } catch (IndeterminateException e) {
+            throw e;
         } catch (SemelException e) {
             if (!Set.of("version_changed", "wrong_state", "not_found").contains(e.code())) {
                 doubt.addSuppressed(e);
@@ -292,6 +357,7 @@ public final class JdbcReceipts implements Resolver {
         private String table = "semel_receipts";
         private Duration lockTimeout = Duration.ofSeconds(5);
         private Duration idleTimeout = Duration.ofSeconds(30);
+        private boolean adopt;
 
         private Builder(SemelClient client, DataSource dataSource) {
             this.client = requireNonNull(client, "client");
@@ -316,6 +382,15 @@ public final class JdbcReceipts implements Resolver {
         /** How long a paused handler may hold its transaction open between statements. Default: 30 seconds. */
         public Builder idleTimeout(Duration timeout) {
             this.idleTimeout = RunRequest.duration("idleTimeout", timeout, 1);
+            return this;
+        }
+
+        /**
+         * Vouches that attempts which declared no recovery method, such as those of SDK 0.2.0, wrote their receipts
+         * to this table too. Without it, a missing receipt does not free their keys. Needs {@code reconcile}.
+         */
+        public Builder adopt(boolean adopt) {
+            this.adopt = adopt;
             return this;
         }
 

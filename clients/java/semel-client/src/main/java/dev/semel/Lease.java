@@ -7,6 +7,17 @@ record Lease(long sentAt, long millis) {
         return System.nanoTime() - sentAt < millis * 950_000;
     }
 
+    /** The wall clock's lead over the monotonic one. It grows while the machine is suspended. */
+    static long clockOffsetMillis() {
+        return System.currentTimeMillis() - System.nanoTime() / 1_000_000;
+    }
+
+    /** Like {@link #isLive}, by both clocks. The offset is from before the claim was sent. */
+    boolean isLiveByBothClocks(long earlierOffsetMillis) {
+        long suspended = Math.max(0, clockOffsetMillis() - earlierOffsetMillis);
+        return new Lease(sentAt - suspended * 1_000_000, millis).isLive();
+    }
+
     /** A lease is renewed after a third of its length. */
     long nanosUntilRenewal() {
         return sentAt + millis * 1_000_000 / 3 - System.nanoTime();

@@ -72,7 +72,7 @@ public final class MessageConsumer {
         if (error instanceof SemelException semel) {
             return switch (semel.code()) {
                 case "not_stored", "unrecorded" -> Action.ACK;
-                case "conflict", "invalid_argument" -> Action.DEAD_LETTER;
+                case "conflict", "invalid_argument", "request_too_large" -> Action.DEAD_LETTER;
                 default -> Action.RETRY_LATER;
             };
         }

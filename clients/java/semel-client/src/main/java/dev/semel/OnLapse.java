@@ -1,6 +1,6 @@
 package dev.semel;
 
-/** What happens when an owner's lease runs out after its effect began. */
+/** What happens when an owner's lease runs out after its effect began. Prefer {@link OnFailure}. */
 public enum OnLapse {
     /** The key becomes indeterminate. */
     HOLD,

@@ -11,10 +11,14 @@ import java.sql.SQLDataException;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Set;
 
 /** One transaction on the receipts table. It rolls back on close unless it has committed. */
 final class ReceiptTransaction implements AutoCloseable {
+    private static final String IS_OLD = "touched_at < now() - ? * interval '1 millisecond'";
+
     private final Connection connection;
     private final String table;
     private boolean restoreAutoCommit;
@@ -24,7 +28,7 @@ final class ReceiptTransaction implements AutoCloseable {
         this.table = table;
     }
 
-    /** A locked row. Without an outcome it is a tombstone, which stops owners with a smaller fence. */
+    /** A locked row. Without an outcome it is a fence row, which stops owners with a smaller fence. */
     record Receipt(long fence, String fingerprint, Outcome outcome) {
     }
 
@@ -75,11 +79,27 @@ final class ReceiptTransaction implements AutoCloseable {
         execute("UPDATE " + table + " SET fence = greatest(fence, ?) WHERE id = ?", version, id);
     }
 
-    int deleteOlderThan(Duration age, Set<String> keep, int limit) throws SQLException {
+    List<String> findOlderThan(Duration age, String afterId, int limit) throws SQLException {
+        try (PreparedStatement statement = connection.prepareStatement(
+                "SELECT id FROM " + table + " WHERE " + IS_OLD + " AND id > ? ORDER BY id LIMIT ?")) {
+            statement.setLong(1, age.toMillis());
+            statement.setString(2, afterId);
+            statement.setInt(3, limit);
+            List<String> ids = new ArrayList<>();
+            try (ResultSet rows = statement.executeQuery()) {
+                while (rows.next()) {
+                    ids.add(rows.getString(1));
+                }
+            }
+            return ids;
+        }
+    }
+
+    /** Checks the age again, because an owner may have touched its row since it was found. */
+    int deleteIfOlderThan(Duration age, Set<String> ids) throws SQLException {
         return execute("DELETE FROM " + table + " WHERE id IN (SELECT id FROM " + table
-                + " WHERE touched_at < now() - ? * interval '1 millisecond' AND id <> ALL (?)"
-                + " LIMIT ? FOR UPDATE SKIP LOCKED)",
-                age.toMillis(), connection.createArrayOf("varchar", keep.toArray()), limit);
+                + " WHERE " + IS_OLD + " AND id = ANY (?) FOR UPDATE SKIP LOCKED)",
+                age.toMillis(), connection.createArrayOf("varchar", ids.toArray()));
     }
 
     void commit() throws SQLException {

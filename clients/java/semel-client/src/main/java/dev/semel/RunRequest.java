@@ -1,8 +1,12 @@
 package dev.semel;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.Effect;
+import dev.semel.exception.SemelException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Locale;
@@ -14,12 +18,15 @@ import java.util.function.Function;
 public final class RunRequest {
     private static final int MAX_KEY_LENGTH = 255;
     private static final int MAX_NAME_LENGTH = 128;
+    private static final int MAX_KEPT_BYTES = 64 << 10;
     private static final Duration MAX_DURATION = Duration.ofDays(30);
 
     private final RecordId id;
     private final Function<ValueCodec, Fingerprint> fingerprint;
     private final Duration maxWait;
     private final ObjectNode options;
+    private final RecoveryOptions recovery;
+    private final Function<ValueCodec, String> kept;
 
     private RunRequest(Builder builder) {
         id = new RecordId(builder.tenant, builder.principal, printable("operation", builder.operation, MAX_NAME_LENGTH),
@@ -31,6 +38,15 @@ public final class RunRequest {
         fingerprint = builder.fingerprint;
         maxWait = builder.maxWait;
         options = builder.options.deepCopy();
+        recovery = new RecoveryOptions(builder.onFailure, builder.resendFor, builder.service);
+        if (builder.onFailure != null && options.has("on_lapse")) {
+            throw new ConfigurationException("onFailure replaces onLapse. Remove onLapse.");
+        }
+        Function<ValueCodec, String> json = builder.keptJson == null ? builder.payloadJson : builder.keptJson;
+        if (builder.keepRequest && json == null) {
+            throw new ConfigurationException("keepRequest needs a payload. With a fingerprint, use keepJson.");
+        }
+        kept = builder.keepRequest ? json : null;
     }
 
     public static Builder builder() {
@@ -47,12 +63,37 @@ public final class RunRequest {
         return maxWait;
     }
 
+    RecoveryOptions recovery() {
+        return recovery;
+    }
+
+    /** For entry points that write no receipt, and so must not promise one. */
+    RunRequest requireNoReceipt() {
+        if (recovery.onFailure() == OnFailure.RECEIPT) {
+            throw new ConfigurationException("This call writes no receipt. Use JdbcReceipts, which sets RECEIPT.");
+        }
+        return this;
+    }
+
     /** The body of a staged claim, with a fresh attempt id. */
-    ObjectNode toClaim(String defaultTenant, ValueCodec codec) {
+    ObjectNode toClaim(String defaultTenant, String defaultService, ValueCodec codec) {
         String tenant = id.tenant() == null ? defaultTenant : id.tenant();
         ObjectNode claim = new RecordId(tenant, id.principal(), id.operation(), id.key()).command();
         claim.putArray("fingerprints").addObject().put("scheme", 1).put("digest", fingerprint.apply(codec).hex());
+        recovery.addTo(claim, defaultService);
+        if (kept != null) {
+            claim.put("kept_request", checkKeptSize(kept.apply(codec)));
+        }
         return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", true).setAll(options);
+    }
+
+    private static String checkKeptSize(String json) {
+        int size = json.getBytes(UTF_8).length;
+        if (size > MAX_KEPT_BYTES) {
+            throw new SemelException("request_too_large", "The request takes " + size + " bytes as JSON, and "
+                    + "keepRequest allows " + MAX_KEPT_BYTES + ". Send a smaller one.", Effect.NONE, null, null);
+        }
+        return json;
     }
 
     private static String printable(String name, String value, int max) {
@@ -79,6 +120,12 @@ public final class RunRequest {
         private String key;
         private Function<ValueCodec, Fingerprint> fingerprint;
         private Duration maxWait = Duration.ZERO;
+        private OnFailure onFailure;
+        private Duration resendFor;
+        private String service;
+        private boolean keepRequest;
+        private Function<ValueCodec, String> payloadJson;
+        private Function<ValueCodec, String> keptJson;
 
         private Builder() {
         }
@@ -107,9 +154,13 @@ public final class RunRequest {
             return this;
         }
 
-        /** The request's content, and JSON pointers to parts that do not count. Only its digest is sent. */
+        /**
+         * The request's content, and JSON pointers to parts that do not count. Only its digest is sent, unless
+         * {@link #keepRequest} is set.
+         */
         public Builder payload(Object payload, String... ignore) {
             this.fingerprint = codec -> codec.fingerprint(payload, ignore);
+            this.payloadJson = codec -> codec.writePayload(payload);
             return this;
         }
 
@@ -132,7 +183,38 @@ public final class RunRequest {
             return this;
         }
 
-        /** What a crash during the effect means. */
+        /** What a retry does after a failure. Default, or null: what the policy says, which is to hold if unset. */
+        public Builder onFailure(OnFailure onFailure) {
+            this.onFailure = onFailure;
+            return this;
+        }
+
+        /** How long the provider remembers an idempotency key. Required with {@link OnFailure#RESEND}. */
+        public Builder resendFor(Duration window) {
+            this.resendFor = window;
+            return this;
+        }
+
+        /** Overrides the client's service. */
+        public Builder service(String service) {
+            this.service = service;
+            return this;
+        }
+
+        /** Stores the whole payload, up to 64 KiB of JSON, for the resolver. It is deleted on completion. */
+        public Builder keepRequest(boolean keep) {
+            this.keepRequest = keep;
+            return this;
+        }
+
+        /** Like {@link #keepRequest}, but stores this JSON text in place of the payload. */
+        public Builder keepJson(String json) {
+            requireNonNull(json, "json");
+            this.keptJson = codec -> json;
+            return keepRequest(true);
+        }
+
+        /** What a crash during the effect means. Prefer {@link #onFailure}, which covers exceptions too. */
         public Builder onLapse(OnLapse onLapse) {
             options.put("on_lapse", onLapse.name().toLowerCase(Locale.ROOT));
             return this;

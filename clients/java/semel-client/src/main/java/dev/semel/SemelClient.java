@@ -34,14 +34,16 @@ public final class SemelClient implements AutoCloseable {
     private final Api api;
     private final ValueCodec codec;
     private final String tenant;
+    private final String service;
     private final Background background = new Background();
     private volatile boolean closed;
 
-    SemelClient(Transport transport, Api api, ValueCodec codec, String tenant) {
+    SemelClient(Transport transport, Api api, ValueCodec codec, String tenant, String service) {
         this.transport = transport;
         this.api = api;
         this.codec = codec;
         this.tenant = tenant;
+        this.service = service;
     }
 
     /** Creates a client from the {@code SEMEL_*} environment variables. */
@@ -57,7 +59,8 @@ public final class SemelClient implements AutoCloseable {
      * Runs the handler and records its value, or replays the value of an earlier run. Values are stored as JSON;
      * use {@code Outcome.class} for raw bytes and {@code Void.class} for none.
      *
-     * @throws E the handler's own exception. The key is indeterminate, or free after a {@link NoEffectException}.
+     * @throws E the handler's own exception. Unless it is a {@link NoEffectException}, the key is indeterminate, and
+     *     {@link OnFailure} decides whether a retry runs.
      * @throws UnrecordedException if the handler returned but its value could not be recorded
      * @throws SemelException of any other kind if the handler did not run
      */
@@ -112,6 +115,23 @@ public final class SemelClient implements AutoCloseable {
         }
     }
 
+    /**
+     * Claims and begins a key for middleware, which cannot vouch for the handler behind it: a request that promises
+     * a receipt is rejected, and a policy's {@code on_lapse=retake} does not run a key again.
+     */
+    public ClaimResult claimForMiddleware(RunRequest request) {
+        ObjectNode body = prepare(request.requireNoReceipt());
+        ClaimResult result = claim(body, request.maxWait());
+        if (result instanceof Claim claim) {
+            // Sending on_lapse=hold instead would also turn off the policy's on_failure.
+            if (!body.has("on_lapse")) {
+                claim.rejectRetake();
+            }
+            claim.begin();
+        }
+        return result;
+    }
+
     /** Accepts this cluster after a {@code cluster_changed} error, once you know that it is the intended restore. */
     public void trustCluster(String clusterId) {
         transport.trustCluster(requireNonNull(clusterId, "clusterId"));
@@ -128,7 +148,7 @@ public final class SemelClient implements AutoCloseable {
             throws E {
         requireNonNull(handler, "handler");
         JavaType type = codec.resultType(declared);
-        ClaimResult result = claim(request);
+        ClaimResult result = claim(request.requireNoReceipt());
         if (result instanceof Replay replay) {
             return new RunResult<>(codec.decode(replay.outcome(), type), true);
         }
@@ -174,7 +194,7 @@ public final class SemelClient implements AutoCloseable {
         if (closed) {
             throw new IllegalStateException("This SemelClient is closed");
         }
-        return request.toClaim(tenant, codec);
+        return request.toClaim(tenant, service, codec);
     }
 
     Claim granted(JsonNode body, JsonNode answer, long sentAt) {
@@ -191,10 +211,6 @@ public final class SemelClient implements AutoCloseable {
 
     Background background() {
         return background;
-    }
-
-    String tenant() {
-        return tenant;
     }
 
     static void warn(String message) {

@@ -14,6 +14,7 @@ public final class SemelClientBuilder {
     private String endpoints;
     private String token;
     private String tenant;
+    private String service;
     private String clusterId;
     private Path ca;
     private Path certificate;
@@ -31,6 +32,7 @@ public final class SemelClientBuilder {
         endpoints = variable.apply("SEMEL_ENDPOINT").orElse("127.0.0.1:7171");
         token = variable.apply("SEMEL_TOKEN").orElse(null);
         tenant = variable.apply("SEMEL_TENANT").orElse(null);
+        service = variable.apply("SEMEL_SERVICE").orElse(null);
         ca = variable.apply("SEMEL_CA").map(Path::of).orElse(null);
         certificate = variable.apply("SEMEL_CERT").map(Path::of).orElse(null);
         key = variable.apply("SEMEL_KEY").map(Path::of).orElse(null);
@@ -51,6 +53,12 @@ public final class SemelClientBuilder {
     /** The tenant. Default: the token's own. */
     public SemelClientBuilder tenant(String tenant) {
         this.tenant = tenant;
+        return this;
+    }
+
+    /** The service that owns this client's keys. Only its resolvers are asked about them. Default: none. */
+    public SemelClientBuilder service(String service) {
+        this.service = service;
         return this;
     }
 
@@ -111,6 +119,7 @@ public final class SemelClientBuilder {
 
     /** Validates the settings and creates the client. It connects on first use. */
     public SemelClient build() {
+        RecoveryOptions.checkService(service);
         boolean usesPem = sslContext == null && (ca != null || certificate != null || key != null);
         SSLContext tls = usesPem ? CredentialFiles.sslContext(ca, certificate, key) : sslContext;
         boolean allowPlaintext = insecurePlaintext || token == null && tls == null;
@@ -118,6 +127,7 @@ public final class SemelClientBuilder {
         Transport transport = new Transport(nodes, token == null ? null : new Token(token), tls);
         transport.trustCluster(clusterId);
         Duration attempt = Objects.requireNonNullElse(apiCallAttemptTimeout, apiCallTimeout.dividedBy(3));
-        return new SemelClient(transport, new Api(transport, apiCallTimeout, attempt, reportTimeout), codec, tenant);
+        Api api = new Api(transport, apiCallTimeout, attempt, reportTimeout);
+        return new SemelClient(transport, api, codec, tenant, service);
     }
 }

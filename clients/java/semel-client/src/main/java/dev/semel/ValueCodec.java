@@ -54,7 +54,19 @@ final class ValueCodec {
     }
 
     Fingerprint fingerprint(Object payload, String... ignore) {
-        return Fingerprint.ofJson(write(payloadWriter, payload), ignore);
+        return Fingerprint.ofJson(writePayload(payload), ignore);
+    }
+
+    String writePayload(Object payload) {
+        return write(payloadWriter, payload);
+    }
+
+    <T> T readPayload(String json, Class<T> type) {
+        try {
+            return mapper.readerFor(type).with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS).readValue(json);
+        } catch (JsonProcessingException e) {
+            throw new IllegalArgumentException("The kept request cannot be read as " + type.getName(), e);
+        }
     }
 
     /** Resolves a result type, and rejects one that could never be replayed before any effect happens. */

@@ -8,29 +8,36 @@ public final class Verdict {
     private final String kind;
     private final String evidence;
     private final Outcome outcome;
+    private final String basis;
 
-    private Verdict(String kind, String evidence, Outcome outcome) {
+    private Verdict(String kind, String evidence, Outcome outcome, String basis) {
         if (evidence == null || evidence.isBlank()) {
             throw new IllegalArgumentException("evidence must say how the verdict is known");
         }
         this.kind = kind;
         this.evidence = Wire.statement(evidence);
         this.outcome = outcome;
+        this.basis = basis;
     }
 
     /** The effect happened. The result is an {@link Outcome}, or a value to store with the default object mapper. */
     public static Verdict completed(Object result, String evidence) {
-        return new Verdict("completed", evidence, ValueCodec.DEFAULT.encode(result, null));
+        return new Verdict("completed", evidence, ValueCodec.DEFAULT.encode(result, null), null);
     }
 
     /** The effect did not happen, so the key may run again. */
     public static Verdict noEffect(String evidence) {
-        return new Verdict("no_effect", evidence, null);
+        return new Verdict("no_effect", evidence, null, null);
+    }
+
+    /** No effect, on grounds that the store accepts only for records that promised a receipt or were adopted. */
+    static Verdict missingReceipt(String evidence, boolean adopted) {
+        return new Verdict("no_effect", evidence, null, adopted ? "adopted_receipt" : "receipt");
     }
 
     /** It cannot be determined yet. The question is asked again later. */
     public static Verdict unknown() {
-        return new Verdict("unknown", "the resolver could not tell", null);
+        return new Verdict("unknown", "the resolver could not tell", null, null);
     }
 
     /** The outcome of a completed verdict. */
@@ -47,6 +54,9 @@ public final class Verdict {
         ObjectNode json = Wire.object().put("verdict", kind);
         if (!kind.equals("unknown")) {
             json.put("evidence", evidence);
+        }
+        if (basis != null) {
+            json.put("basis", basis);
         }
         return outcome == null ? json : json.set("outcome", outcome.toJson());
     }

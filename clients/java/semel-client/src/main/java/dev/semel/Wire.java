@@ -6,9 +6,11 @@ import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.cfg.JsonNodeFeature;
 import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnavailableException;
@@ -20,14 +22,25 @@ import java.nio.charset.CodingErrorAction;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.Map;
+import java.util.Optional;
 import java.util.TreeMap;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /** Encoding rules of the HTTP API. */
 final class Wire {
     static final ObjectMapper JSON = JsonMapper.builder()
             .enable(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
+            // Amounts in a kept request must reach the resolver with all their digits.
+            .enable(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS)
+            .disable(JsonNodeFeature.STRIP_TRAILING_BIGDECIMAL_ZEROES)
             .build();
     private static final int MAX_STATEMENT_BYTES = 1024;
+    private static final Pattern UNKNOWN_SETTING =
+            Pattern.compile("\\b(on_failure|resend_for_s|services?|kept_request|basis): unknown field");
+    private static final Pattern REFUSED_SETTING =
+            Pattern.compile("\\b(on_failure|resend_for_s|upgrade every node)\\b");
 
     private Wire() {
     }
@@ -48,7 +61,7 @@ final class Wire {
     static JsonNode parse(byte[] json) {
         try {
             return JSON.readTree(json);
-        } catch (IOException e) {
+        } catch (IOException | NumberFormatException e) {
             return MissingNode.getInstance();
         }
     }
@@ -75,6 +88,15 @@ final class Wire {
         return Collections.unmodifiableMap(strings);
     }
 
+    static Optional<OnFailure> onFailure(JsonNode json) {
+        String name = json.path("on_failure").textValue();
+        // A method from a later release is still a declared one, about which this client can promise nothing.
+        return Optional.ofNullable(name).map(declared -> Stream.of(OnFailure.values())
+                .filter(method -> method.name().equalsIgnoreCase(declared))
+                .findFirst()
+                .orElse(OnFailure.HOLD));
+    }
+
     static Duration retryAfter(JsonNode json) {
         return Duration.ofMillis(json.path("retry_after_ms").asLong());
     }
@@ -95,8 +117,22 @@ final class Wire {
         if (code.equals("unavailable") || code.equals("result_unknown")) {
             return new UnavailableException(detail, effect, retryAfter(problem), null);
         }
+        if (code.equals("invalid_argument")) {
+            Matcher unknown = UNKNOWN_SETTING.matcher(detail);
+            if (unknown.find()) {
+                return unsupported(unknown.group(1));
+            }
+            if (REFUSED_SETTING.matcher(detail).find()) {
+                return new ConfigurationException(detail);
+            }
+        }
         Duration retryAfter = problem.path("retryable").asBoolean() ? retryAfter(problem) : null;
         return new SemelException(code, code + ": " + detail, effect, retryAfter, null);
+    }
+
+    static ConfigurationException unsupported(String feature) {
+        return new ConfigurationException(
+                "The server does not support " + feature + "; upgrade every node to 0.3.0 first.");
     }
 
     static SemelException malformed(String name) {

@@ -4,9 +4,11 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
+import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import java.net.URI;
 import java.sql.Connection;
@@ -53,7 +55,6 @@ class JdbcReceiptsTest {
         database.setCurrentSchema(schema);
         sql.execute("CREATE SCHEMA " + schema + "; CREATE TABLE orders (note text)");
         receipts.createTable();
-        TestNode.setPolicy(schema, "effect_ms_max", 0);
     }
 
     @AfterEach
@@ -132,7 +133,7 @@ class JdbcReceiptsTest {
 
     @Test
     void concurrentRetriesSettleACrashWithOneEffect() throws Exception {
-        TestNode.abandon(request.build());
+        TestNode.abandon(request.onFailure(OnFailure.RECEIPT).build());
         ExecutorService threads = Executors.newCachedThreadPool();
         Callable<Object> retry = () -> order(receipts, "a").value();
         List<Future<Object>> results = threads.invokeAll(Collections.nCopies(6, retry));
@@ -144,11 +145,12 @@ class JdbcReceiptsTest {
     }
 
     @Test
-    void aPausedOwnerIsStoppedByTheTombstone() {
+    void aPausedOwnerIsStoppedByTheFenceRow() {
         assertThrows(LeaseLostException.class, () -> order(intercepting("setAutoCommit", call -> {
             actAsOwner("suspend", "reason");
             Verdict verdict = receipts.resolve(ResolverRequest.fromJson(client.api().call("get", id.command())));
             assertThat(verdict.toString()).startsWith("no_effect");
+            assertThat(verdict.toJson().path("basis").asText()).isEqualTo("receipt");
             return call.proceed();
         }), "late"));
         assertThat(orders()).isEmpty();
@@ -172,12 +174,74 @@ class JdbcReceiptsTest {
         TestNode.abandon(request.build());
         sql.execute("DROP TABLE semel_receipts");
         assertThat(assertThrows(IndeterminateException.class, () -> order(receipts, "a")).getSuppressed()).hasSize(1);
+        TestNode.abandon(request.key("promised").onFailure(OnFailure.RECEIPT).build());
+        assertThat(assertThrows(IndeterminateException.class, () -> order(receipts, "a")).isHeld()).isFalse();
+    }
+
+    @Test
+    void aMissingReceiptFreesOnlyAKeyThatPromisedOneOrIsAdopted() throws SQLException {
+        TestNode.setPolicy(schema, "effect_ms_max", 0);
+        TestNode.abandon(request.build());
+        assertThat(assertThrows(IndeterminateException.class, () -> order(receipts, "a")).isHeld()).isTrue();
+        JsonNode held = TestNode.get(schema, "k");
+        assertThat(held.hasNonNull("investigation")).isFalse();
+        assertThat(receipts.resolve(ResolverRequest.fromJson(held)).toString()).startsWith("unknown");
+        assertThat(sql.queryForList("SELECT id FROM semel_receipts")).isEmpty();
+
+        JdbcReceipts adopting = JdbcReceipts.builder(client, database).adopt(true).build();
+        order(adopting, "adopted");
+        TestNode.abandon(request.key("declared").onFailure(OnFailure.HOLD).build());
+        assertThrows(ConfigurationException.class, () -> order(adopting, "b"));
+        request.onFailure(null);
+        assertThrows(IndeterminateException.class, () -> order(adopting, "c"));
+        TestNode.abandon(request.key("foreign").service("payouts").build());
+        request.service("shop");
+        assertThrows(IndeterminateException.class, () -> order(adopting, "d"));
+        assertThat(orders()).containsExactly("adopted");
+    }
+
+    @Test
+    void aReceiptCompletesAKeyThatDidNotPromiseIt() throws SQLException {
+        Claim old = TestNode.abandon(request.onLapse(OnLapse.HOLD).build());
+        sql.update("INSERT INTO semel_receipts VALUES (?, ?, decode(?, 'hex'), ?, now())", old.downstreamKey(),
+                old.fence(), Fingerprint.ofJson("1").hex(), Wire.bytes(client.codec().encode("old", null).toJson()));
+        assertThat(order(receipts, "new")).isEqualTo(new RunResult<>("old", true));
+    }
+
+    @Test
+    void aPausedOwnerCannotOutliveItsDeletedReceipt() {
+        request.lease(Duration.ofSeconds(2));
+        assertThrows(LeaseLostException.class, () -> order(intercepting("setAutoCommit", call -> {
+            actAsOwner("suspend", "reason");
+            Lease paused = new Lease(System.nanoTime(), 2000);
+            request.lease(TestNode.PATIENCE);
+            order(receipts, "takeover");
+            TestNode.await(() -> !paused.isLive());
+            sql.execute("UPDATE semel_receipts SET touched_at = now() - interval '31 days'");
+            assertThat(receipts.cleanUp(Duration.ofDays(30))).isOne();
+            return call.proceed();
+        }), "late"));
+        assertThat(orders()).containsExactly("takeover");
+    }
+
+    @Test
+    void cleanUpDeletesNothingWithoutAnAnswerOrAfterATouch() throws Exception {
+        sql.execute("INSERT INTO semel_receipts (id, fence, touched_at) VALUES ('a', 1, now() - interval '2 days')");
+        try (FakeServer broken = new FakeServer(exchange -> FakeServer.reply(exchange, 200, "{}"))) {
+            JdbcReceipts blind = JdbcReceipts.create(TestNode.builder(broken.address()).build(), database);
+            assertThrows(SemelException.class, () -> blind.cleanUp(Duration.ofDays(1)));
+        }
+        assertThat(intercepting("createArrayOf", call -> {
+            assertThat(sql.update("UPDATE semel_receipts SET touched_at = now()")).isOne();
+            return call.proceed();
+        }).cleanUp(Duration.ofDays(1))).isZero();
+        assertThat(sql.queryForList("SELECT id FROM semel_receipts")).hasSize(1);
     }
 
     @Test
     void cleanUpKeepsRecentAndOpenKeys() throws SQLException {
         order(receipts, "recent");
-        String open = TestNode.abandon(request.key("open").build()).downstreamKey();
+        String open = TestNode.abandon(request.key("open").tenant("another").build()).downstreamKey();
         sql.update("INSERT INTO semel_receipts (id, fence, touched_at) SELECT id, 1, now() - interval '31 days'"
                 + " FROM (SELECT generate_series(1, 1500)::text UNION SELECT ?) AS old (id)", open);
         assertThat(receipts.cleanUp(Duration.ofDays(30))).isEqualTo(1500);

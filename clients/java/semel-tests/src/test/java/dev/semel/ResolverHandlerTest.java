@@ -5,7 +5,10 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.io.ByteArrayInputStream;
+import java.math.BigDecimal;
+import java.time.Duration;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.Base64;
 import java.util.HashSet;
 import java.util.List;
@@ -42,6 +45,32 @@ class ResolverHandlerTest {
             assertThat(ask(handler, "abc", 0, " ".repeat(2 << 20)).status()).isEqualTo(413);
         }
         assertThrows(IllegalArgumentException.class, () -> ResolverHandler.create(null, q -> Verdict.unknown()));
+    }
+
+    record Order(BigDecimal amount) {
+    }
+
+    @Test
+    void passesOnWhatAResolverNeedsToResend() throws Exception {
+        List<ResolverRequest> asked = new ArrayList<>();
+        ResolverHandler handler = ResolverHandler.unsigned(question -> {
+            asked.add(question);
+            return Verdict.unknown();
+        });
+        ask(handler, "x", 0, """
+                {"service": "shop", "on_failure": "resend", "attempt": 3, "resend_ms_left": 600000,
+                 "labels": {"a": "b"}, "request": {"amount": 12345678901234567890.10},""" + QUESTION.substring(1));
+        ResolverRequest full = asked.get(0);
+        assertThat(full.service()).contains("shop");
+        assertThat(full.onFailure()).contains(OnFailure.RESEND);
+        assertThat(full.attempt()).isEqualTo(3);
+        assertThat(full.labels()).isEqualTo(Map.of("a", "b"));
+        assertThat(full.resendTimeLeft()).isPositive().isLessThan(Duration.ofMinutes(10));
+        assertThat(full.keptRequest(Order.class)).contains(new Order(new BigDecimal("12345678901234567890.10")));
+        ask(handler, "x", 0, "{\"request\": null, \"on_failure\": null," + QUESTION.substring(1));
+        assertThat(asked.get(1).keptJson()).isEmpty();
+        assertThat(asked.get(1).onFailure()).isEmpty();
+        assertThat(asked.get(1).resendTimeLeft()).isZero();
     }
 
     @Test

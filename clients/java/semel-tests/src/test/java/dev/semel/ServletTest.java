@@ -2,8 +2,13 @@ package dev.semel;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.sun.net.httpserver.HttpExchange;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.servlet.IdempotencyFilter;
 import dev.semel.servlet.ResolverServlet;
 import jakarta.servlet.AsyncContext;
@@ -31,6 +36,7 @@ import java.util.List;
 import java.util.Random;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.UnaryOperator;
 import java.util.zip.GZIPOutputStream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -63,7 +69,7 @@ class ServletTest {
             context.addFilter("csrf", (request, response, chain) -> {
                 request.getParameter("_csrf");
                 chain.doFilter(request, response);
-            }).addMappingForUrlPatterns(null, true, "/parsed");
+            }).addMappingForUrlPatterns(null, true, "/parsed", "/kept/parsed");
             IdempotencyFilter.builder(client).keyRequired(true).maxBodyBytes(20).build().register(context, "/required");
             IdempotencyFilter.builder(client).shared(true).build().register(context, "/shared");
             IdempotencyFilter.builder(client).principal(r -> r.getHeader("X-User")).build().register(context, "/user");
@@ -71,6 +77,10 @@ class ServletTest {
                     .register(context, "/down");
             IdempotencyFilter.create(TestNode.builder(lossy.address()).reportTimeout(brief).build())
                     .register(context, "/lossy");
+            IdempotencyFilter.create(client).register(context, "/answer");
+            IdempotencyFilter.builder(client).resendFor(Duration.ofDays(1)).build().register(context, "/misconfigured");
+            IdempotencyFilter.builder(client).operation(r -> "kept").keepRequest(true).keepHeaders("X-Region").build()
+                    .register(context, "/kept/*");
             IdempotencyFilter.builder(client).maxResponseBytes(1000).releaseOn(503).build().register(context, "/*");
             ServletRegistration.Dynamic shop = context.addServlet("shop", new Shop());
             shop.setAsyncSupported(true);
@@ -81,6 +91,9 @@ class ServletTest {
                     .addMapping("/resolve");
         });
         tomcat.start();
+        for (String path : List.of("/answer", "/detach", "/stall")) {
+            TestNode.setPolicy("POST " + path, "on_failure", "retry");
+        }
         port = tomcat.getPort();
         RESOURCES.addAll(List.<AutoCloseable>of(tomcat::stop, tomcat::destroy, down, lossy));
     }
@@ -187,6 +200,79 @@ class ServletTest {
     }
 
     @Test
+    void aFailureStaysInFlightAndKeepsItsRequestUntilARetryRuns() throws Exception {
+        for (String[] failure : new String[][] {{"Status", "500"}, {"Status", "503", "Should-Retry", "true"},
+            {"Status", "429", "Connect-Protocol-Version", "1"}}) {
+            Caller one = new Caller(port);
+            one.post("/answer", "100", failure);
+            ObjectNode verdict = new RecordId(null, null, "POST /answer", one.key()).command().put("actor", "test");
+            verdict.set("version", TestNode.get("POST /answer", one.key()).get("version"));
+            verdict.setAll(Verdict.noEffect("too early").toJson());
+            assertThatThrownBy(() -> TestNode.client().api().call("resolve", verdict))
+                    .hasMessageContaining("owner_may_act");
+            assertThat(one.post("/answer", "100", "Status", "429").statusCode()).isEqualTo(429);
+            Caller.assertProblem(one.post("/answer", "999", "Status", "201"), 422, "key_reused");
+            assertThat(one.post("/answer", "100", "Status", "201").statusCode()).isEqualTo(201);
+        }
+    }
+
+    @Test
+    void aRetryWaitsForAHandlerThatMayStillRun() throws Exception {
+        for (String status : List.of("408", "502", "504", "520")) {
+            Caller one = new Caller(port);
+            one.post("/answer", "", "Status", status, "Should-Retry", "true");
+            Caller.assertProblem(one.post("/answer", "", "Status", "201"), 409, "in_progress");
+        }
+        for (String path : List.of("/detach", "/stall")) {
+            // Tomcat may drop the connection instead of answering.
+            catchThrowable(() -> caller.post(path, ""));
+            TestNode.await(() -> TestNode.get("POST " + path, caller.key()).has("next"));
+            Caller.assertProblem(caller.post(path, ""), 409, "in_progress");
+        }
+    }
+
+    @Test
+    void aClientErrorThatAsksForARetryFreesTheKey() throws Exception {
+        caller.post("/answer", "1", "Status", "409", "Should-Retry", "true");
+        assertThat(caller.post("/answer", "2", "Status", "201").statusCode()).isEqualTo(201);
+    }
+
+    @Test
+    void keepsARequestWithoutCredentialsWhoeverParsedIt() throws Exception {
+        assertThat(kept("/kept/raw;jsessionid=s?a=1&api_%6Bey=s", "{}", "X-Region", "eu", "Authorization", "s"))
+                .isEqualTo(Wire.JSON.readTree("""
+                        {"method": "POST", "url": "/kept/raw?a=1", "body": "e30=",
+                         "headers": {"content-type": "application/json", "x-region": "eu"}}"""));
+        assertThat(kept("/kept/parsed?a=1&token=s", "a=2&b=%C3%A9", FORM).get("body").binaryValue())
+                .asString().isEqualTo("a=2&b=%C3%A9");
+        JsonNode upload = kept("/kept/raw", "--b\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nhi\r\n--b--\r\n",
+                "Content-Type", "multipart/form-data; boundary=b");
+        assertThat(caller.post("/form", new String(upload.get("body").binaryValue(), UTF_8),
+                "Content-Type", upload.at("/headers/content-type").asText()).body()).endsWith(" hi");
+        for (int size : new int[] {50_000, 70_000}) {
+            Caller.assertProblem(caller.post("/kept/raw", "x".repeat(size)), 413, "body_too_large");
+        }
+    }
+
+    private static JsonNode kept(String path, String body, String... headers) throws Exception {
+        Caller one = new Caller(port);
+        one.post(path, body, headers);
+        return Wire.JSON.readTree(Wire.text(TestNode.get("kept", one.key()), "kept_request"));
+    }
+
+    @Test
+    void aWrongSettingStopsStartupOrAnswers503() throws Exception {
+        List<UnaryOperator<IdempotencyFilter.Builder>> mistakes = List.of(
+                f -> f.onFailure(OnFailure.RESEND), f -> f.onFailure(OnFailure.RECEIPT), f -> f.service("*"),
+                f -> f.keepHeaders("X-Region"), f -> f.keepRequest(true).keepHeaders("Stripe-Account"));
+        for (UnaryOperator<IdempotencyFilter.Builder> mistake : mistakes) {
+            assertThatThrownBy(() -> mistake.apply(IdempotencyFilter.builder(TestNode.client())).build())
+                    .isInstanceOf(ConfigurationException.class);
+        }
+        Caller.assertProblem(caller.post("/misconfigured", ""), 503, "store_unavailable");
+    }
+
+    @Test
     void replaysErrorsRedirectsAndAsynchronousResponses() throws Exception {
         for (String path : List.of("/missing", "/redirect", "/async")) {
             Caller.assertReplay(caller.post(path, ""), caller.post(path, ""));
@@ -259,7 +345,16 @@ class ServletTest {
                 case "/form", "/parsed" -> response.getWriter().print(order + request.getParameterMap().get("a")[0]);
                 case "/status" -> response.setStatus(Integer.parseInt(request.getParameter("is")));
                 case "/throw" -> throw new IOException("the provider timed out");
-                case "/timeout" -> request.startAsync().setTimeout(1);
+                case "/kept/raw", "/kept/parsed" -> response.setStatus(500);
+                case "/answer" -> {
+                    response.setStatus(request.getIntHeader("Status"));
+                    response.setHeader("X-Should-Retry", request.getHeader("Should-Retry"));
+                }
+                case "/detach" -> {
+                    request.startAsync();
+                    throw new IOException("failed after handing the work to another thread");
+                }
+                case "/timeout", "/stall" -> request.startAsync().setTimeout(1);
                 case "/missing" -> response.sendError(404, order);
                 case "/redirect" -> response.sendRedirect("/thanks");
                 case "/slow" -> {

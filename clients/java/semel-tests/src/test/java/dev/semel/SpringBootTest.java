@@ -4,12 +4,14 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.spring.CurrentClaim;
 import dev.semel.spring.IdempotencyFilterCustomizer;
 import dev.semel.spring.Idempotent;
+import dev.semel.spring.SemelAutoConfiguration;
 import java.net.http.HttpResponse;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -25,6 +27,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.web.servlet.context.AnnotationConfigServletWebApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
@@ -36,11 +39,13 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.transaction.support.DefaultTransactionStatus;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.util.Assert;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.servlet.ModelAndView;
+import org.springframework.web.servlet.mvc.method.annotation.RequestMappingHandlerMapping;
 
 /** The starter in a running Spring Boot application. */
 class SpringBootTest {
@@ -52,7 +57,7 @@ class SpringBootTest {
     @BeforeAll
     static void start(@TempDir Path directory) {
         context = SpringApplication.run(Shop.class, "--server.address=127.0.0.1", "--server.port=0",
-                "--server.tomcat.basedir=" + directory, "--server.shutdown=immediate",
+                "--server.tomcat.basedir=" + directory, "--server.shutdown=immediate", "--semel.service=shop",
                 "--semel.endpoint=" + TestNode.shared().address, "--semel.api-call-timeout=1m");
     }
 
@@ -124,6 +129,36 @@ class SpringBootTest {
         }
     }
 
+    @Test
+    void passesRecoverySettingsOn() throws Exception {
+        assertThat(caller.post("/charge", "{}", "X-Region", "eu").statusCode()).isEqualTo(500);
+        JsonNode charge = TestNode.get("POST /charge", caller.key());
+        assertThat(charge.path("service").asText()).isEqualTo("shop");
+        assertThat(charge.path("kept_request").asText()).contains("x-region");
+        assertThat(caller.post("/charge", "{}").body()).isEqualTo("2");
+
+        assertThrows(IllegalStateException.class, () -> billing.remind(7));
+        assertThat(TestNode.get("remind", "7").path("service").asText()).isEqualTo("mail");
+        assertThat(TestNode.get("remind", "7").path("kept_request").asText()).isEqualTo("7");
+        assertThat(billing.remind(7)).isEqualTo(2);
+    }
+
+    @Test
+    void wrongRecoverySettingsStopStartup() {
+        Map.of(NoWindow.class, "needs resendFor", NoUnit.class, "needs a unit").forEach((bean, message) ->
+                assertThatThrownBy(() -> context.getAutowireCapableBeanFactory().createBean(bean))
+                        .hasMessageContaining(message));
+        try (AnnotationConfigServletWebApplicationContext web = new AnnotationConfigServletWebApplicationContext()) {
+            web.register(KeepsCredential.class, RequestMappingHandlerMapping.class, SemelAutoConfiguration.class);
+            assertThatThrownBy(web::refresh).hasMessageContaining("Authorization is a credential");
+        }
+    }
+
+    private static int failOnce() {
+        Assert.state(CurrentClaim.get().isRecovering(), "the provider timed out");
+        return CurrentClaim.get().attempt();
+    }
+
     record Invoice(UUID id, long amount) {
     }
 
@@ -142,6 +177,12 @@ class SpringBootTest {
         public void misspelled(String id) {
         }
 
+        @Idempotent(
+                operation = "remind", key = "#id", onFailure = OnFailure.RETRY, service = "mail", keepRequest = true)
+        public int remind(int id) {
+            return failOnce();
+        }
+
         @Transactional
         @Idempotent(operation = "book", key = "#id")
         public String book(String id) {
@@ -151,6 +192,27 @@ class SpringBootTest {
 
     static class NoKey {
         @Idempotent
+        public void run() {
+        }
+    }
+
+    static class NoWindow {
+        @Idempotent(operation = "run", key = "#id", onFailure = OnFailure.RESEND)
+        public void run(String id) {
+        }
+    }
+
+    static class NoUnit {
+        @PostMapping("/run")
+        @Idempotent(onFailure = OnFailure.RESEND, resendFor = "86400")
+        public void run() {
+        }
+    }
+
+    @RestController
+    static class KeepsCredential {
+        @PostMapping("/run")
+        @Idempotent(keepRequest = true, keepHeaders = "Authorization")
         public void run() {
         }
     }
@@ -223,6 +285,12 @@ class SpringBootTest {
                 throw new NoEffectException("connection refused");
             }
             return ResponseEntity.status(201).body(CurrentClaim.get().fence());
+        }
+
+        @PostMapping("/charge")
+        @Idempotent(onFailure = OnFailure.RESEND, resendFor = "24h", keepRequest = true, keepHeaders = "X-Region")
+        int charge() {
+            return failOnce();
         }
 
         @PostMapping("/plain")

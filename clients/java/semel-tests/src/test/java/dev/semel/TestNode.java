@@ -3,6 +3,7 @@ package dev.semel;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -71,10 +72,15 @@ final class TestNode implements AutoCloseable {
         return RunRequest.builder().operation(operation).key(UUID.randomUUID().toString()).payload(1);
     }
 
-    static void setPolicy(String operation, String name, int value) {
+    static void setPolicy(String operation, String name, Object value) {
         ObjectNode body = Wire.object().put("operation", operation);
-        body.putObject("policy").put(name, value);
+        body.putObject("policy").putPOJO(name, value);
         client().api().call("policy/set", body);
+    }
+
+    /** The record, with its kept request. */
+    static JsonNode get(String operation, String key) {
+        return client().api().call("get", new RecordId(null, null, operation, key).command().put("with_outcome", true));
     }
 
     /** Takes a claim that nothing renews, like that of a process that crashed or is paused. */

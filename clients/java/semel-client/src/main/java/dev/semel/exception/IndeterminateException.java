@@ -2,16 +2,28 @@ package dev.semel.exception;
 
 import java.time.Duration;
 
-/** An earlier attempt may or may not have taken effect. The key does not run again until it is resolved. */
+/** An earlier attempt may or may not have taken effect. */
 public final class IndeterminateException extends SemelException {
     private static final long serialVersionUID = 1L;
 
     private final String reason;
+    private final boolean held;
 
     public IndeterminateException(String reason, Duration retryAfter) {
+        this(reason, retryAfter, true);
+    }
+
+    public IndeterminateException(String reason, Duration retryAfter, boolean held) {
         super("indeterminate", "The outcome of an earlier attempt with this key is unknown. "
-                + "Settle it with `semel reconcile` or `semel resolve`.", Effect.UNKNOWN, retryAfter, null);
+                + (held ? "Settle it with `semel reconcile` or `semel resolve`." : "Retry with the same key."),
+                Effect.UNKNOWN, retryAfter, null);
         this.reason = reason;
+        this.held = held;
+    }
+
+    /** Whether the key waits for a resolver or a person. If not, a retry can settle it. */
+    public boolean isHeld() {
+        return held;
     }
 
     /** The earlier owner's explanation, {@code lease_lapsed} or {@code restored}. */

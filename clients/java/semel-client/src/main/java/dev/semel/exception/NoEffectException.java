@@ -3,8 +3,8 @@ package dev.semel.exception;
 import java.time.Duration;
 
 /**
- * Thrown by a handler that knows that nothing happened and nothing can still happen. It frees the key.
- * A timeout is not such knowledge.
+ * Thrown by a handler that knows that nothing happened and nothing can still happen. It frees the key, unless an
+ * earlier attempt may have had an effect: then only the same request can run again. A timeout is not such knowledge.
  */
 public final class NoEffectException extends SemelException {
     private static final long serialVersionUID = 1L;

@@ -1,6 +1,8 @@
 package dev.semel.servlet;
 
 import dev.semel.Claim;
+import dev.semel.OnFailure;
+import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import jakarta.servlet.AsyncContext;
@@ -12,25 +14,23 @@ import jakarta.servlet.ServletRequest;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
-import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.stream.Stream;
 
 /** The first request with a key, from its begun claim to its recorded response, across asynchronous dispatches. */
 final class Exchange implements AsyncListener {
     private final Claim claim;
     private final RequestBody body;
     private final RecordingResponse response;
-    private final Set<Integer> releaseStatuses;
+    private final StatusRules rules;
     private final AtomicBoolean finished = new AtomicBoolean();
     private volatile boolean async;
     private volatile String interruption;
 
-    Exchange(Claim claim, RequestBody body, RecordingResponse response, Set<Integer> releaseStatuses) {
+    Exchange(Claim claim, RequestBody body, RecordingResponse response, StatusRules rules) {
         this.claim = claim;
         this.body = body;
         this.response = response;
-        this.releaseStatuses = releaseStatuses;
+        this.rules = rules;
     }
 
     RecordingResponse response() {
@@ -45,7 +45,10 @@ final class Exchange implements AsyncListener {
         } catch (Throwable e) {
             if (!finished.getAndSet(true)) {
                 body.release();
-                if (claim.isOpen()) {
+                if (claim.isOpen() && (async || interruption != null)) {
+                    // The asynchronous part of the handler may still be running.
+                    claim.suspend(e.toString());
+                } else if (claim.isOpen()) {
                     claim.fail(e instanceof ServletException && e.getCause() != null ? e.getCause() : e);
                 }
             }
@@ -97,21 +100,24 @@ final class Exchange implements AsyncListener {
 
     private void report(int status) {
         String reason = interruption == null ? "the application answered " + status : interruption;
-        if (interruption == null && releaseStatuses.contains(status)) {
-            claim.release(reason);
-        } else if (interruption != null || status >= 500 || status == 408 || asksForRetry(status)) {
-            IdempotencyFilter.warn("A key of " + claim.id().operation() + " is indeterminate: " + reason
-                    + ". Find it with `semel list --state indeterminate`.");
-            claim.suspend(reason);
-        } else {
-            claim.complete(response.outcome());
+        switch (interruption == null ? rules.classify(response) : StatusRules.Meaning.ABANDONED) {
+            case COMPLETED -> claim.complete(response.outcome());
+            case NO_EFFECT -> claim.fail(new NoEffectException(reason));
+            case FAILED -> {
+                warnIndeterminate(reason);
+                claim.suspendEnded(reason);
+            }
+            default -> {
+                warnIndeterminate(reason);
+                claim.suspend(reason);
+            }
         }
     }
 
-    /** Such an error is not final, so it is not replayed. It does not say that nothing happened, either. */
-    private boolean asksForRetry(int status) {
-        return status >= 400
-                && Stream.of("Stripe-Should-Retry", "X-Should-Retry").map(response::getHeader).anyMatch("true"::equals);
+    private void warnIndeterminate(String reason) {
+        boolean held = claim.onFailure().orElse(OnFailure.HOLD) == OnFailure.HOLD;
+        IdempotencyFilter.warn("A key of " + claim.id().operation() + " is indeterminate: " + reason
+                + (held ? ". Find it with `semel list --state indeterminate`." : ". A retry may run it again."));
     }
 
     @Override

@@ -5,10 +5,11 @@ import static java.util.Objects.requireNonNull;
 import dev.semel.Claim;
 import dev.semel.ClaimResult;
 import dev.semel.Fingerprint;
-import dev.semel.OnLapse;
+import dev.semel.OnFailure;
 import dev.semel.Replay;
 import dev.semel.RunRequest;
 import dev.semel.SemelClient;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.SemelException;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
@@ -65,6 +66,11 @@ public final class IdempotencyFilter implements Filter {
     private final int maxBodyBytes;
     private final int maxResponseBytes;
     private final Duration maxWait;
+    private final OnFailure onFailure;
+    private final Duration resendFor;
+    private final String service;
+    private final boolean keepRequest;
+    private final Set<String> keepHeaders;
 
     private IdempotencyFilter(Builder builder) {
         client = builder.client;
@@ -82,6 +88,16 @@ public final class IdempotencyFilter implements Filter {
         maxBodyBytes = builder.maxBodyBytes;
         maxResponseBytes = builder.maxResponseBytes;
         maxWait = builder.maxWait;
+        onFailure = builder.onFailure;
+        resendFor = builder.resendFor;
+        service = builder.service;
+        keepRequest = builder.keepRequest;
+        keepHeaders = builder.keepHeaders;
+        if (!keepRequest && !keepHeaders.isEmpty()) {
+            throw new ConfigurationException("keepHeaders needs keepRequest");
+        }
+        // Rejects a wrong combination now rather than on the first request.
+        newRequest().operation("check").key("check").payload(null).build();
     }
 
     public static IdempotencyFilter create(SemelClient client) {
@@ -134,17 +150,17 @@ public final class IdempotencyFilter implements Filter {
         RequestBody body = new RequestBody(request, maxBodyBytes);
         Exchange exchange = null;
         try {
-            ClaimResult result = client.claim(describe(request, key, body.read(ignore)));
+            ClaimResult result = client.claimForMiddleware(describe(request, key, body));
             if (result instanceof Replay replay) {
                 StoredResponse.replay(replay, request, response);
                 return;
             }
             Claim claim = (Claim) result;
-            claim.begin();
             String origin = request.getHeader("Origin");
             RecordingResponse recording = new RecordingResponse(
                     response, maxResponseBytes, out -> StoredResponse.capture(response, out, origin, recordHeaders));
-            exchange = new Exchange(claim, body, recording, releaseStatuses);
+            StatusRules rules = new StatusRules(releaseStatuses, request.getHeader("Connect-Protocol-Version") != null);
+            exchange = new Exchange(claim, body, recording, rules);
             request.setAttribute(CLAIM_ATTRIBUTE, claim);
             request.setAttribute(EXCHANGE_ATTRIBUTE, exchange);
         } catch (SemelException e) {
@@ -157,21 +173,29 @@ public final class IdempotencyFilter implements Filter {
         exchange.dispatch(new BufferedRequest(request, body, exchange), exchange.response(), chain);
     }
 
-    private RunRequest describe(HttpServletRequest request, String key, Fingerprint body) {
+    private RunRequest.Builder newRequest() {
+        return RunRequest.builder().onFailure(onFailure).resendFor(resendFor).service(service);
+    }
+
+    private RunRequest describe(HttpServletRequest request, String key, RequestBody body)
+            throws IOException, ServletException, Problem {
+        Fingerprint content = body.read(ignore);
         String caller = principal.apply(request);
         boolean anonymous = caller == null || caller.isEmpty();
         Matcher prefer = PREFER_WAIT.matcher(String.join(",", Collections.list(request.getHeaders("Prefer"))));
         Duration wait = Duration.ofSeconds(prefer.find() ? Long.parseLong(prefer.group(1)) : 0);
         String path = request.getRequestURI().split(";", 2)[0].replaceAll("[^ -~]", "?");
-        RunRequest.Builder run = RunRequest.builder()
+        RunRequest.Builder run = newRequest()
                 .operation(RequestIdentity.name(operation.apply(request)))
                 .key(key)
                 .principal(anonymous ? null : RequestIdentity.name(caller))
-                .fingerprint(RequestIdentity.fingerprint(request, fingerprintHeaders, anonymous && !shared, body))
-                .onLapse(OnLapse.HOLD)
+                .fingerprint(RequestIdentity.fingerprint(request, fingerprintHeaders, anonymous && !shared, content))
                 .maxWait(wait.compareTo(maxWait) < 0 ? wait : maxWait)
                 .putLabel("method", request.getMethod())
                 .putLabel("path", path.substring(0, Math.min(path.length(), MAX_LABEL_LENGTH)));
+        if (keepRequest) {
+            run.keepJson(KeptRequest.toJson(request, body, keepHeaders));
+        }
         customizer.accept(request, run);
         return run.build();
     }
@@ -183,7 +207,7 @@ public final class IdempotencyFilter implements Filter {
     /** Configures a filter. By default a response is replayed only to a caller with the same credentials. */
     public static final class Builder {
         private final SemelClient client;
-        private final Set<Integer> releaseStatuses = new HashSet<>(Set.of(307, 308, 401, 403, 407, 421, 425, 429));
+        private final Set<Integer> releaseStatuses = new HashSet<>();
         private Set<String> methods = Set.of("POST", "PATCH");
         private String keyHeader = "Idempotency-Key";
         private boolean keyRequired;
@@ -197,6 +221,11 @@ public final class IdempotencyFilter implements Filter {
         private int maxBodyBytes = 16 << 20;
         private int maxResponseBytes = 1 << 20;
         private Duration maxWait = Duration.ofSeconds(30);
+        private OnFailure onFailure;
+        private Duration resendFor;
+        private String service;
+        private boolean keepRequest;
+        private Set<String> keepHeaders = Set.of();
 
         private Builder(SemelClient client) {
             this.client = requireNonNull(client, "client");
@@ -293,6 +322,44 @@ public final class IdempotencyFilter implements Filter {
                 throw new IllegalArgumentException("maxWait must not be negative");
             }
             this.maxWait = maxWait;
+            return this;
+        }
+
+        /** What a retry does after a failure. Default, or null: what the policy says, which is to hold if unset. */
+        public Builder onFailure(OnFailure onFailure) {
+            if (onFailure == OnFailure.RECEIPT) {
+                throw new ConfigurationException("The filter writes no receipt. Use JdbcReceipts, which sets RECEIPT.");
+            }
+            this.onFailure = onFailure;
+            return this;
+        }
+
+        /** How long the provider remembers an idempotency key. Required with {@link OnFailure#RESEND}. */
+        public Builder resendFor(Duration window) {
+            this.resendFor = window;
+            return this;
+        }
+
+        /** Overrides the client's service. */
+        public Builder service(String service) {
+            this.service = service;
+            return this;
+        }
+
+        /** Stores the method, URL and body for the resolver. A request over 64 KiB as JSON gets 413. */
+        public Builder keepRequest(boolean keep) {
+            this.keepRequest = keep;
+            return this;
+        }
+
+        /** Request headers to keep in addition to Content-Type and Content-Encoding. Credentials are rejected. */
+        public Builder keepHeaders(String... names) {
+            for (String name : names) {
+                if (KeptRequest.isCredential(name)) {
+                    throw new ConfigurationException(name + " is a credential. Remove it from keepHeaders.");
+                }
+            }
+            this.keepHeaders = lowerCase(Stream.of(names).map(String::strip).toArray(String[]::new));
             return this;
         }
 

@@ -69,6 +69,7 @@ final class Problem extends Exception {
             case "expired" -> new Problem(Code.KEY_EXPIRED, error.getMessage());
             case "not_stored" -> new Problem(Code.OUTCOME_NOT_STORED, error.getMessage());
             case "invalid_argument" -> new Problem(Code.INVALID_ARGUMENT, error.getMessage());
+            case "request_too_large" -> new Problem(Code.BODY_TOO_LARGE, error.getMessage());
             case "quota_exceeded" -> new Problem(Code.QUOTA_EXCEEDED, error.getMessage(), after);
             case "rate_limited" -> new Problem(Code.RATE_LIMITED, error.getMessage(), after);
             default -> {

@@ -39,12 +39,16 @@ final class RequestBody {
     private final int maxBytes;
     private final AtomicInteger reserved = new AtomicInteger();
     private byte[] bytes = new byte[0];
+    private Source source = Source.STREAM;
     private final Map<String, List<String>> fields = new LinkedHashMap<>();
 
     RequestBody(HttpServletRequest request, int maxBytes) {
         this.request = request;
         this.maxBytes = maxBytes;
     }
+
+    /** Where the body was read from. Once the container has parsed it, its original bytes are gone. */
+    enum Source { STREAM, PARAMETERS, PARTS }
 
     /** Reads the body and returns its fingerprint. Call {@link #release} afterwards, also if this throws. */
     Fingerprint read(String[] ignore) throws IOException, ServletException, Problem {
@@ -58,6 +62,7 @@ final class RequestBody {
         boolean isForm = type.equals("application/x-www-form-urlencoded");
         if (isForm && bytes.length == 0) {
             // An earlier filter, such as a CSRF check, made the container parse the form.
+            source = Source.PARAMETERS;
             return Fingerprint.ofBytes(Form.format(request.getParameterMap().entrySet().stream()
                     .flatMap(p -> Stream.of(p.getValue()).map(value -> Map.entry(p.getKey(), value))), UTF_8)
                     .getBytes(UTF_8));
@@ -75,6 +80,10 @@ final class RequestBody {
         } finally {
             lock.unlock();
         }
+    }
+
+    Source source() {
+        return source;
     }
 
     byte[] bytes() {
@@ -125,6 +134,7 @@ final class RequestBody {
             }
             return Fingerprint.ofBytes(bytes);
         }
+        source = Source.PARTS;
         List<Fingerprint.Part> parts = new ArrayList<>();
         for (Part part : parsed) {
             try (InputStream in = part.getInputStream()) {

@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import dev.semel.Claim;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.servlet.IdempotencyFilter;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
@@ -88,6 +89,24 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
         return true;
     }
 
+    /** Creates the filters of all known handlers, so that a wrong setting stops the application's startup. */
+    void createFilters() {
+        for (RequestMappingHandlerMapping mapping : mappings.get()) {
+            for (HandlerMethod handler : mapping.getHandlerMethods().values()) {
+                try {
+                    route(mapping, handler).ifPresent(route -> filters.computeIfAbsent(route, this::createFilter));
+                } catch (ConfigurationException e) {
+                    throw new IllegalStateException("Invalid @Idempotent on " + handler + ": " + e.getMessage(), e);
+                }
+            }
+        }
+    }
+
+    private static Optional<Route> route(RequestMappingHandlerMapping mapping, HandlerMethod handler) {
+        return Optional.ofNullable(annotation(handler))
+                .map(marker -> new Route(mapping, handler.getMethod(), handler.getBeanType(), marker));
+    }
+
     private Optional<Route> findRoute(HttpServletRequest request) {
         if (!METHODS.contains(request.getMethod())) {
             return Optional.empty();
@@ -98,8 +117,7 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
             for (RequestMappingHandlerMapping mapping : mappings.get()) {
                 HandlerExecutionChain found = mapping.getHandler(probe);
                 if (found != null && found.getHandler() instanceof HandlerMethod handler) {
-                    return Optional.ofNullable(annotation(handler))
-                            .map(marker -> new Route(mapping, handler.getMethod(), handler.getBeanType(), marker));
+                    return route(mapping, handler);
                 }
             }
         } catch (Exception e) {
@@ -114,6 +132,7 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
         if (annotation.ignore().length > 0) {
             builder.ignore(annotation.ignore());
         }
+        new RecoveryAttributes(annotation).applyTo(builder);
         String name = annotation.operation();
         String pattern = route.pattern();
         return builder.methods(METHODS.toArray(String[]::new))

@@ -1,5 +1,6 @@
 package dev.semel.spring;
 
+import dev.semel.OnFailure;
 import java.lang.annotation.Documented;
 import java.lang.annotation.ElementType;
 import java.lang.annotation.Retention;
@@ -37,4 +38,19 @@ public @interface Idempotent {
 
     /** For a handler: whether a request without the header gets 400 instead of running unprotected. */
     boolean required() default true;
+
+    /** What a retry does after a failure: one of HOLD, RESEND and RETRY. Default: what the policy says. */
+    OnFailure[] onFailure() default {};
+
+    /** With RESEND: how long the provider remembers an idempotency key, such as {@code 24h}. */
+    String resendFor() default "";
+
+    /** Overrides {@code semel.service}. */
+    String service() default "";
+
+    /** Whether to store the payload, or a handler's HTTP request, for the resolver. */
+    boolean keepRequest() default false;
+
+    /** For a handler: further request headers to keep. */
+    String[] keepHeaders() default {};
 }

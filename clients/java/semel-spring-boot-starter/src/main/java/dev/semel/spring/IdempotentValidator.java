@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import dev.semel.Fingerprint;
+import dev.semel.exception.ConfigurationException;
 import java.lang.reflect.Method;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.core.annotation.AnnotatedElementUtils;
@@ -27,7 +28,7 @@ final class IdempotentValidator implements BeanPostProcessor {
                 if (annotation != null) {
                     validate(method, bean.getClass(), annotation);
                 }
-            } catch (IllegalArgumentException | ExpressionException e) {
+            } catch (IllegalArgumentException | ExpressionException | ConfigurationException e) {
                 throw new IllegalStateException("Invalid @Idempotent on " + method + ": " + e.getMessage(), e);
             }
         }, ReflectionUtils.USER_DECLARED_METHODS);
@@ -40,6 +41,7 @@ final class IdempotentValidator implements BeanPostProcessor {
             new KeyedMethod(method, target, annotation);
             return;
         }
+        new RecoveryAttributes(annotation);
         boolean isHandler = MergedAnnotations.from(method, MergedAnnotations.SearchStrategy.TYPE_HIERARCHY)
                 .isPresent(REQUEST_MAPPING);
         Assert.isTrue(isHandler && !isWebFlux, "set operation and key; only a Spring MVC handler gets a key header");

@@ -34,6 +34,7 @@ final class KeyedMethod {
     private final Expression principal;
     private final Duration maxWait;
     private final Type returnType;
+    private final RecoveryAttributes recovery;
 
     KeyedMethod(Method method, Class<?> target, Idempotent annotation) {
         Assert.hasText(annotation.operation(), "set operation too, so that renaming the method cannot reset its keys");
@@ -43,6 +44,7 @@ final class KeyedMethod {
         Assert.isTrue(Stream.of(Future.class, CompletionStage.class).noneMatch(type -> type.isAssignableFrom(returned))
                 && ReactiveAdapterRegistry.getSharedInstance().getAdapter(returned) == null,
                 "the method must finish its work before it returns; return a value, not a future or publisher");
+        Assert.isTrue(annotation.keepHeaders().length == 0, "keepHeaders applies only to handlers without key");
         this.method = method;
         this.annotation = annotation;
         this.key = parse(annotation.key());
@@ -50,6 +52,7 @@ final class KeyedMethod {
         this.principal = parse(annotation.principal());
         this.maxWait = DurationStyle.detectAndParse(annotation.maxWait().isEmpty() ? "0s" : annotation.maxWait());
         this.returnType = GenericTypeResolver.resolveType(method.getGenericReturnType(), target);
+        this.recovery = new RecoveryAttributes(annotation);
     }
 
     RunRequest request(Object[] arguments) {
@@ -64,7 +67,7 @@ final class KeyedMethod {
             }
         };
         Object all = arguments.length == 1 ? arguments[0] : arguments;
-        return RunRequest.builder()
+        return recovery.newRequest()
                 .operation(annotation.operation())
                 .key(text(key, context))
                 .principal(principal == null ? null : text(principal, context))

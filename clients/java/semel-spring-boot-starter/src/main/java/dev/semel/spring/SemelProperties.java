@@ -15,6 +15,7 @@ record SemelProperties(
         List<String> endpoint,
         String token,
         String tenant,
+        String service,
         String ca,
         String cert,
         String key,
@@ -29,6 +30,7 @@ record SemelProperties(
         text(StringUtils.collectionToCommaDelimitedString(endpoint)).ifPresent(builder::endpoints);
         text(token).ifPresent(builder::token);
         text(tenant).ifPresent(builder::tenant);
+        text(service).ifPresent(builder::service);
         text(clusterId).ifPresent(builder::clusterId);
         text(ca).map(Path::of).ifPresent(builder::ca);
         builder.clientCertificate(text(cert).map(Path::of).orElse(null), text(key).map(Path::of).orElse(null));

@@ -7,6 +7,12 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.Claim;
+import dev.semel.ClaimResult;
+import dev.semel.Handler;
+import dev.semel.OnFailure;
+import dev.semel.Outcome;
+import dev.semel.Replay;
 import dev.semel.RunRequest;
 import dev.semel.RunResult;
 import dev.semel.SemelClient;
@@ -24,6 +30,7 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.time.Duration;
 import java.util.HashMap;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -78,16 +85,12 @@ public final class ConformanceDriver {
     private static JsonNode run(SemelClient client, JsonNode command, Future<JsonNode> instruction) {
         ObjectNode done = event("done", command);
         try {
-            RunRequest request = RunRequest.builder()
-                    .operation(command.get("operation").asText())
-                    .key(command.get("key").asText())
-                    .payload(command.get("request"))
-                    .lease(Duration.ofMillis(command.get("lease_ms").asLong()))
-                    .maxWait(Duration.ofMillis(command.get("wait_ms").asLong()))
-                    .build();
-            RunResult<JsonNode> result = client.runOnce(request, JsonNode.class, claim -> {
+            Handler<JsonNode, Exception> handler = claim -> {
                 OUT.println(event("handler", command)
                         .put("fence", Long.toString(claim.fence()))
+                        .put("attempt", claim.attempt())
+                        .put("recovering", claim.isRecovering())
+                        .put("downstream_uuid", claim.downstreamUuid().toString())
                         .put("downstream_key", claim.downstreamKey()));
                 JsonNode next = instruction.get();
                 return switch (next.get("op").asText()) {
@@ -95,10 +98,54 @@ public final class ConformanceDriver {
                     case "no_effect" -> throw new NoEffectException(next.get("evidence").asText());
                     default -> throw new IOException("the handler failed");
                 };
-            });
+            };
+            RunResult<JsonNode> result = command.path("on_failure").asText().equals("receipt")
+                    ? runWithClaim(client, request(command), handler)
+                    : client.runOnce(request(command), JsonNode.class, handler);
             return done.put("result", result.replayed() ? "replayed" : "ran").set("value", result.value());
         } catch (Exception e) {
             return done.put("result", RESULTS.getOrDefault(e.getClass(), "error")).put("detail", e.toString());
+        }
+    }
+
+    private static RunRequest request(JsonNode command) {
+        RunRequest.Builder request = RunRequest.builder()
+                .operation(command.get("operation").asText())
+                .key(command.get("key").asText())
+                .payload(command.get("request"))
+                .service(command.path("service").textValue())
+                .keepRequest(command.path("keep_request").asBoolean())
+                .maxWait(Duration.ofMillis(command.get("wait_ms").asLong()));
+        if (command.hasNonNull("lease_ms")) {
+            request.lease(Duration.ofMillis(command.get("lease_ms").asLong()));
+        }
+        if (command.hasNonNull("on_failure")) {
+            request.onFailure(OnFailure.valueOf(command.get("on_failure").asText().toUpperCase(Locale.ROOT)));
+        }
+        if (command.hasNonNull("resend_for_s")) {
+            request.resendFor(Duration.ofSeconds(command.get("resend_for_s").asLong()));
+        }
+        return request.build();
+    }
+
+    /** Only an explicit claim, which is what JdbcReceipts uses, may promise a receipt. */
+    private static RunResult<JsonNode> runWithClaim(
+            SemelClient client, RunRequest request, Handler<JsonNode, Exception> handler) throws Exception {
+        ClaimResult result = client.claim(request);
+        if (result instanceof Replay replay) {
+            return new RunResult<>(JSON.readTree(replay.outcome().body()), true);
+        }
+        try (Claim claim = (Claim) result) {
+            claim.begin();
+            JsonNode value;
+            try {
+                value = handler.handle(claim);
+            } catch (Exception e) {
+                claim.fail(e);
+                throw e;
+            }
+            claim.complete(Outcome.of(200, "application/json", value.toString()));
+            return new RunResult<>(value, false);
         }
     }
 

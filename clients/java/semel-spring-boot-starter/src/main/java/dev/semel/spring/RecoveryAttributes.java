@@ -1,0 +1,57 @@
+package dev.semel.spring;
+
+import dev.semel.OnFailure;
+import dev.semel.RunRequest;
+import dev.semel.servlet.IdempotencyFilter;
+import java.time.Duration;
+import org.springframework.boot.convert.DurationStyle;
+import org.springframework.util.Assert;
+
+/** The recovery attributes of an {@link Idempotent} annotation, parsed and checked. */
+final class RecoveryAttributes {
+    private final Idempotent annotation;
+    private final OnFailure onFailure;
+    private final Duration resendFor;
+    private final String service;
+
+    RecoveryAttributes(Idempotent annotation) {
+        String window = annotation.resendFor().replace(" ", "");
+        // Spring reads a bare number as milliseconds, and Semel's other settings as seconds.
+        Assert.isTrue(!window.matches("[+-]?\\d+"), "resendFor needs a unit, as in \"24h\"");
+        Assert.isTrue(annotation.onFailure().length <= 1, "onFailure takes one value");
+        this.annotation = annotation;
+        this.onFailure = annotation.onFailure().length == 0 ? null : annotation.onFailure()[0];
+        this.resendFor = window.isEmpty() ? null : DurationStyle.detectAndParse(window);
+        this.service = annotation.service().isEmpty() ? null : annotation.service();
+        Assert.isTrue(onFailure != OnFailure.RECEIPT, "it writes no receipt; use JdbcReceipts, which sets RECEIPT");
+        // Rejects a wrong combination now rather than on the first call.
+        newRequest().operation("check").key("check").payload(null).build();
+    }
+
+    RunRequest.Builder newRequest() {
+        return RunRequest.builder()
+                .onFailure(onFailure)
+                .resendFor(resendFor)
+                .service(service)
+                .keepRequest(annotation.keepRequest());
+    }
+
+    /** Overrides what the customizers have set, where the annotation sets something. */
+    void applyTo(IdempotencyFilter.Builder filter) {
+        if (onFailure != null) {
+            filter.onFailure(onFailure);
+        }
+        if (onFailure != null || resendFor != null) {
+            filter.resendFor(resendFor);
+        }
+        if (service != null) {
+            filter.service(service);
+        }
+        if (annotation.keepRequest()) {
+            filter.keepRequest(true);
+        }
+        if (annotation.keepHeaders().length > 0) {
+            filter.keepHeaders(annotation.keepHeaders());
+        }
+    }
+}
