@@ -1,6 +1,6 @@
 // Exposes Semel.run on stdin and stdout. conformance/clients/README.md describes the protocol.
 import { createInterface } from 'node:readline';
-import { NoEffectError, Semel, SemelError } from 'semel';
+import { type Claim, type ClaimParams, NoEffectError, type OnFailure, Semel, SemelError } from 'semel';
 
 interface Command {
   op: 'run' | 'return' | 'throw' | 'no_effect' | 'cancel';
@@ -8,7 +8,11 @@ interface Command {
   operation: string;
   key: string;
   request: unknown;
-  lease_ms: number;
+  lease_ms?: number;
+  on_failure?: OnFailure;
+  resend_for_s?: number;
+  service?: string;
+  keep_request?: boolean;
   wait_ms: number;
   value: unknown;
   evidence: string;
@@ -37,14 +41,51 @@ function classify(error: unknown, signal: AbortSignal): string {
   return error instanceof SemelError && RESULTS.includes(error.code) ? error.code : 'error';
 }
 
-async function start({ id, operation, key, request, lease_ms, wait_ms }: Command): Promise<void> {
+/** `run`, or for `receipt` the explicit claim that `Receipts` is built on. */
+async function runOnce(
+  { onFailure, ...params }: ClaimParams,
+  handler: (claim: Claim) => Promise<unknown>,
+): Promise<{ value: unknown; replayed: boolean }> {
+  if (onFailure !== 'receipt') return semel.run({ ...params, onFailure }, handler);
+  const { claim, outcome } = await semel.claim({ ...params, onFailure });
+  if (!claim) return { value: outcome.json(), replayed: true };
+  const value = await handler(claim).catch(async (error) => {
+    if (error instanceof NoEffectError) await claim.release(error.evidence);
+    else await claim.suspend(String(error), { ended: !claim.signal.aborted });
+    throw error;
+  });
+  await claim.complete(value);
+  return { value, replayed: false };
+}
+
+async function start(command: Command): Promise<void> {
+  const { id, operation, key, request, service } = command;
   const run: Run = { controller: new AbortController() };
   const { signal } = run.controller;
   runs.set(id, run);
   try {
-    const params = { operation, key, request, leaseMs: lease_ms, waitMs: wait_ms, signal };
-    const { value, replayed } = await semel.run(params, (claim) => {
-      emit({ event: 'handler', id, fence: claim.fence, downstream_key: claim.downstreamKey });
+    const params = {
+      operation,
+      key,
+      request,
+      service,
+      signal,
+      leaseMs: command.lease_ms,
+      waitMs: command.wait_ms,
+      onFailure: command.on_failure,
+      resendForSeconds: command.resend_for_s,
+      keepRequest: command.keep_request,
+    };
+    const { value, replayed } = await runOnce(params, (claim) => {
+      emit({
+        event: 'handler',
+        id,
+        fence: claim.fence,
+        downstream_key: claim.downstreamKey,
+        downstream_uuid: claim.downstreamUuid(),
+        attempt: claim.attempt,
+        recovering: claim.recovering,
+      });
       return new Promise((resolve, reject) => {
         Object.assign(run, { resolve, reject });
         signal.addEventListener('abort', () => reject(signal.reason));

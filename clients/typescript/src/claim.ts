@@ -1,10 +1,11 @@
 import { hasCode, messageOf, NoEffectError, UnrecordedError } from './errors.js';
-import { Lease } from './lease.js';
+import { type Instant, Lease, now } from './lease.js';
 import { OUTCOME_BYTES_MAX, toNote } from './limits.js';
 import type { CallOptions } from './options.js';
 import { fromValue, notStored, type Outcome, UNSTORABLE } from './outcome.js';
+import { downstreamUuid, failureReport, mayRelease } from './recovery.js';
 import type { Call, Transport } from './transport.js';
-import type { Grant, RecordId, WireCheckpoint } from './wire.js';
+import type { Grant, OnFailure, RecordId, WireCheckpoint } from './wire.js';
 
 export interface Checkpoint {
   name: string;
@@ -22,11 +23,16 @@ export class Claim {
   readonly fence: string;
   /** 1 for the first attempt. */
   readonly attempt: number;
+  /** The recovery method that the call or the policy declared, if any. */
+  readonly onFailure: OnFailure | undefined;
+  /** Whether an earlier attempt may have taken effect. Known only if `onFailure` is set. */
+  readonly recovering: boolean;
   /** An idempotency key for the services that you call. It is the same in every attempt. */
   readonly downstreamKey: string;
   /** The last checkpoint of an earlier attempt. */
   readonly lastCheckpoint: Checkpoint | undefined;
   readonly #transport: Transport;
+  readonly #grant: Grant;
   readonly #lease: Lease;
   readonly #cancel: AbortSignal | undefined;
   #signal: AbortSignal | undefined;
@@ -37,7 +43,7 @@ export class Claim {
   /** @internal Takes a staged claim to the point where its effect may start. */
   static async begin(transport: Transport, record: RecordId, grant: Grant, options: CallOptions): Promise<Claim> {
     const { signal, timeoutMs } = options;
-    const sentAt = performance.now();
+    const sentAt = now();
     // Restart the lease: a claim that waited has used up an unknown part of it.
     const params = { record, fence: grant.fence, lease_ms: grant.lease_ms };
     const { lease_ms } = await transport.call<{ lease_ms: number }>('begin', params, {
@@ -52,14 +58,17 @@ export class Claim {
     return claim;
   }
 
-  private constructor(transport: Transport, record: RecordId, grant: Grant, sentAt: number, cancel?: AbortSignal) {
+  private constructor(transport: Transport, record: RecordId, grant: Grant, sentAt: Instant, cancel?: AbortSignal) {
     const { fence, checkpoint } = grant;
     this.record = record;
     this.fence = fence;
     this.attempt = grant.attempt;
+    this.onFailure = grant.on_failure;
+    this.recovering = grant.recovering === true;
     this.downstreamKey = grant.downstream_key;
     this.lastCheckpoint = decodeCheckpoint(checkpoint);
     this.#transport = transport;
+    this.#grant = grant;
     this.#cancel = cancel;
     this.#lease = new Lease(sentAt, grant.lease_ms, async (call) => {
       return (await transport.call<{ lease_ms: number }>('renew', { record, fence }, call)).lease_ms;
@@ -80,6 +89,16 @@ export class Claim {
   /** @internal What `complete` has recorded. */
   get recorded(): Outcome | undefined {
     return this.#recorded;
+  }
+
+  /** `downstreamKey` as a UUID. If the handler makes several calls, name a `step` for each. */
+  downstreamUuid(step?: string): string {
+    return downstreamUuid(this.downstreamKey, step);
+  }
+
+  /** @internal See `Lease.confirm`. */
+  confirm(): Promise<void> {
+    return this.#lease.confirm();
   }
 
   /** Throws `LeaseLostError` if it is too late to start an effect. In a long handler, call it before each one. */
@@ -120,18 +139,24 @@ export class Claim {
     }
   }
 
-  /** Frees the key. `evidence` says how you know that nothing happened and that nothing still can. */
+  /**
+   * Frees the key. `evidence` says how you know that nothing happened and that nothing still can. If the claim is
+   * `recovering`, the key stays indeterminate, and only the same request can run again.
+   */
   async release(evidence: string): Promise<void> {
     this.#decided = true;
     this.#lease.stop();
     await this.#report('release', { evidence: toNote(evidence) });
   }
 
-  /** Makes the key indeterminate. Never throws: if the call fails, the lease lapses instead. */
-  async suspend(reason: string): Promise<void> {
+  /**
+   * Makes the key indeterminate. Set `ended` if your own work has stopped, so that `onFailure: 'retry'` need not wait
+   * for it. Never throws: if the call fails, the lease lapses instead.
+   */
+  async suspend(reason: string, { ended = false }: { ended?: boolean } = {}): Promise<void> {
     this.#lease.revoke();
     try {
-      await this.#send('suspend', { reason: toNote(reason), in_flight: true }, { owner: true });
+      await this.#send('suspend', failureReport(this.#grant, reason, ended), { owner: true });
     } catch (error) {
       // Server 0.1.0 rejects in_flight. Without it, the key could be freed while a request is still under way.
       this.#warn('could not be suspended, so its lease will lapse', error);
@@ -139,10 +164,13 @@ export class Claim {
   }
 
   /** @internal Reports what a handler threw. */
-  async fail(error: unknown): Promise<void> {
+  async fail(error: unknown, { ended }: { ended: boolean }): Promise<void> {
     if (this.#decided) return;
-    if (provesNoEffect(error)) await this.release(error.evidence);
-    else await this.suspend(messageOf(error));
+    // A handler that was told to stop may have rejected without waiting for its work.
+    if (!provesNoEffect(error)) return this.suspend(messageOf(error), { ended: ended && !this.signal.aborted });
+    this.#decided = true;
+    this.#lease.stop();
+    if (await mayRelease(this.#transport, this.record, this.#grant)) await this.release(error.evidence);
   }
 
   #report(method: string, params: object): Promise<unknown> {

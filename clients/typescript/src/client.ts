@@ -10,16 +10,19 @@ import {
   SemelError,
 } from './errors.js';
 import { Fingerprint } from './fingerprint.js';
+import { keptJson } from './kept-request.js';
 import { checkRange } from './limits.js';
 import { type CallOptions, env, type SemelOptions } from './options.js';
 import { fromWire, type Jsonified, notStored, type Outcome } from './outcome.js';
 import { Records } from './records.js';
+import { checkRecovery, checkService, failureReport, isRetake, mayRelease, type RecoveryOptions } from './recovery.js';
 import { Transport } from './transport.js';
-import type { ClaimAnswer, Grant, RecordId } from './wire.js';
+import type { ClaimAnswer, OnFailure, RecordId } from './wire.js';
 
 /** Unused claims being released in the background. Further ones are left to lapse. */
 const BACKGROUND_RELEASES_MAX = 64;
 const LOST_CLAIM_TIMEOUT_MS = 3000;
+const RETAKEN = "an earlier attempt's lease lapsed; set on_failure to run it again";
 export const NOT_STARTED = 'the handler was never started';
 
 /** Settings that default to the operation's policy on the server. */
@@ -32,21 +35,29 @@ export interface Windows {
   evidenceSeconds?: number;
 }
 
-export interface RunParams extends RecordId, Windows, CallOptions {
-  /** The data that tells a retry from a different request, or `null` if the key alone counts. Only its digest is sent. */
+export interface RunParams extends RecordId, Windows, RecoveryOptions, CallOptions {
+  /**
+   * The data that tells a retry from a different request, or `null` if the key alone counts. Without `keepRequest`, only
+   * its digest is sent.
+   */
   request?: unknown;
   /** JSON pointers to parts of `request` that may differ between retries. */
   ignore?: readonly string[];
-  /** Use instead of `request`. */
+  /** Use instead of `request`. With `keepRequest`, pass both: `request` is then only kept. */
   fingerprint?: Fingerprint;
   /** How long to wait for a concurrent attempt before throwing `InProgressError`. */
   waitMs?: number;
-  /** `retake` lets a retry run after a crash. Use it only for effects that are safe to repeat. */
+  /** Prefer `onFailure`. `retake` lets a retry run after a crash, so the effect must be safe to repeat. */
   onLapse?: 'hold' | 'retake';
   /** Shown to whoever reconciles the record. */
   labels?: Record<string, string>;
   /** When the request was first sent. One that is older than the evidence window is rejected as expired. */
   firstSentAt?: Date;
+}
+
+export interface ClaimParams extends Omit<RunParams, 'onFailure'> {
+  /** As in `RunParams`. `receipt` promises that every attempt reads and writes a receipt, as `Receipts` does. */
+  onFailure?: OnFailure;
 }
 
 export interface RunResult<T> {
@@ -65,8 +76,10 @@ export interface Replay {
   stale: boolean;
 }
 
-export function fingerprintOf({ request, ignore, fingerprint }: RunParams): Fingerprint {
-  if (fingerprint ? request !== undefined || ignore : request === undefined) {
+type Claimed = { claim: Claim; outcome?: undefined } | Replay;
+
+export function fingerprintOf({ request, ignore, fingerprint, keepRequest }: ClaimParams): Fingerprint {
+  if (fingerprint ? (request !== undefined && !keepRequest) || ignore : request === undefined) {
     throw new ConfigurationError(
       'Pass either request (with ignore) or fingerprint. Use request: null if the key alone counts.',
     );
@@ -74,7 +87,9 @@ export function fingerprintOf({ request, ignore, fingerprint }: RunParams): Fing
   return fingerprint ?? Fingerprint.json(request, ignore);
 }
 
-export function claimCommand(record: RecordId, params: RunParams): object {
+export type ClaimCommand = Record<string, unknown> & { kept_request: string | undefined };
+
+export function claimCommand(record: RecordId, params: ClaimParams, defaultService: string | undefined): ClaimCommand {
   const { leaseMs, replaySeconds, evidenceSeconds, waitMs, timeoutMs } = params;
   checkRange({ leaseMs, replaySeconds, evidenceSeconds, waitMs, timeoutMs }, 0);
   return {
@@ -84,6 +99,10 @@ export function claimCommand(record: RecordId, params: RunParams): object {
     staged: true,
     lease_ms: leaseMs,
     on_lapse: params.onLapse,
+    on_failure: params.onFailure,
+    resend_for_s: params.resendForSeconds,
+    service: params.service ?? defaultService,
+    kept_request: params.keepRequest ? keptJson(params.request) : undefined,
     labels: params.labels,
     first_sent_at: params.firstSentAt,
     replay_s: replaySeconds,
@@ -107,11 +126,6 @@ export function claimError(answer: ClaimAnswer): SemelError {
   }
 }
 
-/** A retaken record holds an earlier owner's progress, which a release would erase. */
-export function isUntouched(grant: Grant): boolean {
-  return grant.phase === 'staged' && !grant.checkpoint;
-}
-
 export function runResult<T>(outcome: Outcome, replayed: boolean): RunResult<T> {
   try {
     return { value: outcome.json() as Jsonified<T>, outcome, replayed };
@@ -129,18 +143,23 @@ export class Semel {
   readonly records: Records;
   /** @internal */
   readonly transport: Transport;
+  /** @internal */
+  readonly defaultService: string | undefined;
   readonly #releases = new Set<Promise<unknown>>();
 
   constructor(options: SemelOptions | string = {}) {
     const settings = typeof options === 'string' ? { endpoint: options } : options;
+    this.defaultService = settings.service ?? env('SEMEL_SERVICE');
+    checkService(this.defaultService, 'service (or SEMEL_SERVICE)');
     this.transport = new Transport(settings);
     this.records = new Records(this.transport, settings.tenant ?? env('SEMEL_TENANT'));
   }
 
   /**
-   * Runs `handler` at most once for a key, and replays its result to every retry.
+   * Runs `handler` once for a key, and replays its result to every retry.
    *
-   * An error from the handler is rethrown and leaves the key indeterminate, except `NoEffectError`, which frees it.
+   * An error from the handler is rethrown and leaves the key indeterminate; `onFailure` decides whether a retry runs.
+   * After `NoEffectError`, a retry always may.
    *
    * @example
    * const { value } = await semel.run({ operation: 'charge', key: order.id, request: order }, (claim) =>
@@ -149,13 +168,14 @@ export class Semel {
    */
   async run<T>(params: RunParams, handler: (claim: Claim) => T | PromiseLike<T>): Promise<RunResult<T>> {
     checkHandler(handler);
+    checkRecovery(params);
     const { claim, outcome: replay } = await this.claim(params);
     if (!claim) return runResult(replay, true);
     let result: T;
     try {
       result = await handler(claim);
     } catch (error) {
-      await claim.fail(error);
+      await claim.fail(error, { ended: true });
       throw error;
     }
     const outcome = claim.recorded ?? (await claim.complete(result));
@@ -165,15 +185,33 @@ export class Semel {
   }
 
   /** `run` for code that does not fit in a callback. Returns an earlier outcome, or a claim that you must end. */
-  async claim(params: RunParams): Promise<{ claim: Claim; outcome?: undefined } | Replay> {
+  async claim(params: ClaimParams): Promise<Claimed> {
+    return this.#claim(params, { allowRetake: true });
+  }
+
+  /**
+   * @internal For entry points that do not obey a policy's `on_lapse=retake`. They cannot override it with
+   * `on_lapse=hold`, which would also turn off the policy's `on_failure`.
+   */
+  claimWithoutRetake(params: RunParams): Promise<Claimed> {
+    return this.#claim(params, { allowRetake: false });
+  }
+
+  async #claim(params: ClaimParams, { allowRetake }: { allowRetake: boolean }): Promise<Claimed> {
+    checkRecovery(params, { allowReceipt: true });
     const { signal, timeoutMs, waitMs } = params;
     const record = this.records.identify(params);
-    const command = claimCommand(record, params);
+    const command = claimCommand(record, params, this.defaultService);
     signal?.throwIfAborted();
     let answer: ClaimAnswer | undefined;
     try {
       answer = await this.transport.call<ClaimAnswer>('claim', command, { signal, timeoutMs, waitMs });
-      if (answer.answer === 'new') return { claim: await Claim.begin(this.transport, record, answer, params) };
+      if (
+        answer.answer === 'new' &&
+        (allowRetake || !(await isRetake(this.transport, record, answer, { timeoutMs })))
+      ) {
+        return { claim: await Claim.begin(this.transport, record, answer, params) };
+      }
     } catch (error) {
       const mayOwn = answer || !(error instanceof SemelError && error.effect === 'none');
       if (mayOwn && this.#releases.size < BACKGROUND_RELEASES_MAX) {
@@ -181,6 +219,11 @@ export class Semel {
         this.#releases.add(release);
       }
       throw error;
+    }
+    if (answer.answer === 'new') {
+      const report = { record, fence: answer.fence, ...failureReport(answer, RETAKEN, false) };
+      await this.transport.call('suspend', report, { owner: true, timeoutMs });
+      throw new IndeterminateError(RETAKEN);
     }
     if (answer.answer !== 'completed') throw claimError(answer);
     if (answer.not_stored) throw new NotStoredError();
@@ -202,7 +245,7 @@ export class Semel {
       // The same attempt id returns the same grant, if the lost claim was granted.
       const answer =
         known ?? (await this.transport.call<ClaimAnswer>('claim', command, { timeoutMs: LOST_CLAIM_TIMEOUT_MS }));
-      if (answer.answer !== 'new' || !isUntouched(answer)) return;
+      if (answer.answer !== 'new' || !(await mayRelease(this.transport, record, answer))) return;
       const call = { owner: true, timeoutMs: this.transport.reportTimeoutMs };
       await this.transport.call('release', { record, fence: answer.fence, evidence: NOT_STARTED }, call);
     } catch {

@@ -1,5 +1,5 @@
 import { checkHandler, type RunParams } from './client.js';
-import { ConfigurationError, ExpiredError, hasCode, SemelError } from './errors.js';
+import { ConfigurationError, ExpiredError, hasCode, IndeterminateError, SemelError } from './errors.js';
 
 const RETRY_DELAY_MS = 1000;
 
@@ -10,7 +10,7 @@ export type Disposition =
   | { action: 'dead-letter'; error: unknown };
 
 export interface ConsumeParams extends RunParams {
-  /** Defaults to `retry`, which succeeds once the key is reconciled. */
+  /** For a key that the store holds. Defaults to `retry`, which succeeds once the key is reconciled. */
   onIndeterminate?: 'retry' | 'dead-letter';
 }
 
@@ -19,7 +19,7 @@ export interface Runner<Args extends unknown[]> {
   run(params: RunParams, handler: (...args: Args) => unknown): Promise<{ replayed: boolean }>;
 }
 
-/** Handles a message at most once and says what to do with it. Throws only `ConfigurationError`. */
+/** Runs `handler` under a message's key and says what to tell the broker. Throws only `ConfigurationError`. */
 export async function consume<Args extends unknown[]>(
   runner: Runner<Args>,
   params: ConsumeParams,
@@ -40,8 +40,9 @@ export async function consume<Args extends unknown[]>(
     if (error.code === 'not_stored' || (error instanceof ExpiredError && error.reason !== 'too_old')) {
       return { action: 'ack', duplicate: true };
     }
-    const givenUp = error.code === 'indeterminate' && params.onIndeterminate === 'dead-letter';
-    if (givenUp || hasCode(error, 'conflict', 'expired', 'invalid_input', 'invalid_argument')) {
+    const mayRunAgain = error instanceof IndeterminateError && error.mayRunAgain;
+    const givenUp = error.code === 'indeterminate' && !mayRunAgain && params.onIndeterminate === 'dead-letter';
+    if (givenUp || hasCode(error, 'conflict', 'expired', 'invalid_input', 'invalid_argument', 'request_too_large')) {
       return { action: 'dead-letter', error };
     }
     return { action: 'retry', delayMs: error.retryAfterMs || RETRY_DELAY_MS, error };

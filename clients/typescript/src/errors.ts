@@ -32,8 +32,8 @@ export class SemelError extends Error {
 
 /** An option or environment variable cannot work. */
 export class ConfigurationError extends SemelError {
-  constructor(message: string) {
-    super('configuration', message, { effect: 'none' });
+  constructor(message: string, options?: ErrorOptions) {
+    super('configuration', message, { ...options, effect: 'none' });
   }
 }
 
@@ -82,30 +82,32 @@ export class ConflictError extends SemelError {
   }
 }
 
-/** Another attempt is running. */
+/** Another attempt is running, or the next one has to wait. */
 export class InProgressError extends SemelError {
   constructor(
     readonly since: Date,
     retryAfterMs: number,
   ) {
-    super('in_progress', 'Another attempt with this key is running. Retry later, or set waitMs.', {
+    super('in_progress', 'Another attempt with this key is running or has just failed. Retry later, or set waitMs.', {
       retryable: true,
       retryAfterMs,
     });
   }
 }
 
-/** An earlier attempt may have taken effect. The key does not run again until it is reconciled. */
+/** An earlier attempt may have taken effect. */
 export class IndeterminateError extends SemelError {
+  /** Whether a retry may get through before anybody has reconciled the key. */
+  readonly mayRunAgain: boolean;
+
   constructor(
     readonly reason: string,
-    details: Details = {},
+    { mayRunAgain = false, ...details }: Details & { mayRunAgain?: boolean } = {},
   ) {
-    super(
-      'indeterminate',
-      `An attempt with this key may have taken effect (${JSON.stringify(reason)}). Retry once it is reconciled.`,
-      { ...details, retryable: true },
-    );
+    const advice = mayRunAgain ? 'Retry with the same key.' : 'Retry once it is reconciled.';
+    const message = `An attempt with this key may have taken effect (${JSON.stringify(reason)}). ${advice}`;
+    super('indeterminate', message, { ...details, retryable: true });
+    this.mayRunAgain = mayRunAgain;
   }
 }
 
@@ -143,7 +145,7 @@ export class UnrecordedError extends SemelError {
   }
 }
 
-/** Throw this from a handler that knows that nothing happened, to free the key. A timeout is never such proof. */
+/** Throw this from a handler that knows that nothing happened, to let a retry run. A timeout is never such proof. */
 export class NoEffectError extends SemelError {
   constructor(
     readonly evidence: string,
@@ -153,8 +155,23 @@ export class NoEffectError extends SemelError {
   }
 }
 
+const UNKNOWN_OPTION = /\b(on_failure|resend_for_s|services?|kept_request|resend|basis): unknown field/;
+const REJECTED_OPTION = /\b(on_failure|resend_for_s|upgrade every node)\b/;
+
+export function unsupported(feature: string, cause: unknown): ConfigurationError {
+  return new ConfigurationError(`The server does not support ${feature}: upgrade every node to 0.3.0 first.`, {
+    cause,
+  });
+}
+
 export function fromRefusal(refusal: Refusal): SemelError {
   const error = new ApiError(refusal);
+  // A rejected setting is no fault of the request, so it must not make a dead letter, a failed row or a 400.
+  if (refusal.code === 'invalid_argument' && refusal.detail) {
+    const option = UNKNOWN_OPTION.exec(refusal.detail)?.[1];
+    if (option) return unsupported(option, error);
+    if (REJECTED_OPTION.test(refusal.detail)) return new ConfigurationError(refusal.detail, { cause: error });
+  }
   return hasCode(error, 'unavailable', 'result_unknown') ? new UnavailableError(error.message, error) : error;
 }
 

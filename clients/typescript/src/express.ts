@@ -41,7 +41,12 @@ export function idempotency(semel: Semel, options: IdempotencyOptions = {}): Req
       await req.semel.release(NOT_STARTED);
       throw mountedTwice();
     }
-    const head = { method: req.method, url: req.originalUrl, headers: toHeaderMap(Object.entries(req.headers)) };
+    const head = {
+      method: req.method,
+      url: req.originalUrl,
+      headers: toHeaderMap(Object.entries(req.headers)),
+      bodyDecoded: req.readableEnded && req.readableDidRead,
+    };
     const decision = await guard.admit(req, head, await bodyOf(req, guard.maxBodyBytes));
     if (!(decision instanceof Recorder)) {
       send(res, decision);

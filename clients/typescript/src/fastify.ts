@@ -24,6 +24,14 @@ export type IdempotencyOptions = MiddlewareOptions<FastifyRequest>;
 
 const HOOKED = Symbol('semel.hooked');
 
+/** A route that turns a setting off does not inherit the options that belong to it. */
+function routeOptions(options: IdempotencyOptions, overrides: IdempotencyOptions): IdempotencyOptions {
+  const inherited = { ...options };
+  if (overrides.onFailure && overrides.onFailure !== 'resend') inherited.resendForSeconds = undefined;
+  if (overrides.keepRequest === false) inherited.keepHeaders = undefined;
+  return { ...inherited, ...overrides };
+}
+
 /**
  * Idempotency-Key plugin for Fastify. Await it before declaring routes, so that it runs after their own hooks.
  *
@@ -32,11 +40,15 @@ const HOOKED = Symbol('semel.hooked');
  */
 export function idempotency(semel: Semel, options: IdempotencyOptions = {}): FastifyPluginAsync {
   const guards = new WeakMap([[options, new Guard(semel, options)]]);
-  const pending = new WeakMap<FastifyRequest, { guard: Guard<FastifyRequest>; body: Buffer | undefined }>();
+  const pending = new WeakMap<
+    FastifyRequest,
+    { guard: Guard<FastifyRequest>; body: Buffer | undefined; bodyDecoded: boolean }
+  >();
+  const recorders = new WeakMap<FastifyRequest, Recorder>();
 
   function guardFor(overrides: IdempotencyOptions | false = options): Guard<FastifyRequest> | undefined {
     if (!overrides) return undefined;
-    if (!guards.has(overrides)) guards.set(overrides, new Guard(semel, { ...options, ...overrides }));
+    if (!guards.has(overrides)) guards.set(overrides, new Guard(semel, routeOptions(options, overrides)));
     return guards.get(overrides);
   }
 
@@ -44,11 +56,17 @@ export function idempotency(semel: Semel, options: IdempotencyOptions = {}): Fas
     const read = pending.get(request);
     if (!read) return;
     pending.delete(request);
-    const head = { method: request.method, url: request.url, headers: toHeaderMap(Object.entries(request.headers)) };
+    const head = {
+      method: request.method,
+      url: request.url,
+      headers: toHeaderMap(Object.entries(request.headers)),
+      bodyDecoded: read.bodyDecoded,
+    };
     const decision = await read.guard.admit(request, head, read.body);
     if (decision instanceof Recorder) {
       if (reply.sent) return decision.fail(new NoEffectError(NOT_STARTED));
       request.semel = decision.claim;
+      recorders.set(request, decision);
       return record(reply.raw, decision);
     }
     // A recorded response has already been through the serializer and the onSend hooks.
@@ -66,8 +84,13 @@ export function idempotency(semel: Semel, options: IdempotencyOptions = {}): Fas
       const guard = guardFor(request.routeOptions.config.idempotency);
       if (request.is404 || !guard?.applies(request.method, (name) => request.headers[name])) return;
       const body = await peekBody(payload, guard.maxBodyBytes);
-      pending.set(request, { guard, body });
+      const bodyDecoded = payload !== request.raw && 'content-encoding' in request.headers;
+      pending.set(request, { guard, body, bodyDecoded });
       if (!body) await admit(request, reply);
+    });
+    app.addHook('onError', (request, _reply, error, done) => {
+      if (error?.code === 'FST_ERR_HANDLER_TIMEOUT') recorders.get(request)?.timedOut();
+      done();
     });
     // Run last, so that a replay passes the route's own authentication and validation.
     app.addHook('onRoute', (route) => {

@@ -48,7 +48,8 @@ export function idempotency<E extends Env = Env>(
       await c.var.semel.release(NOT_STARTED);
       throw mountedTwice();
     }
-    const head = { method: c.req.method, url: c.req.url, headers: toHeaderMap(c.req.raw.headers) };
+    const bodyDecoded = c.req.raw.bodyUsed && Object.keys(c.req.bodyCache)[0] !== 'arrayBuffer';
+    const head = { method: c.req.method, url: c.req.url, headers: toHeaderMap(c.req.raw.headers), bodyDecoded };
     const decision = await guard.admit(c, head, await bodyOf(c.req, guard.maxBodyBytes));
     if (!(decision instanceof Recorder)) {
       const { status, headers, body } = decision;

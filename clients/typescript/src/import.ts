@@ -1,28 +1,32 @@
 import { provesNoEffect } from './claim.js';
 import {
+  type ClaimCommand,
   checkHandler,
   claimCommand,
   claimError,
-  isUntouched,
   NOT_STARTED,
   type RunParams,
   type Semel,
   type Windows,
 } from './client.js';
-import { InvalidInputError, messageOf, SemelError, UnrecordedError } from './errors.js';
-import { Lease } from './lease.js';
+import { hasCode, messageOf, SemelError, UnrecordedError } from './errors.js';
+import { Lease, now } from './lease.js';
 import { BATCH_ITEMS_MAX, checkRange, toNote } from './limits.js';
 import { fromValue } from './outcome.js';
+import { checkRecovery, downstreamUuid, failureReport, mayRelease, type RecoveryOptions } from './recovery.js';
 import { backoffMs, sleep } from './retry.js';
 import type { Call } from './transport.js';
 import type { ClaimAnswer, Grant, RecordId } from './wire.js';
 
 const CONCURRENCY_MAX = 64;
 const FAILURES_KEPT_MAX = 1000;
+/** A batch ends early at this size of kept requests, so that its claims fit into one call. */
+const BATCH_KEPT_BYTES_MAX = 1 << 20;
 const LEASE_MS_DEFAULT = 30_000;
 
 export interface ImportParams<Row>
   extends Windows,
+    Omit<RecoveryOptions, 'onFailure'>,
     Pick<RunParams, 'operation' | 'principal' | 'tenant' | 'onLapse' | 'ignore' | 'signal'> {
   rows: Iterable<Row> | AsyncIterable<Row>;
   /** A row's own identifier. Its position is a poor key: it changes when the file is edited. */
@@ -36,13 +40,19 @@ export interface ImportParams<Row>
   /** Called after each batch. */
   onProgress?: (report: Readonly<ImportReport<Row>>) => void;
   /** Called for each row that cannot be imported. */
-  onFailure?: (failure: ImportFailure<Row>) => void;
+  onRowFailure?: (failure: ImportFailure<Row>) => void;
+  /** The recovery method, as in `RunParams`. A function is taken as `onRowFailure`. */
+  onFailure?: RecoveryOptions['onFailure'] | ((failure: ImportFailure<Row>) => void);
 }
 
+/** A row with the members of its `Claim`. `importRows` sets them all, including the optional ones. */
 export interface ImportItem<Row> {
   row: Row;
   fence: string;
   downstreamKey: string;
+  attempt?: number;
+  recovering?: boolean;
+  downstreamUuid?(step?: string): string;
 }
 
 export interface ImportFailure<Row> {
@@ -62,15 +72,15 @@ export interface ImportReport<Row> {
   failures: ImportFailure<Row>[];
 }
 
-type Handler<Row> = (items: ImportItem<Row>[], context: { signal: AbortSignal }) => unknown;
-type Entry<Row> = { row: Row; index: number; record: RecordId; command: object };
+type Handler<Row> = (items: Required<ImportItem<Row>>[], context: { signal: AbortSignal }) => unknown;
+type Entry<Row> = { row: Row; index: number; record: RecordId; command: ClaimCommand };
 type Owned<Row> = Entry<Row> & { grant: Grant };
 
 /**
- * Passes each row to `handler` at most once, in batches. Run it again to resume.
+ * Passes each row to `handler` once, in batches. Run it again to resume.
  *
- * An error from the handler stops the import and leaves that batch indeterminate, unless it is a `NoEffectError` or
- * `onLapse` is `retake`.
+ * An error from the handler stops the import and leaves that batch indeterminate, unless it is a `NoEffectError`.
+ * `onFailure` decides whether a resumed run writes that batch again.
  */
 export async function importRows<Row>(
   semel: Semel,
@@ -80,7 +90,12 @@ export async function importRows<Row>(
   checkHandler(handler);
   checkRange({ batchSize: params.batchSize }, 1, BATCH_ITEMS_MAX);
   checkRange({ concurrency: params.concurrency }, 1, CONCURRENCY_MAX);
+  checkRecovery({ ...params, onFailure: recoveryMethod(params) });
   return new Import(semel, params, handler).run();
+}
+
+function recoveryMethod<Row>({ onFailure }: ImportParams<Row>): RecoveryOptions['onFailure'] {
+  return typeof onFailure === 'function' ? undefined : (onFailure ?? undefined);
 }
 
 class Import<Row> {
@@ -109,20 +124,24 @@ class Import<Row> {
   async *#batches(): AsyncGenerator<Entry<Row>[]> {
     const { rows, key, batchSize = BATCH_ITEMS_MAX, ...shared } = this.params;
     let batch: Entry<Row>[] = [];
+    let keptBytes = 0;
     let index = 0;
     for await (const row of rows) {
       try {
-        const params = { ...shared, key: key(row), request: row };
+        const params = { ...shared, onFailure: recoveryMethod(this.params), key: key(row), request: row };
         const record = this.semel.records.identify(params);
-        batch.push({ row, index, record, command: claimCommand(record, params) });
+        const command = claimCommand(record, params, this.semel.defaultService);
+        batch.push({ row, index, record, command });
+        keptBytes += Buffer.byteLength(command.kept_request ?? '');
       } catch (error) {
-        if (!(error instanceof InvalidInputError)) throw error;
+        if (!(error instanceof SemelError && hasCode(error, 'invalid_input', 'request_too_large'))) throw error;
         this.#fail({ row, index }, error);
       }
       index++;
-      if (batch.length === batchSize) {
+      if (batch.length === batchSize || keptBytes >= BATCH_KEPT_BYTES_MAX) {
         yield batch;
         batch = [];
+        keptBytes = 0;
       }
     }
     if (batch.length > 0) yield batch;
@@ -163,21 +182,17 @@ class Import<Row> {
   async #begin(owned: Owned<Row>[]): Promise<Lease> {
     const params = { lease_ms: owned[0]?.grant.lease_ms };
     const extend = async (method: string, call: Call): Promise<number> => {
-      const answers = await this.#send<{ lease_ms: number }>(method, owned, params, call);
+      const answers = await this.#send<{ lease_ms: number }>(method, owned, () => params, call);
       return Math.min(...answers.map((answer) => answer.lease_ms));
     };
     try {
-      const sentAt = performance.now();
+      const sentAt = now();
       const lease = new Lease(sentAt, await extend('begin', {}), (call) => extend('renew', call));
       this.params.signal?.throwIfAborted();
       await lease.start();
       return lease;
     } catch (error) {
-      await this.#giveUp(
-        'release',
-        owned.filter(({ grant }) => isUntouched(grant)),
-        { evidence: NOT_STARTED },
-      );
+      await this.#release(owned, NOT_STARTED);
       throw error;
     }
   }
@@ -185,25 +200,29 @@ class Import<Row> {
   async #apply(owned: Owned<Row>[]): Promise<void> {
     const lease = await this.#begin(owned);
     try {
-      const items = owned.map(({ row, grant }) => ({ row, fence: grant.fence, downstreamKey: grant.downstream_key }));
+      const items = owned.map(({ row, grant }) => ({
+        row,
+        fence: grant.fence,
+        downstreamKey: grant.downstream_key,
+        attempt: grant.attempt,
+        recovering: grant.recovering === true,
+        downstreamUuid: (step?: string) => downstreamUuid(grant.downstream_key, step),
+      }));
       // Cancellation takes effect between batches, so that it leaves no row in doubt.
       await this.handler(items, { signal: lease.signal });
     } catch (error) {
+      const ended = !lease.signal.aborted;
       lease.revoke(error);
-      if (provesNoEffect(error)) await this.#giveUp('release', owned, { evidence: toNote(error.evidence) });
+      if (provesNoEffect(error)) await this.#release(owned, toNote(error.evidence));
       else if (this.params.onLapse !== 'retake') {
-        await this.#giveUp('suspend', owned, { reason: toNote(messageOf(error)), in_flight: true });
+        await this.#giveUp('suspend', owned, (grant) => failureReport(grant, messageOf(error), ended));
       }
       throw error;
     }
     const outcome = fromValue(null);
+    const report = { outcome: outcome.toJSON() };
     try {
-      await this.#send(
-        'complete',
-        owned,
-        { outcome: outcome.toJSON() },
-        { timeoutMs: this.semel.transport.reportTimeoutMs },
-      );
+      await this.#send('complete', owned, () => report, { timeoutMs: this.semel.transport.reportTimeoutMs });
     } catch (error) {
       throw new UnrecordedError(outcome, error);
     } finally {
@@ -212,8 +231,8 @@ class Import<Row> {
     this.#report.imported += owned.length;
   }
 
-  async #send<T>(method: string, owned: Owned<Row>[], params: object, call: Call = {}): Promise<T[]> {
-    const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, ...params }));
+  async #send<T>(method: string, owned: Owned<Row>[], params: (grant: Grant) => object, call: Call = {}): Promise<T[]> {
+    const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, ...params(grant) }));
     const answers = await this.semel.transport.batch<T>(method, commands, { ...call, owner: true });
     return answers.map((answer) => {
       if (answer instanceof SemelError) throw answer;
@@ -221,8 +240,16 @@ class Import<Row> {
     });
   }
 
+  async #release(owned: Owned<Row>[], evidence: string): Promise<void> {
+    const allowed = await Promise.all(
+      owned.map(({ record, grant }) => mayRelease(this.semel.transport, record, grant).catch(() => false)),
+    );
+    const releasable = owned.filter((_, position) => allowed[position]);
+    await this.#giveUp('release', releasable, () => ({ evidence }));
+  }
+
   /** Ends ownership on the way out of an error, which a second error must not hide. */
-  async #giveUp(method: string, owned: Owned<Row>[], params: object): Promise<void> {
+  async #giveUp(method: string, owned: Owned<Row>[], params: (grant: Grant) => object): Promise<void> {
     await this.#send(method, owned, params).catch((error) => {
       this.semel.transport.logger.warn(
         `semel: could not ${method} a batch, so its leases will lapse: ${messageOf(error)}`,
@@ -232,6 +259,7 @@ class Import<Row> {
 
   #fail({ row, index }: { row: Row; index: number }, error: SemelError): void {
     if (this.#report.failed++ < FAILURES_KEPT_MAX) this.#report.failures.push({ row, index, error });
-    this.params.onFailure?.({ row, index, error });
+    this.params.onRowFailure?.({ row, index, error });
+    if (typeof this.params.onFailure === 'function') this.params.onFailure({ row, index, error });
   }
 }

@@ -1,5 +1,5 @@
 export type { Checkpoint, Claim } from './claim.js';
-export { type Replay, type RunParams, type RunResult, Semel } from './client.js';
+export { type ClaimParams, type Replay, type RunParams, type RunResult, Semel } from './client.js';
 export { type ConsumeParams, consume, type Disposition } from './consumer.js';
 export {
   ApiError,
@@ -22,6 +22,7 @@ export { type ImportFailure, type ImportItem, type ImportParams, type ImportRepo
 export type { CallOptions, Logger, SemelOptions } from './options.js';
 export { type Jsonified, Outcome, type OutcomeInit } from './outcome.js';
 export type { ListParams, Records, Verdict } from './records.js';
+export { downstreamUuid, type RecoveryOptions } from './recovery.js';
 export {
   createResolver,
   type Question,
@@ -29,4 +30,4 @@ export {
   type ResolverHandler,
   type ResolverOptions,
 } from './resolver.js';
-export type { RecordId, State, StoredRecord } from './wire.js';
+export type { OnFailure, RecordId, State, StoredRecord } from './wire.js';

@@ -7,6 +7,16 @@ const RENEWALS_PER_LEASE = 3;
 const RENEWAL_PAUSE_MS_MIN = 30;
 const RENEWAL_TIMEOUT_MS_MIN = 2000;
 
+/** A time on both clocks. The monotonic one may stand still while the machine is suspended. */
+export interface Instant {
+  monotonic: number;
+  wall: number;
+}
+
+export function now(): Instant {
+  return { monotonic: performance.now(), wall: Date.now() };
+}
+
 /**
  * A lease that renews itself. It is counted on the monotonic clock from before the request was sent, so it always ends
  * here before it ends on the server.
@@ -15,14 +25,14 @@ export class Lease {
   readonly #lost = new AbortController();
   readonly #send: (call: Call) => Promise<number>;
   #durationMs: number;
-  #startedAt: number;
+  #startedAt: Instant;
   #stopped = false;
   #renewal: NodeJS.Timeout | undefined;
   #expiry: NodeJS.Timeout | undefined;
   #sending: AbortController | undefined;
 
   /** `send` renews the lease on the server and returns its new length. */
-  constructor(sentAt: number, durationMs: number, send: (call: Call) => Promise<number>) {
+  constructor(sentAt: Instant, durationMs: number, send: (call: Call) => Promise<number>) {
     this.#startedAt = sentAt;
     this.#durationMs = durationMs;
     this.#send = send;
@@ -43,6 +53,16 @@ export class Lease {
     if (this.#stopped || this.#msUntil(USABLE_SHARE) <= 0) throw new LeaseLostError();
   }
 
+  /** Renews the lease if it may have run out by either clock, and throws `LeaseLostError` if that fails. */
+  async confirm(): Promise<void> {
+    if (this.#stopped) throw new LeaseLostError();
+    const wallMs = Date.now() - this.#startedAt.wall;
+    if (this.#msUntil(USABLE_SHARE) > 0 && wallMs < this.#durationMs * USABLE_SHARE) return;
+    await this.#renew().catch((cause) => {
+      throw new LeaseLostError({ cause });
+    });
+  }
+
   stop(): void {
     this.#stopped = true;
     clearTimeout(this.#renewal);
@@ -57,11 +77,11 @@ export class Lease {
   }
 
   #msUntil(share: number): number {
-    return Math.ceil(this.#startedAt + this.#durationMs * share - performance.now());
+    return Math.ceil(this.#startedAt.monotonic + this.#durationMs * share - performance.now());
   }
 
   async #renew(): Promise<void> {
-    const sentAt = performance.now();
+    const sentAt = now();
     const timeoutMs = Math.max(this.#durationMs / 2, RENEWAL_TIMEOUT_MS_MIN);
     this.#sending = new AbortController();
     this.#durationMs = await this.#send({ owner: true, timeoutMs, signal: this.#sending.signal });

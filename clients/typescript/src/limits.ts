@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto';
 import { ConfigurationError } from './errors.js';
 
 export const KEY_BYTES_MAX = 255;
-/** Of an operation or a principal. */
+/** Of an operation, a principal or a service. */
 export const NAME_BYTES_MAX = 128;
 export const BATCH_ITEMS_MAX = 256;
 export const OUTCOME_BYTES_DEFAULT = 1 << 20;

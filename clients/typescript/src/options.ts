@@ -9,6 +9,8 @@ export interface SemelOptions {
   token?: string;
   /** Defaults to `SEMEL_TENANT`, then to the token's tenant. */
   tenant?: string;
+  /** Whose resolver may settle this client's keys. Defaults to `SEMEL_SERVICE`. */
+  service?: string;
   /** CA bundle, as a path or PEM text. Defaults to `SEMEL_CA`, then to the roots that Node.js trusts. */
   ca?: string;
   /** Client certificate, as a path or PEM text. Defaults to `SEMEL_CERT`. */

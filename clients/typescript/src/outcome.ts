@@ -52,6 +52,14 @@ function replacer(this: Record<string, unknown>, name: string, value: unknown): 
   return value;
 }
 
+export function stringify(value: unknown, what: 'request' | 'result'): string {
+  try {
+    return JSON.stringify(value, replacer) ?? 'null';
+  } catch (error) {
+    throw new InvalidInputError(`The ${what} is not JSON-serializable: ${messageOf(error)}`);
+  }
+}
+
 /** A recorded result, replayed byte for byte. Return one from a handler to store something other than a JSON value. */
 export class Outcome {
   readonly status: number;
@@ -67,11 +75,7 @@ export class Outcome {
   }
 
   static json(value: unknown, init: OutcomeInit = {}): Outcome {
-    try {
-      return new Outcome(JSON.stringify(value, replacer) ?? 'null', { contentType: 'application/json', ...init });
-    } catch (error) {
-      throw new InvalidInputError(`The result is not JSON-serializable: ${messageOf(error)}`);
-    }
+    return new Outcome(stringify(value, 'result'), { contentType: 'application/json', ...init });
   }
 
   text(): string {

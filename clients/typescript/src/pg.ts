@@ -1,7 +1,15 @@
 // Transactional receipts: an effect and its proof commit together, so the database can settle any crash.
 import type { Pool, PoolClient } from 'pg';
 import type { Claim } from './claim.js';
-import { checkHandler, fingerprintOf, type RunParams, type RunResult, runResult, type Semel } from './client.js';
+import {
+  type ClaimParams,
+  checkHandler,
+  fingerprintOf,
+  type RunParams,
+  type RunResult,
+  runResult,
+  type Semel,
+} from './client.js';
 import {
   ConfigurationError,
   ConflictError,
@@ -17,13 +25,16 @@ import { fromValue, fromWire, notStored, UNSTORABLE } from './outcome.js';
 import type { Verdict } from './records.js';
 import type { Question } from './resolver.js';
 import { sleep } from './retry.js';
+import type { StoredRecord } from './wire.js';
 
 const ATTEMPTS_MAX = 3;
 const SETTLE_RETRY_MS = 1000;
 const SETTLE_PAUSE_MS = 250;
 const INVESTIGATION_MS = 2000;
 const CLEANUP_BATCH_ROWS = 1000;
-const OPEN_RECORDS_MAX = 1_000_000;
+const RETRY_SOON = { mayRunAgain: true, retryAfterMs: SETTLE_RETRY_MS };
+/** The casts bypass the application's type parsers. */
+const COLUMNS = "fence::text, encode(fingerprint, 'hex') AS fingerprint, convert_from(outcome, 'UTF8') AS outcome";
 /** SQLSTATEs of a serialization failure and a deadlock. */
 const REPEATABLE = /^40(001|P01)$/;
 /** SQLSTATEs with which a COMMIT has certainly failed: those, and deferred constraints and triggers. */
@@ -38,12 +49,17 @@ export interface ReceiptsOptions {
   idleTimeoutMs?: number;
   /** A larger result rolls the transaction back. Defaults to 1 MiB, like the policy's `outcome_bytes_max`. */
   maxResultBytes?: number;
+  /**
+   * Vouches that attempts which declared no `onFailure`, such as those of SDK 0.2.0, wrote their receipts to this table
+   * too. Without it, a missing receipt does not free their keys.
+   */
+  adopt?: boolean;
 }
 
 export interface CleanUpParams {
   /** At least the longest evidence window of the operations that use the table. */
   olderThanSeconds: number;
-  /** Every tenant that uses the table. Defaults to the client's. */
+  /** @deprecated Has no effect: the open keys of every tenant are kept. */
   tenants?: readonly string[];
 }
 
@@ -54,6 +70,13 @@ interface Receipt {
 }
 
 type Handler<T> = (tx: PoolClient, claim: Claim) => T | PromiseLike<T>;
+
+type Attempt = Pick<Question, 'downstreamKey' | 'version' | 'fingerprints' | 'onFailure'>;
+type Finding = Exclude<Verdict, { verdict: 'unknown' }>;
+
+function lastAttempt(record: StoredRecord): Attempt {
+  return { ...record, downstreamKey: record.downstream_key, onFailure: record.on_failure ?? null };
+}
 
 class CommitUnknown extends Error {}
 
@@ -68,6 +91,7 @@ export class Receipts {
   readonly #table: string;
   readonly #begin: string;
   readonly #maxResultBytes: number;
+  readonly #adopt: boolean;
 
   constructor(semel: Semel, pool: Pool, options: ReceiptsOptions = {}) {
     const {
@@ -75,13 +99,16 @@ export class Receipts {
       lockTimeoutMs = 5000,
       idleTimeoutMs = 30_000,
       maxResultBytes = OUTCOME_BYTES_DEFAULT,
+      adopt = false,
     } = options;
+    if (typeof adopt !== 'boolean') throw new ConfigurationError('adopt must be true or false.');
     checkRange({ lockTimeoutMs, idleTimeoutMs, maxResultBytes });
     if (!/^([a-z_]\w*\.)?[a-z_]\w*$/i.test(table)) {
       throw new ConfigurationError('table must be a name or schema.name of letters, digits and underscores.');
     }
     this.#semel = semel;
     this.#pool = pool;
+    this.#adopt = adopt;
     this.#table = table;
     this.#maxResultBytes = maxResultBytes;
     this.#begin = `BEGIN;
@@ -103,36 +130,49 @@ export class Receipts {
   }
 
   /**
-   * Like `Semel.run`, inside a transaction. An error rolls it back and frees the key, and a retry after a crash settles
-   * the key from the table. The handler must act only through `tx` and must not end the transaction. It is called again
-   * after a deadlock or a serialization failure.
+   * Like `Semel.run`, inside a transaction. An error rolls it back, and a retry after an error or a crash replays the
+   * receipt or runs. The handler must act only through `tx` and must not end the transaction. It is called again after a
+   * deadlock, a serialization failure or a lost COMMIT that did not commit.
    */
-  async run<T>(params: Omit<RunParams, 'onLapse'>, handler: Handler<T>): Promise<RunResult<T>> {
+  async run<T>(
+    params: Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSeconds'>,
+    handler: Handler<T>,
+  ): Promise<RunResult<T>> {
     checkHandler(handler);
+    const { request, ignore: _ignore, onLapse: _onLapse, onFailure = 'receipt', ...rest }: ClaimParams = params;
+    if (onFailure !== 'receipt') throw new ConfigurationError('Receipts sets onFailure itself. Remove onFailure.');
     const fingerprint = fingerprintOf(params);
-    const { request: _request, ignore: _ignore, ...rest } = params;
+    const claimParams = { ...rest, fingerprint, onFailure, request: params.keepRequest ? request : undefined };
     for (let attempt = 1; ; attempt++) {
-      const found = await this.#semel.claim({ ...rest, fingerprint, onLapse: 'hold' }).catch(async (error) => {
+      const found = await this.#semel.claim(claimParams).catch(async (error) => {
         if (!(error instanceof IndeterminateError)) throw error;
         if (attempt > ATTEMPTS_MAX) throw new IndeterminateError(error.reason, { retryAfterMs: SETTLE_RETRY_MS });
-        await this.#settle(params, error.reason);
+        await this.#settle(params, error);
       });
       if (!found) continue;
       const { claim, outcome } = found;
       if (!claim) return runResult(outcome, true);
 
       let result: RunResult<T>;
+      let receipt: Receipt | undefined;
       try {
-        result = await this.#transaction((tx) => this.#apply(tx, claim, fingerprint.digest, handler));
+        result = await this.#transaction(async (tx) => {
+          receipt = await this.#lock(tx, claim.downstreamKey);
+          return this.#apply(tx, claim, receipt, fingerprint.digest, handler);
+        });
       } catch (error) {
         if (error instanceof CommitUnknown) {
-          await claim.suspend(error.message);
+          await claim.suspend(error.message, { ended: true });
           if (attempt < ATTEMPTS_MAX) continue;
-          throw new IndeterminateError(error.message, { cause: error.cause, retryAfterMs: SETTLE_RETRY_MS });
+          throw new IndeterminateError(error.message, { ...RETRY_SOON, cause: error.cause });
         }
-        // If the release fails, the lease lapses and the next retry settles the key.
+        // If the release fails, the lease lapses and the next retry takes over.
         await claim.release('the transaction was rolled back').catch(() => {});
-        throw error;
+        if (receipt || !claim.recovering) throw error;
+        throw new IndeterminateError(`could not read the receipt: ${messageOf(error)}`, {
+          ...RETRY_SOON,
+          cause: error,
+        });
       }
       await claim.complete(result.outcome);
       return result;
@@ -140,65 +180,64 @@ export class Receipts {
   }
 
   /**
-   * A resolver over the table, for `createResolver`. Use it only for operations that always write receipts. Where there
-   * is none it commits a tombstone, so that a paused owner can no longer commit.
+   * A resolver over the table, for `createResolver`. If a promised receipt is missing, it commits a fence row, so that a
+   * paused owner can no longer commit. If none was promised, it throws `IndeterminateError`, which `createResolver`
+   * answers as `unknown`.
    */
-  readonly resolve = (
-    question: Pick<Question, 'downstreamKey' | 'version' | 'fingerprints'>,
-  ): Promise<Exclude<Verdict, { verdict: 'unknown' }>> =>
-    this.#transaction(async (tx) => {
-      const { downstreamKey, version, fingerprints } = question;
-      const receipt = await this.#lock(tx, downstreamKey);
-      if (receipt.outcome === null) {
-        // The version is above every fence granted so far, even across a restore, and below every later one.
-        await tx.query(`UPDATE ${this.#table} SET fence = greatest(fence, $2) WHERE id = $1`, [downstreamKey, version]);
-        return { verdict: 'no_effect', evidence: `no receipt in ${this.#table}; tombstone at ${version}` };
-      }
-      if (!fingerprints.some(({ digest }) => digest === receipt.fingerprint)) {
-        return { verdict: 'no_effect', evidence: `the receipt in ${this.#table} is for a different request` };
-      }
+  readonly resolve = async (question: Attempt): Promise<Finding> => {
+    // If the caller does not say what was declared, the verdict's basis still makes the store check it.
+    const { downstreamKey, version, onFailure = 'receipt' } = question;
+    if (onFailure !== 'receipt' && !this.#adopts(question)) {
+      const completed = await this.#lookUp(question);
+      if (completed) return completed;
+      throw new IndeterminateError(`no receipt in ${this.#table}, but the attempt did not promise one; see adopt`);
+    }
+    return this.#transaction(async (tx) => {
+      const completed = this.#completed(question, await this.#lock(tx, downstreamKey));
+      if (completed) return completed;
+      // The version is above every fence granted so far, even across a restore, and below every later one.
+      const fenceOff = `UPDATE ${this.#table} SET fence = greatest(fence, $2) WHERE id = $1 AND outcome IS NULL`;
+      await tx.query(fenceOff, [downstreamKey, version]);
       return {
-        verdict: 'completed',
-        evidence: `receipt in ${this.#table} with fence ${receipt.fence}`,
-        result: fromWire(JSON.parse(receipt.outcome)),
+        verdict: 'no_effect',
+        evidence: `no receipt for this request in ${this.#table}; fenced off at ${version}`,
+        basis: this.#adopts(question) ? 'adopted_receipt' : 'receipt',
       };
     });
+  };
 
-  /** Deletes old receipts and tombstones, except those of open records, and returns how many. */
-  async cleanUp({ olderThanSeconds, tenants }: CleanUpParams): Promise<number> {
+  /** Deletes old receipts and fence rows, except those of open records in any tenant, and returns how many. */
+  async cleanUp({ olderThanSeconds }: CleanUpParams): Promise<number> {
     checkRange({ olderThanSeconds: olderThanSeconds ?? 0 });
-    const open = new Set<string>();
-    for (const tenant of tenants?.length ? tenants : [undefined]) {
-      // In this order, a record whose lease lapses between the two listings is still seen.
-      for (const state of ['in_progress', 'indeterminate'] as const) {
-        for await (const record of this.#semel.records.list({ state, tenant })) {
-          if (open.add(record.downstream_key).size > OPEN_RECORDS_MAX) {
-            throw new SemelError('too_many_open', `Over ${OPEN_RECORDS_MAX} records are open. Reconcile them first.`, {
-              effect: 'none',
-            });
-          }
-        }
-      }
-    }
     const old = `FROM ${this.#table} WHERE touched_at < now() - make_interval(secs => $1)`;
     let deleted = 0;
     for (let after: string | undefined = ''; after !== undefined; ) {
       const page = `SELECT id ${old} AND id > $2 ORDER BY id LIMIT ${CLEANUP_BATCH_ROWS}`;
       const ids: string[] = (await this.#pool.query(page, [olderThanSeconds, after])).rows.map((row) => row.id);
+      if (ids.length === 0) break;
+      const open = new Set(await this.#semel.records.openKeys(ids));
       const closed = ids.filter((id) => !open.has(id));
+      // The age is checked again: an owner that has come since then has touched its row.
       deleted += (await this.#pool.query(`DELETE ${old} AND id = ANY($2)`, [olderThanSeconds, closed])).rowCount ?? 0;
       after = ids[CLEANUP_BATCH_ROWS - 1];
     }
     return deleted;
   }
 
-  async #apply<T>(tx: PoolClient, claim: Claim, digest: string, handler: Handler<T>): Promise<RunResult<T>> {
-    const receipt = await this.#lock(tx, claim.downstreamKey);
+  async #apply<T>(
+    tx: PoolClient,
+    claim: Claim,
+    receipt: Receipt,
+    digest: string,
+    handler: Handler<T>,
+  ): Promise<RunResult<T>> {
     if (receipt.outcome !== null) {
       if (receipt.fingerprint !== digest) throw new ConflictError();
       return runResult(fromWire(JSON.parse(receipt.outcome)), true);
     }
     if (BigInt(receipt.fence) > BigInt(claim.fence)) throw new LeaseLostError();
+    // During a long pause another attempt may have committed, and `cleanUp` may have deleted its receipt.
+    await claim.confirm();
     const outcome = fromValue(await handler(tx, claim));
     if (outcome.body.length > this.#maxResultBytes) {
       throw new InvalidInputError(
@@ -214,33 +253,64 @@ export class Receipts {
     return runResult(outcome, false);
   }
 
-  async #settle(params: RunParams, reason: string): Promise<void> {
-    const { records } = this.#semel;
-    const call = { signal: params.signal, timeoutMs: params.timeoutMs };
+  #adopts({ onFailure }: Attempt): boolean {
+    return this.#adopt && !onFailure;
+  }
+
+  #completed({ fingerprints }: Attempt, receipt: Receipt | undefined): Finding | undefined {
+    if (!receipt?.outcome || !fingerprints.some(({ digest }) => digest === receipt.fingerprint)) return undefined;
+    return {
+      verdict: 'completed',
+      evidence: `receipt in ${this.#table} with fence ${receipt.fence}`,
+      result: fromWire(JSON.parse(receipt.outcome)),
+    };
+  }
+
+  /** Looks for the request's receipt without stopping an owner. */
+  async #lookUp(attempt: Attempt): Promise<Finding | undefined> {
+    const select = `SELECT ${COLUMNS} FROM ${this.#table} WHERE id = $1`;
+    const { rows } = await this.#transaction((tx) => tx.query(select, [attempt.downstreamKey]));
+    return this.#completed(attempt, rows[0]);
+  }
+
+  /** For a record that the store holds: completes it if it has a receipt, frees it under `adopt`, or throws. */
+  async #settle(params: RunParams, held: IndeterminateError): Promise<void> {
+    const { records, defaultService } = this.#semel;
+    const { signal, timeoutMs, service = defaultService } = params;
+    const call = { signal, timeoutMs, services: service ? ['', service] : [''] };
     try {
+      // Read first, so that retries of a held key do not get in its resolver's way.
+      const current = await records.get(params, call);
+      if (current?.state !== 'indeterminate') return;
+      if (!this.#adopts(lastAttempt(current)) && !(await this.#lookUp(lastAttempt(current)))) throw held;
       const record = await records.investigate(params, { ...call, leaseMs: INVESTIGATION_MS });
-      const verdict = await this.resolve({ ...record, downstreamKey: record.downstream_key });
+      const verdict = await this.resolve(lastAttempt(record));
       await records.resolve(record, verdict, call).catch((error) => {
         if (verdict.verdict !== 'completed' || !hasCode(error, ...UNSTORABLE)) throw error;
         return records.resolve(record, { ...verdict, result: notStored() }, call);
       });
     } catch (cause) {
-      params.signal?.throwIfAborted();
+      signal?.throwIfAborted();
+      if (cause === held || cause instanceof ConfigurationError) throw cause;
       // Another process is settling the key, or has done so. Investigating again at once would undo its work.
       if (hasCode(cause, 'version_changed', 'wrong_state', 'not_found')) {
-        return sleep(SETTLE_PAUSE_MS * (1 + Math.random()), params.signal);
+        return sleep(SETTLE_PAUSE_MS * (1 + Math.random()), signal);
       }
       const retryAfterMs = (cause instanceof SemelError && cause.retryAfterMs) || SETTLE_RETRY_MS;
-      throw new IndeterminateError(`${reason}; not settled yet: ${messageOf(cause)}`, { cause, retryAfterMs });
+      throw new IndeterminateError(`${held.reason}; not settled yet: ${messageOf(cause)}`, {
+        cause,
+        retryAfterMs,
+        mayRunAgain: hasCode(cause, 'owner_may_act'),
+      });
     }
   }
 
-  /** Creates the row if it is missing, locks it and reads it. The casts bypass the application's type parsers. */
+  /** Creates the row if it is missing, locks it and reads it. */
   async #lock(tx: PoolClient, id: string): Promise<Receipt> {
     const { rows } = await tx.query(
       `INSERT INTO ${this.#table} (id, fence, touched_at) VALUES ($1, 0, now())
        ON CONFLICT (id) DO UPDATE SET touched_at = now()
-       RETURNING fence::text, encode(fingerprint, 'hex') AS fingerprint, convert_from(outcome, 'UTF8') AS outcome`,
+       RETURNING ${COLUMNS}`,
       [id],
     );
     return rows[0];

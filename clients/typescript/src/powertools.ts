@@ -19,8 +19,10 @@ import {
   SemelError,
 } from './errors.js';
 import { Fingerprint } from './fingerprint.js';
+import { keptEvent } from './kept-request.js';
 import { toName } from './limits.js';
 import { fromWire, Outcome } from './outcome.js';
+import { checkRecovery, type RecoveryOptions } from './recovery.js';
 import type { RecordId } from './wire.js';
 
 /** The longest that a Lambda function runs. */
@@ -30,16 +32,22 @@ const PAYLOAD_LABEL = 'payload_hash';
 
 /** Carries the handler's error to the layer. Powertools does not pass it on. */
 const invocation = new AsyncLocalStorage<{ error?: unknown }>();
+/** Carries the event from `saveInProgress` to `_putRecord`, which gets only its hash. */
+const claiming = new AsyncLocalStorage<unknown>();
 
-export interface SemelPersistenceOptions {
+type Payload = Parameters<BasePersistenceLayer['saveInProgress']>[0];
+
+export interface SemelPersistenceOptions extends RecoveryOptions {
   /** Defaults to a client configured by the environment. */
   client?: Semel;
   principal?: string;
   /** How long a key cannot run again. Defaults to the operation's policy. */
   evidenceSeconds?: number;
+  /** The record's labels. The key is a hash, so these or `keepRequest` tell a resolver what to look for. */
+  labels?(event: unknown): Record<string, string | number | undefined>;
 }
 
-/** Unlike the DynamoDB layer, this one does not run a handler again after it threw or timed out. */
+/** Unlike the DynamoDB layer, this one runs a handler again after it threw or timed out only if `onFailure` allows it. */
 export class SemelPersistenceLayer extends BasePersistenceLayer {
   readonly #semel: Semel;
   readonly #options: SemelPersistenceOptions;
@@ -47,20 +55,42 @@ export class SemelPersistenceLayer extends BasePersistenceLayer {
 
   constructor(options: SemelPersistenceOptions = {}) {
     super();
+    checkRecovery(options);
+    if (options.labels !== undefined && typeof options.labels !== 'function') {
+      throw new ConfigurationError('labels must be a function, such as (event) => ({ order: event.orderId }).');
+    }
     this.#semel = options.client ?? new Semel();
     this.#options = options;
+  }
+
+  /** The claim of the running handler that was given `event`, with its downstream key. */
+  claimFor(event: unknown): Claim {
+    const owned = this.#owned.get(this.getHashedIdempotencyKey(event as Payload));
+    if (owned) return owned.claim;
+    throw new ConfigurationError('No claim: call claimFor() in the handler, with an unchanged event that has a key.');
+  }
+
+  override saveInProgress(event: Payload, remainingTimeInMillis?: number): Promise<void> {
+    return claiming.run(event, () => super.saveInProgress(event, remainingTimeInMillis));
   }
 
   protected async _putRecord(record: IdempotencyRecord): Promise<void> {
     const { idempotencyKey, payloadHash = '', inProgressExpiryTimestamp: endsAt } = record;
     const leaseMs = endsAt && Math.max(Math.ceil(endsAt - Date.now()), LEASE_MS_MIN);
+    const { onFailure, resendForSeconds, keepRequest, service } = this.#options;
+    const event = claiming.getStore();
     const found = await this.#semel
-      .claim({
+      .claimWithoutRetake({
         ...this.#identify(idempotencyKey),
         fingerprint: Fingerprint.raw(payloadHash),
-        labels: payloadHash ? { [PAYLOAD_LABEL]: payloadHash } : undefined,
-        leaseMs,
-        onLapse: 'hold',
+        request: keepRequest ? keptEvent(event) : undefined,
+        labels: this.#labels(event, payloadHash),
+        // Under `resend` attempts may overlap, so the store's short lease is enough.
+        leaseMs: onFailure === 'resend' ? undefined : leaseMs,
+        onFailure,
+        resendForSeconds,
+        keepRequest,
+        service,
         replaySeconds: this.expiresAfterSeconds,
         evidenceSeconds: this.#options.evidenceSeconds,
       })
@@ -98,7 +128,9 @@ export class SemelPersistenceLayer extends BasePersistenceLayer {
   protected async _deleteRecord({ idempotencyKey }: IdempotencyRecord): Promise<void> {
     // Middy also calls this when the claim itself failed.
     if (!this.#owned.has(idempotencyKey)) return;
-    await this.#take(idempotencyKey).fail(invocation.getStore()?.error ?? 'the handler threw an error');
+    const error = invocation.getStore()?.error;
+    // Only an error that was seen shows that the handler has stopped: Middy also calls this on its early timeout.
+    await this.#take(idempotencyKey).fail(error ?? 'the handler threw an error', { ended: error !== undefined });
   }
 
   protected async _getRecord(idempotencyKey: string): Promise<IdempotencyRecord> {
@@ -107,9 +139,17 @@ export class SemelPersistenceLayer extends BasePersistenceLayer {
     const payloadHash = record.labels[PAYLOAD_LABEL];
     if (record.state === 'in_progress')
       return new IdempotencyRecord({ idempotencyKey, payloadHash, status: 'INPROGRESS' });
-    if (record.state === 'indeterminate') throw new IndeterminateError(record.reason ?? '');
+    if (record.state === 'indeterminate') {
+      throw new IndeterminateError(record.reason ?? '', { mayRunAgain: record.next === 'retry' });
+    }
     if (!record.outcome) throw new ExpiredError('replay_over');
     return this.#completed(idempotencyKey, fromWire(record.outcome), new Date(record.since ?? 0), payloadHash);
+  }
+
+  #labels(event: unknown, payloadHash: string): Record<string, string> | undefined {
+    const all = Object.entries({ ...this.#options.labels?.(event), [PAYLOAD_LABEL]: payloadHash || undefined });
+    const labels = all.filter(([, value]) => value != null).map(([name, value]) => [name, String(value)]);
+    return labels.length > 0 ? Object.fromEntries(labels) : undefined;
   }
 
   #completed(idempotencyKey: string, outcome: Outcome, at: Date, payloadHash?: string): IdempotencyRecord {
@@ -148,8 +188,8 @@ export class SemelPersistenceLayer extends BasePersistenceLayer {
 }
 
 /**
- * Powertools' `makeIdempotent`, plus what a persistence layer cannot do alone: `NoEffectError` frees the key, and a
- * durable function is rejected before it runs.
+ * Powertools' `makeIdempotent`, plus what a persistence layer cannot do alone: `NoEffectError` frees the key,
+ * `onFailure: 'retry'` need not wait after an error, and a durable function is rejected before it runs.
  */
 export const makeIdempotent: typeof makePowertoolsIdempotent = (handler, options) => {
   async function observed(this: unknown, ...args: unknown[]): Promise<unknown> {

@@ -1,5 +1,5 @@
 import { randomUUID } from 'node:crypto';
-import { ConfigurationError, hasCode, InvalidInputError } from './errors.js';
+import { ConfigurationError, hasCode, InvalidInputError, SemelError, unsupported } from './errors.js';
 import { isName, KEY_BYTES_MAX, NAME_BYTES_MAX, toNote } from './limits.js';
 import type { CallOptions } from './options.js';
 import { fromValue } from './outcome.js';
@@ -12,10 +12,26 @@ const ACTOR = 'semel-typescript';
 /** What happened to an indeterminate record. `result` is what the handler would have returned. */
 export type Verdict =
   | { verdict: 'completed'; evidence: string; result: unknown }
-  | { verdict: 'no_effect'; evidence: string }
+  | {
+      verdict: 'no_effect';
+      evidence: string;
+      /** Set if the verdict rests on a missing receipt, so that the store checks that one was promised. */
+      basis?: 'receipt' | 'adopted_receipt';
+    }
   | { verdict: 'unknown' };
 
-export interface ListParams {
+interface ServiceFilter {
+  /** Only records of these services. `''` means none, and a trailing `*` any suffix. An automatic resolver must set it. */
+  services?: readonly string[];
+}
+
+interface InvestigateOptions extends CallOptions, ServiceFilter {
+  leaseMs?: number;
+  /** Asks for `resend_ms_left`, to send the request again. It delays a `no_effect` verdict by `effect_ms_max`. */
+  resend?: boolean;
+}
+
+export interface ListParams extends ServiceFilter {
   state?: State;
   operation?: string;
   principal?: string;
@@ -26,7 +42,7 @@ export function verdictToWire(verdict: Verdict): object {
   if (verdict?.verdict === 'unknown') return { verdict: 'unknown' };
   if (verdict?.evidence?.trim()) {
     const wire = { verdict: verdict.verdict, evidence: toNote(verdict.evidence) };
-    if (verdict.verdict === 'no_effect') return wire;
+    if (verdict.verdict === 'no_effect') return { ...wire, basis: verdict.basis };
     if (verdict.verdict === 'completed' && 'result' in verdict) return { ...wire, outcome: fromValue(verdict.result) };
   }
   throw new InvalidInputError(
@@ -88,10 +104,16 @@ export class Records {
   }
 
   /** Reserves an indeterminate record for this reconciler, and gives it a new version. */
-  async investigate(id: RecordId, options: CallOptions & { leaseMs?: number } = {}): Promise<StoredRecord> {
+  async investigate(id: RecordId, options: InvestigateOptions = {}): Promise<StoredRecord> {
     return this.#transport.call(
       'investigate',
-      { record: this.identify(id), actor: ACTOR, lease_ms: options.leaseMs },
+      {
+        record: this.identify(id),
+        actor: ACTOR,
+        lease_ms: options.leaseMs,
+        services: options.services,
+        resend: options.resend || undefined,
+      },
       options,
     );
   }
@@ -100,9 +122,25 @@ export class Records {
   async resolve(
     { record, version }: Pick<StoredRecord, 'record' | 'version'>,
     verdict: Exclude<Verdict, { verdict: 'unknown' }>,
-    options?: CallOptions,
+    options?: CallOptions & ServiceFilter,
   ): Promise<void> {
     const params = { record: this.identify(record), version, actor: ACTOR, request_id: randomUUID() };
-    await this.#transport.call('resolve', { ...params, ...verdictToWire(verdict) }, options);
+    await this.#transport.call(
+      'resolve',
+      { ...params, services: options?.services, ...verdictToWire(verdict) },
+      options,
+    );
+  }
+
+  /** Which of up to 1,000 downstream keys are in progress or indeterminate, in any tenant. */
+  async openKeys(downstreamKeys: readonly string[], options?: CallOptions): Promise<string[]> {
+    try {
+      const params = { downstream_keys: downstreamKeys };
+      const { open } = await this.#transport.call<{ open?: string[] }>('open-keys', params, options);
+      if (!Array.isArray(open)) throw new SemelError('protocol', 'The answer lacks the list of open keys.');
+      return open;
+    } catch (error) {
+      throw hasCode(error, 'not_found') ? unsupported('open-keys', error) : error;
+    }
   }
 }

@@ -3,14 +3,17 @@ import { createHmac, timingSafeEqual } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { peekBody, readBody } from './body.js';
 import { type Checkpoint, decodeCheckpoint } from './claim.js';
-import { ConfigurationError, messageOf } from './errors.js';
+import { ConfigurationError, IndeterminateError, messageOf } from './errors.js';
+import { toNote } from './limits.js';
 import type { Logger } from './options.js';
 import { type Verdict, verdictToWire } from './records.js';
-import type { RecordId, WireFingerprint } from './wire.js';
+import { downstreamUuid } from './recovery.js';
+import type { OnFailure, RecordId, WireFingerprint } from './wire.js';
 
 const QUESTION_BYTES_MAX = 1 << 20;
 const TOLERANCE_SECONDS = 300;
 
+/** `createResolver` sets every member, including the optional ones. */
 export interface Question {
   record: RecordId;
   downstreamKey: string;
@@ -21,6 +24,16 @@ export interface Question {
   since: Date;
   labels: Record<string, string>;
   checkpoint: Checkpoint | undefined;
+  service?: string | null;
+  /** The recovery method that the attempt declared. */
+  onFailure?: OnFailure | null;
+  attempt?: number;
+  /** The JSON value that `keepRequest` stored, or `null`. */
+  request?: unknown;
+  /** The time left to start sending the request again. At 0 the resolver must not. */
+  resendMsLeft?: number;
+  /** What `Claim.downstreamUuid` gave the handler. */
+  downstreamUuid?(step?: string): string;
 }
 
 export type Resolver = (question: Question) => Verdict | Promise<Verdict>;
@@ -62,11 +75,10 @@ function isSigned(keys: Buffer[], header: Header, body: Buffer): boolean {
   });
 }
 
-function parseQuestion(body: Buffer): Question | undefined {
+function parseQuestion(body: Buffer): Required<Question> | undefined {
   try {
-    const { record, downstream_key, fence, version, fingerprints, reason, since, labels, checkpoint } = JSON.parse(
-      body.toString(),
-    );
+    const wire = JSON.parse(body.toString());
+    const { record, downstream_key, fence, version, fingerprints, reason, since, labels, checkpoint } = wire;
     const texts = [record.operation, record.key, downstream_key, fence, version];
     if (texts.some((text) => typeof text !== 'string') || !Array.isArray(fingerprints)) return undefined;
     return {
@@ -79,6 +91,12 @@ function parseQuestion(body: Buffer): Question | undefined {
       since: new Date(since),
       labels: labels ?? {},
       checkpoint: decodeCheckpoint(checkpoint),
+      service: wire.service ?? null,
+      onFailure: wire.on_failure ?? null,
+      attempt: wire.attempt ?? 1,
+      request: wire.request ?? null,
+      resendMsLeft: wire.resend_ms_left ?? 0,
+      downstreamUuid: (step) => downstreamUuid(downstream_key, step),
     };
   } catch {
     return undefined;
@@ -86,7 +104,10 @@ function parseQuestion(body: Buffer): Question | undefined {
 }
 
 /** Serves a resolver over HTTP. If it throws, the verdict is `unknown` and Semel asks again later. */
-export function createResolver({ secret, logger = console }: ResolverOptions, resolver: Resolver): ResolverHandler {
+export function createResolver(
+  { secret, logger = console }: ResolverOptions,
+  resolver: (question: Required<Question>) => Verdict | Promise<Verdict>,
+): ResolverHandler {
   const keys = secret === false ? undefined : [secret?.length ? secret : ''].flat().map(signingKey);
 
   async function answer(
@@ -104,6 +125,7 @@ export function createResolver({ secret, logger = console }: ResolverOptions, re
       if (!question) return [400, { error: 'The body is not a question from semel reconcile.' }];
       return [200, verdictToWire(await resolver(question))];
     } catch (error) {
+      if (error instanceof IndeterminateError) return [200, { verdict: 'unknown', evidence: toNote(error.reason) }];
       logger.warn(`semel: the resolver failed: ${JSON.stringify(messageOf(error))}`);
       return [500, { verdict: 'unknown' }];
     }

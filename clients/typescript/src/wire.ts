@@ -14,6 +14,9 @@ export interface RecordId {
 
 export type State = 'in_progress' | 'indeterminate' | 'completed' | 'expired';
 
+/** How a key recovers after an attempt has failed. */
+export type OnFailure = 'hold' | 'resend' | 'retry' | 'receipt';
+
 export interface WireFingerprint {
   scheme: number;
   /** 64 hexadecimal digits. */
@@ -49,6 +52,18 @@ export interface StoredRecord {
   labels: Record<string, string>;
   checkpoint: WireCheckpoint | null;
   outcome?: WireOutcome | null;
+  service?: string;
+  /** The method that an open record declared. */
+  on_failure?: OnFailure;
+  /** `retry`: the next claim runs, from `next_at` on. `resolve`: the record needs a resolver or a person. */
+  next?: 'retry' | 'resolve';
+  next_at?: string;
+  resend_until?: string;
+  has_kept_request?: boolean;
+  /** JSON text, from `get` with `withOutcome` and from `investigate`. */
+  kept_request?: string;
+  /** From `investigate` with `resend`: the time left to start sending the request again. */
+  resend_ms_left?: number;
 }
 
 export interface Grant {
@@ -59,6 +74,8 @@ export interface Grant {
   lease_ms: number;
   downstream_key: string;
   checkpoint: WireCheckpoint | null;
+  on_failure?: OnFailure;
+  recovering?: boolean;
 }
 
 export type ClaimAnswer =

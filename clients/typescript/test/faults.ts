@@ -30,3 +30,9 @@ export function fresh(operation = 'charge') {
 export function mustNotRun(): never {
   throw new Error('the handler ran');
 }
+
+export function timeOut(): Promise<never> {
+  return Promise.reject(new Error('timeout'));
+}
+
+export const RESEND = { onFailure: 'resend', resendForSeconds: 86_400 } as const;

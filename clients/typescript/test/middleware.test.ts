@@ -11,12 +11,12 @@ import fc from 'fast-check';
 import Fastify from 'fastify';
 import { Hono } from 'hono';
 import { validator } from 'hono/validator';
-import { ConfigurationError } from 'semel';
+import { type Claim, ConfigurationError } from 'semel';
 import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
 import { apps, type Handler, type Options } from './apps.js';
-import { dropping, gate, intercept } from './faults.js';
+import { dropping, gate, intercept, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
 import { cli, listen, startNode, until } from './server.js';
 
 const node = await startNode();
@@ -148,10 +148,36 @@ for (const [name, app] of Object.entries(apps)) {
       for (const expected of [...statuses, 'replayed']) assert.equal(await result(post()), expected);
     });
 
-    it('frees the key when a refusal asks for a retry, but not when a 500 does', async () => {
-      const statuses = [409, 503, 500];
+    it('frees the key when a refusal asks for a retry, but not when a 503 does', async () => {
+      const statuses = [409, 503];
       const post = await start(() => ({ status: statuses.shift(), headers: { 'x-should-retry': 'true' } }));
       for (const expected of [...statuses, 'outcome_indeterminate']) assert.equal(await result(post()), expected);
+    });
+
+    it('runs again after an exception under retry, but never with another request', async () => {
+      const post = await start(
+        ({ claim }) => (claim?.recovering ? { status: claim.attempt === 2 ? 429 : 201 } : timeOut()),
+        { onFailure: 'retry' },
+      );
+      for (const expected of [500, 429]) assert.equal(await result(post({ body: '100' })), expected);
+      assert.equal(await result(post({ body: '999' })), 'key_reused');
+      for (const expected of [201, 'replayed']) assert.equal(await result(post({ body: '100' })), expected);
+    });
+
+    it('keeps the request without its credentials', async () => {
+      const post = await start(
+        async ({ claim }) => ({
+          body: claim && (await semel.records.get(claim.record, { withOutcome: true }))?.kept_request,
+        }),
+        { keepRequest: true, keepHeaders: ['X-Region'] },
+      );
+      const headers = { ...JSON_TYPE, 'x-region': 'eu' };
+      assert.equal(await result(post({ headers, body: JSON.stringify(['x'.repeat(50_000)]) })), 'body_too_large');
+      const response = await post(
+        { headers: { ...headers, authorization: 'a' }, body: '[1]' },
+        '/orders?api_%6Bey=a&n=%201',
+      );
+      assert.deepEqual(await response.json(), { method: 'POST', url: '/orders?n=%201', headers, body: btoa('[1]') });
     });
 
     it('holds the key after an exception', async () => {
@@ -238,6 +264,64 @@ for (const [name, app] of Object.entries(apps)) {
   });
 }
 
+describe('recovery', { concurrency: true }, () => {
+  const start = (options: Options, handler: (claim?: Claim) => ResponseInit, client = semel) => {
+    const guard = forHono(client, { storeTimeoutMs: 30_000, ...options });
+    return caller('', new Hono().post('/orders', guard, (c) => new Response('', handler(c.var.semel))).request);
+  };
+
+  it('counts every failure as in flight, and waits for a handler that may still run', async () => {
+    await node.policy('failing', 'on_failure=retry');
+    const connect = { headers: { 'connect-protocol-version': '1' } };
+    for (const status of [500, 503, 429, 408, 502, 504, 524]) {
+      let claim: Claim | undefined;
+      const post = start({ operation: 'failing' }, (given) => {
+        claim = given;
+        return { status, headers: { 'stripe-should-retry': 'true' } };
+      });
+      assert.equal(await result(post(connect)), status);
+      const record = claim && (await semel.records.get(claim.record));
+      assert.ok(record);
+      await assert.rejects(semel.records.resolve(record, { verdict: 'no_effect', evidence: 'not found' }), {
+        code: 'owner_may_act',
+      });
+      assert.equal(await result(post(connect)), [500, 503, 429].includes(status) ? status : 'in_progress');
+    }
+  });
+
+  it("waits for a handler that outlives the framework's timeout", async (t) => {
+    const hang = t.mock.fn(() => gate().opened);
+    const options = { onFailure: 'retry', storeTimeoutMs: 30_000 } as const;
+    const app = express().use(forExpress(semel, options));
+    app.post('/orders', (_, res) => res.setTimeout(1, () => res.setTimeout(0).sendStatus(503)) && hang());
+    const fastify = Fastify({ handlerTimeout: SHORT_LEASE_MS });
+    await fastify.register(forFastify(semel, { ...options, ...RESEND }));
+    await fastify.post('/orders', { config: { idempotency: options } }, hang).ready();
+    for (const server of [createServer(app), fastify.server]) {
+      const post = caller(await listen(server));
+      hang.mock.resetCalls();
+      // On a slow machine, Fastify's timeout may also come before the handler.
+      await until(async () => (await result(post())) === 503 && hang.mock.callCount() > 0);
+      await until(async () => (await result(post())) === 'in_progress' || hang.mock.callCount() > 1);
+      assert.equal(hang.mock.callCount(), 1);
+    }
+  });
+
+  it('does not run again under a policy of on_lapse=retake', async (t) => {
+    await node.policy('retaken', 'on_lapse=retake');
+    const handler = t.mock.fn(() => ({}));
+    const crashing = node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 });
+    const post = start({ operation: 'retaken', leaseMs: SHORT_LEASE_MS }, handler, crashing);
+    for (const expected of [200, 'outcome_indeterminate', 'outcome_indeterminate'])
+      assert.equal(await result(post(WAIT)), expected);
+    assert.equal(handler.mock.callCount(), 1);
+  });
+
+  it('answers 503 if the store rejects a setting', async () => {
+    assert.equal(await result(start({ ...RESEND, resendForSeconds: 1 }, () => ({}))()), 'store_unavailable');
+  });
+});
+
 describe('beside other middleware', () => {
   it('Express: compression on either side', async () => {
     const chain = [compression({ threshold: 0 }), forExpress(semel)];
@@ -278,6 +362,7 @@ describe('beside other middleware', () => {
     for (const chain of [
       [forExpress(semel), forExpress(semel)],
       [consumer, forExpress(semel)],
+      [express.text(), forExpress(semel, { keepRequest: true })],
       [forExpress(semel, { principal: () => ({}) as string })],
     ]) {
       const post = caller(await listen(createServer(express().set('env', 'test').use(chain))));

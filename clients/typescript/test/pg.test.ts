@@ -4,6 +4,8 @@ import type pg from 'pg';
 import {
   ConfigurationError,
   ConflictError,
+  consume,
+  createResolver,
   Fingerprint,
   InvalidInputError,
   LeaseLostError,
@@ -11,7 +13,7 @@ import {
   UnrecordedError,
 } from 'semel';
 import { Receipts } from 'semel/pg';
-import { dropping, fresh, gate, mustNotRun, SHORT_LEASE_MS } from './faults.js';
+import { dropping, fresh, gate, intercept, mustNotRun, SHORT_LEASE_MS, timeOut } from './faults.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { startNode, until } from './server.js';
 
@@ -32,7 +34,6 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
   const crashing = () => new Receipts(node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 }), pool);
 
   before(async () => {
-    await node.policy('order', 'effect_ms_max=0');
     await pool.query('CREATE TABLE orders (id serial, key text)');
     await Promise.all([receipts.createTable(), receipts.createTable()]);
   });
@@ -78,8 +79,8 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.equal(value, 2);
   });
 
-  it('settles a crash after the commit, and keeps that receipt during clean-up', async () => {
-    const params = { ...order(), leaseMs: SHORT_LEASE_MS };
+  it('settles a crash after the commit, and keeps that receipt during the clean-up of another tenant', async () => {
+    const params = { ...order(), tenant: 'other', leaseMs: SHORT_LEASE_MS };
     await assert.rejects(crashing().run(params, insert(params)), UnrecordedError);
     await pool.query("UPDATE semel_receipts SET touched_at = '2020-01-01' WHERE id = $1", [
       (await semel.records.get(params))?.downstream_key,
@@ -87,6 +88,8 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     await pool.query(
       "INSERT INTO semel_receipts (id, fence, touched_at) SELECT generate_series(1, 2500), 1, '2020-01-01'",
     );
+    const offline = new Receipts(node.client({ fetch: dropping('open-keys'), timeoutMs: 50 }), pool);
+    await assert.rejects(offline.cleanUp({ olderThanSeconds: 3600 }), { code: 'unavailable' });
     assert.equal(await receipts.cleanUp({ olderThanSeconds: 3600 }), 2500);
     const retries = await Promise.all([1, 2, 3].map(() => receipts.run(params, mustNotRun)));
     for (const { value } of retries) assert.deepEqual(await ids(params), [value]);
@@ -101,15 +104,77 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.deepEqual([(await receipts.run(params, mustNotRun)).value], await ids(params));
   });
 
-  it('fences off a paused owner with a tombstone', async () => {
+  it('stops a paused owner, even after the receipt of its successor was deleted', async () => {
     const params = { ...order(), leaseMs: SHORT_LEASE_MS };
     const resume = gate();
-    const paused = { connect: () => resume.opened.then(() => pool.connect()) } as pg.Pool;
-    const owner = new Receipts(node.client({ fetch: dropping('renew') }), paused).run(params, insert(params));
-    await until(async () => (await semel.records.get(params))?.state === 'indeterminate');
-    await assert.rejects(receipts.run(params, mustNotRun), /the handler ran/).finally(resume.open);
+    let paused = false;
+    const connect = () => {
+      paused = true;
+      return resume.opened.then(() => pool.connect());
+    };
+    const fetch = intercept((method, send) => (paused && method === 'renew' ? resume.opened.then(send) : send()));
+    const owner = new Receipts(node.client({ fetch }), { connect } as pg.Pool).run(params, insert(params));
+    await until(() => paused);
+    const { downstream_key } = await until(() => semel.records.get(params));
+    const { value } = await receipts.run(params, insert(params));
+    await pool.query('DELETE FROM semel_receipts WHERE id = $1', [downstream_key]).finally(resume.open);
     await assert.rejects(owner, LeaseLostError);
-    assert.deepEqual(await ids(params), []);
+    assert.deepEqual(await ids(params), [value]);
+  });
+
+  it('holds a key that promised no receipt, unless it is adopted', async () => {
+    await node.policy('legacy', 'effect_ms_max=0');
+    const [undeclared, declared] = [fresh('legacy'), fresh('legacy')];
+    await assert.rejects(semel.run(undeclared, timeOut), /timeout/);
+    await assert.rejects(semel.run({ ...declared, onFailure: 'hold' }, timeOut), /timeout/);
+    const adopting = new Receipts(semel, pool, { adopt: true });
+    const record = await until(() => semel.records.get(undeclared));
+    await assert.rejects(receipts.run(undeclared, mustNotRun), { code: 'indeterminate', mayRunAgain: false });
+    await assert.rejects(adopting.run(declared, mustNotRun), { code: 'indeterminate', mayRunAgain: false });
+
+    const question = new Request('http://localhost/', { method: 'POST', body: JSON.stringify(record) });
+    const answer = await createResolver({ secret: false }, receipts.resolve).fetch(question);
+    assert.match(await answer.text(), /"unknown".*did not promise/);
+    const verdict = await receipts.resolve({ ...record, downstreamKey: record.downstream_key });
+    await assert.rejects(semel.records.resolve(record, verdict), { code: 'wrong_state' });
+
+    assert.deepEqual([(await adopting.run(undeclared, insert(undeclared))).value], await ids(undeclared));
+  });
+
+  it('completes a key that promised no receipt but has one', async () => {
+    const params = order();
+    const { claim } = await semel.claim(params);
+    await pool.query("INSERT INTO semel_receipts VALUES ($1, $2, decode($3, 'hex'), $4, now())", [
+      claim?.downstreamKey,
+      claim?.fence,
+      Fingerprint.json(params.request).digest,
+      Buffer.from(JSON.stringify({ status: 200, body: btoa('7') })),
+    ]);
+    await claim?.suspend('crashed');
+    assert.equal((await receipts.run(params, mustNotRun)).value, 7);
+  });
+
+  it('lets semel reconcile free a key at once, behind a fence row', async () => {
+    const params = fresh('abandoned');
+    const { claim } = await semel.claim({ ...params, onFailure: 'receipt' });
+    await claim?.suspend('crashed');
+    await node.reconcile('abandoned', createResolver({ secret: false }, receipts.resolve));
+    assert.equal(await semel.records.get(params), undefined);
+    const { rowCount } = await pool.query('SELECT FROM semel_receipts WHERE id = $1 AND fence > $2', [
+      claim?.downstreamKey,
+      claim?.fence,
+    ]);
+    assert.equal(rowCount, 1);
+  });
+
+  it('redelivers a message whose receipt cannot be read', async () => {
+    const params = { ...order(), keepRequest: true, onIndeterminate: 'dead-letter' } as const;
+    await (await semel.claim({ ...params, onFailure: 'receipt' })).claim?.suspend('crashed');
+    const offline = new Receipts(semel, { connect: timeOut } as unknown as pg.Pool);
+    await assert.rejects(offline.run(params, mustNotRun), { code: 'indeterminate', mayRunAgain: true });
+    assert.equal((await consume(offline, params, mustNotRun)).action, 'retry');
+    await assert.rejects(consume(receipts, { ...params, onFailure: 'retry' }, mustNotRun), ConfigurationError);
+    assert.deepEqual(await consume(receipts, params, insert(params)), { action: 'ack', duplicate: false });
   });
 
   for (const committed of [true, false]) {
@@ -130,4 +195,18 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
       assert.deepEqual([await ids(params), calls], [[value], committed ? 1 : 2]);
     });
   }
+});
+
+it('Receipts renews the lease first if only the wall clock has moved', { skip: skipWithoutPostgres }, async (t) => {
+  const { pool, drop } = await createSchema();
+  t.after(drop);
+  const rejected = { code: 'stale_fence', effect: 'none' };
+  const fetch = intercept(async (method, send) =>
+    method === 'renew' ? Response.json(rejected, { status: 409 }) : send(),
+  );
+  const receipts = new Receipts(node.client({ fetch }), pool);
+  await receipts.createTable();
+  const later = Date.now() + 3_600_000;
+  pool.once('acquire', () => t.mock.method(Date, 'now', () => later));
+  await assert.rejects(receipts.run({ ...fresh(), leaseMs: 60_000 }, mustNotRun), LeaseLostError);
 });

@@ -3,7 +3,7 @@ import { createServer } from 'node:http';
 import { test } from 'node:test';
 import { ConfigurationError, createResolver, type Resolver, type ResolverOptions } from 'semel';
 import { Webhook } from 'standardwebhooks';
-import { fresh, mustNotRun } from './faults.js';
+import { fresh, mustNotRun, RESEND, timeOut } from './faults.js';
 import { cli, listen, logger, startNode } from './server.js';
 
 const secret = `whsec_${btoa('a secret for tests')}`;
@@ -80,6 +80,27 @@ test('a missing secret is an error', () => {
   for (const secret of [undefined, '', [], 'whsec_', 'whsec_!']) {
     assert.throws(() => createResolver({ secret }, mustNotRun), ConfigurationError);
   }
+});
+
+test('a resolver finishes a kept request that nobody retries', async (t) => {
+  const node = await startNode();
+  t.after(node.stop);
+  const semel = node.client({ service: 'shop' });
+  const params = { ...fresh(), ...RESEND, keepRequest: true };
+  let uuid = '';
+  await assert.rejects(
+    semel.run(params, (claim) => {
+      uuid = claim.downstreamUuid('capture');
+      return timeOut();
+    }),
+  );
+  const handler = createResolver({ secret: false }, (q) => ({
+    verdict: 'completed',
+    evidence: 'sent again',
+    result: [q.service, q.onFailure, q.attempt, q.request, q.resendMsLeft > 0, q.downstreamUuid('capture')],
+  }));
+  await node.reconcile('charge', handler, '--service', 'shop');
+  assert.deepEqual((await semel.run(params, mustNotRun)).value, ['shop', 'resend', 1, params.request, true, uuid]);
 });
 
 test('semel reconcile settles keys through the handler', async (t) => {

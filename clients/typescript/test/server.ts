@@ -3,14 +3,14 @@ import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import type { Server } from 'node:http';
+import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
-import { Semel, type SemelOptions } from 'semel';
+import { type ResolverHandler, Semel, type SemelOptions } from 'semel';
 
 export const ROOT = fileURLToPath(new URL('../../../../', import.meta.url));
 const BINARY = process.env.SEMEL_BIN ?? join(ROOT, 'target/debug/semel');
@@ -60,6 +60,10 @@ export async function startNode(...flags: string[]) {
     client: (options?: SemelOptions) => new Semel({ endpoint, logger, ...options }),
     policy: (operation: string, ...fields: string[]) =>
       cli('policy', 'set', '--endpoint', endpoint, '--operation', operation, ...fields),
+    async reconcile(operation: string, resolver: ResolverHandler, ...options: string[]) {
+      const url = await listen(createServer(resolver.node));
+      await cli('reconcile', '--endpoint', endpoint, '--operation', operation, '--url', url, '--once', ...options);
+    },
     async stop() {
       child.kill('SIGKILL');
       await exited;

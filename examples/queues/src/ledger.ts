@@ -3,9 +3,6 @@ import pg from 'pg';
 import { consume, type Disposition, Semel } from 'semel';
 import { Receipts } from 'semel/pg';
 
-/** How long a killed consumer's message stays blocked. The default is 30 seconds. */
-const LEASE_MS = 2000;
-
 interface Payment {
   id: string;
   account: string;
@@ -36,7 +33,7 @@ export async function credit(body: string): Promise<Disposition> {
     return { action: 'dead-letter', error };
   }
   // The key is the producer's id. The broker's own id changes when the producer publishes twice.
-  const params = { operation: 'ledger.credit', key: payment.id, request: payment, leaseMs: LEASE_MS };
+  const params = { operation: 'ledger.credit', key: payment.id, request: payment };
   return consume(receipts, params, async (tx) => {
     await tx.query('INSERT INTO ledger VALUES ($1, $2, $3)', [payment.id, payment.account, payment.cents]);
   });

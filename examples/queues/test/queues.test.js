@@ -32,7 +32,6 @@ describe('queue consumers', { skip: skipWithoutPostgres }, async () => {
   after(node.stop);
   const { pool, url, drop } = await createSchema();
   after(drop);
-  await node.policy('ledger.credit', 'effect_ms_max=0');
   Object.assign(process.env, { SEMEL_ENDPOINT: node.endpoint, DATABASE_URL: url });
   const { handler } = await import('../build/sqs-handler.js');
   const credited = async () => (await pool.query('SELECT payment FROM ledger')).rows.map((row) => row.payment).sort();

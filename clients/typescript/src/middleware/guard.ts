@@ -1,8 +1,10 @@
 import { parsePointers } from '../canonical.js';
 import type { Semel } from '../client.js';
-import { ConfigurationError, ExpiredError, InProgressError, SemelError } from '../errors.js';
+import { ApiError, ConfigurationError, ExpiredError, InProgressError, SemelError } from '../errors.js';
 import { checkRange, KEY_BYTES_MAX, toName } from '../limits.js';
+import { checkRecovery } from '../recovery.js';
 import { credentialHeaders, defaultOperation, parseKey, requestFingerprint, splitTarget } from './identity.js';
+import { keptHeaderNames, keptRequest } from './kept-request.js';
 import type { HttpResponse, RequestBody, RequestHead } from './message.js';
 import type { MiddlewareOptions } from './options.js';
 import { problem } from './problem.js';
@@ -21,6 +23,7 @@ export class Guard<Context> {
   readonly #options: MiddlewareOptions<Context>;
   readonly #header: string;
   readonly #methods: string[];
+  readonly #keptHeaders: string[];
 
   constructor(semel: Semel, options: MiddlewareOptions<Context>) {
     const { principal, operation, leaseMs, maxBodyBytes, maxResponseBytes, storeTimeoutMs, abandonAfterMs } = options;
@@ -37,6 +40,8 @@ export class Guard<Context> {
       0,
     );
     parsePointers(options.ignore ?? []);
+    checkRecovery(options);
+    this.#keptHeaders = keptHeaderNames(options);
     this.maxBodyBytes = maxBodyBytes ?? BODY_BYTES_DEFAULT;
     this.#semel = semel;
     this.#options = options;
@@ -69,7 +74,7 @@ export class Guard<Context> {
     const waitSeconds = preferred ? Math.min(Number(preferred[1]), WAIT_SECONDS_MAX) : undefined;
     let response: HttpResponse;
     try {
-      const found = await this.#semel.claim({
+      const found = await this.#semel.claimWithoutRetake({
         operation: options.operation ?? defaultOperation(head),
         key,
         principal,
@@ -81,7 +86,11 @@ export class Guard<Context> {
           options.ignore,
         ),
         labels: { method: head.method, path: toName(splitTarget(head.url).path) },
-        onLapse: 'hold',
+        onFailure: options.onFailure,
+        resendForSeconds: options.resendForSeconds,
+        service: options.service,
+        keepRequest: options.keepRequest,
+        request: options.keepRequest ? keptRequest(head, body, this.#keptHeaders) : undefined,
         leaseMs: options.leaseMs,
         replaySeconds: options.replaySeconds,
         evidenceSeconds: options.evidenceSeconds,
@@ -92,7 +101,9 @@ export class Guard<Context> {
       if (found.stale) throw new ExpiredError('stale');
       response = await toResponse(found, head.headers);
     } catch (error) {
-      if (!(error instanceof SemelError) || error instanceof ConfigurationError) throw error;
+      if (!(error instanceof SemelError)) throw error;
+      // A setting that the store rejects is a 503, because an upgrade or a policy change there can repair it.
+      if (error instanceof ConfigurationError && !(error.cause instanceof ApiError)) throw error;
       response = this.#reject(error, isolated);
     }
     if (waitSeconds) response.headers['preference-applied'] = `wait=${waitSeconds}`;
@@ -115,7 +126,7 @@ export class Guard<Context> {
       const ageMs = Date.now() - error.since.getTime();
       return problem(
         'in_progress',
-        'The first request with this key is still running. Retry later.',
+        'A request with this key is running, or waiting to run again. Retry later.',
         Math.min(ageMs / 2, retryAfterMs),
       );
     }
@@ -138,6 +149,8 @@ export class Guard<Context> {
       case 'quota_exceeded':
       case 'rate_limited':
         return problem(error.code, 'The request was not processed. Retry later.', retryAfterMs);
+      case 'request_too_large':
+        return problem('body_too_large', error.message);
       case 'invalid_input':
       case 'invalid_argument':
         return problem('invalid_argument', error.message);

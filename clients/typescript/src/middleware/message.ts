@@ -8,6 +8,8 @@ export interface RequestHead {
   /** The request target as received, or an absolute URL. */
   url: string;
   headers: HeaderMap;
+  /** Whether a parser has read the body first, so that its bytes may differ from those that were sent. */
+  bodyDecoded: boolean;
 }
 
 /** The raw body, or what a body parser has already made of it. */

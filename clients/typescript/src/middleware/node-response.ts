@@ -1,4 +1,5 @@
 // Sends and records responses of node:http, which Express and Fastify are built on.
+import { EventEmitter } from 'node:events';
 import type { ServerResponse } from 'node:http';
 import { allowsBody, type HeaderMap, type HttpResponse, toHeaderMap } from './message.js';
 import type { Recorder } from './recorder.js';
@@ -70,6 +71,8 @@ export function record(res: ServerResponse, recorder: Recorder): void {
     Object.defineProperty(res, 'writableEnded', { value: true, configurable: true });
     // A body parser fails once the connection has closed. Its error is no answer to the request, so it is not replayed.
     const bodyLost = status >= 400 && res.destroyed && res.req.readableLength > 0;
+    // Set by Express's connect-timeout.
+    if ('timedout' in res.req && res.req.timedout) recorder.timedOut();
     const report = bodyLost
       ? recorder.fail('the connection closed before the body was parsed')
       : recorder.finish(status, headers);
@@ -83,6 +86,14 @@ export function record(res: ServerResponse, recorder: Recorder): void {
       .catch((error) => res.destroy(error));
     return res;
   };
+
+  // A callback of res.setTimeout() may answer while the handler runs on.
+  const { socket } = res.req;
+  if (socket instanceof EventEmitter) {
+    const timedOut = (): void => recorder.timedOut();
+    socket.prependListener('timeout', timedOut);
+    res.once('close', () => socket.off('timeout', timedOut));
+  }
 
   if (res.destroyed) recorder.disconnected();
   else res.once('close', () => recorder.disconnected());

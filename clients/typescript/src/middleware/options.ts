@@ -1,9 +1,10 @@
 import type { Windows } from '../client.js';
+import type { RecoveryOptions } from '../recovery.js';
 
 type Principal = string | number | null | undefined;
 
 /** `Context` is the framework's request object. */
-export interface MiddlewareOptions<Context> extends Windows {
+export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   /**
    * Returns the authenticated user, who then has keys of their own. Without one, a response is replayed only to a
    * request with the same credential headers. `shared` replays it to anybody who knows the key.
@@ -23,6 +24,8 @@ export interface MiddlewareOptions<Context> extends Windows {
   fingerprintHeaders?: readonly string[];
   /** JSON pointers to parts of the body that may differ in a retry. */
   ignore?: readonly string[];
+  /** Request headers that `keepRequest` stores besides Content-Type and Content-Encoding. Credentials are rejected. */
+  keepHeaders?: readonly string[];
   /** Response headers to replay besides the standard ones. */
   recordHeaders?: readonly string[];
   /** Further statuses that mean that nothing happened, and so free the key. */

@@ -10,12 +10,23 @@ import { toOutcome } from './replay.js';
 /** Statuses that turn a request away before it is processed. */
 const RELEASING = [307, 308, 401, 403, 407, 421, 425, 429];
 const ABANDON_AFTER_MS = 300_000;
+const LIST_HINT = 'See: semel list --state indeterminate';
+
+/** Whether a timeout or a gateway gave up on a handler that may still be running. */
+function isAbandoned(status: number): boolean {
+  return [408, 502, 504].includes(status) || status >= 520;
+}
+
+function asksForRetry(headers: HeaderMap): boolean {
+  return ['stripe-should-retry', 'x-should-retry'].some((name) => headers[name]?.toLowerCase() === 'true');
+}
 
 /** Collects the response to a key's first request, and reports it to Semel. */
 export class Recorder {
   #chunks: Buffer[] | undefined = [];
   #size = 0;
   #ended = false;
+  #timedOut = false;
   #abandon: NodeJS.Timeout | undefined;
 
   constructor(
@@ -47,27 +58,33 @@ export class Recorder {
     this.#abandon ??= setTimeout(abandon, this.options.abandonAfterMs ?? ABANDON_AFTER_MS).unref();
   }
 
+  /** The framework has stopped waiting for the handler, so a response does not show that it has ended. */
+  timedOut(): void {
+    this.#timedOut = true;
+  }
+
   finish(status: number, headers: HeaderMap): Promise<void> {
     const reason = `the handler answered ${status}`;
-    if (RELEASING.includes(status) || this.options.release?.includes(status)) {
-      return this.#end(() => this.claim.release(reason));
+    // Connect's RESOURCE_EXHAUSTED, which servers also send after the handler ran, when its reply is too large.
+    const exhausted = status === 429 && 'connect-protocol-version' in this.request;
+    const failed = status >= 500 || status === 408 || exhausted;
+    const refused = !failed && (RELEASING.includes(status) || (status >= 400 && asksForRetry(headers)));
+    if (refused || this.options.release?.includes(status)) {
+      return this.#timedOut ? this.fail(`${reason} after a timeout`) : this.#end(() => this.claim.release(reason));
     }
-    const ambiguous = status >= 500 || status === 408;
-    const refused = status === 503 || (status >= 400 && !ambiguous);
-    if (refused && (headers['stripe-should-retry'] ?? headers['x-should-retry']) === 'true') {
-      return this.#end(() => this.claim.release(`${reason} and asked for a retry`));
-    }
-    if (ambiguous) return this.fail(reason);
+    if (failed) return this.fail(reason, { ended: !isAbandoned(status) && !this.#timedOut });
     const response = this.#chunks && { status, headers, body: Buffer.concat(this.#chunks) };
     return this.#end(() =>
       this.claim.complete(response ? toOutcome(response, this.request, this.options.recordHeaders) : notStored(status)),
     );
   }
 
-  fail(error: unknown): Promise<void> {
+  fail(error: unknown, { ended = false } = {}): Promise<void> {
     return this.#end(async () => {
-      await this.claim.fail(error);
-      if (!this.claim.decided) this.#warn(`is indeterminate: ${JSON.stringify(messageOf(error))}`);
+      await this.claim.fail(error, { ended });
+      if (this.claim.decided) return;
+      const advice = (this.claim.onFailure ?? 'hold') === 'hold' ? LIST_HINT : 'A retry may run it again.';
+      this.#warn(`is indeterminate: ${JSON.stringify(messageOf(error))}`, advice);
     });
   }
 
@@ -78,8 +95,8 @@ export class Recorder {
     if (!this.claim.decided) await report().catch((error) => this.#warn(`was not recorded: ${messageOf(error)}`));
   }
 
-  #warn(what: string): void {
+  #warn(what: string, advice = LIST_HINT): void {
     const { record, fence } = this.claim;
-    this.logger.warn(`semel: ${record.operation} (fence ${fence}) ${what}. See: semel list --state indeterminate`);
+    this.logger.warn(`semel: ${record.operation} (fence ${fence}) ${what}. ${advice}`);
   }
 }

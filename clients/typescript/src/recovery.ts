@@ -1,0 +1,86 @@
+// The recovery options of a claim. The client checks their form and passes them on; the store applies them.
+import { createHash } from 'node:crypto';
+import { ConfigurationError } from './errors.js';
+import { checkRange, isName, NAME_BYTES_MAX, toNote } from './limits.js';
+import type { Call, Transport } from './transport.js';
+import type { Grant, OnFailure, RecordId } from './wire.js';
+
+const RESEND_SECONDS_MAX = 2 ** 32 - 1;
+const RESEND_FORM = "For a provider that remembers keys for 24 hours: onFailure: 'resend', resendForSeconds: 86_400.";
+
+export interface RecoveryOptions {
+  /**
+   * What a retry does after an attempt has failed. Defaults to the operation's policy, then to `hold`.
+   *
+   * - `hold`: it is rejected until the key is resolved.
+   * - `resend`: it runs at once. For calls to a provider that honors the downstream key.
+   * - `retry`: it runs once the failed attempt has stopped. For effects that are harmless to repeat.
+   */
+  onFailure?: Exclude<OnFailure, 'receipt'>;
+  /** How long the provider remembers a key. Required with `onFailure: 'resend'`. */
+  resendForSeconds?: number;
+  /** Stores the request for the resolver, as JSON of up to 64 KiB. It is encrypted, and deleted on completion. */
+  keepRequest?: boolean;
+  /** Whose resolver may settle the key. Defaults to the client's service. */
+  service?: string;
+}
+
+/** A downstream key as a UUID, for providers that limit a key's length. Each named `step` gets its own. */
+export function downstreamUuid(downstreamKey: string, step?: string): string {
+  const bytes = createHash('sha256')
+    .update(step ? `${downstreamKey}/${step}` : downstreamKey)
+    .digest();
+  bytes[6] = (bytes.readUInt8(6) & 0x0f) | 0x40;
+  bytes[8] = (bytes.readUInt8(8) & 0x3f) | 0x80;
+  return bytes.toString('hex', 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
+}
+
+/** Throws for options that are wrong under any policy. */
+export function checkRecovery(
+  options: Omit<RecoveryOptions, 'onFailure'> & { onFailure?: OnFailure; onLapse?: string },
+  { allowReceipt = false } = {},
+): void {
+  const { onFailure, resendForSeconds, keepRequest = false } = options;
+  checkRange({ resendForSeconds }, 1, RESEND_SECONDS_MAX);
+  checkService(options.service);
+  if (typeof keepRequest !== 'boolean') throw new ConfigurationError('keepRequest must be true or false.');
+  if (onFailure === undefined) return;
+  if (!['hold', 'resend', 'retry', 'receipt'].includes(onFailure)) {
+    throw new ConfigurationError("onFailure must be 'hold', 'resend' or 'retry'.");
+  }
+  if (onFailure === 'receipt' && !allowReceipt) {
+    throw new ConfigurationError("This call writes no receipt. Use Receipts from 'semel/pg', which sets onFailure.");
+  }
+  if (options.onLapse !== undefined) throw new ConfigurationError('onFailure replaces onLapse. Remove onLapse.');
+  if ((onFailure === 'resend') !== (resendForSeconds !== undefined)) {
+    throw new ConfigurationError(`Set onFailure: 'resend' and resendForSeconds together. ${RESEND_FORM}`);
+  }
+}
+
+export function checkService(service: string | undefined, setting = 'service'): void {
+  if (service === undefined || (isName(service, NAME_BYTES_MAX) && !/[ *]/.test(service))) return;
+  throw new ConfigurationError(
+    `${setting} must be 1 to ${NAME_BYTES_MAX} printable ASCII characters without spaces or *.`,
+  );
+}
+
+/** The parameters of `suspend` for a failure. Older servers reject `ended`, and never grant with `on_failure`. */
+export function failureReport(grant: Grant, reason: string, ended: boolean): object {
+  return { reason: toNote(reason), in_flight: true, ended: ended && grant.on_failure ? true : undefined };
+}
+
+/** Whether a grant repeats an attempt only because of `on_lapse=retake`. */
+export async function isRetake(transport: Transport, record: RecordId, grant: Grant, call?: Call): Promise<boolean> {
+  if (grant.on_failure) return grant.on_failure === 'hold' && grant.recovering === true;
+  if (grant.attempt <= 1) return false;
+  const { on_lapse } = await transport.call<{ on_lapse?: string }>('get', { record }, { ...call, owner: true });
+  return on_lapse === 'retake';
+}
+
+/**
+ * Whether an attempt without effect may release its key. After a retake, that would erase the fingerprint of an earlier
+ * attempt that may have acted, so the lease is left to lapse. Under `on_failure` the store keeps such a record itself.
+ */
+export async function mayRelease(transport: Transport, record: RecordId, grant: Grant): Promise<boolean> {
+  return Boolean(grant.on_failure) || !(await isRetake(transport, record, grant));
+}
