@@ -131,7 +131,10 @@ describe('run', { concurrency: true }, () => {
 
   it('aborts the handler when the lease cannot be renewed, and hands its checkpoint to a retake', async () => {
     const params = { ...fresh(), leaseMs: SHORT_LEASE_MS, onLapse: 'retake', waitMs: 30_000 } as const;
-    const { claim } = await node.client({ fetch: dropping('renew') }).claim(params);
+    // A slow claim renews before it returns.
+    let send = fetch;
+    const { claim } = await node.client({ fetch: (url, init) => send(url, init) }).claim(params);
+    send = dropping('renew');
     assert.ok(claim);
     const aborted = once(claim.signal, 'abort');
     await claim.checkpoint('sent', 'ch_1');
