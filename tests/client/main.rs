@@ -11,6 +11,7 @@ mod owning;
 mod ports;
 mod receipts;
 mod reconciling;
+mod recovering;
 mod resolvers;
 mod run_once;
 

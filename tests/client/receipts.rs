@@ -1,19 +1,28 @@
 //! Transactional receipts, against the PostgreSQL in `SEMEL_TEST_POSTGRES` (see `scripts/with-postgres`).
 
-use std::{env, time::Duration};
+use std::{
+    env,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use semel::{
     Client,
     client::{
-        Done, Finding, Operation, Outcome, Reconciler,
+        Done, Finding, OnFailure, Operation, Outcome, Reconciler,
         receipts::{ReceiptError, Receipts},
     },
+    clock::{Clock, Monotonic, SystemClock},
+    id::Time,
     proto::v1::{self, State},
 };
 use tokio::sync::Notify;
 use tokio_postgres::{NoTls, Transaction};
 
-use super::{Single, charge, command::Shell, read, set_effect_ms_max, state, time_out, until};
+use super::{Single, charge, command::Shell, new, read, set_effect_ms_max, state, time_out, until};
 
 type Ended = Result<Done, ReceiptError<tokio_postgres::Error>>;
 
@@ -52,7 +61,6 @@ impl Shop {
         db.batch_execute(&format!("CREATE SCHEMA {schema}; {orders}")).await.unwrap();
         Receipts::default().create_table(&db).await.unwrap();
         let client = single.client().await;
-        set_effect_ms_max(&client, 0).await;
         Self { single, client, url, db }
     }
 
@@ -86,7 +94,7 @@ impl Shop {
     /// Takes the record from an owner that is still running, as the lapse of its lease does, and settles it.
     async fn settle_under_owner(&self, key: &str) {
         let v1::Record { record, fence, .. } = read(&self.client, key).await;
-        self.client.suspend(v1::SuspendRequest { record, fence: Some(fence), reason: None }).await.unwrap();
+        self.client.suspend_in_flight(v1::SuspendRequest { record, fence: Some(fence), reason: None }).await.unwrap();
         let ask = async |record| -> Finding {
             Receipts::default().resolve(&mut connect(&self.url).await, &record).await.unwrap()
         };
@@ -195,7 +203,10 @@ async fn reconcile_reads_the_table() {
     shop.db.batch_execute("UPDATE semel_receipts SET fingerprint = NULL").await.unwrap();
     shop.commit_unrecorded("committed").await;
     for key in ["damaged", "committed", "lost"] {
-        time_out(&shop.client, key).await;
+        new(charge(&shop.client, key).on_failure(OnFailure::Receipt).claim().await.unwrap())
+            .fail("crashed")
+            .await
+            .unwrap();
     }
     let shell = Shell::new(&shop.single);
     let reconcile =
@@ -217,11 +228,72 @@ async fn clean_up_keeps_recent_rows_and_those_of_open_records() {
     let shop = Shop::open().await;
     shop.commit_unrecorded("open").await;
     time_out(&shop.client, "open").await;
+    let foreign = new(charge(&shop.client, "open").tenant("other").claim().await.unwrap());
+    let row = "INSERT INTO semel_receipts VALUES ($1, 1, NULL, NULL, now())";
+    shop.db.execute(row, &[&foreign.downstream_key()]).await.unwrap();
     let age = "INSERT INTO semel_receipts SELECT n, 1, NULL, NULL, now() FROM generate_series(1, 2500) n;
         UPDATE semel_receipts SET touched_at = now() - interval '2 days'";
     shop.db.batch_execute(age).await.unwrap();
     shop.order("recent").await.unwrap();
     let deleted = Receipts::default().clean_up(&shop.client, &shop.db, Duration::from_secs(86_400)).await.unwrap();
-    assert_eq!((deleted, shop.count("semel_receipts").await), (2500, 2));
+    assert_eq!((deleted, shop.count("semel_receipts").await), (2500, 3));
     assert_replayed(shop.order("open").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_missing_receipt_frees_a_key_that_promised_none_only_if_it_is_adopted() {
+    let shop = Shop::open().await;
+    set_effect_ms_max(&shop.client, 0).await;
+    for key in ["retried", "reconciled"] {
+        time_out(&shop.client, key).await;
+    }
+    new(charge(&shop.client, "held").on_failure(OnFailure::Hold).claim().await.unwrap()).fail("failed").await.unwrap();
+    let shell = Shell::new(&shop.single);
+    let reconcile = ["reconcile", "--postgres", &shop.url, "--operation=charge.create", "--once", "--adopt"];
+    shell.semel(&reconcile[..5]).await.expect(0, "3 unknown");
+    assert!(matches!(shop.order("retried").await, Ok(Done::Indeterminate(_))));
+    assert_eq!(shop.count("semel_receipts").await, 0);
+
+    let (adopting, mut db) = (Receipts::default().adopt(true), connect(&shop.url).await);
+    assert!(matches!(adopting.run(charge(&shop.client, "retried"), &mut db, insert).await, Ok(Done::Ran(_))));
+    assert!(matches!(adopting.run(charge(&shop.client, "held"), &mut db, insert).await, Ok(Done::Indeterminate(_))));
+    shell.semel(&reconcile).await.expect(0, "1 no_effect, 1 unknown");
+}
+
+/// The wall clock of a machine that was suspended for this many milliseconds.
+#[derive(Debug, Default)]
+struct Suspended(SystemClock, AtomicU64);
+
+impl Clock for Suspended {
+    fn wall(&self) -> Time {
+        self.0.wall().plus_ms(self.1.load(Ordering::SeqCst))
+    }
+
+    fn monotonic(&self) -> Monotonic {
+        self.0.monotonic()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_paused_owner_does_not_outlive_a_receipt_that_was_cleaned_up() {
+    let shop = Shop::open().await;
+    let clock = Arc::new(Suspended::default());
+    let builder = Client::builder().endpoint(format!("http://{}", shop.single.node.listen())).clock(clock.clone());
+    let order = charge(&builder.connect().await.unwrap(), "k").lease(Duration::from_hours(1));
+    let (mut paused, connection) = tokio_postgres::connect(&shop.url, NoTls).await.unwrap();
+    let (receipts, client) = (Receipts::default(), &shop.client);
+    let meanwhile = async {
+        until("it claims", async || state(client, "k").await == State::InProgress).await;
+        until("it begins", async || read(client, "k").await.phase() == v1::Phase::Begun).await;
+        shop.settle_under_owner("k").await;
+        shop.order("k").await.unwrap();
+        assert_eq!(receipts.clean_up(client, &shop.db, Duration::ZERO).await.unwrap(), 1);
+        clock.1.store(86_400_000, Ordering::SeqCst);
+        tokio::spawn(connection);
+    };
+    let (ended, ()) = tokio::join!(receipts.run(order, &mut paused, insert), meanwhile);
+    assert!(matches!(ended, Err(ReceiptError::Fenced)), "{ended:?}");
+    assert_eq!(shop.count("orders").await, 1);
 }

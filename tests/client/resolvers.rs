@@ -78,6 +78,7 @@ async fn a_question_is_spelled_like_get_and_its_answer_is_replayed() {
     let single = Single::start().await;
     let (client, shell) = (single.client().await, Shell::new(&single));
     let claim = new(charge(&client, "k").principal("ann").label("amount", "1 €").claim().await.unwrap());
+    let uuid = claim.downstream_uuid("");
     claim.checkpoint("reserved", "r-1").await.unwrap();
     claim.suspend_in_flight("timed out").await.unwrap();
     let endpoint = Endpoint::start(|_, _| async { (200, COMPLETED.to_owned()) }).await;
@@ -88,8 +89,10 @@ async fn a_question_is_spelled_like_get_and_its_answer_is_replayed() {
     reconcile(&["--dry-run", "--secret", "s3cret"]).await.expect(0, "1 completed (dry run");
     let get = shell.semel(&["get", "charge.create", "k", "--principal", "ann", "--json"]).await;
     let get: Value = serde_json::from_str(&get.stdout).unwrap();
-    let (headers, question) = endpoint.questions.lock().unwrap().remove(0);
-    let members = "record downstream_key fence version fingerprints reason since labels checkpoint".split(' ');
+    let (headers, mut question) = endpoint.questions.lock().unwrap().remove(0);
+    let mut take = |name: &str| question.as_object_mut().unwrap().remove(name).unwrap();
+    assert_eq!((take("downstream_uuid"), take("resend_ms_left")), (json!(uuid), json!(0)));
+    let members = "record downstream_key fence version fingerprints reason since labels checkpoint service on_failure attempt request".split(' ');
     assert_eq!(question, Value::from_iter(members.map(|name| (name, get[name].clone()))));
     assert!(["webhook-id", "webhook-timestamp", "webhook-signature"].iter().all(|name| headers.contains_key(*name)));
 

@@ -63,7 +63,7 @@ async fn sdks_are_told_not_to_wait_for_an_operator_in_their_own_error_shape() {
 async fn an_upstream_that_asks_for_a_retry_gets_it_unless_it_may_have_acted() {
     for (status, header, calls) in [
         (409, "Stripe-Should-Retry: true", 2),
-        (503, "X-Should-Retry: true", 2),
+        (503, "X-Should-Retry: true", 1),
         (409, "X-Should-Retry: false", 1),
         (500, "X-Should-Retry: true", 1),
         (201, "X-Should-Retry: true", 1),

@@ -17,7 +17,8 @@ use axum::{
 };
 use semel::{
     Client,
-    door::{Door, IdempotencyLayer, Settings, engine},
+    client::OnFailure,
+    door::{Door, IdempotencyLayer, Settings, engine, layer::Recovery},
     proto::v1::State,
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::Notify};
@@ -35,6 +36,10 @@ struct Service {
 
 impl Service {
     async fn start() -> Self {
+        Self::with(Recovery::default()).await
+    }
+
+    async fn with(recovery: Recovery) -> Self {
         let setting = Setting::before(Upstream::counting().await).await;
         let store = engine::patience(Client::builder().endpoint(setting.endpoint()).tenant("default"));
         let door = Door::new(store.connect_lazy().unwrap(), Settings::default());
@@ -53,7 +58,9 @@ impl Service {
             (StatusCode::CREATED, location, format!("order {call}"))
         };
         let orders = move |headers, body| order(headers, body, count.clone(), wait.clone());
-        let app = Router::new().route("/orders", post(orders)).layer(IdempotencyLayer::new(door.clone()));
+        let app = Router::new()
+            .route("/orders", post(orders))
+            .layer(IdempotencyLayer::new(door.clone()).recovery(recovery).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move { axum::serve(listener, app).await });
@@ -185,4 +192,16 @@ async fn callers_are_isolated_unless_the_layer_is_shared_or_knows_their_principa
             assert_eq!(got, (status, is_replay), "{key} {token}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_handler_that_is_safe_to_repeat_runs_again_after_an_error_or_a_panic() {
+    let service = Service::with(Recovery::default().on_failure(OnFailure::Retry)).await;
+    for (body, status) in [("fail", 500), ("fail", 500), ("panic", 502), ("panic", 502)] {
+        assert_eq!(service.order(body, body).await.status, status);
+        service.setting.becomes(body, State::Indeterminate).await;
+    }
+    assert_eq!(service.calls(), 4);
+    let keeps_secret = Recovery::default().keep_request(true).keep_headers([header::COOKIE]);
+    assert!(IdempotencyLayer::new(service.door).recovery(keeps_secret).is_err());
 }

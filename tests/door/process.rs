@@ -130,6 +130,7 @@ async fn a_stuck_key_is_logged_and_can_be_resolved_from_this_machine() {
     };
     let listed = semel(&["list", "--state", "indeterminate", "--json"]);
     assert!(listed.contains(r#"{"method":"POST","path":"/orders","request_id":"req-1"}"#), "{listed}");
+    semel(&["policy", "set", "effect_ms_max=0"]);
     semel(&["resolve", "POST /orders", "abc", "--no-effect", "--evidence", "not in the shop's log"]);
     assert_eq!(order.send(proxy).await.status, 201);
 }

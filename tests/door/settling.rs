@@ -1,12 +1,16 @@
 //! Indeterminate keys: when they may be freed, and routes that settle them without an operator.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use semel::{
-    client::Verdict,
+    client::{OnFailure, Verdict},
+    fingerprint::Fingerprint,
     proto::v1::{self, State},
     refusal::Code,
 };
@@ -36,13 +40,13 @@ fn resolver_url(resolver: &Upstream) -> String {
 
 #[tokio::test]
 async fn no_effect_is_refused_while_the_request_may_still_be_running() {
-    for (settings, answer, in_flight) in [
-        ("upstream_timeout_s = 1", Answer::Hang(Vec::new()), true),
-        ("", Answer::Reset(Vec::new()), true),
-        ("", Answer::Close(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf".to_vec()), true),
-        ("", Answer::of(504, "", ""), true),
-        ("in_flight_statuses = [503]", Answer::of(503, "", ""), true),
-        ("", Answer::of(500, "", ""), false),
+    for (settings, answer) in [
+        ("upstream_timeout_s = 1", Answer::Hang(Vec::new())),
+        ("", Answer::Reset(Vec::new())),
+        ("", Answer::Close(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf".to_vec())),
+        ("", Answer::of(504, "", "")),
+        ("in_flight_statuses = [503]", Answer::of(503, "", "")),
+        ("", Answer::of(500, "", "")),
     ] {
         let setting = Setting::routed(settings, Upstream::always(answer).await).await;
         setting.order("k").await;
@@ -57,7 +61,7 @@ async fn no_effect_is_refused_while_the_request_may_still_be_running() {
             ..Default::default()
         };
         let refusal = setting.client.resolve(request).await.err().map(|error| error.code());
-        assert_eq!(refusal, in_flight.then_some(Some(Code::OwnerMayAct)), "{settings}");
+        assert_eq!(refusal, Some(Some(Code::OwnerMayAct)), "{settings}");
     }
 }
 
@@ -80,13 +84,15 @@ async fn nothing_is_sent_again_while_the_first_request_may_still_be_running() {
         let setting = Setting::routed(&settings, failing_once(Answer::Reset(Vec::new())).await).await;
         assert_eq!(setting.order("k").await.status, 502);
         // What a crashed proxy leaves behind: a begun claim whose lease runs out.
-        let v1::Record { record, fingerprints, .. } = setting.record("k").await.unwrap();
-        let record = record.map(|id| v1::RecordId { key: "crashed".into(), ..id });
-        setting
-            .client
-            .claim(v1::ClaimRequest { record, fingerprints, lease_ms: Some(100), ..Default::default() })
-            .await
-            .unwrap();
+        let mut crashed = setting.client.operation("POST /orders").key("crashed").begun();
+        for one in setting.record("k").await.unwrap().fingerprints {
+            crashed = crashed.fingerprint(Fingerprint::new(one.scheme, one.digest[..].try_into().unwrap()));
+        }
+        let method = if settings.contains("retry") { OnFailure::Retry } else { OnFailure::Hold };
+        let claim = crashed.on_failure(method).lease(Duration::from_millis(100)).claim();
+        // The renewal ends with this runtime, and nothing reports the claim.
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        tokio::task::spawn_blocking(move || std::mem::forget(runtime().block_on(claim).unwrap())).await.unwrap();
         for key in ["k", "crashed"] {
             setting.becomes(key, State::Indeterminate).await;
             let retry = setting.order(key).await;

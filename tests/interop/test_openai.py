@@ -58,7 +58,7 @@ def test_an_unknown_outcome_ends_the_retries_with_a_readable_error(chat, gunicor
 
 
 def test_an_upstream_that_asks_for_a_retry_gets_one(chat, gunicorn):
-    gunicorn.script(reply(429), reply(503, headers={"X-Should-Retry": "true"}), reply(body={"id": "third"}))
+    gunicorn.script(reply(429), reply(409, headers={"X-Should-Retry": "true"}), reply(body={"id": "third"}))
     assert chat().id == "third"
 
 
