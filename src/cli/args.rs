@@ -212,6 +212,13 @@ impl Members {
         }
     }
 
+    /// An array, unless it would be empty.
+    pub(super) fn texts(&mut self, name: &str, values: &[String]) {
+        if !values.is_empty() {
+            self.value(name, Json::Array(values.iter().cloned().map(Json::String).collect()));
+        }
+    }
+
     pub(super) fn number(&mut self, name: &str, value: impl Into<i64>) {
         let number = Number::parse(&value.into().to_string()).expect("an integer is a JSON number");
         self.value(name, Json::Number(number));

@@ -29,6 +29,7 @@ mod progress;
 mod proxy;
 mod reconcile;
 mod records;
+mod recovery;
 mod restore;
 mod run;
 mod show;
@@ -92,7 +93,7 @@ enum Command {
     Complete(records::Complete),
     /// Free a claimed key because nothing happened.
     Release(records::Release),
-    /// Mark an outcome as unknown. The key is blocked until it is resolved.
+    /// Mark an outcome as unknown. The claim's --on-failure decides whether the key can run again.
     Suspend(records::Suspend),
     /// Read a record without claiming it.
     Get(records::Get),
@@ -148,6 +149,9 @@ enum Command {
 
 /// Does what the command line says.
 pub fn run() -> ExitCode {
+    if let Some(status) = run::supervisor::run_if_requested() {
+        return status;
+    }
     let cli = Cli::parse();
     match cli.command.run() {
         Ok(()) => ExitCode::SUCCESS,

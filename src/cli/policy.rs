@@ -26,7 +26,9 @@ pub(super) enum PolicyCommand {
     /// Set policy fields. Other fields keep their values.
     #[command(after_help = "Examples:
   semel policy set replay_s=86400 evidence_s=2592000
-  semel policy set --operation 'POST /v1/charges' on_lapse=hold records_max=500
+  semel policy set --operation charge on_failure=resend resend_for_s=24h
+  semel policy set --operation sync on_failure=retry attempts_max=5
+  semel policy set --operation 'POST /v1/charges' records_max=500
   # remove an override
   semel policy set --operation 'POST /v1/charges' records_max=null")]
     Set {
@@ -85,6 +87,11 @@ impl PolicyCommand {
 /// `FIELD=VALUE`, with a duration like `24h` converted to the field's unit.
 fn field(text: &str) -> Result<(String, String), String> {
     let (name, value) = pair(text)?;
+    // The flags, the proxy and the SDKs call it `resend_for`, and always with a unit.
+    if name == "resend_for" {
+        let seconds = if value == "null" { value } else { Unit::SECONDS.parse(&value)?.to_string() };
+        return Ok(("resend_for_s".to_owned(), seconds));
+    }
     match Unit::of_key(&name) {
         Some(unit) if value != "null" && Number::parse(&value).is_none() => Ok((name, unit.parse(&value)?.to_string())),
         _ => Ok((name, value)),

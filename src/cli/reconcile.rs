@@ -36,6 +36,12 @@ pub(super) struct Investigate {
     /// Fail unless the record has this version.
     #[arg(long, value_name = "N", value_parser = decimal)]
     version: Option<u64>,
+    /// Fail unless the record belongs to this service, named as in `semel list`. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    service: Vec<String>,
+    /// Announce that you may send the request again. Do so only within the answer's resend_ms_left.
+    #[arg(long)]
+    resend: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -48,6 +54,8 @@ impl Investigate {
         if let Some(version) = self.version {
             members.value("version", Json::u64_text(version));
         }
+        members.texts("services", &self.service);
+        members.flag("resend", self.resend);
         ask(&self.connection, "/v1/investigate", &members.json())
     }
 }
@@ -75,6 +83,13 @@ pub(super) struct Resolve {
     /// With --unknown: when to check again (RFC 3339). Default: in an hour.
     #[arg(long, value_name = "TIME", conflicts_with_all = ["completed", "no_effect"])]
     check_again_at: Option<String>,
+    /// With --no-effect: you committed a fence row and found no receipt. receipt frees a record that promised one,
+    /// without a wait; adopted_receipt also frees one that declared no method, after the usual wait.
+    #[arg(long, value_parser = ["receipt", "adopted_receipt"], conflicts_with_all = ["completed", "unknown"])]
+    basis: Option<String>,
+    /// Fail unless the record belongs to this service, named as in `semel list`. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    service: Vec<String>,
     /// How you know. Stored in the record's history.
     #[arg(long, value_name = "TEXT")]
     evidence: String,
@@ -109,6 +124,8 @@ impl Resolve {
         members.opt_text("check_again_at", again.as_deref());
         members.text("actor", &self.actor.clone().unwrap_or_else(local_actor));
         members.text("evidence", &self.evidence);
+        members.opt_text("basis", self.basis.as_deref());
+        members.texts("services", &self.service);
         // Asked again after a break, it gets the first answer.
         members.text("request_id", &entropy::uuid().hyphenated());
         Ok(members.json())

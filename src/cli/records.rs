@@ -14,6 +14,7 @@ use super::{
     },
     call::{Answer, Node},
     failure::Failure,
+    recovery::{self, Recovery},
     show,
 };
 
@@ -45,7 +46,10 @@ fn note(connection: &Connection, text: &str) {
   semel claim 'POST /v1/charges' order-7 --request order-7.json --lease 30s
   echo '{\"amount\":100}' | semel claim charge order-7 --request - --staged
   # wait for the current owner to finish
-  semel claim charge order-7 --request order-7.json --wait 10s")]
+  semel claim charge order-7 --request order-7.json --wait 10s
+  semel claim charge order-7 --on-failure resend --resend-for 24h
+
+--on-failure also takes receipt, for code that commits a receipt together with its effect.")]
 pub(super) struct Claim {
     #[command(flatten)]
     record: RecordName,
@@ -53,7 +57,7 @@ pub(super) struct Claim {
     #[arg(long, value_name = "FILE|-", conflicts_with = "fingerprint")]
     request: Option<String>,
     /// The request's fingerprint, scheme 1: 64 hex digits, as `semel fingerprint` prints it.
-    #[arg(long, value_name = "HEX")]
+    #[arg(long, value_name = "HEX", conflicts_with = "keep_request")]
     fingerprint: Option<String>,
     /// JSON pointer to exclude from the fingerprint, e.g. /client_ts. Can be repeated.
     #[arg(long, value_name = "POINTER", conflicts_with = "fingerprint")]
@@ -67,9 +71,9 @@ pub(super) struct Claim {
     /// Promise to call `semel begin` before the effect. If the lease expires before that, the key is free again.
     #[arg(long)]
     staged: bool,
-    /// What happens when the lease expires after begin: hold makes the record indeterminate; retake lets the next claim
-    /// run, and is only for effects that are safe to repeat.
-    #[arg(long, value_name = "RULE", value_parser = ["hold", "retake"])]
+    /// Superseded by --on-failure. What happens when the lease expires after begin: hold makes the record
+    /// indeterminate; retake lets the next claim run, and is only for effects that are safe to repeat.
+    #[arg(long, value_name = "RULE", value_parser = ["hold", "retake"], conflicts_with_all = ["on_failure", "resend_for"])]
     on_lapse: Option<String>,
     /// Attempt id. Reuse it to retry a claim whose response was lost. Default: a random UUID.
     #[arg(long, value_name = "UUID", value_parser = uuid)]
@@ -90,11 +94,14 @@ pub(super) struct Claim {
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     ttl: Option<u32>,
     #[command(flatten)]
+    recovery: Recovery,
+    #[command(flatten)]
     connection: Connection,
 }
 
 impl Claim {
     pub(super) fn body(&self, attempt: Uuid) -> Result<Json, Failure> {
+        self.recovery.validate()?;
         let mut members = Members::of(&self.record);
         match &self.fingerprint {
             Some(digest) => {
@@ -102,11 +109,13 @@ impl Claim {
                 let fingerprint = Json::object([("scheme", scheme), ("digest", Json::String(digest.clone()))]);
                 members.value("fingerprints", Json::Array(vec![fingerprint]));
             }
-            None => members.value("request", self.request.as_deref().map_or(Ok(Json::Null), read_json)?),
+            None => {
+                let request = self.request.as_deref().map_or(Ok(Json::Null), read_json)?;
+                members.opt_text("kept_request", self.recovery.keep_request.then(|| request.to_text()).as_deref());
+                members.value("request", request);
+            }
         }
-        if !self.ignore.is_empty() {
-            members.value("ignore", Json::Array(self.ignore.iter().cloned().map(Json::String).collect()));
-        }
+        members.texts("ignore", &self.ignore);
         members.text("attempt_id", &attempt.hyphenated());
         members.opt_number("lease_ms", self.lease);
         members.opt_number("wait_ms", self.wait);
@@ -117,6 +126,7 @@ impl Claim {
         members.opt_number("replay_s", self.replay);
         members.opt_number("evidence_s", self.evidence);
         members.opt_number("ttl_ms", self.ttl);
+        self.recovery.write(&mut members);
         Ok(members.json())
     }
 
@@ -128,10 +138,16 @@ impl Claim {
         let next = match member("answer").as_str() {
             "new" => {
                 let fence = member("fence");
-                let verb = if member("phase") == "staged" { "semel begin" } else { "semel complete" };
-                format!("You own the key until the lease expires. Next: {verb} OP KEY --fence {fence}")
+                // A recovering attempt is begun from its grant, but `begin` still checks the resend window.
+                let recovering = member("recovering") == "true";
+                let must_begin = member("phase") == "staged" || recovering && self.staged;
+                let verb = if must_begin { "semel begin" } else { "semel complete" };
+                let earlier = if recovering { "An earlier attempt may have taken effect. " } else { "" };
+                format!("{earlier}You own the key until the lease expires. Next: {verb} OP KEY --fence {fence}")
             }
-            "in_progress" => "Another attempt is in progress. Retry later, or wait for it with --wait 10s.".to_owned(),
+            "in_progress" => {
+                "Another attempt is in progress, or the next is not due yet. Retry later, or use --wait 10s.".to_owned()
+            }
             "completed" => "Already completed. Use this outcome and don't run the request again.".to_owned(),
             "conflict" => "This key was used for a different request. Use a new key for a new request.".to_owned(),
             "indeterminate" => "The outcome is unknown. Don't run the request again. Check what happened, then: \
@@ -246,12 +262,17 @@ owner_command! {
         /// Why the outcome is unknown. Returned to later claims.
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
-        /// The request may still take effect, as after a time-out. Delays a --no-effect verdict by effect_ms_max.
+        /// The request may still take effect, as after any error or time-out. Delays a --no-effect verdict by
+        /// effect_ms_max.
         #[arg(long)]
         in_flight: bool,
+        /// Like --in-flight, but your own code has stopped, so --on-failure retry need not wait for it.
+        #[arg(long)]
+        ended: bool,
     } |this, members| {
         members.opt_text("reason", this.reason.as_deref());
-        members.flag("in_flight", this.in_flight);
+        members.flag("in_flight", this.in_flight || this.ended);
+        members.flag("ended", this.ended);
     }
 }
 
@@ -263,7 +284,7 @@ owner_command! {
 pub(super) struct Get {
     #[command(flatten)]
     record: RecordName,
-    /// Include the recorded outcome.
+    /// Include the recorded outcome, or the kept request of an open record.
     #[arg(long)]
     with_outcome: bool,
     #[command(flatten)]
@@ -298,6 +319,9 @@ pub(super) struct List {
     /// Only records of this operation.
     #[arg(long, value_name = "OP")]
     operation: Option<String>,
+    /// Only records of this service. '' means those without one, and a trailing * matches any suffix. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    service: Vec<String>,
     /// Only records that have been in their state for longer than this.
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     older: Option<u32>,
@@ -321,6 +345,7 @@ impl List {
         members.opt_text("principal", self.principal.as_deref());
         members.opt_text("state", self.state.as_deref());
         members.opt_text("operation", self.operation.as_deref());
+        members.texts("services", &self.service);
         members.opt_number("older_than_ms", self.older);
         members.number("page_size", self.page_size);
         members.opt_text("cursor", cursor);
@@ -349,7 +374,19 @@ impl List {
             }
         }
         if !self.connection.json {
-            let headings = ["STATE", "SINCE", "OPERATION", "KEY", "PRINCIPAL", "FENCE", "ATTEMPT", "VERSION", "REASON"];
+            let headings = [
+                "STATE",
+                "SINCE",
+                "OPERATION",
+                "KEY",
+                "PRINCIPAL",
+                "FENCE",
+                "ATTEMPT",
+                "VERSION",
+                "SERVICE",
+                "NEXT",
+                "REASON",
+            ];
             print!("{}", show::table(&headings, &rows));
             if let Some(cursor) = cursor {
                 note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));
@@ -376,9 +413,10 @@ fn row(record: &Json) -> Vec<String> {
         "fence",
         "attempt",
         "version",
-        "reason",
+        "service",
     ];
-    paths.iter().map(|path| show::member(record, path)).collect()
+    let cells = paths.iter().map(|path| show::member(record, path));
+    cells.chain([recovery::next_step(record), show::member(record, "reason")]).collect()
 }
 
 #[derive(Debug, Args)]

@@ -1,31 +1,45 @@
 //! `semel run`: runs a command at most once for a key.
 
+mod channel;
+mod input;
 mod job;
 mod output;
+mod signals;
+pub(super) mod supervisor;
+mod sys;
+mod tree;
 
 use std::{
     ffi::OsString,
     io::{self, Write},
     os::unix::{ffi::OsStrExt, process::ExitStatusExt},
+    process::ExitStatus,
     time::Duration,
 };
 
 use anyhow::Context;
 use clap::Args;
-use semel_client::{Claim, Client, Done, Error, Operation, Verdict};
+use semel_client::{Claim, Client, Error, Found, OnFailure, Operation, Outcome};
 use semel_core::{fingerprint::Fingerprint, refusal::Code};
 use semel_proto::v1;
 
+use self::{
+    input::Input,
+    job::{End, Job},
+    output::Recorded,
+};
 use super::{
     args::{Connection, RecordName, duration_ms, duration_s, pair},
     client::{builder, failure, millis},
     failure::Failure,
+    recovery::Recovery,
     show::printable,
 };
 
 // Exit statuses, from sysexits.h and the shell.
 const CONFLICT: i32 = 65;
 const INDETERMINATE: i32 = 69;
+const OUTPUT_INCOMPLETE: i32 = 73;
 const UNRECORDED: i32 = 74;
 const IN_PROGRESS: i32 = 75;
 const NOT_EXECUTABLE: i32 = 126;
@@ -33,19 +47,24 @@ const NOT_FOUND: i32 = 127;
 const SIGNAL_BASE: i32 = 128;
 
 #[derive(Debug, Args)]
-#[command(mut_arg("json", |arg| arg.hide(true)), after_help = "Examples:
+#[command(mut_arg("json", |arg| arg.hide(true)))]
+#[command(mut_arg("keep_request", |arg| arg.help("Store the command line and directory until the key is settled, for a resolver")))]
+#[command(after_help = "Examples:
   semel run invoices 2030-01 -- ./send-invoices.sh
   semel run migrate 0042 --wait 10m --no-effect-status 3 -- ./migrate.sh 0042
+  semel run sync 2030-01-31 --on-failure retry -- rsync -a data/ backup/
 
 If the command exits with 0, its output is recorded and later runs replay it. Any other end leaves the key \
-indeterminate until it is resolved. The command receives SEMEL_DOWNSTREAM_KEY and SEMEL_FENCE.
+indeterminate, and --on-failure decides whether it can run again. The command receives SEMEL_DOWNSTREAM_KEY, \
+SEMEL_DOWNSTREAM_UUID, SEMEL_FENCE, SEMEL_ATTEMPT and SEMEL_RECOVERING.
 
 Exit status: the command's own if it ran, otherwise
    0  it succeeded earlier
   65  the key was used for a different command
   69  an earlier run is indeterminate
+  73  it succeeded, but its output is truncated or could not be written
   74  it succeeded, but that could not be recorded
-  75  another run is in progress
+  75  another run is in progress, or the next attempt is not due yet
   1, 2, 3 as in the other commands; it did not run")]
 pub(super) struct Run {
     #[command(flatten)]
@@ -59,7 +78,7 @@ pub(super) struct Run {
     /// If another run is in progress, wait this long for its result.
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration_ms)]
     wait: u32,
-    /// The lease, which is renewed while the command runs. If it lapses, the command is stopped. Default: the policy's.
+    /// The lease, which is renewed while the command runs. The command is stopped before it lapses. Default: the policy's.
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     lease: Option<u32>,
     /// How long the output is replayed. Default: the policy's.
@@ -74,6 +93,8 @@ pub(super) struct Run {
     /// A label for operators and resolvers. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     label: Vec<(String, String)>,
+    #[command(flatten)]
+    recovery: Recovery,
     #[command(flatten)]
     connection: Connection,
 }
@@ -93,11 +114,26 @@ fn quoted(word: &str) -> String {
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
+/// The status as a shell reports it.
+fn shell_status(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| SIGNAL_BASE + status.signal().unwrap_or_default())
+}
+
+/// The same for a command that was asked to stop, which never counts as a success.
+fn stopped_status(status: ExitStatus, signal: i32) -> i32 {
+    if status.success() { SIGNAL_BASE + signal } else { shell_status(status) }
+}
+
 impl Run {
     pub(super) fn run(self) -> Result<(), Failure> {
         if self.connection.json {
             return Err(Failure::Usage("run prints the command's own output; for JSON use `semel get --json`".into()));
         }
+        if self.recovery.on_failure == Some(OnFailure::Receipt) {
+            let text = "--on-failure takes hold, resend or retry; receipts need the receipt helper of an SDK";
+            return Err(Failure::Usage(text.into()));
+        }
+        self.recovery.validate()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         match runtime.context("could not start the async runtime")?.block_on(self.run_once())? {
             0 => Ok(()),
@@ -111,20 +147,35 @@ impl Run {
             builder = builder.principal(principal);
         }
         let client = builder.connect().await.map_err(failure)?;
-        let mut ran = None;
-        let run = self.operation(&client).run(async |claim| {
-            let (status, verdict) = self.execute(claim).await;
-            ran = Some((status, claim.fence()));
-            verdict
-        });
-        let result = run.await;
-        match ran {
-            Some((status, fence)) => Ok(self.after_running(&client, result, status, fence).await),
-            None => self.without_running(result.map_err(failure)?),
-        }
+        let found = self.claim(&client, self.operation(&client)?).await.map_err(failure)?;
+        Ok(match found {
+            Found::New(claim) => return self.execute(&client, claim).await,
+            Found::Completed(outcome) => {
+                self.warn_about_input(Some(&outcome)).await;
+                output::replay(&outcome)
+            }
+            Found::Expired(_) => {
+                self.warn_about_input(None).await;
+                note("not run: it succeeded earlier, and its output is no longer stored");
+                0
+            }
+            Found::Conflict(_) => {
+                note("not run: conflict, this key was used for a different command; use a new key for a new job");
+                CONFLICT
+            }
+            Found::InProgress(_) => {
+                note("not run: another run is in progress, or the next attempt is not due yet; --wait DURATION waits");
+                IN_PROGRESS
+            }
+            Found::Indeterminate(open) => {
+                note(&format!("not run: an earlier run is indeterminate ({})", open.reason));
+                self.explain_resolving();
+                INDETERMINATE
+            }
+        })
     }
 
-    fn operation(&self, client: &Client) -> Operation {
+    fn operation(&self, client: &Client) -> Result<Operation, Failure> {
         // Arguments can't contain NUL, so different command lines never join to the same bytes.
         let command_line = self.command.iter().map(|word| word.as_bytes()).collect::<Vec<_>>().join(&0);
         let mut operation = client
@@ -132,8 +183,7 @@ impl Run {
             .key(&self.record.key)
             .fingerprint(Fingerprint::raw(self.identity.as_ref().map_or(&command_line[..], String::as_bytes)))
             .labels(self.label.clone())
-            .wait(millis(self.wait))
-            .hold();
+            .wait(millis(self.wait));
         if let Some(lease) = self.lease {
             operation = operation.lease(millis(lease));
         }
@@ -143,86 +193,170 @@ impl Run {
         if let Some(seconds) = self.evidence {
             operation = operation.evidence(Duration::from_secs(seconds.into()));
         }
-        operation
+        if let Some(method) = self.recovery.on_failure {
+            operation = operation.on_failure(method);
+        }
+        if let Some(seconds) = self.recovery.resend_for {
+            operation = operation.resend_for(Duration::from_secs(seconds.into()));
+        }
+        if let Some(name) = self.recovery.service() {
+            operation = operation.service(name);
+        }
+        if self.recovery.keep_request {
+            operation = operation.keep_json(self.request()?);
+        }
+        Ok(operation)
     }
 
-    async fn execute(&self, claim: &Claim) -> (i32, Verdict) {
-        let job = match job::Job::start(&self.command, claim).await {
-            Ok(job) => job,
-            Err(error) => {
-                let status = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
-                return (status, Verdict::no_effect(format!("could not start {}: {error}", self.command[0].display())));
-            }
+    /// The request to keep, as JSON.
+    fn request(&self) -> Result<String, Failure> {
+        let directory = std::env::current_dir().context("could not read the working directory")?;
+        let command: Option<Vec<_>> = self.command.iter().map(|word| word.to_str()).collect();
+        let Some((command, directory)) = command.zip(directory.to_str()) else {
+            return Err(Failure::Usage("--keep-request needs a command line and a directory in UTF-8".into()));
         };
-        let (status, outcome) = job.finish(claim).await;
-        match status.map(|status| (status.code(), status.signal().unwrap_or_default())) {
-            Ok((Some(0), _)) => (0, outcome.into()),
-            Ok((Some(code), _)) if self.no_effect_status.contains(&code) => {
-                (code, Verdict::no_effect(format!("the command exited with status {code}, which means no effect")))
+        Ok(serde_json::json!({ "command": command, "directory": directory }).to_string())
+    }
+
+    /// A policy's `on_failure` applies to jobs, but its `on_lapse=retake` does not. One claim can't say both, because
+    /// setting `on_lapse` also overrides the policy's `on_failure`.
+    async fn claim(&self, client: &Client, operation: Operation) -> Result<Found, Error> {
+        match operation.clone().claim().await? {
+            Found::New(claim) if claim.on_failure().is_none() => {
+                let record = client.get(v1::GetRequest { record: self.record_id(), ..v1::GetRequest::default() }).await;
+                if record.is_ok_and(|record| record.fence == claim.fence() && record.on_lapse() == v1::OnLapse::Hold) {
+                    return Ok(Found::New(claim));
+                }
+                claim.release("the command was not started; it is claimed again with on_lapse=hold").await?;
+                operation.hold().claim().await
             }
-            Ok((Some(code), _)) => (code, Verdict::unknown(format!("the command exited with status {code}"))),
-            Ok((None, signal)) => {
-                (SIGNAL_BASE + signal, Verdict::unknown(format!("the command was killed by signal {signal}")))
-            }
-            Err(error) => (INDETERMINATE, Verdict::unknown(format!("could not wait for the command: {error}"))),
+            found => Ok(found),
         }
     }
 
-    async fn after_running(&self, client: &Client, result: Result<Done, Error>, status: i32, fence: u64) -> i32 {
-        match result {
-            Ok(Done::Indeterminate(open)) => {
-                note(&format!("{}; the key is now indeterminate", open.reason));
-                self.explain_resolving();
-            }
-            Ok(_) => {}
-            Err(Error::NoEffect { reason }) => note(&format!("{reason}; the key can run again")),
-            Err(Error::Unrecorded { source, .. }) => {
-                if source.code() != Some(Code::OutcomeTooLarge) || self.complete_empty(client, fence).await.is_err() {
-                    note(&format!("the command succeeded, but that could not be recorded: {source}"));
-                    self.explain_resolving();
-                    return UNRECORDED;
-                }
-                note("recorded as done, but without the output: it exceeds the policy's outcome_bytes_max");
-            }
+    async fn execute(&self, client: &Client, claim: Claim) -> Result<i32, Failure> {
+        if claim.recovering() {
+            self.warn_about_input(None).await;
+        }
+        if let Err(error) = claim.begin().await {
+            self.release(claim, "the command was not started").await;
+            return Err(failure(error));
+        }
+        let input = Input::now();
+        let mut job = match Job::start(&self.command, &claim).await {
+            Ok(job) => job,
             Err(error) => {
-                note(&format!("the command had no effect, but the key could not be freed: {error}"));
-                self.explain_resolving();
+                return Ok(self.fail(claim, End::NotStarted { not_found: false, error: error.to_string() }).await);
             }
+        };
+        Ok(match job.finish(&claim).await {
+            (End::Exited(status), recorded) if status.success() => {
+                self.complete(client, claim, job, Recorded { outcome: input.mark(recorded.outcome), ..recorded }).await
+            }
+            (end, recorded) => {
+                let status = self.fail(claim, end).await;
+                if let Err(error) = recorded.written {
+                    note(&format!("the command's output could not be written: {error}"));
+                }
+                status
+            }
+        })
+    }
+
+    async fn complete(&self, client: &Client, claim: Claim, job: Job, recorded: Recorded) -> i32 {
+        let (fence, method) = (Some(claim.fence()), claim.on_failure());
+        let mut result = claim.complete(recorded.outcome).await.map_err(|error| match error {
+            Error::Unrecorded { source, .. } => *source,
+            error => error,
+        });
+        let is_too_large = result.as_ref().is_err_and(|error| error.code() == Some(Code::OutcomeTooLarge));
+        if is_too_large {
+            let request = v1::CompleteRequest { record: self.record_id(), fence, outcome: Some(output::omitted()) };
+            result = client.complete(request).await.map(drop);
+        }
+        if let Err(error) = result {
+            self.explain_failure(&format!("the command succeeded, but that could not be recorded: {error}"), method);
+            return UNRECORDED;
+        }
+        job.detach().await;
+        if is_too_large {
+            note("recorded as done, but without the output: it exceeds the policy's outcome_bytes_max");
+        }
+        output::exit_status(recorded.written)
+    }
+
+    /// Reports a command that did not succeed, once its processes are gone. Returns the exit status.
+    async fn fail(&self, claim: Claim, end: End) -> i32 {
+        let (status, reason) = match end {
+            End::NotStarted { not_found, error } => {
+                self.release(claim, &format!("could not start {}: {error}", self.command[0].display())).await;
+                return if not_found { NOT_FOUND } else { NOT_EXECUTABLE };
+            }
+            End::Exited(status) => match (shell_status(status), status.signal()) {
+                (code, None) if self.no_effect_status.contains(&code) => {
+                    self.release(claim, &format!("the command exited with status {code}, which means no effect")).await;
+                    return code;
+                }
+                (code, None) => (code, format!("the command exited with status {code}")),
+                (code, Some(signal)) => (code, format!("the command was killed by signal {signal}")),
+            },
+            End::Interrupted(status, signal) => {
+                (stopped_status(status, signal), format!("the command was interrupted by signal {signal}"))
+            }
+            End::LeaseLost(status) => (
+                stopped_status(status, libc::SIGTERM),
+                "the command was stopped because its lease could not be renewed (a longer --lease outlasts outages)"
+                    .into(),
+            ),
+            End::SupervisorLost => {
+                (SIGNAL_BASE + libc::SIGKILL, "the command was killed because its supervisor process died".into())
+            }
+        };
+        let method = claim.on_failure();
+        let reported =
+            if tree::IS_COMPLETE { claim.fail(&reason).await } else { claim.suspend_in_flight(&reason).await };
+        match reported {
+            Err(error) if error.code() == Some(Code::StaleFence) => {
+                note(&format!("{reason}; the key has since been resolved or run again"));
+            }
+            // Without the report, the end of the lease has the same result.
+            _ => self.explain_failure(&reason, method),
         }
         status
     }
 
-    async fn complete_empty(&self, client: &Client, fence: u64) -> Result<v1::OwnerAnswer, Error> {
-        let RecordName { operation, key, .. } = self.record.clone();
-        let record = Some(v1::RecordId { operation, key, ..v1::RecordId::default() });
-        client.complete(v1::CompleteRequest { record, fence: Some(fence), outcome: Some(output::omitted()) }).await
+    async fn release(&self, claim: Claim, reason: &str) {
+        let (recovering, method) = (claim.recovering(), claim.on_failure());
+        match claim.release(reason).await {
+            Ok(()) if recovering => {
+                self.explain_failure(&format!("{reason}, but an earlier run may have acted"), method)
+            }
+            Ok(()) => note(&format!("{reason}; the key can run again")),
+            Err(error) => {
+                note(&format!("{reason}, but the key could not be freed: {error}"));
+                self.explain_resolving();
+            }
+        }
     }
 
-    fn without_running(&self, done: Done) -> Result<i32, Failure> {
-        Ok(match done {
-            Done::Ran(outcome) | Done::Replayed(outcome) => {
-                output::replay(&outcome)
-                    .context("the command succeeded earlier, but its output could not be written")?;
-                0
-            }
-            Done::Expired(_) => {
-                note("not run: it succeeded earlier, and its output is no longer stored");
-                0
-            }
-            Done::Conflict(_) => {
-                note("not run: conflict, this key was used for a different command; use a new key for a new job");
-                CONFLICT
-            }
-            Done::InProgress(_) => {
-                note("not run: another run is in progress; --wait DURATION waits for its result");
-                IN_PROGRESS
-            }
-            Done::Indeterminate(open) => {
-                note(&format!("not run: an earlier run is indeterminate ({})", open.reason));
-                self.explain_resolving();
-                INDETERMINATE
-            }
-        })
+    fn record_id(&self) -> Option<v1::RecordId> {
+        let RecordName { operation, key, .. } = self.record.clone();
+        Some(v1::RecordId { operation, key, ..v1::RecordId::default() })
+    }
+
+    async fn warn_about_input(&self, earlier: Option<&Outcome>) {
+        if self.identity.is_none() {
+            input::warn_if_present(earlier).await;
+        }
+    }
+
+    fn explain_failure(&self, reason: &str, method: Option<OnFailure>) {
+        if let Some(method) = method.filter(|method| *method != OnFailure::Hold) {
+            note(&format!("{reason}; the same command may run again (on_failure is {method})"));
+        } else {
+            note(&format!("{reason}; the key is now indeterminate"));
+            self.explain_resolving();
+        }
     }
 
     fn explain_resolving(&self) {

@@ -68,7 +68,7 @@ async fn too_much_output_is_passed_on_and_still_completes_the_key() {
         let first = ended(run(&shell, key, &[], script)).await;
         assert_eq!((first.status, first.stdout.len()), (0, 2_000_000));
         let again = ended(run(&shell, key, &[], script)).await;
-        again.expect(0, "truncated");
+        again.expect(73, "truncated");
         assert_eq!(again.stdout.len(), replayed);
         set_policy(&client, v1::Policy { outcome_bytes_max: Some(1024), ..v1::Policy::default() }).await;
     }

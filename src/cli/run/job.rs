@@ -1,148 +1,219 @@
-//! Supervises the command of `semel run`.
-//!
-//! A key can be resolved as `no_effect` some time after its lease ends, so the command must not outlive the lease. It is
-//! stopped if the lease is lost, and a watchdog process kills it if this process dies.
+//! The job as `semel run` sees it: starts the supervisor, and keeps telling it when the lease ends.
 
 use std::{
+    env,
     ffi::OsString,
-    io::{self, IsTerminal},
+    fs::File,
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::{net::UnixStream, process::ExitStatusExt},
+    },
     process::{ExitStatus, Stdio},
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use semel_client::{Claim, Outcome};
+use rustix::{
+    io::{FdFlags, fcntl_setfd},
+    process::{Pid, Signal, kill_process},
+};
+use semel_client::Claim;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     process::{Child, Command},
     sync::watch,
-    time::{Instant, interval},
+    time::{Instant, sleep, timeout},
 };
 
-use super::{note, output};
-use crate::cli::client::StopSignals;
+use super::{
+    channel::{Channel, Report, Request, Start},
+    note,
+    output::{self, Recorded},
+    signals::Signals,
+    supervisor::{self, GRACE_MAX},
+    sys,
+    tree::Tree,
+};
 
-const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the command may run without a lease before it gets SIGTERM, and before it gets SIGKILL.
-const TERMINATE_AFTER: Duration = Duration::from_secs(5);
-const KILL_AFTER: Duration = Duration::from_secs(15);
+/// The supervisor hears of a renewal within this part of the remaining lease, and within these bounds.
+const UPDATES_PER_LEASE: u32 = 8;
+const UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const UPDATE_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// Prints a line when it is ready. When its input closes, it kills the target named on the last line, if any; the target
-/// starts as 0, its own process group. A pipe does this on every Unix, unlike Linux's parent-death signal.
-const WATCHDOG: &str = r#"trap '' HUP INT QUIT TERM; echo; target=0
-while read -r line; do target=$line; done
-[ -z "$target" ] || kill -s KILL "$target""#;
-
-pub(super) struct Job {
-    command: Child,
-    /// Leads the process group of a command that is not interactive.
-    watchdog: Child,
-    /// An interactive command stays in the terminal's foreground group, so that it can prompt.
-    interactive: bool,
-    signals: StopSignals,
+/// How the command ended.
+pub(super) enum End {
+    NotStarted {
+        not_found: bool,
+        error: String,
+    },
+    /// By itself, or by a signal that was sent to it alone.
+    Exited(ExitStatus),
+    /// After `semel run` got this signal.
+    Interrupted(ExitStatus, i32),
+    LeaseLost(ExitStatus),
+    SupervisorLost,
 }
 
-/// `None` once the process was waited for, so a reused id is never signalled.
-fn pid(child: &Child) -> Option<Pid> {
-    Pid::from_raw(child.id()?.try_into().ok()?)
+/// Dropping it kills the job's processes.
+pub(super) struct Job {
+    supervisor: Child,
+    channel: Channel,
+    /// When the supervisor was ready.
+    origin: Instant,
+    /// The job's processes pass to this process if the supervisor dies.
+    tree: Tree,
+    signals: Signals,
+    end: Option<End>,
+    /// How the supervisor exited.
+    supervisor_succeeded: Option<bool>,
 }
 
 impl Job {
     /// After an error the command has not started.
-    pub(super) async fn start(words: &[OsString], claim: &Claim) -> io::Result<Self> {
-        let signals = StopSignals::install().map_err(io::Error::other)?;
-        let watchdog = start_watchdog().await;
-        let watchdog = watchdog.map_err(|error| io::Error::other(format!("its watchdog needs /bin/sh: {error}")))?;
-        let interactive = io::stdin().is_terminal() || io::stderr().is_terminal();
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.env("SEMEL_DOWNSTREAM_KEY", claim.downstream_key()).env("SEMEL_FENCE", claim.fence().to_string());
-        if !interactive {
-            command.process_group(Pid::as_raw(pid(&watchdog)));
+    pub(super) async fn start(command: &[OsString], claim: &Claim) -> io::Result<Self> {
+        // At a terminal the job stays in this process group, so that it can prompt. Otherwise it gets its own, so that
+        // it does not receive a signal to this group twice.
+        let group = if File::open("/dev/tty").is_ok() { sys::process_group() } else { 0 };
+        let signals = Signals::install(group)?;
+        let tree = Tree::track()?;
+        let (supervisor, mut channel) = start_supervisor(claim)?;
+        let Some(Report::Ready) = channel.receive().await else {
+            return Err(io::Error::other("its supervisor process failed"));
+        };
+        let origin = Instant::now();
+        let mut job = Self { supervisor, channel, origin, tree, signals, end: None, supervisor_succeeded: None };
+        if let Some(signal) = job.signals.interrupted_by() {
+            return Err(io::Error::other(format!("interrupted by signal {signal}")));
         }
-        claim.check().map_err(io::Error::other)?;
-        let mut job = Self { command: command.spawn()?, watchdog, interactive, signals };
-        if interactive {
-            job.watch(job.command.id()).await;
-        }
+        let start = Start { command: command.to_vec(), group, deadline: job.deadline(claim) };
+        job.channel.send(&start).await;
         Ok(job)
     }
 
-    /// Passes the output on until the command has ended.
-    pub(super) async fn finish(mut self, claim: &Claim) -> (io::Result<ExitStatus>, Outcome) {
-        let (stdout, stderr) = self.command.stdout.take().zip(self.command.stderr.take()).expect("both are piped");
+    /// Passes the output on until the command has ended. Unless it succeeded, all its processes are gone by then.
+    pub(super) async fn finish(&mut self, claim: &Claim) -> (End, Recorded) {
+        let (stdout, stderr) =
+            self.supervisor.stdout.take().zip(self.supervisor.stderr.take()).expect("both are piped");
         let (ended, has_ended) = watch::channel(false);
-        let supervise = async {
-            let status = self.wait(claim).await;
+        let mut output = tokio::spawn(output::record(stdout, stderr, has_ended));
+        let end = loop {
+            match self.end.take() {
+                Some(end) => break end,
+                None => self.step(claim).await,
+            }
+        };
+        match end {
             // What a successful command leaves running is intended. What a failed one leaves could still take effect.
-            if self.interactive || status.as_ref().is_ok_and(ExitStatus::success) {
-                self.watch(None).await;
-            } else {
-                self.signal(Signal::KILL);
+            End::Exited(status) if status.success() => {}
+            End::Interrupted(_, libc::SIGTERM) | End::LeaseLost(_) => self.stop(claim, GRACE_MAX).await,
+            End::Interrupted(..) => {
+                self.channel.send(&Request::Signal { number: libc::SIGTERM, except_group: None }).await;
+                self.stop(claim, GRACE_MAX).await;
             }
-            // Waiting closes its input. How it ends does not matter.
-            let _ = self.watchdog.wait().await;
-            ended.send_replace(true);
-            status
-        };
-        tokio::join!(supervise, output::record(stdout, stderr, has_ended))
+            _ => self.stop(claim, Duration::ZERO).await,
+        }
+        ended.send_replace(true);
+        // A reader may take as long as it likes, unless this process was asked to stop.
+        let mut give_up_at = None;
+        while give_up_at.is_none_or(|at| Instant::now() < at) {
+            if let Ok(recorded) = timeout(update_interval(claim), &mut output).await {
+                return (end, recorded.unwrap_or_else(|_| Recorded::lost()));
+            }
+            self.send_deadline(claim).await;
+            give_up_at = give_up_at.or(self.signals.interrupted_by().map(|_| Instant::now() + GRACE_MAX));
+        }
+        (end, Recorded::lost())
     }
 
-    async fn wait(&mut self, claim: &Claim) -> io::Result<ExitStatus> {
-        let mut checks = interval(LEASE_CHECK_INTERVAL);
-        let (mut live_at, mut terminated) = (Instant::now(), false);
-        let status = loop {
-            tokio::select! {
-                biased;
-                status = self.command.wait() => break status,
-                signal = self.signals.next() => {
-                    // The terminal has already sent Ctrl-C to an interactive command.
-                    if !(self.interactive && signal == Signal::INT) {
-                        self.signal(signal);
-                    }
-                }
-                _ = checks.tick() => {
-                    if claim.is_live() {
-                        live_at = Instant::now();
-                    } else if live_at.elapsed() >= KILL_AFTER {
-                        terminated = true;
-                        self.signal(Signal::KILL);
-                    } else if live_at.elapsed() >= TERMINATE_AFTER && !terminated {
-                        terminated = true;
-                        self.signal(Signal::TERM);
-                    }
+    /// Lets the remaining processes run on. Only for a completed key.
+    pub(super) async fn detach(mut self) {
+        self.channel.send(&Request::Detach).await;
+        // How it ends no longer matters.
+        let _ = self.supervisor.wait().await;
+    }
+
+    /// Kills the processes that remain after `grace`. The lease is renewed until the last one is gone.
+    async fn stop(&mut self, claim: &Claim, grace: Duration) {
+        let kill_at = Instant::now() + grace;
+        let mut explain_at = Some(kill_at + GRACE_MAX);
+        while !self.supervisor_succeeded.is_some_and(|succeeded| succeeded || self.tree.kill_and_reap()) {
+            if Instant::now() >= kill_at {
+                self.channel.close().await;
+            }
+            if explain_at.take_if(|at| Instant::now() >= *at).is_some() {
+                // On another thread, so that a blocked reader can't delay the renewal of the lease.
+                tokio::task::spawn_blocking(|| note("waiting for a process of the command that can't be killed"));
+            }
+            self.step(claim).await;
+        }
+    }
+
+    /// Handles one report, signal or tick.
+    async fn step(&mut self, claim: &Claim) {
+        tokio::select! {
+            report = self.channel.receive(), if self.supervisor_succeeded.is_none() => {
+                self.end = Some(self.read(report).await);
+            }
+            Some(signal) = self.signals.next() => self.channel.send(&signal).await,
+            () = sleep(update_interval(claim)) => {}
+        }
+        self.send_deadline(claim).await;
+    }
+
+    async fn read(&mut self, report: Option<Report>) -> End {
+        match report {
+            Some(Report::NotStarted { not_found, error }) => End::NotStarted { not_found, error },
+            Some(Report::Exited { wait_status, lease_lost }) => {
+                let status = ExitStatus::from_raw(wait_status);
+                match self.signals.interrupted_by() {
+                    _ if lease_lost => End::LeaseLost(status),
+                    Some(signal) => End::Interrupted(status, signal),
+                    None => End::Exited(status),
                 }
             }
-        };
-        if terminated {
-            note("the command was stopped because its lease could not be renewed; a longer --lease outlasts outages");
+            Some(Report::Ready) | None => {
+                self.channel.close().await;
+                self.supervisor_succeeded = Some(self.supervisor.wait().await.is_ok_and(|status| status.success()));
+                End::SupervisorLost
+            }
         }
-        status
     }
 
-    fn signal(&self, signal: Signal) {
-        // A process that has already ended needs no signal.
-        let _ = if self.interactive {
-            pid(&self.command).map(|command| kill_process(command, signal))
-        } else {
-            pid(&self.watchdog).map(|leader| kill_process_group(leader, signal))
-        };
+    async fn send_deadline(&mut self, claim: &Claim) {
+        if let Some(supervisor) = self.supervisor.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            // A stopped supervisor would enforce nothing. One that has exited needs no signal.
+            let _ = kill_process(supervisor, Signal::CONT);
+            self.channel.send(&Request::Deadline(self.deadline(claim))).await;
+        }
     }
 
-    /// Changes the watchdog's target.
-    async fn watch(&mut self, process: Option<u32>) {
-        let line = process.map(|id| id.to_string()).unwrap_or_default() + "\n";
-        if let Some(input) = &mut self.watchdog.stdin {
-            // This fails only if the watchdog was killed.
-            let _ = input.write_all(line.as_bytes()).await;
-        }
+    fn deadline(&self, claim: &Claim) -> Duration {
+        // In this order, a pause between the two readings makes the deadline earlier.
+        if claim.is_live() { self.origin.elapsed() + claim.time_left() } else { Duration::ZERO }
     }
 }
 
-async fn start_watchdog() -> io::Result<Child> {
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", WATCHDOG]).env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut watchdog = shell.process_group(0).spawn()?;
-    watchdog.stdout.take().expect("it is piped").read_u8().await?;
-    Ok(watchdog)
+fn update_interval(claim: &Claim) -> Duration {
+    (claim.time_left() / UPDATES_PER_LEASE).clamp(UPDATE_INTERVAL_MIN, UPDATE_INTERVAL_MAX)
+}
+
+/// The job inherits the supervisor's environment and descriptors.
+fn start_supervisor(claim: &Claim) -> io::Result<(Child, Channel)> {
+    let (ours, theirs) = UnixStream::pair()?;
+    fcntl_setfd(&theirs, FdFlags::empty())?;
+    // The link still leads to this version after an upgrade has replaced the file.
+    let binary = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? };
+    let supervisor = Command::new(binary)
+        // Its own name and group keep it alive when `semel` is killed by name or by group.
+        .arg0("supervisor")
+        .process_group(0)
+        .args([supervisor::FLAG, &theirs.as_raw_fd().to_string()])
+        .env("SEMEL_DOWNSTREAM_KEY", claim.downstream_key())
+        .env("SEMEL_DOWNSTREAM_UUID", claim.downstream_uuid(""))
+        .env("SEMEL_FENCE", claim.fence().to_string())
+        .env("SEMEL_ATTEMPT", claim.attempt().to_string())
+        .env("SEMEL_RECOVERING", claim.recovering().to_string())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    Ok((supervisor, Channel::new(ours)?))
 }

@@ -1,0 +1,49 @@
+"""A job's input and output behave as they do without `semel run`."""
+
+import pytest
+
+
+@pytest.mark.parametrize("redirection", ["> /dev/full", "2> /dev/full", "1< /dev/null"])
+def test_output_that_cannot_be_written_fails_and_can_be_replayed(cli, redirection):
+    line = "$RUN -- sh -c 'echo >> ran; echo out; echo err >&2'"
+    assert [cli.bash(f"{line} {redirection}")[0] for _ in range(2)] == [73, 73]
+    assert cli.bash(line) == (0, "out\nerr\n") and cli.read("ran") == "\n"
+
+
+@pytest.mark.parametrize("destination", ["| head -1", "> /dev/full"])
+def test_a_job_whose_output_goes_nowhere_gets_sigpipe(cli, destination):
+    assert cli.bash(f"$RUN -- head -c 20000000 /dev/urandom {destination} | wc -c")[0] == 141
+    assert cli.record()["state"] == "indeterminate"
+
+
+def test_a_slow_reader_gets_everything(cli):
+    line = "$RUN -- head -c 100000 /dev/zero"
+    assert cli.bash(f"{line} | (sleep 1.5; wc -c)") == cli.bash(f"{line} | wc -c") == (0, "100000\n")
+
+
+@pytest.mark.parametrize("source", ["echo b |", "mkfifo slow; <> slow", "echo b > file; < file"])
+def test_a_replay_warns_that_the_input_may_differ(cli, source):
+    assert cli.bash("echo a | $RUN -- cat") == cli.bash("$RUN -- cat") == (0, "a\n")
+    assert cli.bash(f"{source} $RUN -- cat 2> err") == (0, "a\n")
+    assert "standard input was not compared" in cli.read("err")
+
+
+def test_an_idle_pipe_is_no_input(cli):
+    assert cli.bash("mkfifo idle; exec <> idle; $RUN -- echo a; $RUN -- echo a") == (0, "a\na\n")
+
+
+def test_an_identity_stands_for_the_input(cli):
+    line = 'echo {} > file; $RUN --identity "$(cksum < file)" -- cat < file'
+    assert cli.bash(line.format("a")) == cli.bash(line.format("a")) == (0, "a\n")
+    assert cli.bash(line.format("b"))[0] == 65
+
+
+def test_unread_input_is_left_for_the_next_command(cli):
+    assert cli.bash("echo rest | { $RUN -- true; $RUN -- true 2> /dev/null; cat; }") == (0, "rest\n")
+
+
+def test_a_script_gets_the_same_arguments_and_descriptors(cli):
+    cli.box.file("job", 'printf "%s|" "$@" | od -c; cat <&7; ls /dev/fd/; umask').chmod(0o700)
+    line = r"./job '' $'\xff\n' --help 7< <(echo seven)"
+    direct = cli.bash(line)
+    assert "seven" in direct[1] and cli.bash(f"$RUN -- {line}") == direct
