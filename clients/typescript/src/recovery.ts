@@ -6,7 +6,7 @@ import type { Call, Transport } from './transport.js';
 import type { Grant, OnFailure, RecordId } from './wire.js';
 
 const RESEND_SECONDS_MAX = 2 ** 32 - 1;
-const RESEND_FORM = "For a provider that remembers keys for 24 hours: onFailure: 'resend', resendForSeconds: 86_400.";
+const RESEND_FORM = "For a provider that remembers keys for 24 hours: onFailure: 'resend', resendForSeconds: 82_800.";
 
 export interface RecoveryOptions {
   /**
