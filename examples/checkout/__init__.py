@@ -1,1 +1,1 @@
-"""Runs checkouts under faults, with Semel and with a Redis lock, and audits the orders and charges."""
+"""Runs checkouts under faults, with Semel and with Redis, and audits the orders and charges."""

@@ -1,4 +1,4 @@
-"""Runs checkouts under faults. Exits with 0 if, with Semel, each ends with one order, one charge and a settled key."""
+"""Runs checkouts under faults. Exits with 0 if, with Semel, the orders and charges match and no key stays open."""
 
 import argparse
 import asyncio
@@ -7,34 +7,51 @@ import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 
-from .audit import CORRECT
+from .audit import ABANDONED, CORRECT
 from .processes import Failure, Processes
-from .systems import RedisSystem, SemelSystem
-from .trial import FAULTS, OPEN_KEYS, Plan, Report, Trial
+from .systems import RedisSystem, SemelSystem, System
+from .timing import DEFAULT, SHORT, Timers
+from .trial import DROPPED, FAULTS, FINISHED, OPEN_KEYS, Plan, Report, Trial
+
+#: Whether the provider of each column has idempotency keys.
+COLUMNS = {"semel-resend": True, "redis-keys": True, "semel-hold": False, "redis-lookup": False}
 
 
-async def compare(plan: Plan, binary: str, postgres_url: str, directory: Path) -> dict[str, Report]:
+def create_system(column: str, timers: Timers, binary: str, directory: Path) -> System:
+    arguments = column, Processes(directory / column), COLUMNS[column], timers
+    return SemelSystem(*arguments, binary) if column.startswith("semel") else RedisSystem(*arguments)
+
+
+async def compare(systems: list[System], plan: Plan, postgres_url: str) -> dict[str, Report]:
     task = asyncio.current_task()
     assert task
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-    systems = [
-        SemelSystem("Semel", Processes(directory / "semel"), binary),
-        RedisSystem("Redis SET NX", Processes(directory / "redis"), looks_up=False),
-        RedisSystem("Redis + lookup", Processes(directory / "redis-lookup"), looks_up=True),
-    ]
     async with asyncio.TaskGroup() as tasks:
         trials = {system.name: tasks.create_task(Trial(system, plan).run(postgres_url)) for system in systems}
     return {name: trial.result() for name, trial in trials.items()}
 
 
-def print_table(reports: dict[str, Report]) -> None:
-    print(" " * 38, *(f"{name:>15}" for name in reports))
-    for row in reports["Semel"]:
-        cells = ("-" if report[row] is None else f"{report[row]:,}" for report in reports.values())
-        print(f"{row:<38}", *(f"{cell:>15}" for cell in cells))
+def print_tables(reports: dict[str, Report]) -> None:
+    def line(title: str, cells: Iterable[str]) -> None:
+        print(f"{title:<38}", *(f"{cell:>18}" for cell in cells))
+
+    line("", reports)
+    for row in next(iter(reports.values())).counts:
+        line(row, (f"{report.counts[row]:,}" for report in reports.values()))
+    print("\nSeconds from fault to answer: p50 / p99 (checkouts)")
+    for fault in sorted({fault for report in reports.values() for fault in report.waits}):
+        line(fault, (report.waits.get(fault, "-") for report in reports.values()))
+
+
+def verify(system: System, counts: dict[str, int]) -> None:
+    if counts[CORRECT] + counts[ABANDONED] != counts["checkouts"] or counts[OPEN_KEYS]:
+        raise Failure(f"{system.name}: not every checkout ended correctly")
+    if system.provider_has_keys and (counts[DROPPED] or not counts[FINISHED]):
+        raise Failure(f"{system.name}: the resolver did not finish the checkouts of customers who left")
 
 
 def first_cause(error: BaseException) -> BaseException:
@@ -43,10 +60,11 @@ def first_cause(error: BaseException) -> BaseException:
 
 def main() -> None:
     parser = argparse.ArgumentParser("examples/checkout/run", description=__doc__)
-    parser.add_argument("--short", action="store_true", help="240 checkouts instead of 10,000, and each fault once")
-    parser.add_argument("--seed", type=int, default=1, help="chooses the provider calls that time out (default: 1)")
+    parser.add_argument("--short", action="store_true", help="240 checkouts, each fault once, and shortened timers")
+    parser.add_argument("--seed", type=int, default=1, help="chooses the provider calls that fail (default: 1)")
+    parser.add_argument("--only", action="append", choices=COLUMNS, help="run only this column; can be repeated")
     options = parser.parse_args()
-    plan = Plan(240, FAULTS, 8, options.seed) if options.short else Plan(10_000, FAULTS * 2, 32, options.seed)
+    plan = Plan(240, FAULTS, 8, options.seed) if options.short else Plan(10_000, FAULTS * 2, 16, options.seed)
     if not (binary := shutil.which(os.environ.get("SEMEL_BIN", ""))):
         parser.error("set SEMEL_BIN to the path of the semel binary")
     if not (postgres_url := os.environ.get("SEMEL_TEST_POSTGRES")):
@@ -56,10 +74,13 @@ def main() -> None:
 
     directory = Path(tempfile.mkdtemp(prefix="semel-checkout-"))
     try:
-        reports = asyncio.run(compare(plan, binary, postgres_url, directory))
-        print_table(reports)
-        if reports["Semel"][CORRECT] != plan.checkouts or reports["Semel"][OPEN_KEYS]:
-            raise Failure("with Semel, not every checkout ended correctly")
+        columns = [column for column in COLUMNS if column in (options.only or COLUMNS)]
+        systems = [create_system(column, SHORT if options.short else DEFAULT, binary, directory) for column in columns]
+        reports = asyncio.run(compare(systems, plan, postgres_url))
+        print_tables(reports)
+        for system in systems:
+            if isinstance(system, SemelSystem):
+                verify(system, reports[system.name].counts)
     except* Failure as failures:
         sys.exit(f"FAILED: {first_cause(failures)}\nLogs and data are in {directory}")
     except* asyncio.CancelledError:

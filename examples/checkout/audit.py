@@ -4,10 +4,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from .customers import price
+from .customers import cart_of, never_retries
 from .provider import Charge
 
 CORRECT = "exactly one order and one charge"
+ABANDONED = "customer left; no order, no charge"
 CHARGED_TWICE = "charged more than once"
 ORDERED_TWICE = "more than one order"
 NO_ORDER = "charged, but no order"
@@ -19,20 +20,26 @@ class Order(NamedTuple):
     checkout: int
     charge: int
     cents: int
+    item: str
 
 
-def judge(cents: int, orders: list[Order], charges: list[Charge], confirmations: set[tuple[int, int]]) -> str:
+def judge(checkout: int, orders: list[Order], charges: list[Charge], confirmations: set[tuple[int, int]]) -> str:
     if len(charges) > 1:
         return CHARGED_TWICE
     if len(orders) > 1:
         return ORDERED_TWICE
     if not charges:
-        return MISMATCH
+        return ABANDONED if never_retries(checkout) and not orders and not confirmations else MISMATCH
     if not orders:
         return NO_ORDER
     (order,), (charge,) = orders, charges
-    books_agree = order.charge == charge["id"] and order.cents == charge["cents"] == cents
-    return CORRECT if books_agree and confirmations <= {(order.id, order.charge)} else MISMATCH
+    cart = cart_of(checkout)
+    books_agree = order.charge == charge["id"] and order.cents == charge["cents"] == cart["cents"]
+    return (
+        CORRECT
+        if books_agree and order.item == cart["item"] and confirmations <= {(order.id, order.charge)}
+        else MISMATCH
+    )
 
 
 def audit(
@@ -45,7 +52,7 @@ def audit(
     placed = defaultdict(list)
     for order in orders:
         placed[order.checkout].append(order)
-    findings = dict.fromkeys([CORRECT, CHARGED_TWICE, ORDERED_TWICE, NO_ORDER, MISMATCH], 0)
+    findings = dict.fromkeys([CORRECT, ABANDONED, CHARGED_TWICE, ORDERED_TWICE, NO_ORDER, MISMATCH], 0)
     for one in range(checkouts):
-        findings[judge(price(one), placed[one], charges.get(one, []), confirmations.get(one, set()))] += 1
+        findings[judge(one, placed[one], charges.get(one, []), confirmations.get(one, set()))] += 1
     return findings

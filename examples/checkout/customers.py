@@ -1,7 +1,6 @@
-"""Customers who retry with the same idempotency key until they have an order number."""
+"""Customers. Most retry with the same idempotency key until they have an order number; some never retry."""
 
 import asyncio
-import random
 import time
 import uuid
 from collections import defaultdict
@@ -10,51 +9,61 @@ from contextlib import suppress
 import aiohttp
 
 from .processes import Failure
-from .provider import Provider
-from .timing import DEADLINE_S
+from .provider import PROVIDER_FAULTS
+from .shop import Cart
+from .waits import Waits
 
-BACKOFF_MAX_S = 1.5
+#: The pause before a retry is this share of the time waited so far, and at least `BACKOFF_MIN_S`.
+BACKOFF_SHARE = 1 / 8
+BACKOFF_MIN_S = 0.2
 #: One customer in this many sends the request twice at once.
 DOUBLE_CLICKS = 20
-#: One customer in this many stops retrying once their card shows the charge.
-LEAVES_EARLY = 10
+#: One customer in this many never retries.
+NEVER_RETRIES = 10
 
 
-def price(checkout: int) -> int:
-    return 500 + checkout
+def cart_of(checkout: int) -> Cart:
+    return Cart(checkout=checkout, cents=500 + checkout, item=f"item-{checkout}")
+
+
+def never_retries(checkout: int) -> bool:
+    return checkout < len(PROVIDER_FAULTS) or checkout % NEVER_RETRIES == 1
 
 
 class Customers:
-    def __init__(self, provider: Provider, concurrency: int) -> None:
+    def __init__(self, waits: Waits) -> None:
         #: The order and charge ids that each customer was given.
         self.confirmations: defaultdict[int, set[tuple[int, int]]] = defaultdict(set)
+        #: The checkouts that have a request in flight.
+        self.sending: set[int] = set()
         self.requests = 0
         self.finished = 0
-        self._provider = provider
-        self._sending = asyncio.Semaphore(concurrency)
+        self._waits = waits
 
     async def check_out(self, shop: aiohttp.ClientSession, checkout: int) -> None:
-        key, clicks = str(uuid.uuid4()), 2 if checkout % DOUBLE_CLICKS == 0 else 1
-        backoff_s = 0.2
-        while not all(await asyncio.gather(*(self._attempt(shop, checkout, key) for _ in range(clicks)))):
-            if checkout % LEAVES_EARLY == 1 and self._provider.charges[checkout]:
+        key, clicks = str(uuid.uuid4()), 2 if checkout % DOUBLE_CLICKS == DOUBLE_CLICKS - 1 else 1
+        started = time.monotonic()
+        while True:
+            self.sending.add(checkout)
+            answers = await asyncio.gather(*(self._attempt(shop, checkout, key, started) for _ in range(clicks)))
+            self.sending.remove(checkout)
+            if all(answers) or never_retries(checkout):
                 break
-            await asyncio.sleep(random.uniform(backoff_s / 2, backoff_s))
-            backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)
+            await asyncio.sleep(max(BACKOFF_MIN_S, BACKOFF_SHARE * (time.monotonic() - started)))
         self.finished += 1
 
-    async def _attempt(self, shop: aiohttp.ClientSession, checkout: int, key: str) -> bool:
-        async with self._sending:
-            self.requests += 1
-            headers = {"Idempotency-Key": key, "X-Deadline": str(time.monotonic() + DEADLINE_S)}
-            cart = {"checkout": checkout, "cents": price(checkout)}
-            with suppress(TimeoutError, aiohttp.ClientError):
-                async with shop.post("/checkout", json=cart, headers=headers) as response:
-                    text = await response.text()
-                    if response.status == 201:
-                        answer = await response.json()
-                        self.confirmations[checkout].add((answer["order"], answer["charge"]))
-                        return True
-                    if response.status < 500 and response.status not in (408, 409, 429):
-                        raise Failure(f"checkout {checkout} was refused with {response.status}: {text}")
+    async def _attempt(self, shop: aiohttp.ClientSession, checkout: int, key: str, started: float) -> bool:
+        self.requests += 1
+        headers = {"Idempotency-Key": key, "X-Sent-At": str(time.monotonic())}
+        with suppress(TimeoutError, aiohttp.ClientError):
+            async with shop.post("/checkout", json=cart_of(checkout), headers=headers) as response:
+                text = await response.text()
+                if response.status == 201:
+                    answer = await response.json()
+                    if checkout not in self.confirmations:
+                        self._waits.answered(checkout, started)
+                    self.confirmations[checkout].add((answer["order"], answer["charge"]))
+                    return True
+                if response.status < 500 and response.status not in (408, 409, 429):
+                    raise Failure(f"checkout {checkout} was refused with {response.status}: {text}")
         return False

@@ -45,20 +45,28 @@ class Process:
 
     async def start(self) -> None:
         with self._log.open("ab") as log:
-            self._child = subprocess.Popen(self._command, env=self._environment, stdout=log, stderr=log)
+            self._child = subprocess.Popen(
+                self._command, env=self._environment, stdout=log, stderr=log, process_group=0
+            )
         await until(f"{self._log.stem} to listen", self._listens)
 
     def kill(self) -> None:
         if self._child:
-            self._child.kill()
+            with suppress(ProcessLookupError):
+                os.killpg(self._child.pid, signal.SIGKILL)
             self._child.wait()
             self._child = None
 
+    async def crash(self, seconds: float) -> None:
+        self.kill()
+        await asyncio.sleep(seconds)
+        await self.start()
+
     async def pause(self, seconds: float) -> None:
         assert self._child, "faults are injected one at a time"
-        self._child.send_signal(signal.SIGSTOP)
+        os.killpg(self._child.pid, signal.SIGSTOP)
         await asyncio.sleep(seconds)
-        self._child.send_signal(signal.SIGCONT)
+        os.killpg(self._child.pid, signal.SIGCONT)
 
     def check(self) -> None:
         if self._child and self._child.poll() is not None:
@@ -68,6 +76,23 @@ class Process:
         _, writer = await asyncio.open_connection("127.0.0.1", self._port)
         writer.close()
         return True
+
+
+class PreforkServer(Process):
+    """See `shop.serve`. A crash kills the worker."""
+
+    def __init__(self, log: Path, port: int, command: list[str], variables: dict[str, str]) -> None:
+        self._pid_file = log.with_suffix(".pid")
+        super().__init__(log, port, command, variables | {"PORT": str(port), "WORKER_PID_FILE": str(self._pid_file)})
+
+    async def crash(self, seconds: float) -> None:
+        worker = int(self._pid_file.read_text())
+        self._pid_file.unlink()
+        os.kill(worker, signal.SIGKILL)
+        await until("a new worker", self._listens)
+
+    async def _listens(self) -> bool:
+        return bool(self._pid_file.read_text())
 
 
 class Processes(ExitStack):
@@ -90,8 +115,10 @@ class Processes(ExitStack):
         path.write_text(text)
         return path
 
-    async def start(self, name: str, port: int, command: list[str], **variables: str) -> Process:
-        process = Process(self.directory / f"{name}.log", port, command, variables)
+    async def start(
+        self, name: str, port: int, command: list[str], variables: dict[str, str], kind: type[Process] = Process
+    ) -> Process:
+        process = kind(self.directory / f"{name}.log", port, command, variables)
         self._all.append(process)
         self.callback(process.kill)
         await process.start()

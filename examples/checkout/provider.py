@@ -1,4 +1,4 @@
-"""A fake payment provider. It has no idempotency keys: every request that it accepts is a new charge."""
+"""A fake payment provider. It has either idempotency keys or a lookup that lags, never both."""
 
 import asyncio
 import random
@@ -8,11 +8,18 @@ from typing import TypedDict
 
 from aiohttp import web
 
+from .timing import Timers
+from .waits import Waits
+
 LATENCY_S = 0.02
-#: A late charge is made this long before its deadline, when the shop has given up on it.
-LATE_MARGIN_S = 0.3
-#: Percentages. All but the first make the shop's call time out.
-BEHAVIOURS = {"answers": 97, "never charges": 1, "charges, then hangs": 1, "charges late": 1}
+ERROR = "provider: charges, answers 502"
+LOST = "provider: loses the request"
+HANGS = "provider: charges, then hangs"
+LATE = "provider: charges late"
+#: Each hits 1% of the calls.
+PROVIDER_FAULTS = [ERROR, LOST, HANGS, LATE]
+#: The first checkouts meet each fault twice, so that even a short run has them all.
+SCRIPTED = 2 * len(PROVIDER_FAULTS)
 
 
 class Charge(TypedDict):
@@ -22,41 +29,60 @@ class Charge(TypedDict):
 
 
 class Provider:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, has_keys: bool, timers: Timers, seed: int, waits: Waits) -> None:
         #: The provider's books, by checkout.
         self.charges: defaultdict[int, list[Charge]] = defaultdict(list)
-        #: Set when a request for the checkout arrives.
-        self.arrived: defaultdict[int, asyncio.Event] = defaultdict(asyncio.Event)
-        self.timeouts = 0
+        self.calls: Counter[int] = Counter()
+        #: Set whenever a call arrives.
+        self.called = asyncio.Event()
+        self.faults = 0
         self.app = web.Application()
-        self.app.add_routes([web.post("/charges", self._charge), web.get("/charges", self._find)])
+        self.app.router.add_post("/charges", self._charge)
+        if not has_keys:
+            self.app.router.add_get("/charges", self._find)
+        self._has_keys = has_keys
+        self._timers = timers
         self._seed = seed
+        self._waits = waits
         self._last_id = 0
-        self._attempts: Counter[int] = Counter()
+        self._seen: set[str] = set()
         self._by_reference: dict[str, Charge] = {}
+        self._search_index: dict[str, Charge] = {}
 
     async def _charge(self, request: web.Request) -> web.Response:
         body = await request.json()
-        checkout, deadline = body["checkout"], body["deadline"]
-        self.arrived[checkout].set()
-        self._attempts[checkout] += 1
-        dice = random.Random(f"{self._seed} {checkout} {self._attempts[checkout]}")
-        (behaviour,) = dice.choices(list(BEHAVIOURS), list(BEHAVIOURS.values()))
-        self.timeouts += behaviour != "answers"
-        await asyncio.sleep(deadline - LATE_MARGIN_S - time.monotonic() if behaviour == "charges late" else LATENCY_S)
+        checkout, reference = body["checkout"], body["reference"]
+        self.called.set()
+        self.calls[checkout] += 1
+        if self._has_keys and reference in self._seen:
+            if reference not in self._by_reference:
+                raise web.HTTPConflict(text="this key is in use")
+            return web.json_response(self._by_reference[reference])
 
-        # Nothing is awaited between this check and the entry, so a lookup after the deadline is final.
-        if time.monotonic() >= deadline:
-            raise web.HTTPPreconditionFailed(text="the deadline has passed; nothing was charged")
-        if behaviour != "never charges":
+        if fault := self._choose_fault(checkout):
+            self.faults += 1
+            self._waits.hit(checkout, fault)
+        if fault != LOST:
+            self._seen.add(reference)
+            await asyncio.sleep(self._timers.late_s if fault == LATE else LATENCY_S)
+            if not self._has_keys and time.monotonic() - body["sent_at"] > self._timers.request_life_s:
+                raise web.HTTPBadGateway()
             self._last_id += 1
-            charge = Charge(id=self._last_id, checkout=checkout, cents=body["cents"])
+            charge = self._by_reference[reference] = Charge(id=self._last_id, checkout=checkout, cents=body["cents"])
             self.charges[checkout].append(charge)
-            self._by_reference[body["reference"]] = charge
-            if behaviour == "answers":
+            loop = asyncio.get_running_loop()
+            loop.call_later(self._timers.lookup_lag_s, self._search_index.setdefault, reference, charge)
+            if fault is None:
                 return web.json_response(charge)
-        await asyncio.sleep(deadline - time.monotonic())
-        raise web.HTTPGatewayTimeout()
+        if fault in (LOST, HANGS):
+            await asyncio.sleep(self._timers.late_s)
+        raise web.HTTPBadGateway()
+
+    def _choose_fault(self, checkout: int) -> str | None:
+        if checkout < SCRIPTED and self.calls[checkout] == 1:
+            return PROVIDER_FAULTS[checkout % len(PROVIDER_FAULTS)]
+        roll = random.Random(f"{self._seed} {checkout} {self.calls[checkout]}").randrange(100)
+        return PROVIDER_FAULTS[roll] if roll < len(PROVIDER_FAULTS) else None
 
     async def _find(self, request: web.Request) -> web.Response:
-        return web.json_response(self._by_reference.get(request.query["reference"]))
+        return web.json_response(self._search_index.get(request.query["reference"]))

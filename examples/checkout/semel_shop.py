@@ -1,5 +1,7 @@
 """The shop behind `semel proxy`: a handler, and a resolver that finishes the checkouts that it left halfway."""
 
+import base64
+import json
 import os
 from collections.abc import Mapping
 from typing import Any
@@ -11,7 +13,7 @@ from semel.receipts import AsyncPsycopg, AsyncReceipts
 from semel.resolver import Question, Resolver, Verdict
 
 from .provider import Charge
-from .shop import Shop, insert_order, serve
+from .shop import Cart, Shop, insert_order, serve
 
 
 class SemelShop(Shop):
@@ -26,8 +28,9 @@ class SemelShop(Shop):
         await self._receipts.create_table()
 
     async def _checkout(self, request: web.Request) -> web.Response:
-        charge = await self.charge(request, reference=request.headers["Semel-Downstream-Key"])
-        outcome = await self._place_order(request.headers, charge)
+        cart = await request.json()
+        charge = await self.charge(cart, request.headers["Semel-Downstream-Uuid"], float(request.headers["X-Sent-At"]))
+        outcome = await self._place_order(request.headers, cart, charge)
         return web.json_response(body=outcome.body, status=outcome.status)
 
     async def _resolve(self, request: web.Request) -> web.Response:
@@ -35,8 +38,14 @@ class SemelShop(Shop):
         return web.json_response(body=body, status=status)
 
     async def _verdict(self, question: Question) -> Verdict:
-        charge = await self.find_charge(question.downstream_key)
-        if charge is None:
+        cart = json.loads(base64.b64decode(question.request["body"]))
+        if self.provider_has_keys:
+            if not question.resend_ms_left:
+                return Verdict.unknown()
+            charge = await self.charge(cart, question.downstream_uuid())
+        elif found := await self.find_charge(question.downstream_uuid()):
+            charge = found
+        else:
             # Semel ignores this verdict, and asks again, for as long as a charge could still arrive.
             return Verdict.no_effect("the provider has no such charge")
         # The headers that the proxy would send. Of the record's fingerprints, it sends that of the newest scheme.
@@ -45,13 +54,14 @@ class SemelShop(Shop):
             "Semel-Fence": str(question.version),
             "Semel-Fingerprint": max(question.fingerprints, key=lambda one: one.scheme).hex,
         }
-        return Verdict.completed(await self._place_order(attempt, charge), f"the provider has charge {charge['id']}")
+        outcome = await self._place_order(attempt, cart, charge)
+        return Verdict.completed(outcome, f"the provider has charge {charge['id']}")
 
-    async def _place_order(self, attempt: Mapping[str, str], charge: Charge) -> Outcome:
+    async def _place_order(self, attempt: Mapping[str, str], cart: Cart, charge: Charge) -> Outcome:
         """The handler and the resolver may both get here. The receipt gives the second one the first one's order."""
 
         async def insert(connection: AsyncConnection[Any]) -> Outcome:
-            return Outcome.json(201, await insert_order(connection, charge))
+            return Outcome.json(201, await insert_order(connection, cart, charge))
 
         return (await self._receipts.commit(attempt, insert)).outcome
 

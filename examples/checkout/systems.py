@@ -8,16 +8,20 @@ import sys
 
 import aiohttp
 import semel
+from redis.asyncio import Redis
 
-from .processes import ENVIRONMENT, Process, Processes, until
-from .timing import EFFECT_MAX_S, LEASE_S, STALL_S, UPSTREAM_TIMEOUT_S
+from .processes import ENVIRONMENT, PreforkServer, Process, Processes, until
+from .redis_shop import PENDING
+from .timing import DEFAULT, STALL_S, Timers
+
+OPEN_STATES = ("in_progress", "indeterminate")
 
 TOKENS = """
 [[token]]
 token = "{token}"
 tenant = "default"
 operations = ["*"]
-permissions = ["claim", "reconcile", "administer"]
+permissions = ["claim", "reconcile", "read_outcomes", "administer"]
 """
 
 NODE = """
@@ -36,17 +40,20 @@ ROUTE = """
 match = "POST /checkout"
 operation = "checkout"
 key = "required"
-lease_s = {lease_s}
-upstream_timeout_s = {timeout_s}
-resolver_url = "{resolver}"
-resolver_secret = "{secret}"
+service = "shop"
+keep_request = true
 """
+RESEND = 'on_failure = "resend"\nresend_for = "23h"\n'
+HOLD = 'on_failure = "hold"\n'
 
 
 class System(abc.ABC):
-    def __init__(self, name: str, processes: Processes) -> None:
+    def __init__(self, name: str, processes: Processes, provider_has_keys: bool, timers: Timers) -> None:
         self.name = name
         self.processes = processes
+        self.provider_has_keys = provider_has_keys
+        self.timers = timers
+        self.lease_s = timers.resend_lease_s if provider_has_keys else timers.hold_lease_s
         self._roles: dict[str, Process] = {}
 
     @abc.abstractmethod
@@ -56,35 +63,38 @@ class System(abc.ABC):
     async def process(self, role: str) -> Process | None:
         return self._roles.get(role)
 
-    async def open_keys(self) -> int | None:
-        """How many keys are in progress or indeterminate, if the system keeps track."""
-        return None
+    @abc.abstractmethod
+    async def open_keys(self) -> int:
+        """How many checkouts the system has yet to settle."""
 
     async def _start(self, role: str, port: int, command: list[str], **variables: str) -> str:
-        self._roles[role] = await self.processes.start(role, port, command, **variables)
+        self._roles[role] = await self.processes.start(role, port, command, variables)
         return self._roles[role].url
 
-    async def _start_shop(self, module: str, settings: dict[str, str]) -> str:
-        port = self.processes.port()
-        return await self._start("shop", port, [sys.executable, "-m", f"checkout.{module}"], PORT=str(port), **settings)
+    async def _start_module(self, role: str, module: str, settings: dict[str, str]) -> str:
+        command = [sys.executable, "-m", f"checkout.{module}"]
+        self._roles[role] = await self.processes.start(role, self.processes.port(), command, settings, PreforkServer)
+        return self._roles[role].url
 
 
 class RedisSystem(System):
-    def __init__(self, name: str, processes: Processes, looks_up: bool) -> None:
-        super().__init__(name, processes)
-        self._looks_up = looks_up
-
     async def start(self, shop_settings: dict[str, str]) -> str:
         port = self.processes.port()
         command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(self.processes.directory)]
         await self._start("leader", port, [*command, "--appendonly", "yes", "--appendfsync", "always", "--save", ""])
-        settings = {"REDIS_URL": f"redis://127.0.0.1:{port}", "LOOK_UP": "yes" if self._looks_up else ""}
-        return await self._start_shop("redis_shop", shop_settings | settings)
+        self._url = f"redis://127.0.0.1:{port}"
+        settings = {"REDIS_URL": self._url, "LEASE_S": str(self.lease_s), "EFFECT_MAX_S": str(self.timers.effect_max_s)}
+        await self._start_module("reconciler", "redis_sweeper", shop_settings | settings)
+        return await self._start_module("shop", "redis_shop", shop_settings | settings)
+
+    async def open_keys(self) -> int:
+        async with Redis.from_url(self._url) as redis:
+            return await redis.hlen(PENDING)
 
 
 class SemelSystem(System):
-    def __init__(self, name: str, processes: Processes, binary: str) -> None:
-        super().__init__(name, processes)
+    def __init__(self, name: str, processes: Processes, provider_has_keys: bool, timers: Timers, binary: str) -> None:
+        super().__init__(name, processes, provider_has_keys, timers)
         self._binary = binary
         self._nodes: list[Process] = []
         self._token = secrets.token_hex(24)
@@ -93,19 +103,21 @@ class SemelSystem(System):
 
     async def start(self, shop_settings: dict[str, str]) -> str:
         await self._start_cluster()
-        async with self._client() as client:
-            await client.records.set_policy({"effect_ms_max": int(EFFECT_MAX_S * 1000)}, operation="checkout")
+        route = ROUTE + (RESEND if self.provider_has_keys else HOLD)
+        if self.timers != DEFAULT:
+            route += f"lease_s = {self.lease_s}\n"
+            async with self._client() as client:
+                await client.records.set_policy({"effect_ms_max": self.timers.effect_max_s * 1000})
 
         secret = secrets.token_hex(24)
-        shop = await self._start_shop("semel_shop", shop_settings | {"RESOLVER_SECRET": secret})
+        shop = await self._start_module("shop", "semel_shop", shop_settings | {"RESOLVER_SECRET": secret})
         resolver = f"{shop}/resolve"
         variables = {"SEMEL_ENDPOINT": self._endpoints, "SEMEL_TOKEN": self._token, "SEMEL_RESOLVER_SECRET": secret}
 
         port = self.processes.port()
-        flags = ["--operation=checkout", f"--url={resolver}", f"--metrics-listen=127.0.0.1:{port}"]
+        flags = ["--service=shop", f"--url={resolver}", f"--metrics-listen=127.0.0.1:{port}"]
         await self._start("reconciler", port, [self._binary, "reconcile", *flags], **variables)
 
-        route = ROUTE.format(lease_s=LEASE_S, timeout_s=UPSTREAM_TIMEOUT_S, resolver=resolver, secret=secret)
         port, config = self.processes.port(), self.processes.file("proxy.toml", route)
         flags = [f"--listen=127.0.0.1:{port}", f"--upstream={shop}", f"--config={config}"]
         return await self._start("proxy", port, [self._binary, "proxy", *flags], **variables)
@@ -114,10 +126,13 @@ class SemelSystem(System):
         return await until("a leader", self._leader) if role == "leader" else await super().process(role)
 
     async def open_keys(self) -> int:
-        # One listing of all records: one for each state could miss a key that moves between them.
         async with self._client() as client:
+            found = [record for state in OPEN_STATES async for record in client.records.list(state=state)]
+            if found:
+                return len(found)
+            # Those listings could miss a key that moved from one state to the other.
             states = [record["state"] async for record in client.records.list(operation="checkout", page_size=1000)]
-        return states.count("in_progress") + states.count("indeterminate")
+        return sum(state in OPEN_STATES for state in states)
 
     def _client(self) -> semel.AsyncClient:
         return semel.AsyncClient(self._endpoints, token=self._token, tenant="default", deadline_s=STALL_S)
@@ -130,7 +145,7 @@ class SemelSystem(System):
             data = self.processes.directory / name
             config = NODE.format(id=number, data=data, listen=address, peer=peer, admin_port=admin_port, tokens=tokens)
             command = [self._binary, "serve", "--config", str(self.processes.file(f"{name}.toml", config))]
-            self._nodes.append(await self.processes.start(name, admin_port, command))
+            self._nodes.append(await self.processes.start(name, admin_port, command, {}))
             init.append(f"--node={number}={peer},{address}")
         init.append(f"--admin-endpoint={self._nodes[0].url}")
         await asyncio.to_thread(subprocess.run, init, env=ENVIRONMENT, check=True, stdout=subprocess.DEVNULL)

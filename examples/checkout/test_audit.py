@@ -3,7 +3,7 @@ import pytest
 from . import audit
 from .provider import Charge
 
-ORDER = audit.Order(id=1, checkout=0, charge=7, cents=500)
+ORDER = audit.Order(id=1, checkout=0, charge=7, cents=500, item="item-0")
 CHARGE = {"id": 7, "checkout": 0, "cents": 500}
 
 
@@ -14,7 +14,10 @@ CHARGE = {"id": 7, "checkout": 0, "cents": 500}
         ([ORDER], [CHARGE, CHARGE | {"id": 8}], {(1, 7)}, audit.CHARGED_TWICE),
         ([ORDER, ORDER._replace(id=2)], [CHARGE], {(1, 7)}, audit.ORDERED_TWICE),
         ([], [CHARGE], set(), audit.NO_ORDER),
-        ([], [], set(), audit.MISMATCH),
+        ([], [], set(), audit.ABANDONED),
+        ([], [], {(1, 7)}, audit.MISMATCH),
+        ([ORDER], [], set(), audit.MISMATCH),
+        ([ORDER._replace(item="other")], [CHARGE], {(1, 7)}, audit.MISMATCH),
         ([ORDER], [], {(1, 7)}, audit.MISMATCH),
         ([ORDER], [CHARGE | {"id": 8}], {(1, 7)}, audit.MISMATCH),
         ([ORDER], [CHARGE | {"cents": 1}], {(1, 7)}, audit.MISMATCH),
@@ -26,3 +29,7 @@ def test_every_kind_of_damage_is_found(
 ) -> None:
     findings = audit.audit(1, orders, {0: charges}, {0: confirmations})
     assert {name: count for name, count in findings.items() if count} == {finding: 1}
+
+
+def test_a_customer_who_retries_must_get_an_order() -> None:
+    assert audit.judge(50, [], [], set()) == audit.MISMATCH

@@ -1,15 +1,49 @@
-"""The time limits, in seconds. A slow machine causes more retries, but breaks none of these bounds."""
+"""The time limits, in seconds."""
 
-#: Each attempt carries a deadline this far ahead, after which the provider refuses to charge. The client sets it, so it
-#: predates the claim. A deadline set by the shop would bound nothing: a paused shop reads its requests late.
-DEADLINE_S = 2.5
-#: The policy's `effect_ms_max`, which counts from a moment after the claim. The margin covers the cluster's clock.
-EFFECT_MAX_S = DEADLINE_S + 0.5
-LEASE_S = 2
-UPSTREAM_TIMEOUT_S = 2
-PROVIDER_TIMEOUT_S = 1
-CLIENT_TIMEOUT_S = 4
-#: As long as Semel blocks the key of a crashed owner. No charge can arrive after its lock has expired.
-REDIS_LOCK_TTL_S = LEASE_S + EFFECT_MAX_S
+import math
+from typing import NamedTuple
+
 #: The run fails if it makes no progress for this long.
-STALL_S = 120
+STALL_S = 300
+
+
+class Timers(NamedTuple):
+    #: Semel's timers. The Redis shop uses them for its locks.
+    resend_lease_s: int
+    hold_lease_s: int
+    effect_max_s: int
+    #: How long the provider takes for a late charge, and how long until its lookup shows a charge.
+    late_s: float
+    lookup_lag_s: float
+    provider_timeout_s: float
+    customer_timeout_s: float
+    #: How long a paused shop or proxy stays paused beyond the lease.
+    overstay_s: float
+    #: The provider without keys drops a charge this long after the customer sent it. With shortened timers, a busy
+    #: machine could otherwise delay one past `effect_max_s`.
+    request_life_s: float
+
+
+#: The first three restate Semel's defaults. They are not passed to it.
+DEFAULT = Timers(
+    resend_lease_s=5,
+    hold_lease_s=30,
+    effect_max_s=60,
+    late_s=10,
+    lookup_lag_s=20,
+    provider_timeout_s=5,
+    customer_timeout_s=15,
+    overstay_s=5,
+    request_life_s=math.inf,
+)
+SHORT = Timers(
+    resend_lease_s=2,
+    hold_lease_s=2,
+    effect_max_s=4,
+    late_s=1.5,
+    lookup_lag_s=1,
+    provider_timeout_s=1,
+    customer_timeout_s=4,
+    overstay_s=1,
+    request_life_s=2.5,
+)

@@ -5,7 +5,7 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager
 from typing import NamedTuple
 
 import aiohttp
@@ -15,35 +15,41 @@ from psycopg.conninfo import make_conninfo
 
 from .audit import Order, audit
 from .customers import Customers
-from .processes import Failure, until
+from .processes import Failure, Process
 from .provider import Provider
 from .shop import ORDERS_TABLE
 from .systems import System
-from .timing import CLIENT_TIMEOUT_S, DEADLINE_S, EFFECT_MAX_S, LEASE_S, STALL_S
+from .timing import STALL_S
+from .waits import Waits
 
-Report = dict[str, int | None]
-OPEN_KEYS = "keys left indeterminate or in progress"
-#: Customers who may be waiting to retry, for each concurrent request.
-CUSTOMERS_PER_REQUEST = 8
-#: Long enough for a key to be freed while its owner is paused.
-OWNER_PAUSE_S = LEASE_S + EFFECT_MAX_S + 1
+OPEN_KEYS = "keys left open"
+FINISHED = "  whose order was placed anyway"
+DROPPED = "  sent to the provider, but no order"
+#: Bounds the customers who are still retrying, so that they can't swamp a slow machine.
+CUSTOMERS_PER_SLOT = 3
+
+
+class Report(NamedTuple):
+    counts: dict[str, int]
+    waits: dict[str, str]
 
 
 class Fault(NamedTuple):
     action: str
     role: str
-    seconds: float
+    #: How long the process is gone. None: until after its leases have ended.
+    seconds: float | None
 
 
 FAULTS = [
-    Fault("kill", "shop", 0.5),
-    Fault("kill", "reconciler", 0.5),
+    Fault("kill", "shop", 0),
+    Fault("kill", "reconciler", 0),
     Fault("kill", "proxy", 0.5),
     Fault("pause", "reconciler", 4.5),
     Fault("kill", "leader", 2),
-    Fault("pause", "shop", OWNER_PAUSE_S),
+    Fault("pause", "shop", None),
     Fault("pause", "leader", 3),
-    Fault("pause", "proxy", OWNER_PAUSE_S),
+    Fault("pause", "proxy", None),
 ]
 
 
@@ -71,8 +77,9 @@ class Trial:
     def __init__(self, system: System, plan: Plan) -> None:
         self._system = system
         self._plan = plan
-        self._provider = Provider(plan.seed)
-        self._customers = Customers(self._provider, plan.concurrency)
+        self._waits = Waits()
+        self._provider = Provider(system.provider_has_keys, system.timers, plan.seed, self._waits)
+        self._customers = Customers(self._waits)
         self._faults = 0
 
     async def run(self, postgres_url: str) -> Report:
@@ -86,45 +93,61 @@ class Trial:
 
             async with asyncio.TaskGroup() as tasks:
                 watchdog = tasks.create_task(self._watch())
-                url = await self._system.start({"DATABASE_URL": database, "PROVIDER_URL": f"http://127.0.0.1:{port}"})
-                await self._run_checkouts(url)
+                settings = {
+                    "DATABASE_URL": database,
+                    "PROVIDER_URL": f"http://127.0.0.1:{port}",
+                    "PROVIDER_HAS_KEYS": "yes" if self._system.provider_has_keys else "",
+                    "PROVIDER_TIMEOUT_S": str(self._system.timers.provider_timeout_s),
+                }
+                await self._run_checkouts(await self._system.start(settings))
                 watchdog.cancel()
-            await asyncio.sleep(DEADLINE_S)  # A late charge must not escape the audit.
-            with suppress(Failure):  # The report shows the keys that stay open.
-                await until("all keys to be settled", self._is_settled)
+            await self._settle()
+            await asyncio.sleep(self._system.timers.late_s)  # A late charge must not escape the audit.
+            await self._settle()
             self._system.processes.check()
             return await self._report(database)
 
     async def _run_checkouts(self, url: str) -> None:
         """Splits the checkouts evenly among the faults, so that the schedule does not depend on the machine's speed."""
         total, faults = self._plan.checkouts, self._plan.faults
-        room = asyncio.Semaphore(CUSTOMERS_PER_REQUEST * self._plan.concurrency)
-        timeout = aiohttp.ClientTimeout(CLIENT_TIMEOUT_S)
-        async with aiohttp.ClientSession(url, timeout=timeout) as shop, asyncio.TaskGroup() as tasks:
-            for index, fault in enumerate(faults):
-                batch = range(total * index // len(faults), total * (index + 1) // len(faults))
-                injection = tasks.create_task(self._inject(fault, batch[len(batch) // 2]))
-                for checkout in batch:
-                    await room.acquire()
-                    customer = tasks.create_task(self._customers.check_out(shop, checkout))
-                    customer.add_done_callback(lambda _: room.release())
-                await injection
+        crowd = asyncio.Semaphore(CUSTOMERS_PER_SLOT * self._plan.concurrency)
+        room = asyncio.Semaphore(self._plan.concurrency)
+        timeout = aiohttp.ClientTimeout(self._system.timers.customer_timeout_s)
+        shop = aiohttp.ClientSession(url, timeout=timeout, connector=aiohttp.TCPConnector(limit=0))
 
-    async def _inject(self, fault: Fault, checkout: int) -> None:
-        """Strikes when the provider receives this checkout, so that there is always work in flight."""
-        await self._provider.arrived[checkout].wait()
-        process = await self._system.process(fault.role)
-        if process is None:
-            return
-        print(f"{self._system.name}: {fault.action} the {fault.role} at checkout {checkout:,}", file=sys.stderr)
+        async def admit(checkouts: range) -> None:
+            """A customer who has waited for as long as a request may take makes room for the next one."""
+            for checkout in checkouts:
+                await crowd.acquire()
+                await room.acquire()
+                customer = tasks.create_task(self._customers.check_out(shop, checkout))
+                customer.add_done_callback(lambda _: crowd.release())
+                turn = tasks.create_task(asyncio.wait([customer], timeout=timeout.total))
+                turn.add_done_callback(lambda _: room.release())
+
+        async with shop, asyncio.TaskGroup() as tasks:
+            for index, fault in enumerate(faults):
+                start, end = total * index // len(faults), total * (index + 1) // len(faults)
+                middle = (start + end) // 2
+                await admit(range(start, middle))
+                process = await self._system.process(fault.role)
+                self._provider.called.clear()
+                rest = tasks.create_task(admit(range(middle, end)))
+                if process:
+                    await self._inject(fault, process)
+                await rest
+
+    async def _inject(self, fault: Fault, process: Process) -> None:
+        """Strikes when the provider receives a call, so that there is always work in flight."""
+        await self._provider.called.wait()
+        name = f"{fault.action} the {fault.role}"
+        print(f"{self._system.name}: {name} after {self._customers.finished:,} checkouts", file=sys.stderr)
         self._faults += 1
+        for checkout in self._customers.sending:
+            self._waits.hit(checkout, name)
         process.check()
-        if fault.action == "pause":
-            await process.pause(fault.seconds)
-        else:
-            process.kill()
-            await asyncio.sleep(fault.seconds)
-            await process.start()
+        seconds = self._system.lease_s + self._system.timers.overstay_s if fault.seconds is None else fault.seconds
+        await (process.pause(seconds) if fault.action == "pause" else process.crash(seconds))
 
     async def _watch(self) -> None:
         finished, since = 0, time.monotonic()
@@ -135,19 +158,27 @@ class Trial:
                 finished, since = self._customers.finished, time.monotonic()
         raise Failure(f"{self._system.name}: no checkout finished for {STALL_S} s, after {finished:,}")
 
-    async def _is_settled(self) -> bool:
-        return not await self._system.open_keys()
+    async def _settle(self) -> None:
+        """Gives up silently: the report shows the keys that stay open."""
+        deadline = time.monotonic() + STALL_S
+        while await self._system.open_keys() and time.monotonic() < deadline:
+            await asyncio.sleep(0.5)
 
     async def _report(self, database: str) -> Report:
         with psycopg.connect(database) as connection:
-            orders = [Order(*row) for row in connection.execute("SELECT id, checkout, charge, cents FROM orders")]
+            orders = [Order(*row) for row in connection.execute("SELECT * FROM orders")]
         checkouts, confirmations = self._plan.checkouts, self._customers.confirmations
-        return {
+        left = set(range(checkouts)) - confirmations.keys()
+        ordered = {order.checkout for order in orders}
+        counts = {
             "checkouts": checkouts,
             "requests, including retries": self._customers.requests,
-            "provider time-outs": self._provider.timeouts,
+            "provider faults": self._provider.faults,
             "processes killed or paused": self._faults,
-            "customers who left without an answer": checkouts - len(confirmations),
+            "customers who left without an answer": len(left),
+            FINISHED: len(left & ordered),
+            DROPPED: len((left - ordered) & self._provider.calls.keys()),
             **audit(checkouts, orders, self._provider.charges, confirmations),
             OPEN_KEYS: await self._system.open_keys(),
         }
+        return Report(counts, self._waits.summary())
