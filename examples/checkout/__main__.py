@@ -60,11 +60,11 @@ def first_cause(error: BaseException) -> BaseException:
 
 def main() -> None:
     parser = argparse.ArgumentParser("examples/checkout/run", description=__doc__)
-    parser.add_argument("--short", action="store_true", help="240 checkouts, each fault once, and shortened timers")
+    parser.add_argument("--short", action="store_true", help="160 checkouts, each fault once, and shortened timers")
     parser.add_argument("--seed", type=int, default=1, help="chooses the provider calls that fail (default: 1)")
     parser.add_argument("--only", action="append", choices=COLUMNS, help="run only this column; can be repeated")
     options = parser.parse_args()
-    plan = Plan(240, FAULTS, 8, options.seed) if options.short else Plan(10_000, FAULTS * 2, 16, options.seed)
+    plan = Plan(160, FAULTS, 8, options.seed) if options.short else Plan(10_000, FAULTS * 2, 16, options.seed)
     if not (binary := shutil.which(os.environ.get("SEMEL_BIN", ""))):
         parser.error("set SEMEL_BIN to the path of the semel binary")
     if not (postgres_url := os.environ.get("SEMEL_TEST_POSTGRES")):
