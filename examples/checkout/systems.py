@@ -5,6 +5,9 @@ import asyncio
 import secrets
 import subprocess
 import sys
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any
 
 import aiohttp
 import semel
@@ -45,6 +48,13 @@ keep_request = true
 """
 RESEND = 'on_failure = "resend"\nresend_for = "23h"\n'
 HOLD = 'on_failure = "hold"\n'
+
+
+def is_open(record: Mapping[str, Any]) -> bool:
+    """A staged claim whose lease has expired is listed as in progress, but it sent nothing and its key is free."""
+    if record["state"] == "in_progress" and record["phase"] == "staged":
+        return datetime.fromisoformat(record["lease_deadline"]) > datetime.now(UTC)
+    return record["state"] in OPEN_STATES
 
 
 class System(abc.ABC):
@@ -128,11 +138,10 @@ class SemelSystem(System):
     async def open_keys(self) -> int:
         async with self._client() as client:
             found = [record for state in OPEN_STATES async for record in client.records.list(state=state)]
-            if found:
-                return len(found)
+            if count := sum(map(is_open, found)):
+                return count
             # Those listings could miss a key that moved from one state to the other.
-            states = [record["state"] async for record in client.records.list(operation="checkout", page_size=1000)]
-        return sum(state in OPEN_STATES for state in states)
+            return sum([is_open(record) async for record in client.records.list(page_size=1000)])
 
     def _client(self) -> semel.AsyncClient:
         return semel.AsyncClient(self._endpoints, token=self._token, tenant="default", deadline_s=STALL_S)
