@@ -10,7 +10,6 @@ mod members;
 mod net;
 mod operator;
 mod plain;
-mod recovery;
 mod releases;
 mod restores;
 mod rollback;
@@ -47,7 +46,6 @@ use self::{
     host::{ADMIN_PORT, Shape, Slot},
     net::{GATE, Gated, Links, SimNet},
     plain::Plain,
-    recovery::Shop,
     restores::Shelf,
     watched::Watched,
 };
@@ -174,7 +172,6 @@ struct Callers {
     setting: Rc<Setting>,
     /// How many of their hosts are not done.
     running: Rc<Cell<u16>>,
-    shop: Rc<Shop>,
     shelf: Rc<Shelf>,
 }
 
@@ -217,9 +214,6 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
     }
     let setting = &callers.setting;
     if host == 0 {
-        if setting.options.has(FaultKind::HandlerFailure) {
-            tokio::task::spawn_local(Rc::clone(&callers.shop).run(Rc::clone(&callers.shelf)));
-        }
         workload::prepare(Rc::clone(setting)).await?;
         callers.shelf.is_prepared.set(true);
     }
@@ -334,11 +328,8 @@ impl<'a> Run<'a> {
             };
             scripts.push(run_plain(client, Rc::clone(&phase), plain.clone()));
         }
-        let setting = Rc::new(setting(options, &fired, watch, &links, &phase));
-        let net = SimNet { host: 400, links: Arc::clone(&links) };
         let callers = Callers {
-            shop: Rc::new(Shop::new(Rc::clone(&setting), net, slots.clone())),
-            setting,
+            setting: Rc::new(setting(options, &fired, watch, &links, &phase)),
             running: Rc::new(Cell::new(CALLER_HOSTS)),
             shelf: Rc::clone(&shelf),
         };
@@ -377,12 +368,9 @@ impl<'a> Run<'a> {
             (id, position, rows.filter(|(key, _)| *key != mark[..]).map(|(key, value)| (key.to_vec(), value)).collect())
         };
         let setting = &self.callers.setting;
-        let clock_faults = [FaultKind::ClockJump, FaultKind::ClockDrift, FaultKind::ClockStrobe, FaultKind::NodePause];
         Evidence {
             operations: setting.history.all(),
             effects: setting.ledger.effects(),
-            orders: self.callers.shop.orders(),
-            has_clock_faults: clock_faults.into_iter().any(|kind| self.options.has(kind)),
             steps: self.log.steps(),
             restores: self.log.restores(),
             diverged: self.log.broken(),
