@@ -3,6 +3,7 @@ import { peekBody } from './body.js';
 import type { Claim } from './claim.js';
 import { NOT_STARTED, type Semel } from './client.js';
 import { NoEffectError } from './errors.js';
+import { watchErrors } from './middleware/express-errors.js';
 import { Guard, mountedTwice } from './middleware/guard.js';
 import { type RequestBody, toHeaderMap } from './middleware/message.js';
 import { record, send } from './middleware/node-response.js';
@@ -58,6 +59,7 @@ export function idempotency(semel: Semel, options: IdempotencyOptions = {}): Req
       return false;
     }
     req.semel = decision.claim;
+    watchErrors(req, (error) => decision.threw(error));
     record(res, decision);
     return true;
   }

@@ -90,6 +90,7 @@ export function idempotency(semel: Semel, options: IdempotencyOptions = {}): Fas
     });
     app.addHook('onError', (request, _reply, error, done) => {
       if (error?.code === 'FST_ERR_HANDLER_TIMEOUT') recorders.get(request)?.timedOut();
+      recorders.get(request)?.threw(error);
       done();
     });
     // Run last, so that a replay passes the route's own authentication and validation.

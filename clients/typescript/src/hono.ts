@@ -62,6 +62,7 @@ export function idempotency<E extends Env = Env>(
     else signal.addEventListener('abort', () => decision.disconnected());
     try {
       await next();
+      if (c.error) decision.threw(c.error);
       if (c.finalized) c.res = await record(c.res, decision);
       else await decision.fail('the handler returned no response');
     } catch (error) {

@@ -74,7 +74,10 @@ export const apps: Record<string, App> = {
   },
 
   Hono(semel, options, handler) {
-    const app = new Hono().onError((_, c) => c.text('failed', 500));
+    const app = new Hono().onError(
+      (error: Error & { status?: number; statusCode?: number }) =>
+        new Response('failed', { status: error.status ?? error.statusCode ?? 500 }),
+    );
     for (const path of ['/required', '*']) {
       app.post(path, forHono(semel, { ...options, required: path === '/required' }), async (c) => {
         const parsed = await (c.req.header('content-type') === 'application/json' ? c.req.json() : c.req.text());

@@ -10,6 +10,7 @@ import express from 'express';
 import fc from 'fast-check';
 import Fastify from 'fastify';
 import { Hono } from 'hono';
+import { HTTPException } from 'hono/http-exception';
 import { validator } from 'hono/validator';
 import { type Claim, ConfigurationError } from 'semel';
 import { idempotency as forExpress } from 'semel/express';
@@ -180,6 +181,30 @@ for (const [name, app] of Object.entries(apps)) {
       assert.deepEqual(await response.json(), { method: 'POST', url: '/orders?n=%201', headers, body: btoa('[1]') });
     });
 
+    it("treats a provider's uncaught error as a failure, whatever its status", async () => {
+      for (const fields of [{ statusCode: 429 }, { status: 401 }, { statusCode: 409 }, { statusCode: 503 }]) {
+        const handler: Handler = ({ claim }) =>
+          claim?.recovering ? {} : Promise.reject(Object.assign(new Error('provider'), fields));
+        const status = fields.status ?? fields.statusCode;
+        const held = await start(handler, { release: [503] });
+        for (const expected of [status, 'outcome_indeterminate']) assert.equal(await result(held()), expected);
+        const resent = await start(handler, RESEND);
+        for (const expected of [status, 201, 'replayed']) assert.equal(await result(resent()), expected);
+      }
+    });
+
+    it('treats a deliberate HTTP error as a response', async () => {
+      for (const create of [
+        (status: 404 | 429) => new HTTPException(status),
+        (status: number) => Object.assign(new Error('refused'), { status, expose: true }),
+        (statusCode: number) => Object.assign(new Fastify.errorCodes.FST_ERR_NOT_FOUND(), { statusCode }),
+      ]) {
+        const errors = [create(429), create(404)];
+        const post = await start(() => Promise.reject(errors.shift()));
+        for (const expected of [429, 404, 'replayed']) assert.equal(await result(post()), expected);
+      }
+    });
+
     it('holds the key after an exception', async () => {
       const post = await start(() => Promise.reject(new Error('timeout')));
       assert.equal(await result(post()), 500);
@@ -323,6 +348,17 @@ describe('recovery', { concurrency: true }, () => {
 });
 
 describe('beside other middleware', () => {
+  it("tells a provider's uncaught error from a parser's in a router with its own error handler", async () => {
+    const respond: express.ErrorRequestHandler = (error, _req, res, _next) => void res.sendStatus(error.statusCode);
+    const charge = () => Promise.reject(Object.assign(new Error('provider'), { statusCode: 429 }));
+    const router = express.Router().post('/orders', forExpress(semel), express.json(), charge).use(respond);
+    const url = await listen(createServer(express().use(router)));
+    const [valid, invalid] = [caller(url), caller(url)];
+    for (const expected of [429, 'outcome_indeterminate']) assert.equal(await result(valid()), expected);
+    for (const expected of [400, 'replayed'])
+      assert.equal(await result(invalid({ headers: JSON_TYPE, body: '{' })), expected);
+  });
+
   it('Express: compression on either side', async () => {
     const chain = [compression({ threshold: 0 }), forExpress(semel)];
     for (const order of [chain, chain.toReversed()]) {

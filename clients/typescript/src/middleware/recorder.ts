@@ -21,12 +21,25 @@ function asksForRetry(headers: HeaderMap): boolean {
   return ['stripe-should-retry', 'x-should-retry'].some((name) => headers[name]?.toLowerCase() === 'true');
 }
 
+/** Whether an error has a status that was not chosen as the response, as the errors of a provider's SDK do. */
+function hasForeignStatus(error: unknown): boolean {
+  const { status, statusCode, expose, getResponse, name, validation }: Record<string, unknown> = Object(error);
+  const deliberate =
+    typeof expose === 'boolean' || // http-errors, which Express's body parsers use
+    typeof getResponse === 'function' || // Hono's HTTPException
+    name === 'FastifyError' ||
+    Array.isArray(validation) || // Fastify's schemas
+    error instanceof URIError; // Express, for a malformed path parameter
+  return !deliberate && [status, statusCode].some((value) => Number(value) > 0);
+}
+
 /** Collects the response to a key's first request, and reports it to Semel. */
 export class Recorder {
   #chunks: Buffer[] | undefined = [];
   #size = 0;
   #ended = false;
   #timedOut = false;
+  #foreignStatus = false;
   #abandon: NodeJS.Timeout | undefined;
 
   constructor(
@@ -63,7 +76,14 @@ export class Recorder {
     this.#timedOut = true;
   }
 
+  /** The handler did not catch this error. Error handlers copy its status, which may say nothing about the effect. */
+  threw(error: unknown): void {
+    this.#foreignStatus ||= hasForeignStatus(error);
+  }
+
   finish(status: number, headers: HeaderMap): Promise<void> {
+    const ended = !isAbandoned(status) && !this.#timedOut;
+    if (this.#foreignStatus) return this.fail(`an uncaught error was answered with ${status}`, { ended });
     const reason = `the handler answered ${status}`;
     // Connect's RESOURCE_EXHAUSTED, which servers also send after the handler ran, when its reply is too large.
     const exhausted = status === 429 && 'connect-protocol-version' in this.request;
@@ -72,7 +92,7 @@ export class Recorder {
     if (refused || this.options.release?.includes(status)) {
       return this.#timedOut ? this.fail(`${reason} after a timeout`) : this.#end(() => this.claim.release(reason));
     }
-    if (failed) return this.fail(reason, { ended: !isAbandoned(status) && !this.#timedOut });
+    if (failed) return this.fail(reason, { ended });
     const response = this.#chunks && { status, headers, body: Buffer.concat(this.#chunks) };
     return this.#end(() =>
       this.claim.complete(response ? toOutcome(response, this.request, this.options.recordHeaders) : notStored(status)),
