@@ -284,6 +284,11 @@ class SQLite(Cases, ClientTest):
         self.sql("UPDATE semel_receipts SET touched_at = '2001-01-01 00:00:00'")
         return self.shop.call("clean_up", 3600)
 
+    def test_clean_up_refuses_a_negative_or_non_finite_age(self):
+        for age in (-1, -0.5, float("nan"), float("inf"), float("-inf")):
+            with self.subTest(age=age), self.assertRaisesRegex(semel.ConfigurationError, "older_than_s"):
+                self.shop.call("clean_up", age)
+
     def test_clean_up_keeps_the_open_keys_of_another_tenant_and_fails_closed(self):
         self.client.tenant = "another"
         self.abandoned()()

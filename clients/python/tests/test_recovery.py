@@ -49,7 +49,7 @@ def test_downstream_uuid_vectors():
     [
         ({"on_failure": "retake"}, '"hold", "resend" or "retry"'),
         ({"on_failure": "receipt"}, "semel.receipts"),
-        ({"on_failure": "resend"}, "resend_for_s=86400"),
+        ({"on_failure": "resend"}, "resend_for_s=82800"),
         ({**RESEND, **RETRY}, "does not apply"),
         ({**RESEND, "resend_for_s": "a day"}, "number of seconds"),
         ({**RESEND, "resend_for_s": float("nan")}, "number of seconds"),

@@ -14,7 +14,7 @@ from .errors import ConfigurationError
 SERVICE_BYTES_MAX = 128
 RESEND_FOR_S_MAX = 2**32 - 1
 
-_RESEND_FORM = 'for a provider that remembers keys for 24 hours, pass on_failure="resend", resend_for_s=86400'
+_RESEND_FORM = 'for a provider that remembers keys for 24 hours, pass on_failure="resend", resend_for_s=82800'
 
 
 def downstream_uuid(downstream_key: str, step: str | None = None) -> str:

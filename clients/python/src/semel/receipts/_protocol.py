@@ -7,6 +7,7 @@ import contextlib
 import enum
 import inspect
 import logging
+import math
 import random
 import time
 import uuid
@@ -296,6 +297,10 @@ class ReceiptProtocol(Generic[Tx]):
         return Settling.SETTLED
 
     async def _clean_up(self, older_than_s: float) -> int:
+        if not 0 <= float(older_than_s) < math.inf:
+            raise ConfigurationError(
+                f"older_than_s: expected a finite number from 0, not {older_than_s!r}; pass the longest evidence window"
+            )
         records = self._client.records
 
         async def open_among(keys: list[str]) -> set[str]:
