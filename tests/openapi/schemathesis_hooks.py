@@ -44,6 +44,9 @@ def filter_failure(
         # JSON Schema takes 1.0 for an integer. The API documents that it does not.
         is_float = "fraction, exponent" in detail and re.search(r"\d\.0[,}]", json.dumps(case.body))
         return not (is_multibyte or is_float or BEYOND_THE_SCHEMA.search(detail))
+    if isinstance(failure, AcceptedNegativeData) and response.status_code == 413:
+        # A rejection too, but not among the statuses that schemathesis expects.
+        return not response.json()["detail"].startswith("kept_request is ")
     if isinstance(failure, AcceptedNegativeData) and case.path == "/v1/batch":
         # A batch reports an invalid item inside a 200 response.
         return all(item.get("refused", {}).get("code") != "invalid_argument" for item in response.json()["items"])
