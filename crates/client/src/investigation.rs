@@ -12,8 +12,8 @@ use std::{
 
 use semel_core::{
     limits,
-    records::recovery::selects,
     refusal::{Code, Refusal},
+    services::selects,
 };
 use semel_proto::wire;
 use semel_runtime::entropy;

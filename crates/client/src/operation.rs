@@ -9,7 +9,7 @@ use bytes::Bytes;
 use semel_core::{
     fingerprint::{Fingerprint, Ignore},
     json::Json,
-    records::recovery::KEPT_REQUEST_BYTES_MAX,
+    limits::KEPT_REQUEST_BYTES_MAX,
     refusal::{Code, Refusal},
 };
 use semel_proto::wire;

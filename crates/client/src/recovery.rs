@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use semel_core::{id::Uuid, records::recovery::SERVICE_BYTES_MAX};
+use semel_core::{id::Uuid, limits::SERVICE_BYTES_MAX};
 use semel_proto::wire;
 use sha2::{Digest, Sha256};
 

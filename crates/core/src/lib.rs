@@ -20,4 +20,5 @@ pub mod problems;
 #[cfg(feature = "records")]
 pub mod records;
 pub mod refusal;
+pub mod services;
 pub mod text_position;

@@ -54,6 +54,12 @@ pub const LABEL_VALUE_BYTES_MAX: usize = 256;
 pub const CHECKPOINT_NAME_BYTES_MAX: usize = 128;
 /// Largest data of a checkpoint that any policy can allow, bytes.
 pub const CHECKPOINT_BYTES_MAX: u32 = 16 << 10;
+/// Longest service name, bytes.
+pub const SERVICE_BYTES_MAX: usize = 128;
+/// Most service patterns in one call.
+pub const SERVICES_MAX: usize = 16;
+/// Largest kept request, bytes.
+pub const KEPT_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Largest decoded outcome body that any policy can allow, bytes: what fits a request in base64.
 pub const OUTCOME_BYTES_MAX: u32 = 3 << 20;
 /// Most headers of an outcome.

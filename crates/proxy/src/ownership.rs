@@ -16,7 +16,7 @@ use std::{
 
 use http::{header, request, uri::Authority};
 use semel_client::Unresolved;
-use semel_core::{id::hex, records::recovery::SERVICE_BYTES_MAX};
+use semel_core::{id::hex, limits::SERVICE_BYTES_MAX};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderName, Uri, header, request};
 use semel_client::{Error, OnFailure, check_service};
-use semel_core::{json::Json, records::recovery::KEPT_REQUEST_BYTES_MAX, refusal::Code};
+use semel_core::{json::Json, limits::KEPT_REQUEST_BYTES_MAX, refusal::Code};
 
 use crate::{credentials::is_credential, form, problem::Problem};
 

@@ -12,21 +12,20 @@ mod settings;
 mod takeover;
 mod terms;
 
-pub use resolver::{Basis, ResolverOptions, selects};
+pub use resolver::{Basis, ResolverOptions};
 pub use settings::{ClaimOptions, OnFailure, POLICY_PREFIX, RecoveryPatch, RecoveryPolicy};
 pub(super) use settings::{Declared, set_policy};
 pub use takeover::{Outlook, next_change, outlook};
 pub(super) use takeover::{check_window, runs_at};
 pub use terms::{Ending, KEPT_REQUEST, KEPT_REQUEST_FENCE, Recovery, Terms};
 
+pub use crate::{
+    limits::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
+    services::selects,
+};
+
 /// The feature level that adds `on_failure`, services and kept requests.
 pub const RECOVERY_LEVEL: u32 = 5;
-/// Longest service name, bytes.
-pub const SERVICE_BYTES_MAX: usize = 128;
-/// Most service patterns in one call.
-pub const SERVICES_MAX: usize = 16;
-/// Largest kept request, bytes.
-pub const KEPT_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 // Replicas must agree on the numbers below, so changing one takes a new feature level.
 

@@ -16,6 +16,7 @@ use crate::{
         record::Grant,
     },
     refusal::{Code, Refusal},
+    services::selects,
 };
 
 tagged_words! {
@@ -83,13 +84,4 @@ impl ResolverOptions {
             )),
         }
     }
-}
-
-/// Whether a list of patterns includes a record's service. An empty list includes all, `""` stands for no service,
-/// and a trailing `*` matches any suffix.
-pub fn selects(patterns: &[String], service: Option<&str>) -> bool {
-    let service = service.unwrap_or_default();
-    let matches =
-        |pattern: &String| pattern.strip_suffix('*').map_or(pattern == service, |stem| service.starts_with(stem));
-    patterns.is_empty() || patterns.iter().any(matches)
 }
