@@ -97,7 +97,10 @@ def run_schemathesis(selection: str, directory: Path) -> subprocess.CompletedPro
     options += ["--suppress-health-check=too_slow", f"--request-timeout={WAIT_S}", selection]
     env = {**os.environ, "PYTHONPATH": str(HERE), "SCHEMATHESIS_HOOKS": "schemathesis_hooks"}
     with Sandbox(directory) as box:
-        command = [sys.executable, "-m", "schemathesis.cli", "run", str(FILE), f"--url={start_dev(box).url}", *options]
+        node = start_dev(box)
+        # A generated claim with a large wait_ms would otherwise wait out the lease of an earlier one.
+        box.run("policy", "set", f"--endpoint={node.url}", "wait_ms_max=100")
+        command = [sys.executable, "-m", "schemathesis.cli", "run", str(FILE), f"--url={node.url}", *options]
         return subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
 
 
