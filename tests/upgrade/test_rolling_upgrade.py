@@ -12,7 +12,7 @@ from traffic import TENANTS, Traffic
 
 COMMANDS = (ROOT / "crates/core/src/records/command.rs").read_text()
 FEATURE_LEVEL = int(re.search(r"const FEATURE_LEVEL: u32 = (\d+)", COMMANDS)[1])
-IN_FLIGHT_LEVEL, TOMBSTONE_LEVEL = 3, 4
+IN_FLIGHT_LEVEL = 3
 SNAPSHOT_INSTALLED = "(the snapshot is installed there|the member installed the snapshot)"
 
 
@@ -126,7 +126,7 @@ def test_rolling_upgrade(box, release, encrypted):
         serve_under(cluster, traffic, leader=1)
         send_snapshot(cluster, traffic, sender=1, receiver=2)
         # The cleanup after an upgrade purges the log, and the comparison below needs it from this position on.
-        if release.level < TOMBSTONE_LEVEL:
+        if FEATURE_LEVEL > release.level:
             until(lambda: all("disk cleanup finished" in cluster.log(node) for node in NODES), "the cleanup")
         position = cluster.status(1)["position"]
         serve_under(cluster, traffic, leader=2)
