@@ -45,7 +45,7 @@ class Settling(enum.Enum):
     """How an attempt to settle an indeterminate record ended."""
 
     SETTLED = enum.auto()
-    #: Somebody else got in between.
+    #: Another process changed the record first.
     RACED = enum.auto()
     #: The table cannot settle it.
     HELD = enum.auto()
