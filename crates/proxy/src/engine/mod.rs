@@ -219,6 +219,7 @@ impl Door {
         &self.0.parsers
     }
 
+    #[cfg(feature = "server")]
     pub(crate) fn store(&self) -> &Client {
         &self.0.store
     }
