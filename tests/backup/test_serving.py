@@ -218,6 +218,15 @@ def test_a_running_leader_finds_and_repairs_flipped_bits(site):
         assert node.metric("semel_backup_damaged") == 0
 
 
+def test_a_follower_of_a_new_cluster_drains(site):
+    nodes = site.cluster(size=3)
+    leader = leader_of(nodes)
+    follower = next(node for node in nodes if node is not leader)
+    answer = request(f"{follower.admin}/v1/admin/backup", {"action": "drain"}, leader.token("admin"))
+    assert answer.status == 200, answer.text
+    assert "final backup" in try_claim(leader, "late").text
+
+
 @pytest.mark.slow
 def test_a_follower_takes_a_snapshot_and_drains_for_a_final_backup(site):
     nodes = site.cluster(backup_config("archive"), size=3)

@@ -1,12 +1,17 @@
 //! The node's access to the claim gate.
 
-use semel_core::{records::recovery::RECOVERY_LEVEL, refusal::Refusal};
+use std::time::Duration;
+
+use semel_core::{limits::HELLO_FRESH_MS, records::recovery::RECOVERY_LEVEL, refusal::Refusal};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     base::{codec::message::Asked, gate::Gate},
     cluster::shared::Consensus,
     pipeline::propose::wrong_state,
 };
+
+const LEVEL_POLL: Duration = Duration::from_millis(100);
 
 #[doc(hidden)]
 impl Consensus {
@@ -37,8 +42,13 @@ impl Consensus {
     /// Has the leader refuse claims for a few seconds. Returns once all earlier ones are applied here.
     pub async fn pause_claims(&self) -> Result<(), Refusal> {
         let running = self.running()?;
-        if !self.leads() && running.proposals.feature_level() < RECOVERY_LEVEL {
-            return Err(wrong_state("only the leader can pause claims until every node is upgraded"));
+        // A cluster that was just formed, restored or upgraded raises its feature level after the next status poll.
+        let until = Instant::now() + Duration::from_millis(HELLO_FRESH_MS);
+        while !self.leads() && running.proposals.feature_level() < RECOVERY_LEVEL {
+            if Instant::now() >= until {
+                return Err(wrong_state("only the leader can pause claims until every node is upgraded"));
+            }
+            sleep(LEVEL_POLL).await;
         }
         let timeout = running.proposals.timeout;
         match running.forward.ask(&Asked::PauseClaims, timeout, true).await? {
