@@ -55,8 +55,9 @@ class Manual(unittest.TestCase):
                 self.assert_ratio(row[f"÷ {peer}"], row["Cycles/s"], base)
             self.assertIn(f"{http[f'÷ {peer}']} times {peer}", (ROOT / "README.md").read_text("utf-8"))
         (nginx,) = re.findall(r"which serves ([\d,]+) requests", text)
+        (with_tls,) = re.findall(r"or ([\d,]+) with TLS", text)
         for row in table(text, "Store"):
-            self.assert_ratio(row["New keys ÷ nginx"], row["New keys/s"], nginx)
+            self.assert_ratio(row["New keys ÷ nginx"], row["New keys/s"], with_tls if "TLS" in row["Store"] else nginx)
 
     def assert_ratio(self, shown: str, rate: str, base: str) -> None:
         ratio = int(rate.replace(",", "")) / int(base.replace(",", ""))
