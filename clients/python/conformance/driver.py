@@ -16,7 +16,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 
 import semel
-from semel._bridge import run_blocking
+from semel._transport.bridge import run_blocking
 
 Command = dict[str, Any]
 

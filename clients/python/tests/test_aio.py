@@ -12,7 +12,7 @@ from unittest import mock
 import semel
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from semel._async_transport import REQUESTS_MAX, read_response
+from semel._transport.asynchronous import REQUESTS_MAX, read_response
 
 from .node import LONG_S, port
 from .support import ClientTest, must_not_run
@@ -63,7 +63,7 @@ class Aio(ClientTest, unittest.IsolatedAsyncioTestCase):
     async def test_queued_claims_spend_no_retries_and_do_not_delay_owners(self):
         go_on = threading.Event()
         fake = self.serve(lambda _, path, body: (path != "/v1/claim" or go_on.wait(LONG_S)) and granted(body))
-        with mock.patch("semel._async_transport.REQUESTS_MAX", 1):
+        with mock.patch("semel._transport.asynchronous.REQUESTS_MAX", 1):
             async with semel.AsyncClient(fake.endpoint, attempt_s=LONG_S, deadline_s=LONG_S) as client:
                 client.blocking.budget.withdraw = lambda owner: False
                 first = asyncio.create_task(client.records.claim(self.record(), request=1))

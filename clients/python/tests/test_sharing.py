@@ -21,8 +21,10 @@ import pytest
 import semel
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from semel import _reports, _sharing, _thread_sharing
-from semel._transport import Nodes
+from semel._transport import reports as _reports
+from semel._transport import sharing as _sharing
+from semel._transport import thread_sharing as _thread_sharing
+from semel._transport.nodes import Nodes
 
 from .node import LONG_S, ROOT, port, until
 from .support import ClientTest

@@ -11,8 +11,8 @@ from typing import Any, Callable, Dict, List, Optional, Tuple
 
 import semel
 from semel import Client, Outcome, record_id
-from semel._retry import RETRIES_MAX, RETRIES_RESERVED, Backoff, Budget
-from semel._transport import _is_quiet
+from semel._transport.retry import RETRIES_MAX, RETRIES_RESERVED, Backoff, Budget
+from semel._transport.blocking import _is_quiet
 
 from .node import port, until
 

@@ -22,9 +22,9 @@ import semel
 from flask import request
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from semel._arguments import fingerprint_of
-from semel._codec import decode
 from semel._results import result_of
+from semel._values.arguments import fingerprint_of
+from semel._values.codec import decode
 from semel.receipts import Rollback
 from werkzeug.datastructures import MultiDict
 

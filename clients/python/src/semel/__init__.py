@@ -12,8 +12,8 @@
 
 from pkgutil import extend_path as _extend_path
 
-from ._recovery import downstream_uuid
 from ._telemetry import Event
+from ._values.recovery import downstream_uuid
 from .aio import AsyncClaim, AsyncClient, AsyncOnce
 from .claim import Claim, Once
 from .client import Client, Done

@@ -12,17 +12,17 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, TypeVar
 
-from ._bridge import run_blocking
-from ._former import former_identities, located
-from ._kept import identify
-from ._lease import Lease, SuspendWatch
-from ._message_keys import message_key
-from ._owner import RENEWAL_PAUSE_S_MIN
-from ._recovery import check_recovery, check_time_function, creation_time, resend_seconds
-from ._reports import Report, is_final, log_fields, name_of
+from ._claims.lease import Lease, SuspendWatch
+from ._claims.owner import RENEWAL_PAUSE_S_MIN
 from ._results import result_of
-from ._retry import Backoff
 from ._telemetry import continuing
+from ._transport.bridge import run_blocking
+from ._transport.reports import Report, is_final, log_fields, name_of
+from ._transport.retry import Backoff
+from ._values.former import former_identities, located
+from ._values.kept import identify
+from ._values.message_keys import message_key
+from ._values.recovery import check_recovery, check_time_function, creation_time, resend_seconds
 from .client import Client
 from .errors import ConfigurationError, Indeterminate, OwnershipLost, Refused, SemelError, Unrecorded, refused
 from .fingerprint import Fingerprint, FingerprintError

@@ -10,8 +10,8 @@ import zlib
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._codec import contains, decode, encode, has_repeated_keys, is_same
-from ._models import is_named_tuple
+from ._values.codec import contains, decode, encode, has_repeated_keys, is_same
+from ._values.models import is_named_tuple
 from .outcome import Outcome
 
 log = logging.getLogger("semel")

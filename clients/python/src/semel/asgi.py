@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ._contract.problems import Problem
-from ._gateway import Message, Receive, Response, Send, asgi_body
 from ._middleware.channel import Channel, draining, starting_with
 from ._middleware.engine import Engine
 from ._middleware.exceptions import observed
+from ._middleware.gateway import Message, Receive, Response, Send, asgi_body
 from ._middleware.incoming import FromScope
 from ._middleware.options import Options
 from ._middleware.recorder import Recorder

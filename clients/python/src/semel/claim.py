@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Dict, Mapping, Optional, Type, Union
+from typing import Any, Dict, Mapping, Optional, Type, Union
 
-from ._bridge import ThreadLock, run_blocking
-from ._owner import Owner
-from ._results import NOT_STORED
-from .errors import Conflict, Expired, InProgress, Indeterminate, NotStored, ProtocolError
+from ._claims.answers import replayed_outcome
+from ._claims.owner import Owner
+from ._claims.session import ClaimSession
+from ._transport.bridge import ThreadLock, run_blocking
 from .outcome import Outcome
-
-if TYPE_CHECKING:
-    from .client import Client
 
 __all__ = ["Claim", "Once"]
 
@@ -43,17 +40,7 @@ class Once:
 
 def found(answer: Mapping[str, Any]) -> Once:
     """What a claim that is not `new` found: its outcome, or why there is none."""
-    kind_of = answer.get("answer")
-    if kind_of == "completed":
-        if answer.get("not_stored") or not isinstance(answer.get("outcome"), dict):
-            raise NotStored(answer)
-        outcome = Outcome.of_wire(answer["outcome"], answer.get("stale") is True, answer.get("completed_at"))
-        if NOT_STORED in outcome.headers:
-            raise NotStored(answer)
-        return Once(outcome=outcome)
-    kinds = {"conflict": Conflict, "in_progress": InProgress, "indeterminate": Indeterminate, "expired": Expired}
-    kind = kinds.get(str(kind_of))
-    raise kind(answer) if kind else ProtocolError(f"unknown claim answer {kind_of!r}; upgrade the client")
+    return Once(outcome=replayed_outcome(answer))
 
 
 class Claim(Owner):
@@ -63,7 +50,7 @@ class Claim(Owner):
     when it is begun (something may have happened) and releases it when it is staged (nothing has started).
     """
 
-    def __init__(self, client: Client, record: Dict[str, Any], grant: Mapping[str, Any], sent_at: float) -> None:
+    def __init__(self, client: ClaimSession, record: Dict[str, Any], grant: Mapping[str, Any], sent_at: float) -> None:
         super().__init__(client, client.records, ThreadLock(), record, grant, sent_at)
         self._waits_for_commit = client._wait_for_commit
 

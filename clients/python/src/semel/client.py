@@ -16,20 +16,22 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
-from ._ambient import uncommitted
-from ._bridge import resolved, run_blocking
-from ._cluster import Cluster
-from ._decorator import decorator, refuse_generator
-from ._former import former_identities
-from ._kept import identify
-from ._lease import Renewals
-from ._recovery import check_recovery, check_service
-from ._reports import ReportQueue, name_of
+from ._claims.ambient import uncommitted
+from ._claims.asynchronous import AsyncRunner
+from ._claims.decorator import decorator, refuse_generator
+from ._claims.lease import Renewals
 from ._results import NOT_STORED, Done
-from ._retry import Budget
-from ._settings import endpoints_and_tls, flag
 from ._telemetry import Event, Telemetry, code_of
-from ._transport import Nodes, Transport
+from ._transport.blocking import Transport
+from ._transport.bridge import resolved, run_blocking
+from ._transport.cluster import Cluster
+from ._transport.nodes import Nodes
+from ._transport.reports import ReportQueue, name_of
+from ._transport.retry import Budget
+from ._transport.settings import endpoints_and_tls, flag
+from ._values.former import former_identities
+from ._values.kept import identify
+from ._values.recovery import check_recovery, check_service
 from .claim import Claim, Once, found
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
@@ -109,7 +111,7 @@ class Client:
         self._exception_text = flag("exception_text", exception_text or False)
         self._wait_for_commit = flag("wait_for_commit", wait_for_commit is None or wait_for_commit)
         self._telemetry = Telemetry(on_event, trace_context)
-        self._reports = ReportQueue(self, reports_max, report_bytes_max, drain_timeout_s)
+        self._reports = ReportQueue(self._post_once, self._telemetry, reports_max, report_bytes_max, drain_timeout_s)
         self._cluster = Cluster(cluster_id, flag("follow_restores", follow_restores))
         nodes = Nodes(list(endpoints), plaintext_anywhere, tls)
         share_requests = flag("share_requests", share_requests, default=True)
@@ -134,6 +136,9 @@ class Client:
     def give_up(self) -> float:
         """When a call that starts now is given up, on the monotonic clock."""
         return time.monotonic() + self.deadline_s
+
+    def _post_once(self, path: str, body: Mapping[str, Any]) -> Answer:
+        return self.transport.post(path, body, time.monotonic() + self.attempt_s)
 
     @property
     def cluster_id(self) -> Optional[str]:
@@ -314,10 +319,7 @@ class Client:
         the key and the request to fingerprint; the default request is all arguments except `self`. A function with a
         parameter `claim` gets the claim. The call returns `Done.value`, or the `Outcome` if the function returned one.
         """
-        # Imported here because the asyncio client is built on this one.
-        from .aio import AsyncClient
-
-        return decorator(AsyncClient(self), operation, key, request, options)
+        return decorator(AsyncRunner(self), operation, key, request, options)
 
     # Ending.
 

@@ -14,17 +14,17 @@ from django.conf import settings
 from django.http import HttpResponse
 from django.utils.module_loading import import_string
 
-from ._bridge import resolved, run_blocking
 from ._contract.identity import Resolved
 from ._contract.problems import Problem
-from ._gateway import Response, wsgi_headers
 from ._middleware import exceptions, legacy, rest
 from ._middleware.django_body import is_consumed, read_body
 from ._middleware.engine import Engine, async_client
+from ._middleware.gateway import Response, wsgi_headers
 from ._middleware.incoming import FromEnviron
 from ._middleware.options import Options
 from ._middleware.recorder import Recorder
 from ._middleware.relay import DRAIN_S_MAX, AsyncRelay, Relay
+from ._transport.bridge import resolved, run_blocking
 from .errors import ConfigurationError
 
 __all__ = ["IdempotencyMiddleware"]

@@ -13,12 +13,12 @@ from fastapi import Depends, FastAPI, Request, Response, params
 from fastapi.concurrency import run_in_threadpool
 from fastapi.routing import APIRoute
 
+from ._claims.decorator import refuse_generator
 from ._contract.problems import Problem
-from ._decorator import refuse_generator
-from ._gateway import Message, Receive, Send, asgi_body, to_asgi_lines
 from ._middleware.channel import Channel, draining, starting_with
 from ._middleware.engine import Engine, async_client
 from ._middleware.exceptions import observed
+from ._middleware.gateway import Message, Receive, Send, asgi_body, to_asgi_lines
 from ._middleware.incoming import FromScope
 from ._middleware.options import WRITE_METHODS, Options
 from ._middleware.recorder import Recorder

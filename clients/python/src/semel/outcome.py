@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass, field
 from typing import Any, Dict, Mapping, Optional
 
-from ._codec import json_default
+from ._values.codec import json_default
 
 __all__ = ["Outcome"]
 

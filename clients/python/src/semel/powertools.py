@@ -27,11 +27,11 @@ from aws_lambda_powertools.utilities.idempotency.exceptions import (
 from aws_lambda_powertools.utilities.idempotency.persistence.base import BasePersistenceLayer
 from aws_lambda_powertools.utilities.idempotency.persistence.datarecord import STATUS_CONSTANTS, DataRecord
 
-from ._bridge import run_blocking
-from ._kept import without_credentials
-from ._owner import proves_no_effect
-from ._recovery import check_recovery, check_time_function
+from ._claims.owner import proves_no_effect
 from ._results import NOT_STORED, not_stored
+from ._transport.bridge import run_blocking
+from ._values.kept import without_credentials
+from ._values.recovery import check_recovery, check_time_function
 from .claim import Claim
 from .client import Client
 from .errors import ConfigurationError, Conflict, Expired, InProgress, Indeterminate, NoEffect, NotStored, Refused

@@ -11,29 +11,26 @@ import json
 import time
 import uuid
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Callable, Coroutine, Dict, Generic, Iterable, Iterator, List, Mapping, Optional
+from typing import Any, Callable, Coroutine, Dict, Generic, Iterable, Iterator, List, Mapping, Optional
 from typing import Tuple, TypeVar, Union
 from urllib.parse import urlencode
 
-from ._bridge import resolved, run_blocking, sleep
-from ._recovery import creation_time, resend_seconds
-from ._reports import name_of
-from ._retry import Backoff, repeat
-from ._withdrawal import Tries, Withdrawal
+from ._transport.bridge import resolved, run_blocking, sleep
+from ._transport.reports import name_of
+from ._transport.retry import Backoff, repeat
+from ._transport.session import Session
+from ._transport.withdrawal import Tries, Withdrawal
+from ._values.arguments import MISSING
+from ._values.recovery import creation_time, resend_seconds
 from .errors import ConfigurationError, Refused, SemelError
 from .errors import refused as refusal_of
 from .fingerprint import Fingerprint
 from .outcome import Outcome
 
-if TYPE_CHECKING:
-    from .client import Client
-
 __all__ = ["MISSING", "Answer", "Records", "record_id"]
 
 Answer = Dict[str, Any]
 R = TypeVar("R")
-#: A request that was not given: None is the request `null`.
-MISSING: Any = object()
 
 #: The most that the service keeps of a reason or of evidence, bytes.
 STATEMENT_BYTES_MAX = 1024
@@ -74,7 +71,7 @@ class Commands(Generic[R]):
 
     def __init__(
         self,
-        client: Client,
+        client: Session,
         post: Callable[[str, Mapping[str, Any], float, float], R],
         sleep: Callable[[float], Any],
         run: Callable[[Coroutine[Any, Any, Answer]], R],
@@ -332,7 +329,7 @@ class Commands(Generic[R]):
 class Records(Commands[Answer]):
     """The calls of a client's `records`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Session) -> None:
         super().__init__(client, lambda path, body, until, _: client.transport.post(path, body, until), sleep, run_blocking)
 
     def batch(self, items: Iterable[Mapping[str, Mapping[str, Any]]]) -> List[Answer]:

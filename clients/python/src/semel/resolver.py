@@ -15,11 +15,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from . import _gateway
-from ._bridge import resolved, run_blocking
-from ._recovery import downstream_uuid
+from ._middleware import gateway
 from ._results import result_of
-from ._settings import read_secret
+from ._transport.bridge import resolved, run_blocking
+from ._transport.settings import read_secret
+from ._values.recovery import downstream_uuid
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
 from .outcome import Outcome
@@ -149,13 +149,13 @@ class Resolver:
 
     def wsgi(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> list[bytes]:
         """The WSGI application."""
-        body = run_blocking(_read(_gateway.wsgi_body(environ)))
-        return _response(*self.handle(body, _gateway.wsgi_headers(environ))).to_wsgi(start_response)
+        body = run_blocking(_read(gateway.wsgi_body(environ)))
+        return _response(*self.handle(body, gateway.wsgi_headers(environ))).to_wsgi(start_response)
 
-    async def __call__(self, scope: _gateway.Message, receive: _gateway.Receive, send: _gateway.Send) -> None:
+    async def __call__(self, scope: gateway.Message, receive: gateway.Receive, send: gateway.Send) -> None:
         if scope["type"] == "http":
-            body = await _read(_gateway.asgi_body(receive))
-            await _response(*await self.handle_async(body, _gateway.asgi_headers(scope))).to_asgi(send)
+            body = await _read(gateway.asgi_body(receive))
+            await _response(*await self.handle_async(body, gateway.asgi_headers(scope))).to_asgi(send)
 
     def main(self) -> None:
         """Answers one question on stdin and stdout, for `semel reconcile --exec`."""
@@ -170,7 +170,7 @@ class Resolver:
     ) -> tuple[int, bytes]:
         if len(body) > QUESTION_BYTES_MAX:
             return _error(413, f"the request is larger than {QUESTION_BYTES_MAX} bytes")
-        if self._key is not None and not _is_signed(self._key, body, _gateway.joined(headers.items())):
+        if self._key is not None and not _is_signed(self._key, body, gateway.joined(headers.items())):
             return _error(401, "missing, wrong or outdated webhook-signature; check the secret and the clocks")
         try:
             question = Question.of_wire(json.loads(body))
@@ -223,5 +223,5 @@ def _error(status: int, message: str) -> tuple[int, bytes]:
     return status, json.dumps({"error": message}).encode()
 
 
-def _response(status: int, body: bytes) -> _gateway.Response:
-    return _gateway.Response(status, [("content-type", "application/json")], body)
+def _response(status: int, body: bytes) -> gateway.Response:
+    return gateway.Response(status, [("content-type", "application/json")], body)

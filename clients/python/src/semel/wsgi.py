@@ -6,16 +6,16 @@ import io
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ._bridge import run_blocking
 from ._contract.problems import Problem
-from ._gateway import Headers, Response, wsgi_body, wsgi_headers
 from ._middleware import legacy
 from ._middleware.engine import Engine
 from ._middleware.exceptions import observed
+from ._middleware.gateway import Headers, Response, wsgi_body, wsgi_headers
 from ._middleware.incoming import FromEnviron
 from ._middleware.options import Options
 from ._middleware.recorder import Recorder
 from ._middleware.relay import Relay
+from ._transport.bridge import run_blocking
 from .client import Client
 
 __all__ = ["IdempotencyMiddleware"]

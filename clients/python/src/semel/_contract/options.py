@@ -7,7 +7,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from .._recovery import RESEND_FOR_S_MAX
 from ..errors import ConfigurationError
 from . import names, rules
 from .settings import Settings, Source
@@ -16,6 +15,7 @@ from .settings import Settings, Source
 Parser = Callable[[Any], Any]
 
 BUFFER_BYTES_MAX = 1 << 40
+RESEND_FOR_S_MAX = 2**32 - 1
 TENANT = re.compile(f"[a-z0-9._-]{{1,{rules.LIMIT_TENANT_BYTES}}}")
 _TOKEN = r"[0-9A-Za-z!#$%&'*+.^_`|~-]+"
 _PRESETS = {preset.name: preset for preset in rules.PRESETS}

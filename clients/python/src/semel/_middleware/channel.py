@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 
 from .._contract.problems import Problem
-from .._gateway import Message, Receive, Send, asgi_lines, to_asgi_lines
 from ..aio import AsyncClient
 from .engine import Engine
+from .gateway import Message, Receive, Send, asgi_lines, to_asgi_lines
 from .recorder import Recorder
 from .relay import DRAIN_S_MAX
 

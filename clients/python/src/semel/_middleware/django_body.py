@@ -11,8 +11,8 @@ from django.core.exceptions import RequestDataTooBig
 
 from .._contract import rules
 from .._contract.problems import Problem
-from .._gateway import content_length, stream_body
 from ..errors import ConfigurationError
+from .gateway import content_length, stream_body
 from .incoming import FromEnviron
 
 

@@ -14,21 +14,21 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Any, TypeVar
 
-from .._bridge import resolved
+from .._claims.owner import Owner
 from .._contract import answers, claims, first_sent, keys, message, rules
 from .._contract.encoding import Body, codings, read_body
 from .._contract.identity import Former, Identity, Legacy, Name, Resolved, binds_credentials, identify, principal_text
 from .._contract.options import OptionError
 from .._contract.problems import Problem
-from .._gateway import Response, content_length
-from .._owner import Owner
 from .._telemetry import continuing
+from .._transport.bridge import resolved
 from ..aio import AsyncClaim, AsyncClient
 from ..claim import Claim
 from ..client import Client
 from ..errors import ConfigurationError, Refused, SemelError
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, prints, record_id
+from .gateway import Response, content_length
 from .incoming import Incoming
 from .options import Options
 from .recorder import Recorder

@@ -9,13 +9,13 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
-from .._commits import Commits
+from .._claims.commits import Commits
+from .._claims.owner import Owner
 from .._contract import paths, rules
 from .._contract.encoding import accepts
 from .._contract.message import Headers, Request, wire_bytes
-from .._gateway import Message, asgi_headers, asgi_lines, to_asgi_lines, wsgi_headers
-from .._owner import Owner
 from . import legacy
+from .gateway import Message, asgi_headers, asgi_lines, to_asgi_lines, wsgi_headers
 
 
 class Incoming(ABC):

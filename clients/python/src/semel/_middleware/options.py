@@ -12,7 +12,7 @@ from typing import Any
 from .._contract import rules
 from .._contract.options import BUFFER_BYTES_MAX, OptionError, parse
 from .._contract.settings import Settings
-from .._recovery import check_recovery, resend_seconds
+from .._values.recovery import check_recovery, resend_seconds
 from ..errors import ConfigurationError
 from .legacy import canonical_path
 

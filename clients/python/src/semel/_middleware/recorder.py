@@ -8,14 +8,14 @@ import logging
 import weakref
 from collections.abc import Callable, Iterable
 
-from .._bridge import run_blocking
-from .._commits import Commits
+from .._claims.commits import Commits
+from .._claims.owner import Owner, has_ended, proves_no_effect
 from .._contract import outcomes, rules, verdicts
 from .._contract.message import Headers, Request
 from .._contract.problems import Problem
 from .._contract.settings import Settings
-from .._owner import Owner, has_ended, proves_no_effect
-from .._reports import is_final
+from .._transport.bridge import run_blocking
+from .._transport.reports import is_final
 from ..aio import AsyncClaim
 from ..errors import Unrecorded
 from .exceptions import is_deliberate

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator
 
-from .._bridge import run_blocking
+from .._transport.bridge import run_blocking
 from .recorder import Recorder
 
 #: How long a response is still recorded after its client has gone.

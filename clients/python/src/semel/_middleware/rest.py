@@ -15,8 +15,8 @@ from django.http import Http404, HttpResponse
 from django.urls import Resolver404, resolve
 
 from .._contract import rules
-from .._gateway import Response
 from ..errors import ConfigurationError
+from .gateway import Response
 from .recorder import Recorder
 
 UNEXPECTED_VIEW = (

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from .._bridge import run_blocking
 from .._importer import Importer, ImportReport, Row
 from .._results import Done
+from .._transport.bridge import run_blocking
 from ..aio import AsyncClaim
 from ..claim import Claim
 from ..resolver import Question, Verdict

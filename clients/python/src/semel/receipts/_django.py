@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from .. import _ambient
-from .._bridge import run_blocking
+from .._claims import ambient
+from .._transport.bridge import run_blocking
 from ._databases import Database, Joined, Rows, Settle, check_other_write, refuse_nested
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ class Django(Database[Any]):
         from django.db import transaction
 
         self._connection.ensure_connection()
-        refuse_nested(_ambient.is_in_transaction(self._connection))
+        refuse_nested(ambient.is_in_transaction(self._connection))
         with transaction.atomic(self._using):
             yield self._connection
 
@@ -46,9 +46,9 @@ class Django(Database[Any]):
 
     def _join(self, session: Any) -> Joined[Any] | None:
         super()._join(session)
-        if not _ambient.is_in_transaction(self._connection):
+        if not ambient.is_in_transaction(self._connection):
             return None
-        refuse_nested(_ambient.is_manual(self._connection))
+        refuse_nested(ambient.is_manual(self._connection))
         return _Atomic(self._connection)
 
     @asynccontextmanager
@@ -81,7 +81,7 @@ class _Atomic(Joined[Any]):
         if self._connection.closed_in_transaction:
             await settle(False)
         else:
-            _ambient.after_end([self._connection], lambda _: run_blocking(settle(True)))
+            ambient.after_end([self._connection], lambda _: run_blocking(settle(True)))
 
     async def outside(self, work: Coroutine[Any, Any, T]) -> T:
         from django.db import connections

@@ -7,9 +7,9 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from .._bridge import run_blocking
+from .._claims.owner import describe
 from .._importer import IMPORTED, Batch, Item
-from .._owner import describe
+from .._transport.bridge import run_blocking
 from ..errors import SemelError
 from ..outcome import Outcome
 from ._protocol import ReceiptProtocol, Settling, _explain

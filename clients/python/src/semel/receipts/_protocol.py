@@ -14,14 +14,14 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timezone
 from typing import Any, Generic
 
-from .._bridge import resolved, sleep
-from .._commits import expect_commit
-from .._decorator import refuse_generator
-from .._former import located
-from .._kept import identify
-from .._lease import SuspendWatch
-from .._owner import Owner, has_ended, proves_no_effect
+from .._claims.commits import expect_commit
+from .._claims.decorator import refuse_generator
+from .._claims.lease import SuspendWatch
+from .._claims.owner import Owner, has_ended, proves_no_effect
 from .._results import NOT_STORED, UNSTORABLE, Done, not_stored, result_of
+from .._transport.bridge import resolved, sleep
+from .._values.former import located
+from .._values.kept import identify
 from ..aio import AsyncClient
 from ..client import Client, _check_plain
 from ..errors import ConfigurationError, Conflict, Indeterminate, NotStored, OwnershipLost, SemelError

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from .._bridge import resolved, run_blocking
+from .._transport.bridge import resolved, run_blocking
 from ..errors import ConfigurationError
 from ._databases import Database, Joined, Rows, Settle, Tx, check_other_write, numbered
 

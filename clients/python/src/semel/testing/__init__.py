@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest import mock
 
-from .._reports import drain_all
-from .._transport import Node, Nodes
+from .._transport.nodes import Node, Nodes
+from .._transport.reports import drain_all
 from ..client import Client
 from ..errors import ConfigurationError
 from ._node import dev_node

@@ -11,8 +11,8 @@ import threading
 import time
 from typing import Any, Awaitable, Callable, Optional, TypeVar, Union
 
-from ._bridge import resolved
-from .errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError
+from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError
+from .bridge import resolved
 
 RETRIES_MAX = 1000
 #: Kept back for owners' reports.

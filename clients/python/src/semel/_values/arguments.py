@@ -11,11 +11,13 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Set
 from typing import Any
 
-from ._codec import SCALARS, contains, has_repeated_keys, multi_values
-from ._models import fields_of, generated_fields, hidden_inputs
-from .errors import ConfigurationError
-from .fingerprint import DEPTH_MAX, Fingerprint, FingerprintError, canonical
-from .records import MISSING
+from ..errors import ConfigurationError
+from ..fingerprint import DEPTH_MAX, Fingerprint, FingerprintError, canonical
+from .codec import SCALARS, contains, has_repeated_keys, multi_values
+from .models import fields_of, generated_fields, hidden_inputs
+
+#: A request that was not given: None is the request `null`.
+MISSING: Any = object()
 
 #: The fingerprint scheme of a call whose arguments are bound to their parameter names.
 BOUND_CALL_SCHEME = 101

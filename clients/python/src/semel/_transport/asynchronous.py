@@ -9,9 +9,11 @@ import time
 from collections.abc import AsyncGenerator, Mapping
 from typing import Any
 
-from ._sharing import PATH, Call, Group, Reply, Target, is_shareable, target_of
-from ._transport import ANSWER_BYTES_MAX, CONNECT_S, IDLE_S_MAX, Node, Transport
-from .errors import Lost, Refused, TimedOut, Unreachable
+from ..errors import Lost, Refused, TimedOut, Unreachable
+from .blocking import ANSWER_BYTES_MAX, CONNECT_S, IDLE_S_MAX, Transport
+from .groups import Group, Target, target_of
+from .nodes import Node
+from .sharing import PATH, Call, Reply, is_shareable
 
 #: Concurrent requests. Claims, waiting claims and other calls queue separately, so claims never hold up an owner.
 REQUESTS_MAX = 128

@@ -8,16 +8,14 @@ import inspect
 import typing
 import warnings
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
-from ._arguments import Parameters
-from ._codec import register
-from ._recovery import check_recovery, check_time_function
-from ._results import NOT_STORED, VALUE, Done
-from .errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from .aio import AsyncClient
+from .._results import NOT_STORED, VALUE, Done
+from .._values.arguments import Parameters
+from .._values.codec import register
+from .._values.recovery import check_recovery, check_time_function
+from ..errors import ConfigurationError
+from .session import ClaimSession
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -28,13 +26,21 @@ _NO_REQUEST = (
 )
 
 
+class Runner(Protocol):
+    """An asyncio client, and the blocking one that it is built on."""
+
+    blocking: ClaimSession
+
+    async def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done: ...
+
+
 def refuse_generator(function: Callable[..., Any]) -> None:
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise ConfigurationError("handler: a generator returns before its body has run; return a list instead")
 
 
 def decorator(
-    client: AsyncClient,
+    client: Runner,
     operation: str,
     key: Callable[..., Any],
     request: Callable[..., Any] | None,

@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from ._models import field_names, fields_of, hidden_state, is_model, is_named_tuple, unset_fields
+from .models import field_names, fields_of, hidden_state, is_model, is_named_tuple, unset_fields
 
 
 def _base64(data: bytes) -> str:

@@ -6,7 +6,7 @@ import logging
 import re
 import threading
 
-from .errors import ClusterChanged
+from ..errors import ClusterChanged
 
 log = logging.getLogger("semel")
 

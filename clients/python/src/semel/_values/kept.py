@@ -7,12 +7,11 @@ from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
 
-from ._arguments import _normalize, fingerprints_of
-from ._contract import names
-from ._contract.rules import LIMIT_KEPT_REQUEST_BYTES as KEPT_BYTES_MAX
-from .errors import ConfigurationError, Refused
-from .fingerprint import Fingerprint, FingerprintError
-from .records import MISSING
+from .._contract import names
+from .._contract.rules import LIMIT_KEPT_REQUEST_BYTES as KEPT_BYTES_MAX
+from ..errors import ConfigurationError, Refused
+from ..fingerprint import Fingerprint, FingerprintError
+from .arguments import MISSING, _normalize, fingerprints_of
 
 
 def identify(

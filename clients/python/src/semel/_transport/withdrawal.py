@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from ._bridge import resolved
-from ._reports import Call, Report, log_fields
-from ._sharing import NOT_SENT
-from .errors import NONE, ClusterChanged, SemelError
+from ..errors import NONE, ClusterChanged, SemelError
+from .bridge import resolved
+from .reports import Call, Report, log_fields
+from .sharing import NOT_SENT
 
 #: How long an unanswered claim is assumed to be on its way into the store's log.
 IN_FLIGHT_S = 5

@@ -10,14 +10,14 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from ._contract import first_sent
-from ._former import former_names
-from .errors import ConfigurationError
+from .._contract import first_sent
+from .._contract.options import RESEND_FOR_S_MAX
+from ..errors import ConfigurationError
+from .former import former_names
 
 log = logging.getLogger("semel")
 
 SERVICE_BYTES_MAX = 128
-RESEND_FOR_S_MAX = 2**32 - 1
 
 _RESEND_FORM = 'for a provider that remembers keys for 24 hours, pass on_failure="resend", resend_for_s=82800 (23h)'
 

@@ -9,7 +9,7 @@ import re
 import ssl
 from collections.abc import Sequence
 
-from .errors import ConfigurationError
+from ..errors import ConfigurationError
 
 log = logging.getLogger("semel")
 

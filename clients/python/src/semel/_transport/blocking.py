@@ -5,148 +5,33 @@ from __future__ import annotations
 import contextlib
 import functools
 import http.client
-import ipaddress
 import json
 import os
 import select
 import socket
 import threading
 import time
-from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Tuple, Union
-from urllib.parse import urlsplit
+from typing import Any, Callable, Dict, Iterator, Mapping, Optional, Tuple, Union
 
-from ._cluster import Cluster
-from ._settings import Tls, Token
-from ._sharing import Group, Reply, Support, is_shareable
-from ._thread_sharing import ThreadSharing
-from .errors import ClusterChanged, ConfigurationError, Lost, ProtocolError, Refused, SemelError, TimedOut, Unreachable
-from .errors import refused as refusal_of
+from ..errors import ClusterChanged, ConfigurationError, Lost, ProtocolError, Refused, SemelError, TimedOut, Unreachable
+from ..errors import refused as refusal_of
+from .cluster import Cluster
+from .groups import Group
+from .nodes import Node, Nodes
+from .settings import Tls, Token
+from .sharing import Reply, is_shareable
+from .thread_sharing import ThreadSharing
 
 CONNECT_S = 3.0
-ENDPOINTS_MAX = 32
 #: Connections that are kept for one node while nobody uses them.
 IDLE_CONNECTIONS_MAX = 128
 #: A connection that was idle for longer is not used again: the node ends it after a few minutes by itself.
 IDLE_S_MAX = 60.0
 ANSWER_BYTES_MAX = 32 << 20
-#: How long the client is content with any node after the leader could not be reached from where it is.
-LEADER_UNREACHABLE_S = 300.0
 CLUSTER_ID = "semel-cluster-id"
 LINEAGE = "semel-lineage"
 
 _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
-
-
-def is_loopback(host: str) -> bool:
-    """Whether a host is this machine: an address literal, or `localhost`."""
-    if host.lower() == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
-
-
-class Node:
-    """A node, by its address for clients."""
-
-    def __init__(self, scheme: str, host: str, port: int, told: bool) -> None:
-        self.scheme = scheme
-        self.host = host
-        self.port = port
-        #: Whether another node told its address.
-        self.told = told
-        shown = f"[{host}]" if ":" in host else host
-        self.endpoint = f"{scheme}://{shown}:{port}"
-        self.idle: List[Tuple[http.client.HTTPConnection, float]] = []
-        self.sharing = Support()
-
-    def take_idle(self) -> Optional[Tuple[http.client.HTTPConnection, float]]:
-        """Takes no lock: under gevent, polling or closing a socket while holding a native lock would deadlock."""
-        try:
-            return self.idle.pop()
-        except IndexError:
-            return None
-
-
-class Nodes:
-    """The nodes that a client knows, and the one that it talks to now."""
-
-    def __init__(self, endpoints: List[str], plaintext_anywhere: bool, tls: Optional[Tls]) -> None:
-        self._plaintext_anywhere = plaintext_anywhere
-        self._tls = tls
-        self._lock = threading.Lock()
-        self._nodes = [self._parse(endpoint, told=False) for endpoint in endpoints]
-        self._current = 0
-        self._leader_unreachable_until = 0.0
-        if not 0 < len(self._nodes) <= ENDPOINTS_MAX:
-            raise ConfigurationError(f"endpoint: give 1 to {ENDPOINTS_MAX} addresses, such as http://127.0.0.1:7171")
-
-    def _parse(self, endpoint: str, told: bool) -> Node:
-        text = endpoint.strip()
-        try:
-            parts = urlsplit(text if "://" in text else f"http://{text}")
-            host, port = parts.hostname, parts.port
-        except ValueError:
-            host, port, parts = None, None, None
-        if parts is None or not host or parts.path not in ("", "/") or parts.query or parts.fragment or "@" in parts.netloc:
-            raise ConfigurationError(f"endpoint: {text!r} is not a valid address; use the form http://127.0.0.1:7171")
-        if parts.scheme == "http":
-            if not self._plaintext_anywhere and not is_loopback(host):
-                raise ConfigurationError(
-                    f"endpoint: refusing plain HTTP to {host} with a token or TLS configured; use https://, or insecure_plaintext=True"
-                )
-        elif parts.scheme == "https":
-            if self._tls is None:
-                raise ConfigurationError(f"endpoint: {text!r} uses TLS, but the client was created with http:// endpoints")
-        else:
-            raise ConfigurationError(f"endpoint: {text!r} must start with http:// or https://")
-        return Node(parts.scheme, host, port or (443 if parts.scheme == "https" else 80), told)
-
-    def current(self) -> Node:
-        with self._lock:
-            return self._nodes[self._current]
-
-    def failed(self, node: Node) -> None:
-        """This node failed: the next one is talked to, unless somebody else has moved on already."""
-        with self._lock:
-            if self._nodes[self._current] is node:
-                self._current = (self._current + 1) % len(self._nodes)
-
-    def unreachable(self, node: Node) -> None:
-        """No connection to this node came about. Where it is a leader that another node named, its address may be none
-        that is reachable from here: then the others are let forward."""
-        self.failed(node)
-        if node.told:
-            with self._lock:
-                self._leader_unreachable_until = time.monotonic() + LEADER_UNREACHABLE_S
-
-    def asks_for_leader(self) -> bool:
-        """Whether a node that doesn't lead is to name the leader instead of forwarding."""
-        with self._lock:
-            return time.monotonic() >= self._leader_unreachable_until
-
-    def follow(self, endpoint: str) -> None:
-        """A node said that this one leads. An address that the client would not have been built with is not followed."""
-        try:
-            leader = self._parse(endpoint, told=True)
-        except ConfigurationError:
-            with self._lock:
-                self._leader_unreachable_until = time.monotonic() + LEADER_UNREACHABLE_S
-            return
-        with self._lock:
-            for at, node in enumerate(self._nodes):
-                if node.endpoint == leader.endpoint:
-                    self._current = at
-                    return
-            if len(self._nodes) < ENDPOINTS_MAX:
-                self._nodes.append(leader)
-                self._current = len(self._nodes) - 1
-
-    def drop_idle(self) -> None:
-        for node in list(self._nodes):
-            while kept := node.take_idle():
-                kept[0].close()
 
 
 class Transport:

@@ -12,7 +12,7 @@ import threading
 import time
 from typing import Callable, Dict, List, Optional, Tuple
 
-from ._telemetry import start_detached
+from .._telemetry import start_detached
 
 LEASE_PART_MAX = 0.95
 RENEWALS_PER_LEASE = 3

@@ -7,9 +7,9 @@ import hashlib
 import uuid
 from typing import Union
 
-from ._contract import rules
-from ._contract.message import is_printable
-from .errors import Refused
+from .._contract import rules
+from .._contract.message import is_printable
+from ..errors import Refused
 
 MessageId = Union[str, bytes, bytearray, memoryview, int, uuid.UUID]
 

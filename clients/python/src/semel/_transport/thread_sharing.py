@@ -11,18 +11,37 @@ import socket
 import threading
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from http.client import HTTPConnection
+from typing import Protocol
 
-from ._sharing import PATH, Call, Group, Reply, Target, target_of
-from ._telemetry import start_detached
-
-if TYPE_CHECKING:
-    from ._transport import Node, Transport
+from .._telemetry import start_detached
+from .groups import Group, Target, target_of
+from .nodes import Node, Nodes
+from .sharing import PATH, Call, Reply
 
 #: With fewer concurrent calls, groups are too small to pay for their thread.
 CONCURRENT_MIN = 6
 #: A group is sent sooner if it is full, or has every running call.
 HOLD_S_MAX = 0.002
+
+
+class Sender(Protocol):
+    """The part of the blocking transport that sends a request."""
+
+    nodes: Nodes
+
+    def send_alone(self, node: Node, path: str, headers: Mapping[str, str], text: bytes, until: float) -> Reply: ...
+    def _connection(self, node: Node, until: float) -> HTTPConnection: ...
+    def exchange(
+        self,
+        node: Node,
+        connection: HTTPConnection,
+        path: str,
+        headers: Mapping[str, str],
+        text: bytes,
+        until: float,
+        group: Group,
+    ) -> tuple[int, dict[str, str], bytes]: ...
 
 
 class _Waiter:
@@ -53,7 +72,7 @@ def _locks_block_greenlets() -> bool:
 class ThreadSharing:
     """The lock may predate gevent's patches, so nothing that can switch greenlets happens under it."""
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: Sender) -> None:
         self._transport = transport
         self._reset()
 

@@ -9,24 +9,21 @@ import threading
 import time
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from . import _ambient
-from ._bridge import resolved, run_blocking
-from ._former import located
-from ._lease import Lease, SuspendWatch
-from ._recovery import downstream_uuid
-from ._reports import Report, is_final, log_fields, name_of
-from ._results import UNSTORABLE, Done, not_stored, result_of
-from ._telemetry import code_of, continuing
-from .errors import ConfigurationError, Indeterminate, LeaseSpent, NoEffect, SemelError, Unrecorded, ends_ownership
-from .fingerprint import Fingerprint
-from .outcome import Outcome
-from .records import statement
-
-if TYPE_CHECKING:
-    from .client import Client
-    from .records import Answer, Commands
+from .._results import UNSTORABLE, Done, not_stored, result_of
+from .._telemetry import code_of, continuing
+from .._transport.bridge import resolved, run_blocking
+from .._transport.reports import Report, is_final, log_fields, name_of
+from .._values.former import located
+from .._values.recovery import downstream_uuid
+from ..errors import ConfigurationError, Indeterminate, LeaseSpent, NoEffect, SemelError, Unrecorded, ends_ownership
+from ..fingerprint import Fingerprint
+from ..outcome import Outcome
+from ..records import Answer, Commands, statement
+from . import ambient
+from .lease import Lease, SuspendWatch
+from .session import ClaimSession
 
 log = logging.getLogger("semel")
 
@@ -35,7 +32,7 @@ RENEWAL_PAUSE_S_MIN = 0.1 / 3
 _RESULTS = {"complete": "ran", "release": "no_effect", "suspend": "failed"}
 
 
-def describe(error: BaseException, client: Client) -> str:
+def describe(error: BaseException, client: ClaimSession) -> str:
     """An exception as the reason or evidence of a report. Its text may quote the request, so it is left out."""
     if not (client._exception_text or isinstance(error, NoEffect)):
         return type(error).__name__
@@ -77,7 +74,7 @@ class Owner:
 
     def __init__(
         self,
-        client: Client,
+        client: ClaimSession,
         records: Commands[Any],
         order: AbstractAsyncContextManager[None],
         record: dict[str, Any],
@@ -213,7 +210,7 @@ class Owner:
     ) -> Outcome:
         if isinstance(outcome, int):
             outcome = Outcome(outcome, body.encode() if isinstance(body, str) else body or b"", content_type)
-        if self._waits_for_commit and (connections := _ambient.open_connections()):
+        if self._waits_for_commit and (connections := ambient.open_connections()):
             return self._complete_after_commit(connections, outcome)
         try:
             await self._report("complete", outcome=outcome)
@@ -234,11 +231,11 @@ class Owner:
 
         self._reported, self.outcome = True, outcome
         self._await_transaction()
-        _ambient.after_end(connections, report, ((self._client, self._name), outcome))
+        ambient.after_end(connections, report, ((self._client, self._name), outcome))
         return outcome
 
     def _await_transaction(self) -> None:
-        self.renew_until(min(self._renew_until, time.monotonic() + _ambient.TRANSACTION_S_MAX))
+        self.renew_until(min(self._renew_until, time.monotonic() + ambient.TRANSACTION_S_MAX))
 
     async def _complete_or_omit(self, outcome: Outcome) -> None:
         """Completes the key, without the result if the server cannot store it."""

@@ -14,16 +14,13 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-from ._bridge import resolved, run_blocking
-from ._results import UNSTORABLE, not_stored
-from ._retry import Backoff
-from ._telemetry import continuing, start_detached
-from .errors import ConfigurationError, Refused, RefusedAtLast, SemelError
-
-if TYPE_CHECKING:
-    from .client import Client
+from .._results import UNSTORABLE, not_stored
+from .._telemetry import Telemetry, continuing, start_detached
+from ..errors import ConfigurationError, Refused, RefusedAtLast, SemelError
+from .bridge import resolved, run_blocking
+from .retry import Backoff
 
 log = logging.getLogger("semel")
 
@@ -97,7 +94,9 @@ class ReportQueue:
     The lock may predate gevent's patches, so nothing that can switch greenlets happens under it.
     """
 
-    def __init__(self, client: Client, count_max: int, bytes_max: int, drain_timeout_s: float) -> None:
+    def __init__(
+        self, post: Call, telemetry: Telemetry, count_max: int, bytes_max: int, drain_timeout_s: float
+    ) -> None:
         for name, value, least in (
             ("reports_max", count_max, 1),
             ("report_bytes_max", bytes_max, 1),
@@ -105,7 +104,7 @@ class ReportQueue:
         ):
             if type(value) not in (int, float) or not least <= value < float("inf"):
                 raise ConfigurationError(f"{name}: expected a number from {least}, not {value!r}")
-        self._client, self._count_max, self._bytes_max = client, count_max, bytes_max
+        self._post, self._telemetry, self._count_max, self._bytes_max = post, telemetry, count_max, bytes_max
         self.drain_timeout_s = drain_timeout_s
         self._reset()
         _queues.add(self)
@@ -198,8 +197,8 @@ class ReportQueue:
 
     def _try(self, report: Report) -> None:
         def post(path: str, body: Mapping[str, Any]) -> Any:
-            with self._client._telemetry.call(path, body):
-                return self._client.transport.post(path, body, time.monotonic() + self._client.attempt_s)
+            with self._telemetry.call(path, body):
+                return self._post(path, body)
 
         with continuing(report.trace):
             run_blocking(self._deliver(report, post))
@@ -230,7 +229,7 @@ class ReportQueue:
 
     def _emit(self, report: Report, result: str) -> None:
         operation = report.body["record"]["operation"]
-        self._client._telemetry.emit("report", report.verb, operation, result, report.queued_at)
+        self._telemetry.emit("report", report.verb, operation, result, report.queued_at)
 
 
 def _unavailable(detail: str) -> Refused:

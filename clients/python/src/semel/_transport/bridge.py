@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Coroutine
 from types import CoroutineType
 from typing import Any, TypeVar, cast
 
-from .errors import ConfigurationError
+from ..errors import ConfigurationError
 
 T = TypeVar("T")
 

@@ -1,0 +1,201 @@
+"""Claims for asyncio. `semel.aio` exports the public classes."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+from .._results import Done
+from .._transport.asynchronous import AsyncTransport
+from .._transport.bridge import resolved
+from .._values.kept import identify
+from .._values.recovery import check_recovery
+from ..fingerprint import Fingerprint
+from ..outcome import Outcome
+from ..records import MISSING, Answer, Commands, _services, given, record_id
+from .answers import replayed_outcome
+from .decorator import F, decorator, refuse_generator
+from .owner import Owner
+from .session import ClaimSession
+
+T = TypeVar("T")
+
+
+class AsyncRunner:
+    """The methods of `semel.AsyncClient` that claim keys. `Client.idempotent` runs `async def` functions with it."""
+
+    def __init__(self, blocking: ClaimSession) -> None:
+        self.blocking = blocking
+        self._transport = AsyncTransport(self.blocking.transport)
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self.records = AsyncRecords(self.blocking, self._transport.post, asyncio.sleep, lambda call: call)
+
+    async def claim(
+        self,
+        operation: str,
+        key: str,
+        *,
+        request: Any = MISSING,
+        fingerprint: Fingerprint | Iterable[Fingerprint] | None = None,
+        ignore: Iterable[str] = (),
+        principal: str | None = None,
+        tenant: str | None = None,
+        keep_request: bool = False,
+        **options: Any,
+    ) -> AsyncOnce:
+        """Claims a key to drive by hand. See `Client.claim` for the options."""
+        fingerprints, kept = identify(request, fingerprint, ignore, keep_request)
+        record, answer, sent_at = await self.blocking._claim(
+            self.records, record_id(operation, key, principal, tenant), fingerprints, kept_request=kept, **options
+        )
+        if answer.get("answer") == "new":
+            return AsyncOnce(AsyncClaim(self, record, answer, sent_at))
+        return AsyncOnce(outcome=replayed_outcome(answer))
+
+    @asynccontextmanager
+    async def once(self, operation: str, key: str, **options: Any) -> AsyncIterator[AsyncOnce]:
+        """Runs the block's effect at most once. See `Client.once`. Cancelling the block makes the key indeterminate."""
+        check_recovery(options)
+        once = await self.claim(operation, key, **options)
+        if once.claim is None:
+            yield once
+            return
+        await once.claim.start()
+        async with once.claim:
+            yield once
+
+    async def run(self, operation: str, key: str, handler: Callable[[AsyncClaim], Any], **options: Any) -> Done:
+        """Awaits the handler if the key is new, and records its result. See `Client.run`."""
+        refuse_generator(handler)
+        check_recovery(options)
+        once = await self.claim(operation, key, **options)
+        if once.claim is None:
+            return Done(once.outcome, True)
+        await once.claim.start()
+        async with once.claim as claim:
+            return await claim._record(await resolved(handler(claim)))
+
+    def idempotent(
+        self,
+        operation: str,
+        *,
+        key: Callable[..., str | int | uuid.UUID],
+        request: Callable[..., Any] | None = None,
+        **options: Any,
+    ) -> Callable[[F], F]:
+        """A decorator that runs the function at most once for each key. See `Client.idempotent`."""
+        return decorator(self, operation, key, request, options)
+
+    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Starts a task that `aclose` waits for."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+class AsyncOnce:
+    """The answer to a claim: `claim` if this attempt owns the key, otherwise the earlier `outcome`."""
+
+    def __init__(self, claim: AsyncClaim | None = None, outcome: Outcome | None = None) -> None:
+        self.claim = claim
+        self.replayed = claim is None
+        self._outcome = outcome
+
+    @property
+    def outcome(self) -> Outcome:
+        """The replayed outcome, or the one that this attempt recorded."""
+        if outcome := self.claim.outcome if self.claim else self._outcome:
+            return outcome
+        raise ValueError("there is no outcome yet; await claim.complete() first")
+
+
+class AsyncClaim(Owner):
+    """A record that this attempt owns. See `semel.Claim`. Cancellation does not interrupt its final report."""
+
+    def __init__(self, client: AsyncRunner, record: dict[str, Any], grant: Answer, sent_at: float) -> None:
+        super().__init__(client.blocking, client.records, asyncio.Lock(), record, grant, sent_at)
+        self._spawn = client._spawn
+
+    async def begin(self) -> None:
+        """Says that an effect is about to start. If this raises, start nothing."""
+        await self._begin()
+
+    async def start(self) -> None:
+        """Begins, and releases the key if that fails."""
+        await self._start()
+
+    async def renew(self) -> None:
+        """Extends the lease now. It is also renewed automatically."""
+        await self._renew(self._records)
+
+    async def checkpoint(self, name: str, data: bytes) -> None:
+        """Stores a recovery point for the next owner or a resolver. Implies `begin`."""
+        await self._checkpoint(name, data)
+
+    async def complete(
+        self, outcome: Outcome | int, body: bytes | str | None = None, content_type: str | None = None
+    ) -> Outcome:
+        """Records the outcome durably, or raises `Unrecorded`."""
+        return await self._complete(outcome, body, content_type)
+
+    async def release(self, evidence: str) -> None:
+        """Says that this attempt had no effect, and how that is known. Frees the key unless it is `recovering`."""
+        await self._report("release", evidence=evidence)
+
+    async def suspend(self, reason: str, *, in_flight: bool = False, ended: bool = False) -> None:
+        """Makes the record indeterminate. See `Claim.suspend`."""
+        await self._report_failure(reason, in_flight, ended)
+
+    async def aclose(self) -> None:
+        """Ends an unreported claim: releases it if staged, suspends it if begun."""
+        await self._close()
+
+    async def __aenter__(self) -> AsyncClaim:
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, GeneratorExit):
+            self._stop_renewing()  # The coroutine is being destroyed and cannot await.
+        else:
+            await self._exit(error)
+
+    async def _report(self, verb: str, **fields: Any) -> None:
+        task = self._spawn(super()._report(verb, **fields))
+        # A loop that shuts down may cancel the task before its first step.
+        task.add_done_callback(lambda _: self._queue(verb, fields) if task.cancelled() else task.exception())
+        try:
+            await asyncio.shield(task)
+        except asyncio.CancelledError:
+            # The report goes on in the background, and no other may be sent in its place.
+            self._stop_renewing()
+            raise
+
+
+class AsyncRecords(Commands[Coroutine[Any, Any, Answer]]):
+    """The calls of `semel.Records` as coroutines, except `watch`."""
+
+    async def batch(self, items: Iterable[Mapping[str, Mapping[str, Any]]]) -> list[Answer]:
+        """Up to 256 commands in one request."""
+        return await self._batch(items)
+
+    def history(self, record: Mapping[str, Any]) -> AsyncIterator[Answer]:
+        """The record's events, oldest first."""
+        return self._pages("/v1/history", {"record": self._client.named(record)}, "events")
+
+    def list(self, *, tenant: str | None = None, **filters: Any) -> AsyncIterator[Answer]:
+        """The records that match the filters of `Records.list`."""
+        filters["services"] = _services(filters.get("services"))
+        return self._pages("/v1/list", given(tenant=tenant or self._client.tenant, **filters), "records")
+
+    async def _pages(self, path: str, body: Mapping[str, Any], member: str) -> AsyncIterator[Answer]:
+        while True:
+            page = await self.call(path, body)
+            for item in page[member]:
+                yield item
+            if page.get("cursor") is None:
+                return
+            body = {**body, "cursor": page["cursor"]}
