@@ -1,9 +1,7 @@
 import type { Request, RequestHandler, Response } from 'express';
-import { peekBody } from './body.js';
-import type { Claim } from './claim.js';
-import type { Semel } from './client.js';
+import type { Claim } from './claims/claim.js';
+import type { Semel } from './claims/client.js';
 import { HEADER_CLAIM } from './contract/rules.js';
-import { NoEffectError } from './errors.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import { hasLostBody } from './middleware/disconnect.js';
 import { watchErrors } from './middleware/express-errors.js';
@@ -12,7 +10,9 @@ import { Guard, mountedTwice } from './middleware/guard.js';
 import { record, send, whenDone } from './middleware/node-response.js';
 import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
 import { Recorder } from './middleware/recorder.js';
-import { NOT_STARTED } from './withdrawal.js';
+import { peekBody } from './transport/body.js';
+import { NOT_STARTED } from './transport/withdrawal.js';
+import { NoEffectError } from './values/errors.js';
 
 declare global {
   namespace Express {

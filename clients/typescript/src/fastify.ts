@@ -1,10 +1,8 @@
 import { types } from 'node:util';
 import type { FastifyPluginAsync, FastifyReply, FastifyRequest } from 'fastify';
-import { peekBody } from './body.js';
-import type { Claim } from './claim.js';
-import type { Semel } from './client.js';
+import type { Claim } from './claims/claim.js';
+import type { Semel } from './claims/client.js';
 import { HEADER_CLAIM } from './contract/rules.js';
-import { NoEffectError } from './errors.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import { hasLostBody } from './middleware/disconnect.js';
 import { copyHeaders, headOf, recordReply, sendIfEmpty } from './middleware/fastify-reply.js';
@@ -12,7 +10,9 @@ import { Guard, mountedTwice, type ReadBody } from './middleware/guard.js';
 import { send, whenDone } from './middleware/node-response.js';
 import { type MiddlewareOptions, routeOptions, type StaticOptions } from './middleware/options.js';
 import { Recorder } from './middleware/recorder.js';
-import { NOT_STARTED } from './withdrawal.js';
+import { peekBody } from './transport/body.js';
+import { NOT_STARTED } from './transport/withdrawal.js';
+import { NoEffectError } from './values/errors.js';
 
 declare module 'fastify' {
   interface FastifyRequest {

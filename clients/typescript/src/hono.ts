@@ -1,8 +1,7 @@
 import type { Context, Env, HonoRequest, MiddlewareHandler, Next } from 'hono';
 import type { StatusCode } from 'hono/utils/http-status';
-import { type Limit, readBody } from './body.js';
-import type { Claim } from './claim.js';
-import type { Semel } from './client.js';
+import type { Claim } from './claims/claim.js';
+import type { Semel } from './claims/client.js';
 import { FORM_TYPE } from './contract/forms.js';
 import { HeaderLines, type HttpResponse } from './contract/message.js';
 import { HEADER_CLAIM } from './contract/rules.js';
@@ -13,7 +12,8 @@ import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
 import { allowsBody, isCorsHeader, Recorder } from './middleware/recorder.js';
 import type { Head } from './middleware/request.js';
 import { record } from './middleware/web-response.js';
-import { NOT_STARTED } from './withdrawal.js';
+import { type Limit, readBody } from './transport/body.js';
+import { NOT_STARTED } from './transport/withdrawal.js';
 
 declare module 'hono' {
   interface ContextVariableMap {

@@ -1,6 +1,23 @@
-export type { Checkpoint, Claim } from './claim.js';
-export { type ClaimParams, type Replay, type RunParams, type RunResult, Semel } from './client.js';
-export { type ConsumeParams, consume, type Disposition } from './consumer.js';
+export type { Checkpoint, Claim } from './claims/claim.js';
+export { type ClaimParams, type Replay, type RunParams, type RunResult, Semel } from './claims/client.js';
+export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';
+export {
+  type ImportFailure,
+  type ImportItem,
+  type ImportParams,
+  type ImportReport,
+  importRows,
+} from './integrations/import.js';
+export {
+  createResolver,
+  type Question,
+  type Resolver,
+  type ResolverHandler,
+  type ResolverOptions,
+} from './integrations/resolver.js';
+export type { CallOptions, Logger, SemelOptions } from './transport/options.js';
+export type { ListParams, Records, Verdict } from './transport/records.js';
+export type { SemelEvent, TraceContext } from './transport/telemetry.js';
 export {
   ApiError,
   ClusterChangedError,
@@ -16,20 +33,9 @@ export {
   SemelError,
   UnavailableError,
   UnrecordedError,
-} from './errors.js';
-export { Fingerprint } from './fingerprint.js';
-export { type ImportFailure, type ImportItem, type ImportParams, type ImportReport, importRows } from './import.js';
-export { type MessageId, messageKey } from './message-key.js';
-export type { CallOptions, Logger, SemelOptions } from './options.js';
-export { type Jsonified, Outcome, type OutcomeInit } from './outcome.js';
-export type { ListParams, Records, Verdict } from './records.js';
-export { downstreamUuid, type RecoveryOptions } from './recovery.js';
-export {
-  createResolver,
-  type Question,
-  type Resolver,
-  type ResolverHandler,
-  type ResolverOptions,
-} from './resolver.js';
-export type { SemelEvent, TraceContext } from './telemetry.js';
-export type { OnFailure, RecordId, State, StoredRecord } from './wire.js';
+} from './values/errors.js';
+export { Fingerprint } from './values/fingerprint.js';
+export { type MessageId, messageKey } from './values/message-key.js';
+export { type Jsonified, Outcome, type OutcomeInit } from './values/outcome.js';
+export { downstreamUuid, type RecoveryOptions } from './values/recovery.js';
+export type { OnFailure, RecordId, State, StoredRecord } from './values/wire.js';

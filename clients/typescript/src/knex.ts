@@ -1,10 +1,8 @@
 // Transactional receipts for Knex, in a transaction of their own or in the application's.
 import type { Knex } from 'knex';
-import type { Claim } from './claim.js';
-import { type RunResult, runResult, type Semel } from './client.js';
-import { ConfigurationError } from './errors.js';
-import { checkRange } from './limits.js';
-import { Outcome } from './outcome.js';
+import type { Claim } from './claims/claim.js';
+import { type RunResult, runResult, type Semel } from './claims/client.js';
+import { RequestCommits } from './claims/request-commits.js';
 import { KnexDatabase, rejectSilentRollback } from './receipts/knex-database.js';
 import {
   type ReceiptsOptions as BaseOptions,
@@ -14,7 +12,9 @@ import {
   type Settlement,
   toResult,
 } from './receipts/receipts.js';
-import { RequestCommits } from './request-commits.js';
+import { ConfigurationError } from './values/errors.js';
+import { checkRange } from './values/limits.js';
+import { Outcome } from './values/outcome.js';
 
 export type { CleanUpParams } from './receipts/receipts.js';
 

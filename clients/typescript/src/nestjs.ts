@@ -14,15 +14,15 @@ import {
   UseFilters,
 } from '@nestjs/common';
 import { type Observable, tap } from 'rxjs';
-import { Semel } from './client.js';
+import { Semel } from './claims/client.js';
 import type { HttpResponse } from './contract/message.js';
-import { ConfigurationError, NoEffectError } from './errors.js';
 import { hasLeft } from './middleware/disconnect.js';
 import { Guard, mountedTwice } from './middleware/guard.js';
 import { NestExchange } from './middleware/nest-exchange.js';
 import { type MiddlewareOptions, routeOptions } from './middleware/options.js';
 import { CUT_OFF, Recorder } from './middleware/recorder.js';
-import { NOT_STARTED } from './withdrawal.js';
+import { NOT_STARTED } from './transport/withdrawal.js';
+import { ConfigurationError, NoEffectError } from './values/errors.js';
 
 /** What the requests of Express and Fastify have in common. */
 export interface NestRequest {

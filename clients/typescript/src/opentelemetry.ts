@@ -1,6 +1,6 @@
 import { context, metrics, SpanKind, SpanStatusCode, trace } from '@opentelemetry/api';
-import type { SemelOptions } from './options.js';
-import type { SemelEvent, TraceContext } from './telemetry.js';
+import type { SemelOptions } from './transport/options.js';
+import type { SemelEvent, TraceContext } from './transport/telemetry.js';
 
 const SCOPE = 'semel';
 const SUCCESSES = ['ok', 'ran', 'replayed'];

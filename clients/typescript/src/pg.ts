@@ -1,6 +1,6 @@
 // Transactional receipts for node-postgres.
 import type { Pool, PoolClient } from 'pg';
-import type { Semel } from './client.js';
+import type { Semel } from './claims/client.js';
 import {
   CommitUnknown,
   commitError,

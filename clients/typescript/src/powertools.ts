@@ -8,8 +8,8 @@ import {
   makeIdempotent as makePowertoolsIdempotent,
 } from '@aws-lambda-powertools/idempotency';
 import { BasePersistenceLayer, IdempotencyRecord } from '@aws-lambda-powertools/idempotency/persistence';
-import type { Claim } from './claim.js';
-import { Semel } from './client.js';
+import type { Claim } from './claims/claim.js';
+import { Semel } from './claims/client.js';
 import {
   ConfigurationError,
   ConflictError,
@@ -17,14 +17,14 @@ import {
   IndeterminateError,
   InProgressError,
   SemelError,
-} from './errors.js';
-import { Fingerprint } from './fingerprint.js';
-import { keptEvent } from './kept-request.js';
-import { toName } from './limits.js';
-import { fromWire, Outcome } from './outcome.js';
-import { checkRecovery, type RecoveryOptions } from './recovery.js';
-import { checkRename, type RenameOptions } from './rename.js';
-import type { RecordId } from './wire.js';
+} from './values/errors.js';
+import { Fingerprint } from './values/fingerprint.js';
+import { keptEvent } from './values/kept-request.js';
+import { toName } from './values/limits.js';
+import { fromWire, Outcome } from './values/outcome.js';
+import { checkRecovery, type RecoveryOptions } from './values/recovery.js';
+import { checkRename, type RenameOptions } from './values/rename.js';
+import type { RecordId } from './values/wire.js';
 
 /** The longest that a Lambda function runs. */
 const RUN_MS_MAX = 900_000;

@@ -2,10 +2,10 @@
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { Semel } from './client.js';
-import { ConfigurationError } from './errors.js';
+import { Semel } from './claims/client.js';
 import { sharedNode } from './testing/node.js';
 import { Relay } from './testing/relay.js';
+import { ConfigurationError } from './values/errors.js';
 
 const CALLS = ['claim', 'begin', 'renew', 'checkpoint', 'complete', 'release', 'suspend'] as const;
 

@@ -7,7 +7,6 @@ import { it } from 'node:test';
 import { brotliCompressSync } from 'node:zlib';
 import fc from 'fast-check';
 import { optionName, translate } from '../conformance/options.js';
-import { canonical } from '../src/canonical.js';
 import { respond } from '../src/contract/answers.js';
 import { keptRequest, labels, waitMs, within } from '../src/contract/claims.js';
 import { decodeBody } from '../src/contract/encoding.js';
@@ -20,7 +19,8 @@ import { parseOptions } from '../src/contract/options.js';
 import { isStream, toOutcome } from '../src/contract/outcomes.js';
 import { Problem } from '../src/contract/problems.js';
 import { decide } from '../src/contract/verdicts.js';
-import { ConfigurationError } from '../src/errors.js';
+import { canonical } from '../src/values/canonical.js';
+import { ConfigurationError } from '../src/values/errors.js';
 import { ROOT } from './server.js';
 
 type Json = ReturnType<typeof JSON.parse>;

@@ -1,5 +1,5 @@
 // The response to a request whose claim was not granted.
-import { explainHeld } from '../errors.js';
+import { explainHeld } from '../values/errors.js';
 import { preferredWaitMs } from './claims.js';
 import { bindsCredentials, type Resolved } from './identity.js';
 import type { HttpRequest, HttpResponse } from './message.js';

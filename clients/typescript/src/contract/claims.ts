@@ -1,5 +1,5 @@
 // What a claim carries besides its identity.
-import { isName } from '../limits.js';
+import { isName } from '../values/limits.js';
 import { formFields, withoutFields } from './forms.js';
 import type { Resolved } from './identity.js';
 import { cut, decodeUtf8, type HttpRequest, isAsciiText } from './message.js';

@@ -1,6 +1,6 @@
 // A record's name and fingerprint, and the other names under which the same request may have run.
-import { isName } from '../limits.js';
-import type { FormerIdentity, RecordId, RecordName, WireFingerprint } from '../wire.js';
+import { isName } from '../values/limits.js';
+import type { FormerIdentity, RecordId, RecordName, WireFingerprint } from '../values/wire.js';
 import { accountHeaders, credentials } from './credentials.js';
 import type { Body } from './encoding.js';
 import type { Field } from './forms.js';

@@ -1,8 +1,8 @@
 // JSON bodies. They are read without building a tree, which can take fifty times the memory of its text.
 import { isUtf8 } from 'node:buffer';
-import { canonicalNumber, canonicalString, type Pointers, parsePointers } from '../canonical.js';
-import { InvalidInputError } from '../errors.js';
-import { ExactNumber, JsonReader } from '../json-parser.js';
+import { canonicalNumber, canonicalString, type Pointers, parsePointers } from '../values/canonical.js';
+import { InvalidInputError } from '../values/errors.js';
+import { ExactNumber, JsonReader } from '../values/json-parser.js';
 import { Problem } from './problems.js';
 import * as rules from './rules.js';
 

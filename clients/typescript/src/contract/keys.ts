@@ -1,6 +1,6 @@
 // Finds a request's key.
 import { randomUUID } from 'node:crypto';
-import { isName } from '../limits.js';
+import { isName } from '../values/limits.js';
 import type { Body } from './encoding.js';
 import { formFields } from './forms.js';
 import { findMember } from './json.js';

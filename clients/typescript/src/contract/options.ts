@@ -1,7 +1,7 @@
 // Option validation. A bad or unknown option stops start-up.
 import { inspect } from 'node:util';
-import { ConfigurationError } from '../errors.js';
-import { RESEND_FORM, RESEND_SECONDS_MAX } from '../recovery.js';
+import { ConfigurationError } from '../values/errors.js';
+import { RESEND_FORM, RESEND_SECONDS_MAX } from '../values/recovery.js';
 import { isCredential, isRecordable } from './names.js';
 import * as rules from './rules.js';
 import { keySources, type Settings, type Source, uncounted, withDefaults } from './settings.js';

@@ -1,7 +1,7 @@
 // A response as a stored outcome, and back. The format is the proxy's.
 import { isUtf8 } from 'node:buffer';
-import { notStored, Outcome, type OutcomeInit } from '../outcome.js';
-import type { WireOutcome } from '../wire.js';
+import { notStored, Outcome, type OutcomeInit } from '../values/outcome.js';
+import type { WireOutcome } from '../values/wire.js';
 import { accepts, decodeBody } from './encoding.js';
 import {
   type ByteString,

@@ -1,6 +1,6 @@
 // Fingerprint scheme 2, as crates/proxy/src/FORMAT.md defines it. It never changes.
 import { createHash } from 'node:crypto';
-import type { WireFingerprint } from '../wire.js';
+import type { WireFingerprint } from '../values/wire.js';
 import { type Body, codings } from './encoding.js';
 import { canonicalFields, type Field, FORM_TYPE, inCanonicalOrder, withoutFields } from './forms.js';
 import { canonicalJson, isJsonType, withoutBom } from './json.js';

@@ -1,7 +1,7 @@
-import type { Limit } from '../body.js';
 import { Problem } from '../contract/problems.js';
 import * as rules from '../contract/rules.js';
 import type { Settings } from '../contract/settings.js';
+import type { Limit } from '../transport/body.js';
 
 /** Smaller bodies are not counted, so that a few large uploads cannot lock out ordinary requests. */
 const UNCOUNTED_BYTES_MAX = 256 << 10;

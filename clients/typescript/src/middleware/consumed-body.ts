@@ -1,14 +1,15 @@
 // Rebuilds a body that a parser has already read. Where the parser lost nothing, it gets the digest of the bytes that were
 // sent, and replays across entry points. That digest is stored data.
-import { canonical } from '../canonical.js';
+
 import { type Body, codings, decodeBody } from '../contract/encoding.js';
 import { FORM_TYPE } from '../contract/forms.js';
 import { findMember, isJsonType } from '../contract/json.js';
 import { needsBody } from '../contract/keys.js';
 import { HeaderLines, type HttpRequest } from '../contract/message.js';
 import { keySources, type Settings } from '../contract/settings.js';
-import { ConfigurationError } from '../errors.js';
-import { ExactNumber } from '../json-parser.js';
+import { canonical } from '../values/canonical.js';
+import { ConfigurationError } from '../values/errors.js';
+import { ExactNumber } from '../values/json-parser.js';
 
 type Content = Buffer | { parsed: unknown };
 

@@ -2,9 +2,9 @@
 import { posix } from 'node:path';
 import { unescape as decodePath } from 'node:querystring';
 import type { Legacy, Resolved } from '../contract/identity.js';
-import { InvalidInputError } from '../errors.js';
-import { Fingerprint, type Part } from '../fingerprint.js';
-import { toName } from '../limits.js';
+import { InvalidInputError } from '../values/errors.js';
+import { Fingerprint, type Part } from '../values/fingerprint.js';
+import { toName } from '../values/limits.js';
 import type { MiddlewareOptions } from './options.js';
 
 type HeaderMap = Record<string, string>;

@@ -1,10 +1,10 @@
 import type { ServerResponse } from 'node:http';
 import type { Request, Response } from 'express';
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { peekBody } from '../body.js';
 import type { HttpResponse } from '../contract/message.js';
 import { HEADER_CLAIM } from '../contract/rules.js';
 import type { Settings } from '../contract/settings.js';
+import { peekBody } from '../transport/body.js';
 import { BodyBudget } from './body-budget.js';
 import { hasLostBody } from './disconnect.js';
 import { consumedBody, headOf as expressHead } from './express-request.js';

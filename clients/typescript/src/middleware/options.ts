@@ -1,8 +1,8 @@
-import type { Windows } from '../client.js';
+import type { Windows } from '../claims/client.js';
 import { headerName, integer, list, methodName, type Parsers, parseOptions, refuse } from '../contract/options.js';
 import type { Settings } from '../contract/settings.js';
-import { checkRange, TIMER_MS_MAX } from '../limits.js';
-import type { RecoveryOptions } from '../recovery.js';
+import { checkRange, TIMER_MS_MAX } from '../values/limits.js';
+import type { RecoveryOptions } from '../values/recovery.js';
 
 type Principal = string | number | bigint | null | undefined;
 type KeySource = { json: string } | { form: string } | { query: string } | { header: string };

@@ -1,15 +1,15 @@
 import { isUtf8 } from 'node:buffer';
-import { type Claim, provesNoEffect } from '../claim.js';
+import { type Claim, provesNoEffect } from '../claims/claim.js';
+import { RequestCommits } from '../claims/request-commits.js';
 import { encodeUtf8, HeaderLines, type HttpRequest, type HttpResponse, toBuffer } from '../contract/message.js';
 import { toOutcome } from '../contract/outcomes.js';
 import { Problem, shouldRetryHeaders } from '../contract/problems.js';
 import * as rules from '../contract/rules.js';
 import { type Decision, decide, isFailure } from '../contract/verdicts.js';
-import { messageOf, UnrecordedError } from '../errors.js';
-import type { Logger } from '../options.js';
-import { isTemporary } from '../reports.js';
-import { RequestCommits } from '../request-commits.js';
-import type { Emit } from '../telemetry.js';
+import type { Logger } from '../transport/options.js';
+import { isTemporary } from '../transport/reports.js';
+import type { Emit } from '../transport/telemetry.js';
+import { messageOf, UnrecordedError } from '../values/errors.js';
 import type { GuardSettings } from './options.js';
 
 export const CUT_OFF = 'the response was cut off';

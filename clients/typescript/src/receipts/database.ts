@@ -1,6 +1,6 @@
 // What receipts need from a database library.
-import { ConfigurationError, hasCode, messageOf, SemelError } from '../errors.js';
-import { checkRange } from '../limits.js';
+import { ConfigurationError, hasCode, messageOf, SemelError } from '../values/errors.js';
+import { checkRange } from '../values/limits.js';
 import type { Dialect, Query } from './table.js';
 
 /** SQLSTATEs with which a COMMIT has certainly failed: a conflict, or a deferred constraint or trigger. */

@@ -1,6 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Knex } from 'knex';
-import { ConfigurationError } from '../errors.js';
+import { ConfigurationError } from '../values/errors.js';
 import {
   commitError,
   type Database,

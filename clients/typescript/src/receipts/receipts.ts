@@ -1,6 +1,6 @@
 // Transactional receipts: an effect and its proof commit together, so the database can settle any crash.
 
-import type { Claim } from '../claim.js';
+import type { Claim } from '../claims/claim.js';
 import {
   type ClaimParams,
   checkHandler,
@@ -9,7 +9,10 @@ import {
   type RunResult,
   runResult,
   type Semel,
-} from '../client.js';
+} from '../claims/client.js';
+import type { Question } from '../integrations/resolver.js';
+import type { Verdict } from '../transport/records.js';
+import { sleep } from '../transport/retry.js';
 import {
   ConfigurationError,
   ConflictError,
@@ -19,14 +22,11 @@ import {
   LeaseLostError,
   messageOf,
   SemelError,
-} from '../errors.js';
-import type { Fingerprint } from '../fingerprint.js';
-import { checkRange, OUTCOME_BYTES_DEFAULT } from '../limits.js';
-import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../outcome.js';
-import type { Verdict } from '../records.js';
-import type { Question } from '../resolver.js';
-import { sleep } from '../retry.js';
-import type { StoredRecord } from '../wire.js';
+} from '../values/errors.js';
+import type { Fingerprint } from '../values/fingerprint.js';
+import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
+import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
+import type { StoredRecord } from '../values/wire.js';
 import { CommitUnknown, type Database, endedByHandler, isConflict, type Timeouts } from './database.js';
 import { type Receipt, Table } from './table.js';
 

@@ -1,5 +1,5 @@
 // The receipts table in each SQL dialect. Every Semel client and `semel reconcile` read the same rows.
-import { ConfigurationError } from '../errors.js';
+import { ConfigurationError } from '../values/errors.js';
 
 export type Dialect = 'postgres' | 'mysql';
 

@@ -5,8 +5,8 @@ import { createRequire } from 'node:module';
 import type { Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { ConfigurationError } from '../errors.js';
-import { env } from '../options.js';
+import { env } from '../transport/options.js';
+import { ConfigurationError } from '../values/errors.js';
 
 const START_MS_MAX = 60_000;
 const OUTPUT_CHARS_MAX = 8192;

@@ -1,8 +1,8 @@
 // Stands between clients and the test node. It renames tenants and injects faults, and keeps no records of its own.
 import { randomBytes } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
-import { peekBody } from '../body.js';
-import type { RecordId } from '../wire.js';
+import { peekBody } from '../transport/body.js';
+import type { RecordId } from '../values/wire.js';
 
 const REQUEST_BYTES_MAX = 32 << 20;
 

@@ -1,4 +1,4 @@
-import { ConfigurationError } from './errors.js';
+import { ConfigurationError } from '../values/errors.js';
 import type { SemelEvent, TraceContext } from './telemetry.js';
 
 export interface Logger {

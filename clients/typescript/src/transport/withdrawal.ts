@@ -1,9 +1,8 @@
 // Releases a grant that nobody will use. See "Unanswered claims" in conformance/clients/README.md.
-import type { ClaimCommand } from './client.js';
-import { hasCode } from './errors.js';
-import { releaseReport } from './recovery.js';
+import { hasCode } from '../values/errors.js';
+import type { ClaimAnswer, ClaimCommand, StoredRecord } from '../values/wire.js';
+import { releaseReport } from './failures.js';
 import type { Call, Transport } from './transport.js';
-import type { ClaimAnswer, StoredRecord } from './wire.js';
 
 /** How long an unanswered claim is assumed to be on its way into the store's log. */
 const IN_FLIGHT_MS = 5000;

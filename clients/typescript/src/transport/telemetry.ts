@@ -1,5 +1,5 @@
 // The event hook, and the W3C trace context of calls to the store.
-import { ConfigurationError, hasCode, messageOf, SemelError } from './errors.js';
+import { ConfigurationError, hasCode, messageOf, SemelError } from '../values/errors.js';
 import type { Logger, SemelOptions } from './options.js';
 
 const TRACEPARENT = /^(?!ff)[\da-f]{2}-(?!0{32})[\da-f]{32}-(?!0{16})[\da-f]{16}-[\da-f]{2}$/;

@@ -1,5 +1,5 @@
-import { hasCode, LeaseLostError } from './errors.js';
-import type { Call } from './transport.js';
+import type { Call } from '../transport/transport.js';
+import { hasCode, LeaseLostError } from '../values/errors.js';
 
 /** No effect starts after this share of a lease. */
 const USABLE_SHARE = 0.95;

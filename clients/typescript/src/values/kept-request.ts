@@ -1,6 +1,6 @@
 // The request that `keepRequest` stores with an open record, for its resolver.
-import { isCredential } from './contract/names.js';
-import { LIMIT_KEPT_REQUEST_BYTES as KEPT_BYTES_MAX } from './contract/rules.js';
+import { isCredential } from '../contract/names.js';
+import { LIMIT_KEPT_REQUEST_BYTES as KEPT_BYTES_MAX } from '../contract/rules.js';
 import { ConfigurationError, SemelError } from './errors.js';
 import { stringify } from './outcome.js';
 

@@ -1,4 +1,4 @@
-import { ConfigurationError } from './errors.js';
+import { ConfigurationError } from '../values/errors.js';
 
 const ENDPOINTS_MAX = 32;
 /** How long followers are asked to forward calls after the leader's own address failed. */

@@ -1,4 +1,4 @@
-import * as rules from './contract/rules.js';
+import * as rules from '../contract/rules.js';
 import type { Outcome } from './outcome.js';
 import type { RecordId, Refusal } from './wire.js';
 

@@ -1,6 +1,6 @@
-import { checkHandler, type RunParams } from './client.js';
-import { ConfigurationError, ExpiredError, hasCode, IndeterminateError, SemelError } from './errors.js';
-import { type MessageId, messageKey } from './message-key.js';
+import { checkHandler, type RunParams } from '../claims/client.js';
+import { ConfigurationError, ExpiredError, hasCode, IndeterminateError, SemelError } from '../values/errors.js';
+import { type MessageId, messageKey } from '../values/message-key.js';
 
 const RETRY_DELAY_MS = 1000;
 

@@ -1,14 +1,14 @@
 // The endpoint that `semel reconcile --url` asks whether an indeterminate operation happened.
 import { createHmac, timingSafeEqual } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
-import { peekBody, readBody } from './body.js';
-import { type Checkpoint, decodeCheckpoint } from './claim.js';
-import { ConfigurationError, IndeterminateError, messageOf } from './errors.js';
-import { toNote } from './limits.js';
-import type { Logger } from './options.js';
-import { type Verdict, verdictToWire } from './records.js';
-import { downstreamUuid } from './recovery.js';
-import type { OnFailure, RecordId, WireFingerprint } from './wire.js';
+import { type Checkpoint, decodeCheckpoint } from '../claims/claim.js';
+import { peekBody, readBody } from '../transport/body.js';
+import type { Logger } from '../transport/options.js';
+import { type Verdict, verdictToWire } from '../transport/records.js';
+import { ConfigurationError, IndeterminateError, messageOf } from '../values/errors.js';
+import { toNote } from '../values/limits.js';
+import { downstreamUuid } from '../values/recovery.js';
+import type { OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
 
 const QUESTION_BYTES_MAX = 1 << 20;
 const TOLERANCE_SECONDS = 300;

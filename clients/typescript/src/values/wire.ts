@@ -25,6 +25,14 @@ export interface FormerIdentity extends RecordName {
   window_s?: number;
 }
 
+export type ClaimCommand = Record<string, unknown> & {
+  record: RecordId;
+  formerly: FormerIdentity[] | undefined;
+  attempt_id: string;
+  staged: boolean;
+  kept_request: string | undefined;
+};
+
 export type State = 'in_progress' | 'indeterminate' | 'completed' | 'expired';
 
 /** How a key recovers after an attempt has failed. */

@@ -1,10 +1,10 @@
 import { randomUUID } from 'node:crypto';
-import { ConfigurationError, hasCode, InvalidInputError, SemelError, unsupported } from './errors.js';
-import { isName, KEY_BYTES_MAX, NAME_BYTES_MAX, toNote } from './limits.js';
+import { ConfigurationError, hasCode, InvalidInputError, SemelError, unsupported } from '../values/errors.js';
+import { isName, KEY_BYTES_MAX, NAME_BYTES_MAX, toNote } from '../values/limits.js';
+import { fromValue } from '../values/outcome.js';
+import type { RecordId, State, StoredRecord } from '../values/wire.js';
 import type { CallOptions } from './options.js';
-import { fromValue } from './outcome.js';
 import type { Transport } from './transport.js';
-import type { RecordId, State, StoredRecord } from './wire.js';
 
 const PAGE_SIZE = 1000;
 const ACTOR = 'semel-typescript';

@@ -2,7 +2,7 @@ import { X509Certificate } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createSecureContext, type SecureContext } from 'node:tls';
 import type { Agent } from 'undici';
-import { ConfigurationError, messageOf } from './errors.js';
+import { ConfigurationError, messageOf } from '../values/errors.js';
 import { type Cancellation, type HttpRequest, type HttpResponse, viaDispatcher, viaFetch } from './http.js';
 import { env, type SemelOptions } from './options.js';
 

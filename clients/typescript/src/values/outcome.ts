@@ -1,5 +1,5 @@
 import { types } from 'node:util';
-import { OUTCOME_NOT_STORED as NOT_STORED_HEADER } from './contract/rules.js';
+import { OUTCOME_NOT_STORED as NOT_STORED_HEADER } from '../contract/rules.js';
 import { InvalidInputError, messageOf, NotStoredError, SemelError } from './errors.js';
 import { isInvalidDate, lostFromResult } from './lossy.js';
 import type { WireOutcome } from './wire.js';

@@ -1,6 +1,9 @@
 import { randomUUID } from 'node:crypto';
-import { Claim } from './claim.js';
-import { toCreatedAt } from './contract/first-sent.js';
+import { toCreatedAt } from '../contract/first-sent.js';
+import { type CallOptions, env, type SemelOptions } from '../transport/options.js';
+import { Records } from '../transport/records.js';
+import { type Call, Transport } from '../transport/transport.js';
+import { withdraw } from '../transport/withdrawal.js';
 import {
   ConfigurationError,
   ConflictError,
@@ -9,19 +12,16 @@ import {
   InProgressError,
   NotStoredError,
   SemelError,
-} from './errors.js';
-import { Fingerprint } from './fingerprint.js';
-import { keptJson } from './kept-request.js';
+} from '../values/errors.js';
+import { Fingerprint } from '../values/fingerprint.js';
+import { keptJson } from '../values/kept-request.js';
+import { checkRange } from '../values/limits.js';
+import { fromWire, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
+import { checkRecovery, checkService, type RecoveryOptions } from '../values/recovery.js';
+import { formerIdentities, type RenameOptions } from '../values/rename.js';
+import type { ClaimAnswer, ClaimCommand, NoGrant, OnFailure, RecordId } from '../values/wire.js';
+import { Claim } from './claim.js';
 import { now } from './lease.js';
-import { checkRange } from './limits.js';
-import { type CallOptions, env, type SemelOptions } from './options.js';
-import { fromWire, type Jsonified, notStored, type Outcome } from './outcome.js';
-import { Records } from './records.js';
-import { checkRecovery, checkService, type RecoveryOptions } from './recovery.js';
-import { formerIdentities, type RenameOptions } from './rename.js';
-import { type Call, Transport } from './transport.js';
-import type { ClaimAnswer, FormerIdentity, NoGrant, OnFailure, RecordId } from './wire.js';
-import { withdraw } from './withdrawal.js';
 
 /** Settings that default to the operation's policy on the server. */
 export interface Windows {
@@ -89,14 +89,6 @@ export function fingerprintOf({ request, ignore, fingerprint, keepRequest }: Cla
   }
   return fingerprint ?? Fingerprint.json(request, ignore);
 }
-
-export type ClaimCommand = Record<string, unknown> & {
-  record: RecordId;
-  formerly: FormerIdentity[] | undefined;
-  attempt_id: string;
-  staged: boolean;
-  kept_request: string | undefined;
-};
 
 export function claimCommand(record: RecordId, params: ClaimParams, defaultService: string | undefined): ClaimCommand {
   const { leaseMs, replaySeconds, evidenceSeconds, waitMs, timeoutMs } = params;

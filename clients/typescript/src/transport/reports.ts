@@ -1,13 +1,13 @@
 // Delivers known outcomes. One that the store does not take in time is queued, and sent until it is accepted or refused.
 import { AsyncResource } from 'node:async_hooks';
 import { createHash } from 'node:crypto';
-import { hasCode, messageOf, SemelError, UnavailableError } from './errors.js';
-import { checkRange } from './limits.js';
+import { hasCode, messageOf, SemelError, UnavailableError } from '../values/errors.js';
+import { checkRange } from '../values/limits.js';
+import type { RecordId } from '../values/wire.js';
 import type { Logger, SemelOptions } from './options.js';
 import { backoffMs, sleep } from './retry.js';
 import { type Emit, errorCode, type Telemetry } from './telemetry.js';
 import type { Call } from './transport.js';
-import type { RecordId } from './wire.js';
 
 const SENDS_MAX = 32;
 const PROBE_MS = 5000;

@@ -1,6 +1,5 @@
-import { provesNoEffect } from './claim.js';
+import { provesNoEffect } from '../claims/claim.js';
 import {
-  type ClaimCommand,
   checkHandler,
   claimCommand,
   claimError,
@@ -8,26 +7,20 @@ import {
   recordsOf,
   type Semel,
   type Windows,
-} from './client.js';
-import { hasCode, SemelError, UnrecordedError } from './errors.js';
-import { Lease, now } from './lease.js';
-import { BATCH_ITEMS_MAX, checkRange } from './limits.js';
-import { type MessageId, messageKey } from './message-key.js';
-import { fromValue } from './outcome.js';
-import {
-  checkRecovery,
-  downstreamUuid,
-  failureReason,
-  failureReport,
-  type RecoveryOptions,
-  releaseReport,
-} from './recovery.js';
-import { checkRename, type RenameOptions } from './rename.js';
-import type { Report } from './reports.js';
-import { backoffMs, sleep } from './retry.js';
-import type { Call } from './transport.js';
-import type { ClaimAnswer, Grant, RecordId } from './wire.js';
-import { NOT_STARTED } from './withdrawal.js';
+} from '../claims/client.js';
+import { Lease, now } from '../claims/lease.js';
+import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
+import type { Report } from '../transport/reports.js';
+import { backoffMs, sleep } from '../transport/retry.js';
+import type { Call } from '../transport/transport.js';
+import { NOT_STARTED } from '../transport/withdrawal.js';
+import { hasCode, SemelError, UnrecordedError } from '../values/errors.js';
+import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
+import { type MessageId, messageKey } from '../values/message-key.js';
+import { fromValue } from '../values/outcome.js';
+import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
+import { checkRename, type RenameOptions } from '../values/rename.js';
+import type { ClaimAnswer, ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;
 const FAILURES_KEPT_MAX = 1000;

@@ -1,12 +1,13 @@
-import { hasCode, messageOf, NoEffectError, UnrecordedError } from './errors.js';
+import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
+import type { CallOptions } from '../transport/options.js';
+import type { Owner, Report } from '../transport/reports.js';
+import { type Call, type Transport, withTrace } from '../transport/transport.js';
+import { hasCode, messageOf, NoEffectError, UnrecordedError } from '../values/errors.js';
+import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
+import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
+import { downstreamUuid } from '../values/recovery.js';
+import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
 import { type Instant, Lease, now } from './lease.js';
-import { OUTCOME_BYTES_MAX, toNote } from './limits.js';
-import type { CallOptions } from './options.js';
-import { fromValue, notStored, type Outcome, UNSTORABLE } from './outcome.js';
-import { downstreamUuid, failureReason, failureReport, releaseReport } from './recovery.js';
-import type { Owner, Report } from './reports.js';
-import { type Call, type Transport, withTrace } from './transport.js';
-import type { Grant, OnFailure, RecordId, WireCheckpoint } from './wire.js';
 
 export interface Checkpoint {
   name: string;

@@ -1,17 +1,24 @@
 import { setMaxListeners } from 'node:events';
+import {
+  ApiError,
+  ClusterChangedError,
+  fromRefusal,
+  messageOf,
+  SemelError,
+  UnavailableError,
+} from '../values/errors.js';
+import { checkRange, TIMER_MS_MAX } from '../values/limits.js';
+import type { RecordId, Refusal } from '../values/wire.js';
 import { ClusterPin } from './cluster-pin.js';
 import { Tls, Token } from './credentials.js';
 import { defaultDispatcher } from './default-dispatcher.js';
 import { Endpoints } from './endpoints.js';
-import { ApiError, ClusterChangedError, fromRefusal, messageOf, SemelError, UnavailableError } from './errors.js';
 import { Cancellation, type Post, viaDispatcher, viaFetch } from './http.js';
-import { checkRange, TIMER_MS_MAX } from './limits.js';
 import { type CallOptions, env, flag, type Logger, type SemelOptions } from './options.js';
 import { Reports } from './reports.js';
 import { backoffMs, RetryBudget, sleep } from './retry.js';
 import { NotSentError, type Reply, Sharing } from './sharing.js';
 import { errorCode, Telemetry } from './telemetry.js';
-import type { RecordId, Refusal } from './wire.js';
 
 const ATTEMPT_MS_MAX = 5000;
 const ATTEMPT_MS_MIN = 20;
