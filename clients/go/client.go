@@ -98,7 +98,7 @@ func (c *Client) Do(
 func (c *Client) do(
 	ctx context.Context, params Params, options call.Options, handler func(context.Context, *Claim) (Outcome, error),
 ) (result Result[Outcome], err error) {
-	request, err := params.claimRequest(c, options)
+	request, err := c.claimRequest(params, options)
 	if err != nil {
 		return result, err
 	}
@@ -137,6 +137,51 @@ func (c *Client) do(
 		options.HTTP.Queued = isTemporary(details(err).Err)
 	}
 	return result, err
+}
+
+// claimRequest returns the claim of a new attempt.
+func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, error) {
+	if p.Operation == "" || p.Key == "" {
+		return claimRequest{}, invalid("Operation and Key are required")
+	}
+	if err := checkDurations(p.Lease, p.ReplayWindow, p.EvidenceWindow); err != nil {
+		return claimRequest{}, err
+	}
+	recovery := *c.recovery
+	if options.Receipt {
+		if recovery.OnFailure != "" || recovery.ResendFor != 0 {
+			return claimRequest{}, misconfigured("receipts recover by themselves; use a client without OnFailure and ResendFor")
+		}
+		recovery.OnFailure, p.OnLapse = OnFailureReceipt, ""
+	}
+	if recovery.OnFailure != "" && p.OnLapse != "" {
+		return claimRequest{}, misconfigured("Recovery.OnFailure replaces Params.OnLapse; remove OnLapse")
+	}
+	p.Tenant = cmp.Or(p.Tenant, c.tenant)
+	fingerprints, kept, err := p.identify(recovery.KeepRequest && options.HTTP == nil)
+	request := claimRequest{
+		Record:       p.ID(),
+		Fingerprints: fingerprints,
+		AttemptID:    newUUID(),
+		Staged:       true,
+		LeaseMS:      inUnits(p.Lease, time.Millisecond),
+		OnLapse:      p.OnLapse,
+		Labels:       p.Labels,
+		FirstSentAt:  p.FirstSentAt.UTC().Truncate(time.Millisecond),
+		CreatedAt:    c.createdAt,
+		ReplayS:      inUnits(p.ReplayWindow, time.Second),
+		EvidenceS:    inUnits(p.EvidenceWindow, time.Second),
+		OnFailure:    recovery.OnFailure,
+		ResendForS:   inUnits(recovery.ResendFor.Truncate(time.Second), time.Second), // A longer window is unsafe.
+		Service:      recovery.Service,
+		KeptRequest:  kept,
+		Formerly:     c.formerIdentities(p),
+	}
+	if h := options.HTTP; h != nil {
+		request.Formerly, request.Within, request.KeptRequest = h.Formerly, h.Within, h.KeptRequest
+		request.NeverRetake, request.Staged = true, false
+	}
+	return request, err
 }
 
 func (c *Client) call(ctx context.Context, verb string, request, answer any) error {

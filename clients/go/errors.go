@@ -111,6 +111,12 @@ func misconfigured(format string, args ...any) error {
 	return &Error{Code: CodeMisconfigured, Message: fmt.Sprintf(format, args...)}
 }
 
+func unavailable(cause error) *Error {
+	return &Error{
+		Code: CodeUnavailable, Message: "the store is unavailable", Err: cause, MayHaveApplied: true, retryable: true,
+	}
+}
+
 // NoEffect marks a handler's error as proof that nothing happened and nothing still can, which frees the key for a
 // retry. A refused connection is such proof; a timeout is not. NoEffect(nil) is nil.
 func NoEffect(err error) error {

@@ -111,7 +111,7 @@ func (im *importer[T]) dispatch(ctx context.Context, rows iter.Seq2[T, error]) (
 		row := &importRow[T]{value: value, params: im.Params(value), readAt: time.Now()}
 		row.ctx, row.id = withOperation(ctx, row.params.Operation), row.params.Key
 		row.params.Key = MessageKey(row.id)
-		if row.request, err = row.params.claimRequest(im.client, call.Options{}); err != nil {
+		if row.request, err = im.client.claimRequest(row.params, call.Options{}); err != nil {
 			im.finish(row, false, err)
 			continue
 		}

@@ -35,6 +35,17 @@ func (o Outcome) size() int {
 	return size
 }
 
+// A Result is the value of an operation, from this attempt or an earlier one.
+type Result[T any] struct {
+	Value T
+	// Replayed reports that the value is an earlier attempt's, and the handler was not called.
+	Replayed bool
+	// CompletedAt is when a replayed value was recorded.
+	CompletedAt time.Time
+	// Stale reports that a replayed outcome is past its [Outcome.ValidUntil].
+	Stale bool
+}
+
 // JSONOutcome returns the outcome that [Run] stores for a value.
 func JSONOutcome(value any) (Outcome, error) {
 	body, err := jsonvalue.Marshal(value)

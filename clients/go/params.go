@@ -56,54 +56,30 @@ const (
 	OnLapseRetake OnLapse = "retake"
 )
 
+// OnFailure says what a retry does after an attempt has failed or crashed. The store decides, and lets a retry run only
+// if it has the same value as the failed attempt.
+type OnFailure string
+
+const (
+	// OnFailureHold blocks the key until it is resolved. It is safe for any effect.
+	OnFailureHold OnFailure = "hold"
+	// OnFailureResend runs a retry at once, even beside the failed attempt. The handler must pass the downstream key to a
+	// provider that remembers it for [Recovery.ResendFor].
+	OnFailureResend OnFailure = "resend"
+	// OnFailureRetry is for effects that are harmless to repeat, but not to overlap. A retry runs at once after an error
+	// or a panic, and the policy's effect_ms_max after a crash or a cancellation.
+	OnFailureRetry OnFailure = "retry"
+	// OnFailureReceipt runs a retry at once, which reads the receipt first. Only semelsql.Run can declare it.
+	OnFailureReceipt OnFailure = "receipt"
+)
+
+// MayRunAgain reports whether a retry can run without a resolver. The store still holds the key once the resend window
+// or the policy's attempts_max runs out.
+func (f OnFailure) MayRunAgain() bool { return f != "" && f != OnFailureHold }
+
 // ID returns the name of the request's record.
 func (p Params) ID() RecordID {
 	return RecordID{Tenant: p.Tenant, Principal: p.Principal, Operation: p.Operation, Key: p.Key}
-}
-
-// claimRequest returns the claim of a new attempt.
-func (p Params) claimRequest(client *Client, options call.Options) (claimRequest, error) {
-	if p.Operation == "" || p.Key == "" {
-		return claimRequest{}, invalid("Operation and Key are required")
-	}
-	if err := checkDurations(p.Lease, p.ReplayWindow, p.EvidenceWindow); err != nil {
-		return claimRequest{}, err
-	}
-	recovery := *client.recovery
-	if options.Receipt {
-		if recovery.OnFailure != "" || recovery.ResendFor != 0 {
-			return claimRequest{}, misconfigured("receipts recover by themselves; use a client without OnFailure and ResendFor")
-		}
-		recovery.OnFailure, p.OnLapse = OnFailureReceipt, ""
-	}
-	if recovery.OnFailure != "" && p.OnLapse != "" {
-		return claimRequest{}, misconfigured("Recovery.OnFailure replaces Params.OnLapse; remove OnLapse")
-	}
-	p.Tenant = cmp.Or(p.Tenant, client.tenant)
-	fingerprints, kept, err := p.identify(recovery.KeepRequest && options.HTTP == nil)
-	request := claimRequest{
-		Record:       p.ID(),
-		Fingerprints: fingerprints,
-		AttemptID:    newUUID(),
-		Staged:       true,
-		LeaseMS:      inUnits(p.Lease, time.Millisecond),
-		OnLapse:      p.OnLapse,
-		Labels:       p.Labels,
-		FirstSentAt:  p.FirstSentAt.UTC().Truncate(time.Millisecond),
-		CreatedAt:    client.createdAt,
-		ReplayS:      inUnits(p.ReplayWindow, time.Second),
-		EvidenceS:    inUnits(p.EvidenceWindow, time.Second),
-		OnFailure:    recovery.OnFailure,
-		ResendForS:   inUnits(recovery.ResendFor.Truncate(time.Second), time.Second), // A longer window is unsafe.
-		Service:      recovery.Service,
-		KeptRequest:  kept,
-		Formerly:     client.formerIdentities(p),
-	}
-	if h := options.HTTP; h != nil {
-		request.Formerly, request.Within, request.KeptRequest = h.Formerly, h.Within, h.KeptRequest
-		request.NeverRetake, request.Staged = true, false
-	}
-	return request, err
 }
 
 // identify returns the request's fingerprints, and its JSON if that is to be kept.

@@ -33,6 +33,10 @@ func QuestionFromContext(ctx context.Context) Question {
 	return question
 }
 
+func questionOf(a *recordAnswer) Question {
+	return Question{Record: a.Record, Service: a.Service, OnFailure: a.OnFailure, Attempt: a.Attempt, Request: a.request()}
+}
+
 func parseQuestion(body []byte, receivedAt time.Time) (Question, bool) {
 	var wire struct {
 		Question

@@ -1,6 +1,7 @@
 package semel
 
 import (
+	"crypto/sha256"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -45,6 +46,14 @@ type Record struct {
 
 // DownstreamUUID returns what [Claim.DownstreamUUID] gave the handler.
 func (r *Record) DownstreamUUID(step string) string { return downstreamUUID(r.DownstreamKey, step) }
+
+func downstreamUUID(key, step string) string {
+	if step != "" {
+		key += "/" + step
+	}
+	digest := sha256.Sum256([]byte(key))
+	return formatUUID([16]byte(digest[:16]))
+}
 
 // RecordDetails is a record together with how it recovers.
 type RecordDetails struct {

@@ -2,33 +2,11 @@ package semel
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 )
-
-// OnFailure says what a retry does after an attempt has failed or crashed. The store decides, and lets a retry run only
-// if it has the same value as the failed attempt.
-type OnFailure string
-
-const (
-	// OnFailureHold blocks the key until it is resolved. It is safe for any effect.
-	OnFailureHold OnFailure = "hold"
-	// OnFailureResend runs a retry at once, even beside the failed attempt. The handler must pass the downstream key to a
-	// provider that remembers it for [Recovery.ResendFor].
-	OnFailureResend OnFailure = "resend"
-	// OnFailureRetry is for effects that are harmless to repeat, but not to overlap. A retry runs at once after an error
-	// or a panic, and the policy's effect_ms_max after a crash or a cancellation.
-	OnFailureRetry OnFailure = "retry"
-	// OnFailureReceipt runs a retry at once, which reads the receipt first. Only semelsql.Run can declare it.
-	OnFailureReceipt OnFailure = "receipt"
-)
-
-// MayRunAgain reports whether a retry can run without a resolver. The store still holds the key once the resend window
-// or the policy's attempts_max runs out.
-func (f OnFailure) MayRunAgain() bool { return f != "" && f != OnFailureHold }
 
 // Recovery holds the settings of [Client.WithRecovery]. They need every node at 0.3.0 or later.
 type Recovery struct {
@@ -105,12 +83,4 @@ func (r Recovery) check() error {
 		return misconfigured("KeepHeaders needs KeepRequest: true")
 	}
 	return nil
-}
-
-func downstreamUUID(key, step string) string {
-	if step != "" {
-		key += "/" + step
-	}
-	digest := sha256.Sum256([]byte(key))
-	return formatUUID([16]byte(digest[:16]))
 }

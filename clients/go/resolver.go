@@ -43,6 +43,11 @@ type Resolution struct {
 	Outcome *Outcome `json:"outcome,omitempty"`
 }
 
+type resolverAnswer struct {
+	Resolution
+	Basis call.Basis `json:"basis,omitempty"`
+}
+
 // A Resolver finds out whether an indeterminate request took effect, usually by looking up its downstream key at the
 // provider. An error means unknown. [QuestionFromContext] has the kept request, and says whether it may be sent again.
 type Resolver func(ctx context.Context, record *Record) (Resolution, error)

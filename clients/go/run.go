@@ -3,21 +3,9 @@ package semel
 import (
 	"context"
 	"reflect"
-	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
-
-// A Result is the value of an operation, from this attempt or an earlier one.
-type Result[T any] struct {
-	Value T
-	// Replayed reports that the value is an earlier attempt's, and the handler was not called.
-	Replayed bool
-	// CompletedAt is when a replayed value was recorded.
-	CompletedAt time.Time
-	// Stale reports that a replayed outcome is past its [Outcome.ValidUntil].
-	Stale bool
-}
 
 // Run calls the handler at most once for a key, stores its value as JSON, and returns that value to every retry.
 //

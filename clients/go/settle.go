@@ -15,6 +15,21 @@ const (
 	actor              = "semel-go"
 )
 
+type reconcileRequest struct {
+	Record   RecordID `json:"record"`
+	Version  uint64   `json:"version,string"`
+	Actor    string   `json:"actor"`
+	Services []string `json:"services,omitempty"`
+	LeaseMS  uint32   `json:"lease_ms,omitempty"`
+}
+
+type resolveRequest struct {
+	reconcileRequest
+	resolverAnswer
+	RequestID    string    `json:"request_id"`
+	CheckAgainAt time.Time `json:"check_again_at,omitzero"`
+}
+
 // Settle asks a resolver about one indeterminate key and records its verdict. It needs the reconcile permission. A key
 // of another [Recovery.Service] is refused with the code "wrong_state". The resolver must not resend the request.
 //
@@ -38,7 +53,7 @@ func (c *Client) Settle(ctx context.Context, id RecordID, resolver Resolver) (Ve
 		request.Outcome, request.RequestID = outcome, newUUID()
 		return c.call(ctx, "resolve", request, nil)
 	}
-	resolution, err := resolver.ask(ctx, record.question())
+	resolution, err := resolver.ask(ctx, questionOf(record))
 	request.resolverAnswer = resolution
 	switch resolution.Verdict {
 	case VerdictCompleted:

@@ -209,9 +209,3 @@ func (t *transport) interpret(endpoint string, result reply, answer any) *Error 
 	}
 	return err
 }
-
-func unavailable(cause error) *Error {
-	return &Error{
-		Code: CodeUnavailable, Message: "the store is unavailable", Err: cause, MayHaveApplied: true, retryable: true,
-	}
-}

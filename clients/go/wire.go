@@ -140,30 +140,6 @@ func (a *recordAnswer) request() json.RawMessage {
 	return json.RawMessage(a.KeptRequest)
 }
 
-func (a *recordAnswer) question() Question {
-	return Question{Record: a.Record, Service: a.Service, OnFailure: a.OnFailure, Attempt: a.Attempt, Request: a.request()}
-}
-
-type reconcileRequest struct {
-	Record   RecordID `json:"record"`
-	Version  uint64   `json:"version,string"`
-	Actor    string   `json:"actor"`
-	Services []string `json:"services,omitempty"`
-	LeaseMS  uint32   `json:"lease_ms,omitempty"`
-}
-
-type resolverAnswer struct {
-	Resolution
-	Basis call.Basis `json:"basis,omitempty"`
-}
-
-type resolveRequest struct {
-	reconcileRequest
-	resolverAnswer
-	RequestID    string    `json:"request_id"`
-	CheckAgainAt time.Time `json:"check_again_at,omitzero"`
-}
-
 type batchAnswer struct {
 	Items []struct {
 		Claim   claimAnswer `json:"claim"`
