@@ -112,7 +112,7 @@ final class AmbientTransaction implements TransactionSynchronization {
             throw new IllegalStateException("Rolled back, because a handler with a receipt failed", veto);
         }
         if (awaitsCommit && OptionalLibraries.SPRING_JDBC) {
-            SpringTransaction.requireNotAborted();
+            AmbientConnections.requireNotAborted();
         }
         sawCommit = true;
     }

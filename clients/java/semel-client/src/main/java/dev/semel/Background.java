@@ -37,7 +37,7 @@ final class Background {
         try {
             report.run();
         } catch (SemelException e) {
-            SemelClient.warn("Semel has not confirmed the end of an attempt. " + e.getMessage());
+            Log.warn("Semel has not confirmed the end of an attempt. " + e.getMessage());
         }
     }
 

@@ -380,7 +380,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
             extend("renew");
         } catch (SemelException e) {
             if (isOpen()) {
-                SemelClient.warn("Could not renew a lease of " + id.operation() + ". " + e.getMessage());
+                Log.warn("Could not renew a lease of " + id.operation() + ". " + e.getMessage());
             }
         }
         renewal = client.background().scheduleRenewal(next, this::renew);

@@ -121,7 +121,7 @@ final class ClaimBatch implements AutoCloseable {
             extend("renew");
         } catch (SemelException e) {
             if (!closed) {
-                SemelClient.warn("Could not renew the leases of an import. " + e.getMessage());
+                Log.warn("Could not renew the leases of an import. " + e.getMessage());
             }
         }
         scheduleRenewal();

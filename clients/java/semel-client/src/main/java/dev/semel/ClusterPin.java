@@ -54,7 +54,7 @@ final class ClusterPin {
         }
         if (changed) {
             left.add(id);
-            SemelClient.warn("Following a restore from cluster " + id + " to " + found);
+            Log.warn("Following a restore from cluster " + id + " to " + found);
         }
         id = found;
         if (hasLineage && order >= 0) {

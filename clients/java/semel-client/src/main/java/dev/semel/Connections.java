@@ -53,7 +53,7 @@ final class Connections {
             try {
                 load();
             } catch (IllegalArgumentException e) {
-                SemelClient.warn("Keeping the previous certificates. " + e.getMessage());
+                Log.warn("Keeping the previous certificates. " + e.getMessage());
             }
         }
         return http;

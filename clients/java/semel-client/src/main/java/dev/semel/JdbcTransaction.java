@@ -32,7 +32,7 @@ record JdbcTransaction(Connection connection, boolean wasAutoCommit) implements 
                 connection.setAutoCommit(wasAutoCommit);
             }
         } catch (SQLException e) {
-            SemelClient.warn("Could not reset a database connection. " + e.getMessage());
+            Log.warn("Could not reset a database connection. " + e.getMessage());
         }
     }
 }

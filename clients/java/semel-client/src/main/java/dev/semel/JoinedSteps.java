@@ -4,20 +4,15 @@ import java.util.HashSet;
 import java.util.Set;
 
 /** Tells a handler's owner of receipts that returned to the handler, and whose transaction then did not commit. */
-final class JoinedSteps implements MiddlewareSupport.Steps {
+class JoinedSteps implements AutoCloseable {
     private static final ThreadLocal<JoinedSteps> CURRENT = new ThreadLocal<>();
 
     private final JoinedSteps outer = CURRENT.get();
     private final Set<RecordId> undone = new HashSet<>();
 
-    private JoinedSteps() {
-    }
-
     /** Watches this thread until it is closed. */
-    static JoinedSteps watch() {
-        JoinedSteps steps = new JoinedSteps();
-        CURRENT.set(steps);
-        return steps;
+    JoinedSteps() {
+        CURRENT.set(this);
     }
 
     static void undone(RecordId step) {
@@ -33,7 +28,6 @@ final class JoinedSteps implements MiddlewareSupport.Steps {
         }
     }
 
-    @Override
     public boolean anyUndone() {
         return !undone.isEmpty();
     }

@@ -95,7 +95,9 @@ public final class MiddlewareSupport {
     }
 
     public static Steps watchSteps() {
-        return JoinedSteps.watch();
+        final class Watched extends JoinedSteps implements Steps {
+        }
+        return new Watched();
     }
 
     public static void completeAfterCommit(Claim claim, Outcome outcome) {

@@ -119,7 +119,7 @@ public final class Outcome {
             }
             why = e.getMessage();
         }
-        SemelClient.warn("Completing a key without its result, which Semel cannot store: " + why);
+        Log.warn("Completing a key without its result, which Semel cannot store: " + why);
         send.accept(notStored(status).toJson());
     }
 

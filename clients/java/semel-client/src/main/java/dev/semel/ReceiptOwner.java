@@ -120,7 +120,7 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
                 }
             }
         } catch (SQLException | RuntimeException e) {
-            SemelClient.warn("A committed receipt is not recorded yet. " + e.getMessage());
+            Log.warn("A committed receipt is not recorded yet. " + e.getMessage());
         }
         if (claim.isOpen()) {
             claim.suspendEnded("no committed receipt was seen");

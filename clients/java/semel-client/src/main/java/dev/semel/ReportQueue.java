@@ -132,7 +132,7 @@ final class ReportQueue {
     }
 
     void close() {
-        drain(System.nanoTime(), Thread.currentThread()::equals, SemelClient::warn);
+        drain(System.nanoTime(), Thread.currentThread()::equals, Log::warn);
         all().stream().filter(this::remove).forEach(report -> report.emit("dropped"));
         if (owners.isEmpty() && size() == 0) {
             ShutdownHook.remove(this);
@@ -159,7 +159,7 @@ final class ReportQueue {
         List<CompletableFuture<Boolean>> results = reports.stream().map(report -> CompletableFuture
                 .supplyAsync(() -> attempt(report, report.claim().api()::once) == null, senders)
                 .exceptionally(error -> {
-                    SemelClient.warn("Could not send a report: " + report + ". " + error);
+                    Log.warn("Could not send a report: " + report + ". " + error);
                     return false;
                 })).toList();
         return results.stream().map(CompletableFuture::join).toList().contains(true);
@@ -171,7 +171,7 @@ final class ReportQueue {
             Thread.sleep(MIN_BACKOFF_MILLIS);
             wakeUp.poll(millis - MIN_BACKOFF_MILLIS, TimeUnit.MILLISECONDS);
         } catch (InterruptedException e) {
-            SemelClient.warn("Ignoring an interrupt, because reports are still queued");
+            Log.warn("Ignoring an interrupt, because reports are still queued");
         }
     }
 
@@ -194,7 +194,7 @@ final class ReportQueue {
     }
 
     private static void refused(Report report, SemelException error) {
-        SemelClient.warn("Semel refused a report (" + error.code() + "): " + report);
+        Log.warn("Semel refused a report (" + error.code() + "): " + report);
         report.emit("refused");
     }
 

@@ -75,7 +75,7 @@ public final class ResolverHandler {
             if (e instanceof InterruptedException) {
                 Thread.currentThread().interrupt();
             }
-            SemelClient.warn("The resolver failed for " + request.id().operation() + "; answering unknown. " + e);
+            Log.warn("The resolver failed for " + request.id().operation() + "; answering unknown. " + e);
             return new Response(200, Verdict.unknown().toJson().toString());
         }
     }

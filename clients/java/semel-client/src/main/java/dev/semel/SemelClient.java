@@ -30,7 +30,6 @@ import java.util.function.Supplier;
  * }</pre>
  */
 public final class SemelClient implements AutoCloseable {
-    private static final System.Logger LOG = System.getLogger(SemelClient.class.getName());
     private static final long POLL_NANOS = 250_000_000;
 
     private final ClusterPin pin;
@@ -184,7 +183,7 @@ public final class SemelClient implements AutoCloseable {
     }
 
     private static <T, E extends Throwable> T invoke(Claim claim, Handler<T, E> handler) throws E {
-        try (JoinedSteps steps = JoinedSteps.watch()) {
+        try (JoinedSteps steps = new JoinedSteps()) {
             T value = handler.handle(claim);
             if (steps.anyUndone()) {
                 throw new IllegalStateException("The handler returned, but one of its receipts did not commit");
@@ -202,7 +201,7 @@ public final class SemelClient implements AutoCloseable {
         try {
             return codec.encode(value, type);
         } catch (IllegalArgumentException e) {
-            warn("Completing a key without its result: " + e.getMessage());
+            Log.warn("Completing a key without its result: " + e.getMessage());
             return Outcome.notStored(200);
         }
     }
@@ -268,9 +267,5 @@ public final class SemelClient implements AutoCloseable {
 
     Background background() {
         return background;
-    }
-
-    static void warn(String message) {
-        LOG.log(System.Logger.Level.WARNING, message.replaceAll("\\p{Cc}", " "));
     }
 }

@@ -3,7 +3,6 @@ package dev.semel;
 import dev.semel.exception.ConfigurationException;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.Statement;
 import java.util.Comparator;
 import java.util.List;
 import javax.sql.DataSource;
@@ -45,26 +44,6 @@ final class SpringTransaction implements Transaction {
         return AmbientTransaction.isOpen()
                 && TransactionSynchronizationManager.getResource(source) instanceof ConnectionHolder holder
                 && !holder.getConnection().getAutoCommit() ? holder.getConnection() : null;
-    }
-
-    /** After a failed statement, PostgreSQL answers COMMIT with a rollback, which its driver reports as a success. */
-    static void requireNotAborted() {
-        for (Object resource : TransactionSynchronizationManager.getResourceMap().values()) {
-            if (resource instanceof ConnectionHolder holder && holder.getConnectionHandle() != null) {
-                probe(holder.getConnection());
-            }
-        }
-    }
-
-    private static void probe(Connection db) {
-        try (Statement statement = db.createStatement()) {
-            if (db.getMetaData().getDatabaseProductName().equals("PostgreSQL")) {
-                statement.execute("SELECT 1");
-            }
-        } catch (SQLException e) {
-            // Not a TransactionException, after which Spring would leave the transaction open.
-            throw new IllegalStateException("Rolled back, because an earlier statement of the transaction failed", e);
-        }
     }
 
     static Transaction begin(DataSource source, List<?> managers) throws SQLException {
@@ -140,7 +119,7 @@ final class SpringTransaction implements Transaction {
                 manager.rollback(status);
             }
         } catch (RuntimeException e) {
-            SemelClient.warn("Could not roll back a transaction. " + e.getMessage());
+            Log.warn("Could not roll back a transaction. " + e.getMessage());
         }
     }
 }

@@ -33,7 +33,7 @@ record Telemetry(List<Consumer<SemelEvent>> hooks, Supplier<Map<String, String>>
             try {
                 hook.accept(new SemelEvent(kind, name, operation, result, Duration.ofNanos(System.nanoTime() - since)));
             } catch (Exception | AssertionError | LinkageError e) {
-                SemelClient.warn("An onEvent hook failed: " + e);
+                Log.warn("An onEvent hook failed: " + e);
             }
         }
     }
@@ -42,7 +42,7 @@ record Telemetry(List<Consumer<SemelEvent>> hooks, Supplier<Map<String, String>>
         try {
             return valid(context.get());
         } catch (RuntimeException e) {
-            SemelClient.warn("The traceContext function failed: " + e);
+            Log.warn("The traceContext function failed: " + e);
             return Map.of();
         }
     }

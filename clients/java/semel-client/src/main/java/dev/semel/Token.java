@@ -27,7 +27,7 @@ final class Token {
                 value = validate(CredentialFiles.text(file));
             }
         } catch (IllegalArgumentException e) {
-            SemelClient.warn("Keeping the previous token. " + e.getMessage());
+            Log.warn("Keeping the previous token. " + e.getMessage());
         }
         return value;
     }

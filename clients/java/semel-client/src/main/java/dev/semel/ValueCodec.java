@@ -120,7 +120,7 @@ final class ValueCodec {
                 .or(() -> verified(
                         toOutcome(writer.with(SerializationFeature.WRITE_DATES_WITH_ZONE_ID), value), value, type))
                 .orElseGet(() -> {
-                    SemelClient.warn("Completing a key without its result, which would not be the same when read as "
+                    Log.warn("Completing a key without its result, which would not be the same when read as "
                             + type.toCanonical() + ". Declare its exact type, and let Jackson see all its fields.");
                     return Outcome.notStored(200);
                 });

@@ -1,0 +1,13 @@
+package dev.semel;
+
+/** The client's log. Applications configure it by its name. */
+final class Log {
+    private static final System.Logger LOG = System.getLogger("dev.semel.SemelClient");
+
+    private Log() {
+    }
+
+    static void warn(String message) {
+        LOG.log(System.Logger.Level.WARNING, message.replaceAll("\\p{Cc}", " "));
+    }
+}

@@ -1,0 +1,36 @@
+package dev.semel;
+
+import static com.tngtech.archunit.lang.syntax.ArchRuleDefinition.noClasses;
+
+import com.tngtech.archunit.core.domain.JavaClasses;
+import com.tngtech.archunit.core.importer.ClassFileImporter;
+import org.junit.jupiter.api.Test;
+
+/** The layers share one package, so that their classes need not be public. Unlisted classes are integrations. */
+class LayersTest {
+    private static final String VALUES = """
+            CanonicalJson Checkpoint DownstreamUuid Fingerprint HiddenState Lease Log MessageKeys OnFailure OnLapse
+            Outcome PayloadWriter RecordId RecoveryOptions RunRequest RunResult StateFields UntypedValues ValueCodec
+            ValueComparison Wire exception.*
+            """;
+    private static final String TRANSPORT = """
+            Api Background BoundedBody ClusterPin Connections CredentialFiles Endpoints Outgoing Reply SemelEvent
+            Sharing Telemetry Token Transport
+            """;
+    private static final String CLAIMS = """
+            AmbientConnections AmbientTransaction Claim ClaimAnswer ClaimBatch ClaimResult Handler JoinedSteps
+            OptionalLibraries Replay Report ReportQueue SemelClient SemelClientBuilder ShutdownHook Withdrawal
+            """;
+
+    @Test
+    void eachLayerUsesOnlyThoseBelowIt() {
+        JavaClasses client = new ClassFileImporter()
+                .importUrl(SemelClient.class.getProtectionDomain().getCodeSource().getLocation());
+        for (String names : new String[] {VALUES, VALUES + TRANSPORT, VALUES + TRANSPORT + CLAIMS}) {
+            String listed = "(" + String.join("|", names.split("\\s+")) + ")\\b.*";
+            noClasses().that().haveNameMatching("dev.semel." + listed)
+                    .should().dependOnClassesThat().haveNameMatching("dev.semel.(?!" + listed + ").*")
+                    .check(client);
+        }
+    }
+}
