@@ -1,0 +1,129 @@
+#!/usr/bin/env python3
+"""Writes COMMIT/clusters.tar.xz, once: restored, superseded and rolled-back clusters, and one from `semel setup`."""
+
+import argparse
+import json
+import shutil
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+from clusters import CONTINUOUS, RESEND, SetupNode, refusal
+from harness import HERE, scratch
+from kit import Node, Sandbox, form, until, write_tokens
+from writing import LEASE_MS, LONGEST, good, pack
+
+POLICY = {"policy": LONGEST | {"lease_ms_max": LEASE_MS}}
+CERTIFICATE_DAYS = 3650
+
+
+def start_original(box, config=""):
+    write_tokens(box, "acme")
+    [node] = form([Node(box, name="original", config=config).start()])
+    good(node.api("policy/set", POLICY))
+    node.complete("backed-up")
+    return node
+
+
+def restore(box, source, name, config=""):
+    box.run("restore", source, f"--data-dir={name}")
+    return Node(box, name=name, config=config).start()
+
+
+def upload(node, position):
+    def uploaded():
+        verified = node.box.run("verify", "continuous", f"--cluster={node.status()['cluster_id']}", status=None)
+        return verified.returncode == 0 and int(json.loads(verified.stdout)["position"]) >= position
+
+    until(uploaded, "the upload")
+
+
+def quarantine(box):
+    """A restore that has lost keys. Some retries reached it before its snapshot, some after, and some not yet."""
+    original = start_original(box)
+    original.claim("running", lease_ms=LEASE_MS)
+    box.run("backup", "--out=backup", *original.admin_flags())
+    terms = {"held": {}, "receipt": {"on_failure": "receipt"}, "resend": RESEND}
+    lost = {f"{name}-{age}": terms[name] for name in terms for age in ("early", "late", "unseen")}
+    keys = {key: original.claim(key, **lost[key])["downstream_key"] for key in lost}
+    original.kill()
+    node = restore(box, "backup", "restored").wait_ready()
+    for age in ("early", "late"):
+        box.run("cluster", "snapshot", *node.admin_flags())
+        assert node.claim(f"held-{age}")["answer"] == "indeterminate"
+        for key in (f"receipt-{age}", f"resend-{age}"):
+            good(node.call("suspend", key, fence=node.claim(key, **lost[key])["fence"], in_flight=True))
+    for name in ("original", "backup"):
+        shutil.rmtree(box.dir / name)
+    return {"gap": node.status()["quarantine"], "downstream_keys": keys}
+
+
+def superseded(box):
+    """A copy that found its original running, and a successor that didn't. The original then served one more key."""
+    original = start_original(box, CONTINUOUS)
+    upload(original, original.complete("uploaded"))
+    refusal(copy := restore(box, "continuous", "copy", CONTINUOUS), "new")
+    copy.kill()
+    original.stop()
+    successor = restore(box, "continuous", "successor", CONTINUOUS).wait_ready()
+    box.run("cluster", "end-doubt", *successor.admin_flags())
+    upload(successor, successor.complete("of-the-successor"))
+    active = successor.status()["cluster_id"]
+    successor.stop()
+
+    original.config = ""
+    position = original.start().wait_ready().complete("after-the-gap")
+    original.stop().config = CONTINUOUS
+    refusal(original.start(), "new")
+    upload(original, position)
+    markers = {path.name.partition("-")[0] for path in box.dir.glob("continuous/lineages/*/*")}
+    assert markers >= {"active", "copy", "covered"}, markers
+    return {"active": active}
+
+
+def rolled_back(box):
+    """A disk that the continuous backup contradicted. Its quarantine has been ended."""
+    node = start_original(box, CONTINUOUS).stop()
+    shutil.copytree(node.data, box.dir / "earlier")
+    upload(node, node.start().wait_ready().complete("lost"))
+    shutil.rmtree(node.stop().data)
+    (box.dir / "earlier").rename(node.data)
+    assert node.start().wait_ready().claim("lost")["answer"] == "indeterminate"
+    until(lambda: list(box.dir.glob("continuous/*/diverged")), "the marker")
+    box.run("cluster", "end-doubt", *node.admin_flags())
+    node.complete("after-the-rollback")
+    return {}
+
+
+def setup(box):
+    box.run("setup", "--out=cluster", "--hosts=127.0.0.1", "--no-backup", f"--days={CERTIFICATE_DAYS}")
+    node = SetupNode(box, name="data").launch()
+    node.operate("cluster", "init", "--wait", "--admin-token-file=cluster/admin.token", f"--node={node.member}")
+    grant = {"tenant": "default", "operations": ["*"], "permissions": ["administer"]}
+    good(node.api_as(good(node.api("token/create", grant))["token"], "policy/set", POLICY))
+    node.complete("encrypted")
+    return {}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    folder = HERE / parser.parse_args().commit
+    if (folder / "clusters.tar.xz").exists():
+        sys.exit(f"{folder.name} has its clusters already, and a release's fixtures are never made twice")
+    makers = (quarantine, superseded, rolled_back, setup)
+    with scratch() as root:
+
+        def write(make):
+            with Sandbox(root / make.__name__) as box:
+                expected = make(box)
+            for path in (*box.dir.glob("*.log"), *box.dir.glob("*.toml")):
+                path.unlink()
+            box.file("expected.json", json.dumps(expected))
+
+        with ThreadPoolExecutor(len(makers)) as pool:
+            list(pool.map(write, makers))
+        pack(folder, "clusters", root, *(make.__name__ for make in makers))
+
+
+if __name__ == "__main__":
+    main()
