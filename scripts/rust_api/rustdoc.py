@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 FORMAT_VERSION = 57
+VALUE_KINDS = ("function", "constant", "static")
 Json = Any
 # The kind of an item and the path of its definition. Unlike rustdoc's IDs, it is the same in every crate.
 Key = tuple[str, str]
@@ -69,10 +70,16 @@ class Api:
                 self._walk(self.items[key], f"{prefix}{name}::")
 
     def _exports(self, module: Item) -> Iterator[tuple[str, Key]]:
+        named: list[tuple[str, Key]] = []
+        from_globs: list[tuple[str, Key]] = []
         for child in module.children("items"):
             if child.kind != "use":
-                yield child.name, module.crate.key(child.identifier)
+                named.append((child.name, module.crate.key(child.identifier)))
             elif child.inner["is_glob"]:
-                yield from self._exports(self.items[module.crate.key(child.inner["id"])])
+                from_globs += self._exports(self.items[module.crate.key(child.inner["id"])])
             else:
-                yield child.inner["name"], module.crate.key(child.inner["id"])
+                named.append((child.inner["name"], module.crate.key(child.inner["id"])))
+        yield from named
+        # A module's own name hides a glob's in the same namespace.
+        taken = {(name, key[0] in VALUE_KINDS) for name, key in named}
+        yield from ((name, key) for name, key in from_globs if (name, key[0] in VALUE_KINDS) not in taken)

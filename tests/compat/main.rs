@@ -79,6 +79,11 @@ mod release_0_2_0 {
     include!("042485f/api.rs");
 }
 
+#[allow(warnings, clippy::all)]
+mod release_0_3_0 {
+    include!("9dd30155/api.rs");
+}
+
 #[test]
 fn the_settings_list_the_tables_of_0_1_0() {
     let tables: [_; 12] = semel::config::Source::default().settings().tables();
