@@ -16,7 +16,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from kit import ROOT, SEMEL, Sandbox
-from runner import matrix
+from runner import matrix, outages, sharing
 from runner.cluster import Cluster, Json
 from runner.driver import Driver, Program, discover
 from runner.suite import Suite
@@ -29,11 +29,16 @@ async def run(programs: dict[str, Program], required: bool, plan: Json, box: San
     drivers = [Driver(name, program, cluster, box.dir) for name, program in programs.items()]
     suite = Suite(cluster, strict=os.environ.get("CI") == "true")
     try:
-        await cluster.start()
-        await suite.prepare(plan["policies"])
+        await cluster.listen()
         await asyncio.gather(*(suite.add(driver, required) for driver in drivers))
-        for scenario in plan["scenarios"]:
-            await suite.run(scenario)
+        if stepped := [scenario for scenario in plan["scenarios"] if "steps" in scenario]:
+            await cluster.start()
+            await suite.prepare(plan["policies"])
+            for scenario in stepped:
+                await suite.run(scenario)
+            await cluster.kill_all()
+        if scripted := [scenario for scenario in plan["scenarios"] if "play" in scenario]:
+            await suite.run_scripted(scripted, box)
     finally:
         cluster.proxy.close()
         box.close()
@@ -59,8 +64,8 @@ def main() -> int:
         parser.error(f"unknown driver {unknown[0]!r}: choose from {', '.join(programs)}")
     programs = {name: programs[name] for name in arguments.drivers or programs}
     plan = json.loads((HERE / "scenarios.json").read_bytes())
+    plan["scenarios"] = [*matrix.scenarios(arguments.full), *plan["scenarios"], *sharing.scenarios, *outages.scenarios]
     plan["scenarios"] = [scenario for scenario in plan["scenarios"] if arguments.full or not scenario.get("slow")]
-    plan["scenarios"] = [*matrix.scenarios(arguments.full), *plan["scenarios"]]
     plan["scenarios"] = [scenario for scenario in plan["scenarios"] if arguments.k in scenario["name"]]
     if not plan["scenarios"]:
         parser.error(f"no scenario has {arguments.k!r} in its name")

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import json
 import os
 import queue
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 
 import semel
+from semel._transport import thread_sharing
 from semel._transport.bridge import run_blocking
 
 Command = dict[str, Any]
@@ -36,6 +40,8 @@ RESULTS: dict[type[BaseException], str] = {
     asyncio.CancelledError: "cancelled",
 }
 output = threading.Lock()
+errors: set[BaseException] = set()
+trace: contextvars.ContextVar[dict[str, str] | None] = contextvars.ContextVar("trace", default=None)
 
 
 def emit(event: str, **members: Any) -> None:
@@ -43,9 +49,35 @@ def emit(event: str, **members: Any) -> None:
         print(json.dumps({"event": event, **members}), flush=True)
 
 
+def connect(command: Command) -> semel.Client:
+    def on_event(event: semel.Event) -> None:
+        if event.kind == "report":
+            emit("report", id=command["id"], result=event.result)
+
+    os.environ.update(command["env"])
+    client = semel.Client(
+        deadline_s=command["deadline_ms"] / 1000,
+        report_s=command.get("report_ms", command["deadline_ms"]) / 1000,
+        drain_timeout_s=command["drain_ms"] / 1000,
+        share_requests=command.get("share_requests"),
+        reports_max=command["reports_max"],
+        report_bytes_max=command["report_bytes_max"],
+        on_event=on_event,
+        trace_context=trace.get,
+    )
+    emit("done", id=command["id"], result="connected")
+    return client
+
+
+def attempt(command: Command) -> tuple[str, Command, float]:
+    trace.set({"traceparent": command["traceparent"], "tracestate": "a=b"})
+    return f"/v1/{command['verb']}", command["body"], time.monotonic() + command["timeout_ms"] / 1000
+
+
 def arguments(run: Command) -> Command:
     names = ("operation", "key", "request", "on_failure", "resend_for_s", "service", "keep_request")
     named = {name: run[name] for name in (*names, "formerly", "reserve_former") if name in run}
+    named["begun"] = not run.get("staged", True)
     return {**named, "lease_s": run["lease_ms"] / 1000 if "lease_ms" in run else None, "wait_s": run["wait_ms"] / 1000}
 
 
@@ -70,11 +102,15 @@ def reporting_errors(run: Command) -> Iterator[None]:
         yield
     except (Exception, asyncio.CancelledError) as error:
         other = "unavailable" if isinstance(error, semel.SemelError) and error.retryable else "error"
-        emit("done", id=run["id"], result=RESULTS.get(type(error), other), detail=repr(error))
+        result = RESULTS.get(type(error), "failed" if run["op"] == "try" and error not in errors else other)
+        errors.add(error)
+        members = {"code": error.code, "effect": error.effect} if isinstance(error, semel.SemelError) else {}
+        emit("done", id=run["id"], result=result, detail=repr(error), **members)
 
 
 def serve(client: semel.Client) -> None:
     inboxes: dict[str, queue.Queue[Command]] = {}
+    threads: dict[str, threading.Thread] = {}
 
     def call(run: Command) -> None:
         def handler(claim: semel.Claim) -> Any:
@@ -82,6 +118,11 @@ def serve(client: semel.Client) -> None:
             return obey(inboxes[run["id"]].get())
 
         with reporting_errors(run):
+            if run["op"] == "close":
+                client.close()
+                return emit("done", id=run["id"], result="closed")
+            if run["op"] == "try":
+                return emit("done", id=run["id"], result="answered", answer=client.transport.post(*attempt(run)))
             if run.get("on_failure") != "receipt":
                 return report(run, client.run(handler=handler, **arguments(run)))
             once = client.claim(**arguments(run))
@@ -91,13 +132,48 @@ def serve(client: semel.Client) -> None:
             with once.claim as claim:
                 report(run, run_blocking(claim._record(handler(claim))))
 
-    emit("ready", cancel=False)
-    for command in map(json.loads, sys.stdin.buffer):
-        if command["op"] == "run":
+    def together(commands: list[Command]) -> None:
+        sharing = client.transport._sharing
+        busy = set(range(thread_sharing.CONCURRENT_MIN))
+
+        def held() -> set[object]:
+            return {one for group, _ in list(sharing._open.values()) for one in group.calls}
+
+        sharing._running |= busy
+        with mock.patch.object(thread_sharing, "HOLD_S_MAX", 3600):
+            for command in commands:
+                before = held()
+                dispatch(command)
+                while (thread := threads.get(command["id"])) and thread.is_alive() and held() <= before:
+                    thread.join(0.0005)
+        sharing._running -= busy
+        with sharing._lock:
+            for _, hold in sharing._open.values():
+                hold.set_result(None)
+        while sharing._open:  # Or a later call could join.
+            time.sleep(0.0005)
+
+    def dispatch(command: Command) -> None:
+        nonlocal client
+        if command["op"] in ("run", "try", "close"):
             inboxes[command["id"]] = queue.Queue()
-            threading.Thread(target=call, args=(command,), daemon=True).start()
+            threads[command["id"]] = threading.Thread(target=call, args=(command,), daemon=True)
+            threads[command["id"]].start()
+        elif command["op"] == "connect":
+            with reporting_errors(command):
+                client = connect(command)
+        elif command["op"] == "together":
+            together(command["commands"])
+        elif command["op"] == "token":
+            Path(command["path"]).write_text(command["text"])
+        elif command["op"] == "expire":
+            threads[command["id"]].join()
         else:
             inboxes[command["id"]].put(command)
+
+    emit("ready", cancel=False, connect=True, report_bytes_max=True)
+    for command in map(json.loads, sys.stdin.buffer):
+        dispatch(command)
 
 
 async def serve_async(client: semel.AsyncClient) -> None:
@@ -110,6 +186,13 @@ async def serve_async(client: semel.AsyncClient) -> None:
             return obey(await inboxes[run["id"]].get())
 
         with reporting_errors(run):
+            if run["op"] == "close":
+                await client.aclose()
+                return emit("done", id=run["id"], result="closed")
+            if run["op"] == "try":
+                path, body, until = attempt(run)
+                answer = await client._transport.post(path, body, until, until)
+                return emit("done", id=run["id"], result="answered", answer=answer)
             if run.get("on_failure") != "receipt":
                 return report(run, await client.run(handler=handler, **arguments(run)))
             once = await client.claim(**arguments(run))
@@ -119,16 +202,42 @@ async def serve_async(client: semel.AsyncClient) -> None:
             async with once.claim as claim:
                 report(run, await claim._record(await handler(claim)))
 
-    emit("ready", cancel=True)
-    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-        command = json.loads(line)
-        if command["op"] == "run":
+    async def together(commands: list[Command]) -> None:
+        """The calls take their first steps, and the other commands happen between those, in one turn of the loop."""
+        pool = client._transport._pools[loop := asyncio.get_running_loop()]
+        pool.shareable += 1
+        for command in commands:
+            if command["op"] in ("run", "try"):
+                dispatch(command)
+            else:
+                loop.call_soon(dispatch, command)
+        await asyncio.sleep(0)
+        pool.shareable -= 1
+
+    def dispatch(command: Command) -> None:
+        nonlocal client
+        if command["op"] in ("run", "try", "close"):
             inboxes[command["id"]] = asyncio.Queue()
             tasks[command["id"]] = asyncio.create_task(call(command))
+        elif command["op"] == "connect":
+            with reporting_errors(command):
+                client = semel.AsyncClient(connect(command))
+                client._owns_blocking = True
         elif command["op"] == "cancel":
             tasks[command["id"]].cancel()
+        elif command["op"] == "token":
+            Path(command["path"]).write_text(command["text"])
+        elif command["op"] == "expire":
+            time.sleep(command["timeout_ms"] / 1000)
         else:
             inboxes[command["id"]].put_nowait(command)
+
+    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True)
+    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+        if (command := json.loads(line))["op"] == "together":
+            await together(command["commands"])
+        else:
+            dispatch(command)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,48 @@
 // Exposes Semel.run on stdin and stdout. conformance/clients/README.md describes the protocol.
+import { randomUUID } from 'node:crypto';
+import { writeFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
-import { type Claim, type ClaimParams, NoEffectError, type OnFailure, Semel, SemelError } from 'semel';
+import { setImmediate } from 'node:timers/promises';
+import { type Claim, type ClaimParams, Fingerprint, NoEffectError, type OnFailure, Semel, SemelError } from 'semel';
 
-interface Command {
-  op: 'run' | 'return' | 'throw' | 'no_effect' | 'cancel';
+interface Connect {
+  op: 'connect';
+  id: string;
+  env: Record<string, string>;
+  deadline_ms: number;
+  report_ms?: number;
+  drain_ms: number;
+  share_requests?: boolean | null;
+  reports_max: number;
+  report_bytes_max: number;
+}
+
+interface Try {
+  op: 'try';
+  id: string;
+  verb: string;
+  body: object;
+  timeout_ms: number;
+  traceparent: string;
+}
+
+type Command =
+  | Connect
+  | Try
+  | RunCommand
+  | { op: 'return' | 'throw' | 'no_effect' | 'cancel' | 'close'; id: string; value: unknown; evidence: string }
+  | { op: 'together'; id: string; commands: Command[] }
+  | { op: 'token'; id: string; path: string; text: string }
+  | { op: 'expire'; id: string; timeout_ms: number };
+
+/** What `try` and an unstaged claim need of the client. */
+interface Internals {
+  transport: { call(method: string, params: object, options: object): Promise<unknown> };
+  acquire(command: object, options: object): Promise<unknown>;
+}
+
+interface RunCommand {
+  op: 'run';
   id: string;
   operation: string;
   key: string;
@@ -16,8 +55,7 @@ interface Command {
   formerly?: string[];
   reserve_former?: boolean;
   wait_ms: number;
-  value: unknown;
-  evidence: string;
+  staged?: boolean;
 }
 
 interface Run {
@@ -30,8 +68,10 @@ class HandlerError extends Error {}
 
 const RESULTS = ['conflict', 'in_progress', 'indeterminate', 'expired', 'no_effect', 'unrecorded', 'unavailable'];
 const timeoutMs = Number(process.env.CONFORMANCE_DEADLINE_MS) || undefined;
-const semel = new Semel({ timeoutMs, reportTimeoutMs: timeoutMs });
+let semel = new Semel({ timeoutMs, reportTimeoutMs: timeoutMs });
 const runs = new Map<string, Run>();
+const errors = new Set<unknown>();
+const internals = () => semel as unknown as Internals;
 
 function emit(event: object): void {
   console.log(JSON.stringify(event));
@@ -60,57 +100,118 @@ async function runOnce(
   return { value, replayed: false };
 }
 
-async function start(command: Command): Promise<void> {
+async function run(command: RunCommand, state: Run): Promise<object> {
   const { id, operation, key, request, service } = command;
-  const run: Run = { controller: new AbortController() };
-  const { signal } = run.controller;
-  runs.set(id, run);
-  try {
-    const params = {
-      operation,
-      key,
-      request,
-      service,
-      signal,
-      leaseMs: command.lease_ms,
-      waitMs: command.wait_ms,
-      onFailure: command.on_failure,
-      resendForSeconds: command.resend_for_s,
-      formerly: command.formerly,
-      reserveFormer: command.reserve_former,
-      keepRequest: command.keep_request,
-    };
-    const { value, replayed } = await runOnce(params, (claim) => {
-      emit({
-        event: 'handler',
-        id,
-        fence: claim.fence,
-        downstream_key: claim.downstreamKey,
-        downstream_uuid: claim.downstreamUuid(),
-        attempt: claim.attempt,
-        recovering: claim.recovering,
-      });
-      return new Promise((resolve, reject) => {
-        Object.assign(run, { resolve, reject });
-        signal.addEventListener('abort', () => reject(signal.reason));
-      });
+  const { signal } = state.controller;
+  if (command.staged === false) {
+    const claim = { record: { operation, key }, fingerprints: [Fingerprint.json(request)], attempt_id: randomUUID() };
+    await internals().acquire({ ...claim, lease_ms: command.lease_ms, staged: false }, { signal });
+    return { result: 'error' };
+  }
+  const params = {
+    operation,
+    key,
+    request,
+    service,
+    signal,
+    leaseMs: command.lease_ms,
+    waitMs: command.wait_ms,
+    onFailure: command.on_failure,
+    resendForSeconds: command.resend_for_s,
+    formerly: command.formerly,
+    reserveFormer: command.reserve_former,
+    keepRequest: command.keep_request,
+  };
+  const { value, replayed } = await runOnce(params, (claim) => {
+    emit({
+      event: 'handler',
+      id,
+      fence: claim.fence,
+      downstream_key: claim.downstreamKey,
+      downstream_uuid: claim.downstreamUuid(),
+      attempt: claim.attempt,
+      recovering: claim.recovering,
     });
-    emit({ event: 'done', id, result: replayed ? 'replayed' : 'ran', value });
+    return new Promise((resolve, reject) => {
+      Object.assign(state, { resolve, reject });
+      signal.addEventListener('abort', () => reject(signal.reason));
+    });
+  });
+  return { result: replayed ? 'replayed' : 'ran', value };
+}
+
+async function attempt({ verb, body, timeout_ms, traceparent }: Try, { controller }: Run): Promise<object> {
+  const options = { onceMs: timeout_ms, signal: controller.signal, trace: { traceparent, tracestate: 'a=b' } };
+  return { result: 'answered', answer: await internals().transport.call(verb, body, options) };
+}
+
+async function connect(command: Connect): Promise<object> {
+  Object.assign(process.env, command.env);
+  semel = new Semel({
+    timeoutMs: command.deadline_ms,
+    reportTimeoutMs: command.report_ms ?? command.deadline_ms,
+    drainTimeoutMs: command.drain_ms,
+    shareRequests: command.share_requests ?? undefined,
+    maxReports: command.reports_max,
+    maxReportBytes: command.report_bytes_max,
+    onEvent: ({ kind, result }) => kind === 'report' && emit({ event: 'report', id: command.id, result }),
+  });
+  return { result: 'connected' };
+}
+
+/** Does the work of a command, and prints its `done` event. */
+async function start({ op, id }: Command, work: (state: Run) => Promise<object>): Promise<void> {
+  const state: Run = { controller: new AbortController() };
+  runs.set(id, state);
+  try {
+    emit({ event: 'done', id, ...(await work(state)) });
   } catch (error) {
-    emit({ event: 'done', id, result: classify(error, signal), detail: String(error) });
+    const { code, effect } = error instanceof SemelError ? error : { code: undefined, effect: undefined };
+    const result = op === 'try' && code && !errors.has(error) ? 'failed' : classify(error, state.controller.signal);
+    errors.add(error);
+    emit({ event: 'done', id, result, code, effect, detail: String(error) });
   } finally {
     runs.delete(id);
   }
 }
 
-emit({ event: 'ready', cancel: true });
+async function together(commands: Command[]): Promise<void> {
+  // From here, timers that are due fire before the held calls are sent.
+  await setImmediate();
+  const busy = new AbortController();
+  const silent = internals().transport.call('silent', {}, { signal: busy.signal });
+  for (const command of commands) {
+    dispatch(command);
+    // Lets the call run as far as it can within this turn of the event loop.
+    await new Promise(process.nextTick);
+  }
+  busy.abort();
+  await silent.catch(() => {});
+}
+
+function dispatch(command: Command): void {
+  const state = runs.get(command.id);
+  if (command.op === 'run') void start(command, (own) => run(command, own));
+  if (command.op === 'try') void start(command, (own) => attempt(command, own));
+  if (command.op === 'connect') void start(command, () => connect(command));
+  if (command.op === 'close') void start(command, () => semel.close().then(() => ({ result: 'closed' })));
+  if (command.op === 'return') state?.resolve?.(command.value);
+  if (command.op === 'throw') state?.reject?.(new HandlerError('the handler failed'));
+  if (command.op === 'no_effect') state?.reject?.(new NoEffectError(command.evidence));
+  if (command.op === 'cancel') state?.controller.abort();
+  if (command.op === 'expire') Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2 * command.timeout_ms);
+  if (command.op === 'token') {
+    writeFileSync(command.path, command.text);
+    // The client reads the file again after 5 s.
+    const now = performance.now.bind(performance);
+    performance.now = () => now() + 5000;
+  }
+}
+
+emit({ event: 'ready', cancel: true, connect: true, report_bytes_max: true });
 for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);
-  const run = runs.get(command.id);
-  if (command.op === 'run') void start(command);
-  if (command.op === 'return') run?.resolve?.(command.value);
-  if (command.op === 'throw') run?.reject?.(new HandlerError('the handler failed'));
-  if (command.op === 'no_effect') run?.reject?.(new NoEffectError(command.evidence));
-  if (command.op === 'cancel') run?.controller.abort();
+  if (command.op === 'together') await together(command.commands);
+  else dispatch(command);
 }
 process.exit(0);

@@ -30,9 +30,11 @@ class Cluster:
     def endpoints(self) -> str:
         return ",".join(f"http://{node.advertise}" for node in self._nodes)
 
-    async def start(self) -> None:
+    async def listen(self) -> None:
         for node in self._nodes:
             node.advertise = f"127.0.0.1:{await self.proxy.listen(node.ports['client'])}"
+
+    async def start(self) -> None:
         await asyncio.to_thread(kit.form, [node.start() for node in self._nodes])
 
     async def recover(self) -> None:

@@ -38,7 +38,8 @@ def discover(root: Path, binary: Path) -> dict[str, Program]:
 class Driver:
     def __init__(self, name: str, program: Program, cluster: Cluster, directory: Path) -> None:
         self.name = name
-        self.can_cancel = False
+        #: What the driver has declared in its `ready` event.
+        self.capabilities: set[str] = set()
         self._program = program
         self._cluster = cluster
         self._stderr = directory / f"{name}.stderr"
@@ -75,7 +76,7 @@ class Driver:
             raise Failure(str(error)) from error
         assert self._process.stdout is not None
         self._reader = asyncio.create_task(self._read(self._process.stdout))
-        self.can_cancel = (await self.event(""))["cancel"]
+        self.capabilities = {name for name, value in (await self.event("")).items() if value is True}
 
     def send(self, command: Json) -> None:
         if self._process is None or self._process.stdin is None:
@@ -95,8 +96,8 @@ class Driver:
         queue = self._events[run_id]
         return [queue.get_nowait() for _ in range(queue.qsize())]
 
-    def stderr(self) -> str:
-        return self._stderr.read_bytes()[-STDERR_BYTES_SHOWN:].decode(errors="replace")
+    def stderr(self, last_bytes: int = STDERR_BYTES_SHOWN) -> str:
+        return self._stderr.read_bytes()[-last_bytes:].decode(errors="replace")
 
     def send_signal(self, number: int) -> None:
         """Signals the program's process group, because its command may be a wrapper script."""

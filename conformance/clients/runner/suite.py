@@ -6,10 +6,14 @@ import asyncio
 import textwrap
 import time
 from collections import Counter
+from collections.abc import Sequence
 from itertools import groupby
+
+import kit
 
 from .cluster import Cluster, Json
 from .driver import Driver
+from .session import Session
 from .steps import Trial
 from .waiting import Failure, Unsafe
 
@@ -26,6 +30,7 @@ class Suite:
         self._strict = strict
         self._drivers: list[Driver] = []
         self._has_in_flight = True
+        self._node: kit.Node | None = None
 
     async def prepare(self, policies: Json) -> None:
         for operation, policy in policies.items():
@@ -48,7 +53,7 @@ class Suite:
         if "in_flight" in needs and not self._has_in_flight:
             self._report("failed" if self._strict else "skipped", name, self._drivers, "the server lacks in_flight")
             return
-        drivers = [driver for driver in self._drivers if driver.can_cancel or "cancel" not in needs]
+        drivers = [driver for driver in self._drivers if driver.capabilities >= set(needs) - {"in_flight"}]
         self._report("skipped", name, [driver for driver in self._drivers if driver not in drivers])
         for slowdown in (1, SLOWDOWN):
             if not drivers:
@@ -66,8 +71,19 @@ class Suite:
                 if again:
                     drivers.append(trial.driver)
 
-    async def _attempt(self, scenario: Json, drivers: list[Driver], slowdown: int) -> list[Trial]:
-        await asyncio.gather(self._cluster.recover(), *(driver.start() for driver in self._drivers))
+    async def run_scripted(self, scenarios: list[Json], box: kit.Sandbox) -> None:
+        """These come last, because they replace each driver's client. One node spares them elections."""
+        self._node = await asyncio.to_thread(kit.start_dev, box, name="single")
+        for scenario in scenarios:
+            await self.run(scenario)
+
+    async def _attempt(self, scenario: Json, drivers: list[Driver], slowdown: int) -> Sequence[Trial | Session]:
+        await asyncio.gather(*(driver.start() for driver in self._drivers))
+        if self._node is not None:
+            sessions = [Session(driver, self._node, slowdown) for driver in drivers]
+            await asyncio.gather(*(session.perform(scenario["play"]) for session in sessions))
+            return sessions
+        await self._cluster.recover()
         trials = [Trial(scenario, driver, self._drivers, self._cluster, slowdown) for driver in drivers]
         await asyncio.gather(*map(self._warm_up, trials))
         # A step on the cluster happens once, when every driver has reached it.

@@ -27,7 +27,7 @@ Pieces = AsyncIterator[tuple[bytes, list[Call]]]
 async def pieces(reader: StreamReader) -> Pieces:
     """Yields all bytes of a connection, until reading raises `IncompleteReadError`."""
     while (head := await reader.readuntil(b"\r\n\r\n")) != HTTP2_PREFACE_HEAD:
-        raw, body = await _http1_body(reader, head)
+        raw, body = await http1_body(reader, head)
         verb = head.split()[1].decode().rpartition("/")[2]
         if verb == "calls":
             lines = [line.split(b" ", 2) for line in body.splitlines()]
@@ -43,7 +43,7 @@ def _json_call(verb: str, body: bytes) -> Call:
     return Call(verb, json.loads(body or "{}").get("record", {}).get("key", ""))
 
 
-async def _http1_body(reader: StreamReader, head: bytes) -> tuple[bytes, bytes]:
+async def http1_body(reader: StreamReader, head: bytes) -> tuple[bytes, bytes]:
     """The body as it was sent, and decoded."""
     if not re.search(rb"(?im)^transfer-encoding: *chunked", head):
         length = re.search(rb"(?im)^content-length: *(\d+)", head)
