@@ -31,7 +31,7 @@ record Caller(int port, String key) {
     }
 
     void assertConforms() throws Exception {
-        String report = TestNode.cli("conformance", "--strict", "--target", "http://127.0.0.1:" + port + "/orders",
+        String report = Fixtures.cli("conformance", "--strict", "--target", "http://127.0.0.1:" + port + "/orders",
                 "--slow-path", "/slow", "--required-path", "/required");
         assertThat(report).contains("twin-waits-if-it-prefers");
     }

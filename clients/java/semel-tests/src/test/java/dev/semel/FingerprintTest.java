@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.junit.BareNode;
 import java.io.IOException;
 import java.math.BigDecimal;
 import java.util.HexFormat;
@@ -20,7 +21,7 @@ import org.junit.jupiter.api.Test;
 class FingerprintTest {
     @Test
     void matchesThePublishedVectors() throws IOException {
-        JsonNode vectors = Wire.JSON.readTree(TestNode.ROOT.resolve("tests/vectors/fingerprint-v1.json").toFile());
+        JsonNode vectors = Wire.JSON.readTree(Fixtures.ROOT.resolve("tests/vectors/fingerprint-v1.json").toFile());
         check(vectors.get("json"), v -> Fingerprint.ofJson(v.get("text").asText()));
         check(vectors.get("raw"), v -> Fingerprint.ofBytes(bytes(v.get("hex"))));
         check(vectors.get("multipart"), v -> Fingerprint.ofMultipart(v.get("parts").valueStream()
@@ -38,9 +39,14 @@ class FingerprintTest {
     }
 
     @Test
-    void agreesWithTheServerOnRandomDocuments() {
+    void agreesWithTheServerOnRandomDocuments() throws IOException {
+        try (BareNode node = new BareNode()) {
+            compareWithServer(Fixtures.builder(node.address()).build().api());
+        }
+    }
+
+    private static void compareWithServer(Api api) {
         Random random = new Random(1);
-        Api api = TestNode.client().api();
         for (int round = 0; round < 20; round++) {
             ObjectNode document = Wire.object();
             for (int member = 0; member < 100; member++) {

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.NoEffectException;
+import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -12,10 +13,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.Callable;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 
+@ExtendWith(SemelExtension.class)
 class ImporterTest {
     private final String operation = UUID.randomUUID().toString();
     private final List<String> written = new ArrayList<>();
@@ -28,7 +30,7 @@ class ImporterTest {
     @Test
     void resumesAfterAFailureWithoutWritingARowTwice() {
         List<String> rows = IntStream.range(0, 600).mapToObj(Integer::toString).toList();
-        Importer<String> importer = importer(TestNode.client()).build();
+        Importer<String> importer = importer(Fixtures.client()).build();
         assertThrows(IOException.class, () -> importer.run(rows, row -> {
             written.add(row.value());
             if (row.value().equals("300")) {
@@ -43,21 +45,19 @@ class ImporterTest {
     }
 
     @Test
-    void reportsEachKindOfRowDespiteLostAnswers() throws IOException {
-        TestNode.abandon(TestNode.request(operation).key("crashed").payload("crashed").build());
-        AtomicInteger calls = new AtomicInteger();
+    void reportsEachKindOfRowDespiteLostAnswers() {
+        Fixtures.abandon(Fixtures.request(operation).key("crashed").payload("crashed").build());
+        List.of("claim", "begin", "complete", "release").forEach(Fixtures.KIT::loseAnswer);
         List<String> results = new ArrayList<>();
-        try (FakeServer lossy = FakeServer.losingAnswers(verb -> calls.incrementAndGet() % 2 == 1)) {
-            importer(TestNode.builder(lossy.address()).build())
-                    .listener(result -> results.add(result.value() + " " + result.status()))
-                    .build()
-                    .run(List.of("a=1", "a=1", "a=2", "=3", "crashed", "skip"), row -> {
-                        if (row.value().equals("skip")) {
-                            throw new NoEffectException("rejected");
-                        }
-                        written.add(row.value());
-                    });
-        }
+        importer(Fixtures.client())
+                .listener(result -> results.add(result.value() + " " + result.status()))
+                .build()
+                .run(List.of("a=1", "a=1", "a=2", "=3", "crashed", "skip"), row -> {
+                    if (row.value().equals("skip")) {
+                        throw new NoEffectException("rejected");
+                    }
+                    written.add(row.value());
+                });
         assertThat(written).containsExactly("a=1");
         assertThat(results).containsExactlyInAnyOrder("a=1 IMPORTED", "a=1 ALREADY_IMPORTED", "a=2 CONFLICT",
                 "=3 INVALID", "crashed INDETERMINATE", "skip NO_EFFECT");
@@ -65,13 +65,13 @@ class ImporterTest {
 
     @Test
     void renewsABatchAndLeavesItsRowsToIt() throws Exception {
-        TestNode.setPolicy(operation, "lease_ms_default", 3000);
-        Importer<String> importer = importer(TestNode.client()).maxWait(Duration.ZERO).build();
+        Fixtures.setPolicy(operation, "lease_ms_default", 3000);
+        Importer<String> importer = importer(Fixtures.client()).maxWait(Duration.ZERO).build();
         JsonNode get = new RecordId(null, null, operation, "a").command();
-        Callable<JsonNode> deadline = () -> TestNode.client().api().call("get", get).get("lease_deadline");
+        Callable<JsonNode> deadline = () -> Fixtures.client().api().call("get", get).get("lease_deadline");
         ImportSummary summary = importer.run(List.of("a"), row -> {
             JsonNode first = deadline.call();
-            TestNode.await(() -> !deadline.call().equals(first));
+            Fixtures.await(() -> !deadline.call().equals(first));
             assertThat(importer.run(List.of("a"), twin -> { }).count(ImportStatus.IN_PROGRESS)).isOne();
         });
         assertThat(summary.isComplete()).isTrue();

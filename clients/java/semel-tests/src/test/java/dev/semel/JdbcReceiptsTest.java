@@ -10,6 +10,7 @@ import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.junit.SemelExtension;
 import java.net.URI;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
@@ -28,15 +29,17 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.postgresql.ds.PGSimpleDataSource;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 
+@ExtendWith(SemelExtension.class)
 class JdbcReceiptsTest {
     private final String schema = "java_" + UUID.randomUUID().toString().replace("-", "");
-    private final SemelClient client = TestNode.client();
-    private final RunRequest.Builder request = TestNode.request(schema).key("k").maxWait(TestNode.PATIENCE);
+    private final SemelClient client = Fixtures.client();
+    private final RunRequest.Builder request = Fixtures.request(schema).key("k").maxWait(Fixtures.PATIENCE);
     private final RecordId id = new RecordId(null, null, schema, "k");
     private final PGSimpleDataSource database = new PGSimpleDataSource();
     private final JdbcTemplate sql = new JdbcTemplate(database);
@@ -44,7 +47,7 @@ class JdbcReceiptsTest {
 
     @BeforeAll
     static void requirePostgres() {
-        TestNode.require(System.getenv("SEMEL_TEST_POSTGRES") != null, "run under scripts/with-postgres");
+        Fixtures.require(System.getenv("SEMEL_TEST_POSTGRES") != null, "run under scripts/with-postgres");
     }
 
     @BeforeEach
@@ -133,7 +136,7 @@ class JdbcReceiptsTest {
 
     @Test
     void concurrentRetriesSettleACrashWithOneEffect() throws Exception {
-        TestNode.abandon(request.onFailure(OnFailure.RECEIPT).build());
+        Fixtures.abandon(request.onFailure(OnFailure.RECEIPT).build());
         ExecutorService threads = Executors.newCachedThreadPool();
         Callable<Object> retry = () -> order(receipts, "a").value();
         List<Future<Object>> results = threads.invokeAll(Collections.nCopies(6, retry));
@@ -171,30 +174,30 @@ class JdbcReceiptsTest {
 
     @Test
     void aDatabaseErrorLeavesTheKeyIndeterminate() {
-        TestNode.abandon(request.build());
+        Fixtures.abandon(request.build());
         sql.execute("DROP TABLE semel_receipts");
         assertThat(assertThrows(IndeterminateException.class, () -> order(receipts, "a")).getSuppressed()).hasSize(1);
-        TestNode.abandon(request.key("promised").onFailure(OnFailure.RECEIPT).build());
+        Fixtures.abandon(request.key("promised").onFailure(OnFailure.RECEIPT).build());
         assertThat(assertThrows(IndeterminateException.class, () -> order(receipts, "a")).isHeld()).isFalse();
     }
 
     @Test
     void aMissingReceiptFreesOnlyAKeyThatPromisedOneOrIsAdopted() throws SQLException {
-        TestNode.setPolicy(schema, "effect_ms_max", 0);
-        TestNode.abandon(request.build());
+        Fixtures.setPolicy(schema, "effect_ms_max", 0);
+        Fixtures.abandon(request.build());
         assertThat(assertThrows(IndeterminateException.class, () -> order(receipts, "a")).isHeld()).isTrue();
-        JsonNode held = TestNode.get(schema, "k");
+        JsonNode held = Fixtures.get(schema, "k");
         assertThat(held.hasNonNull("investigation")).isFalse();
         assertThat(receipts.resolve(ResolverRequest.fromJson(held)).toString()).startsWith("unknown");
         assertThat(sql.queryForList("SELECT id FROM semel_receipts")).isEmpty();
 
         JdbcReceipts adopting = JdbcReceipts.builder(client, database).adopt(true).build();
         order(adopting, "adopted");
-        TestNode.abandon(request.key("declared").onFailure(OnFailure.HOLD).build());
+        Fixtures.abandon(request.key("declared").onFailure(OnFailure.HOLD).build());
         assertThrows(ConfigurationException.class, () -> order(adopting, "b"));
         request.onFailure(null);
         assertThrows(IndeterminateException.class, () -> order(adopting, "c"));
-        TestNode.abandon(request.key("foreign").service("payouts").build());
+        Fixtures.abandon(request.key("foreign").service("payouts").build());
         request.service("shop");
         assertThrows(IndeterminateException.class, () -> order(adopting, "d"));
         assertThat(orders()).containsExactly("adopted");
@@ -202,7 +205,7 @@ class JdbcReceiptsTest {
 
     @Test
     void aReceiptCompletesAKeyThatDidNotPromiseIt() throws SQLException {
-        Claim old = TestNode.abandon(request.onLapse(OnLapse.HOLD).build());
+        Claim old = Fixtures.abandon(request.onLapse(OnLapse.HOLD).build());
         sql.update("INSERT INTO semel_receipts VALUES (?, ?, decode(?, 'hex'), ?, now())", old.downstreamKey(),
                 old.fence(), Fingerprint.ofJson("1").hex(), Wire.bytes(client.codec().encode("old", null).toJson()));
         assertThat(order(receipts, "new")).isEqualTo(new RunResult<>("old", true));
@@ -210,8 +213,8 @@ class JdbcReceiptsTest {
 
     @Test
     void aRenamedOperationSettlesTheRecordOfItsFormerName() throws SQLException {
-        TestNode.setPolicy(schema, "effect_ms_max", 0);
-        TestNode.abandon(request.build());
+        Fixtures.setPolicy(schema, "effect_ms_max", 0);
+        Fixtures.abandon(request.build());
         request.operation(schema + ".v2").formerly(schema);
         order(JdbcReceipts.builder(client, database).adopt(true).build(), "renamed");
         assertThat(orders()).containsExactly("renamed");
@@ -223,9 +226,9 @@ class JdbcReceiptsTest {
         assertThrows(LeaseLostException.class, () -> order(intercepting("setAutoCommit", call -> {
             actAsOwner("suspend", "reason");
             Lease paused = new Lease(System.nanoTime(), 2000);
-            request.lease(TestNode.PATIENCE);
+            request.lease(Fixtures.PATIENCE);
             order(receipts, "takeover");
-            TestNode.await(() -> !paused.isLive());
+            Fixtures.await(() -> !paused.isLive());
             sql.execute("UPDATE semel_receipts SET touched_at = now() - interval '31 days'");
             assertThat(receipts.cleanUp(Duration.ofDays(30))).isOne();
             return call.proceed();
@@ -237,7 +240,7 @@ class JdbcReceiptsTest {
     void cleanUpDeletesNothingWithoutAnAnswerOrAfterATouch() throws Exception {
         sql.execute("INSERT INTO semel_receipts (id, fence, touched_at) VALUES ('a', 1, now() - interval '2 days')");
         try (FakeServer broken = new FakeServer(exchange -> FakeServer.reply(exchange, 200, "{}"))) {
-            JdbcReceipts blind = JdbcReceipts.create(TestNode.builder(broken.address()).build(), database);
+            JdbcReceipts blind = JdbcReceipts.create(Fixtures.builder(broken.address()).build(), database);
             assertThrows(SemelException.class, () -> blind.cleanUp(Duration.ofDays(1)));
         }
         assertThat(intercepting("createArrayOf", call -> {
@@ -250,7 +253,7 @@ class JdbcReceiptsTest {
     @Test
     void cleanUpKeepsRecentAndOpenKeys() throws SQLException {
         order(receipts, "recent");
-        String open = TestNode.abandon(request.key("open").tenant("another").build()).downstreamKey();
+        String open = Fixtures.abandon(request.key("open").tenant("another").build()).downstreamKey();
         sql.update("INSERT INTO semel_receipts (id, fence, touched_at) SELECT id, 1, now() - interval '31 days'"
                 + " FROM (SELECT generate_series(1, 1500)::text UNION SELECT ?) AS old (id)", open);
         assertThat(receipts.cleanUp(Duration.ofDays(30))).isEqualTo(1500);

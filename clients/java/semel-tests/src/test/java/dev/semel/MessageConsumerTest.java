@@ -4,12 +4,15 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.NoEffectException;
+import dev.semel.junit.SemelExtension;
 import java.util.ArrayList;
 import java.util.List;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 
+@ExtendWith(SemelExtension.class)
 class MessageConsumerTest {
-    private final MessageConsumer consumer = MessageConsumer.create(TestNode.client());
+    private final MessageConsumer consumer = MessageConsumer.create(Fixtures.client());
     private final List<String> effects = new ArrayList<>();
 
     private MessageConsumer.Action deliver(String key, int payload, Exception failure) {
@@ -27,7 +30,7 @@ class MessageConsumerTest {
         assertThat(deliver("a", 1, null)).isEqualTo(MessageConsumer.Action.ACK);
         assertThat(deliver("a", 2, null)).isEqualTo(MessageConsumer.Action.DEAD_LETTER);
         assertThat(deliver(null, 1, null)).isEqualTo(MessageConsumer.Action.DEAD_LETTER);
-        TestNode.client().api().call("forget", new RecordId(null, null, "consume", "a").command());
+        Fixtures.client().api().call("forget", new RecordId(null, null, "consume", "a").command());
         assertThat(deliver("a", 1, null)).isEqualTo(MessageConsumer.Action.ACK);
         assertThat(effects).containsExactly("a");
     }

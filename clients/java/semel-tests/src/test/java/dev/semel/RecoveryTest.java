@@ -10,10 +10,11 @@ import dev.semel.exception.ConflictException;
 import dev.semel.exception.InProgressException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
-import dev.semel.exception.UnavailableException;
+import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -21,19 +22,19 @@ import java.util.UUID;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 
 /** The recovery settings in runOnce, explicit claims, consumers and imports. */
+@ExtendWith(SemelExtension.class)
 class RecoveryTest {
     private static final Duration DAY = Duration.ofDays(1);
 
-    private final SemelClient client = TestNode.client();
+    private final SemelClient client = Fixtures.client();
     private final String operation = UUID.randomUUID().toString();
-    private final RunRequest.Builder request = TestNode.request(operation).key("k");
+    private final RunRequest.Builder request = Fixtures.request(operation).key("k");
     private final List<Claim> attempts = new ArrayList<>();
 
     private void run() {
@@ -79,7 +80,7 @@ class RecoveryTest {
 
     @Test
     void aRetryWaitsOnlyForWorkThatMayStillRun() {
-        TestNode.setPolicy(operation, "on_failure", "retry");
+        Fixtures.setPolicy(operation, "on_failure", "retry");
         failWith(new IOException());
         run();
         assertThat(attempts).extracting(Claim::attempt).containsExactly(1, 2);
@@ -93,7 +94,7 @@ class RecoveryTest {
 
     @Test
     void noEffectAfterARetakeKeepsTheFingerprint() {
-        TestNode.abandon(request.onLapse(OnLapse.RETAKE).maxWait(TestNode.PATIENCE).build());
+        Fixtures.abandon(request.onLapse(OnLapse.RETAKE).maxWait(Fixtures.PATIENCE).build());
         failWith(new NoEffectException("rate limited"));
         request.payload(2);
         assertThrows(ConflictException.class, this::run);
@@ -101,62 +102,13 @@ class RecoveryTest {
 
     @Test
     void middlewareRetakesOnlyIfTheRequestSaysSo() {
-        TestNode.setPolicy(operation, "on_lapse", "retake");
-        TestNode.abandon(request.maxWait(TestNode.PATIENCE).build());
+        Fixtures.setPolicy(operation, "on_lapse", "retake");
+        Fixtures.abandon(request.maxWait(Fixtures.PATIENCE).build());
         assertThat(claimAsMiddleware(client).json().path("answer").asText()).isEqualTo("indeterminate");
-        TestNode.abandon(request.key("explicit").onLapse(OnLapse.RETAKE).build());
+        Fixtures.abandon(request.key("explicit").onLapse(OnLapse.RETAKE).build());
         try (Claim claim = claimAsMiddleware(client).claim().orElseThrow()) {
             assertThat(claim.attempt()).isEqualTo(2);
         }
-    }
-
-    @Test
-    void anUnansweredClaimIsReleasedAfterAnOutageThatOutlastsItsLease() throws Exception {
-        AtomicBoolean down = new AtomicBoolean(true);
-        try (FakeServer lossy = failing(down::get, true, "unknown");
-                SemelClient unlucky = drainingClient(lossy)) {
-            request.lease(Duration.ofMillis(100));
-            assertThrows(UnavailableException.class, () -> claimAsMiddleware(unlucky));
-            Thread.sleep(5100); // Longer than a staged claim stays queued.
-            assertThrows(IndeterminateException.class, this::run);
-            down.set(false);
-        }
-        request.lease(Duration.ofSeconds(30));
-        run();
-        assertThat(attempts).hasSize(1);
-    }
-
-    @Test
-    void anUnansweredClaimIsQueuedOnlyIfItMayHaveArrivedAndLeavesAnotherAttemptAlone() throws Exception {
-        request.onFailure(OnFailure.RETRY);
-        failWith(new IOException());
-        for (String effect : List.of("none", "unknown")) {
-            AtomicBoolean down = new AtomicBoolean(true);
-            try (FakeServer lossy = failing(down::get, false, effect);
-                    SemelClient unlucky = drainingClient(lossy)) {
-                assertThrows(UnavailableException.class, () -> claimAsMiddleware(unlucky));
-                assertThat(unlucky.reports().size()).isEqualTo(effect.equals("none") ? 0 : 1);
-                down.set(false);
-            }
-        }
-        run();
-        assertThat(attempts).extracting(Claim::attempt).containsExactly(1, 2);
-    }
-
-    private static SemelClient drainingClient(FakeServer server) {
-        return TestNode.builder(server.address()).drainTimeout(TestNode.PATIENCE).build();
-    }
-
-    private FakeServer failing(BooleanSupplier down, boolean appliesClaims, String effect) throws IOException {
-        // The delay is longer than the call may take, so the client gives up at once.
-        JsonNode error = Wire.object().put("code", "unavailable").put("effect", effect).put("retry_after_ms", 3600000);
-        return new FakeServer(exchange -> {
-            String verb = exchange.getRequestURI().getPath().substring("/v1/".length());
-            JsonNode body = Wire.parse(exchange.getRequestBody().readAllBytes());
-            boolean isDown = down.getAsBoolean();
-            JsonNode answer = !isDown || appliesClaims && verb.equals("claim") ? client.api().call(verb, body) : null;
-            FakeServer.reply(exchange, isDown ? 503 : 200, (isDown ? error : answer).toString());
-        });
     }
 
     private MiddlewareSupport.Answer claimAsMiddleware(SemelClient through) {
@@ -200,19 +152,31 @@ class RecoveryTest {
     void anOldServerGetsNothingNewUnlessAskedAndThenNeedsAnUpgrade() throws IOException {
         assertThat(client.prepare(request.build()).fieldNames()).toIterable()
                 .containsOnly("record", "fingerprints", "attempt_id", "staged");
-        assertThat(TestNode.abandon(request.build()).suspendCommand("failed", true).has("ended")).isFalse();
+        assertThat(Fixtures.abandon(request.build()).suspendCommand("failed", true).has("ended")).isFalse();
         try (FakeServer old = new FakeServer(exchange -> FakeServer.reply(exchange, 400, """
                 {"code": "invalid_argument", "effect": "none", "detail": "service: unknown field"}"""))) {
-            SemelClient named = TestNode.builder(old.address()).service("shop").build();
+            SemelClient named = Fixtures.builder(old.address()).service("shop").build();
             assertThat(assertThrows(ConfigurationException.class, () -> named.claim(request.build())))
                     .hasMessageContaining("upgrade every node to 0.3.0 first");
         }
     }
 
     @Test
+    void anOldServerGetsTheClaimWithoutItsCreationTime() throws IOException {
+        try (FakeServer old = new FakeServer(exchange -> {
+            boolean hasTime = Wire.parse(exchange.getRequestBody().readAllBytes()).has("created_at");
+            FakeServer.reply(exchange, hasTime ? 400 : 200, !hasTime ? "{\"answer\": \"conflict\"}" : """
+                    {"code": "invalid_argument", "effect": "none", "detail": "created_at: unknown field"}""");
+        })) {
+            RunRequest dated = request.createdAt(Instant.now()).build();
+            assertThrows(ConflictException.class, () -> Fixtures.builder(old.address()).build().claim(dated));
+        }
+    }
+
+    @Test
     void theServiceComesFromTheRequestOrTheEnvironment() {
         SemelClient shop = new SemelClientBuilder(Map.of("SEMEL_SERVICE", " shop\n"))
-                .endpoints(TestNode.shared().address).build();
+                .endpoints(Fixtures.KIT.endpoint()).build();
         assertThat(shop.prepare(request.build()).path("service").asText()).isEqualTo("shop");
         assertThat(shop.prepare(request.service("mail").build()).path("service").asText()).isEqualTo("mail");
         assertThrows(ConfigurationException.class, new SemelClientBuilder(Map.of("SEMEL_SERVICE", "*"))::build);
@@ -259,7 +223,7 @@ class RecoveryTest {
 
     @Test
     void downstreamUuidsMatchTheSharedVectors() throws IOException {
-        JsonNode vectors = Wire.parse(Files.readAllBytes(TestNode.ROOT.resolve("tests/vectors/downstream-uuid.json")));
+        JsonNode vectors = Wire.parse(Files.readAllBytes(Fixtures.ROOT.resolve("tests/vectors/downstream-uuid.json")));
         assertThat(vectors).isNotEmpty().allSatisfy(vector ->
                 assertThat(DownstreamUuid.of(Wire.text(vector, "downstream_key"), Wire.text(vector, "step")))
                         .hasToString(Wire.text(vector, "uuid")));

@@ -13,6 +13,7 @@ import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.NotStoredException;
 import dev.semel.exception.SemelException;
+import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.io.InputStream;
 import java.math.BigDecimal;
@@ -25,10 +26,12 @@ import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 
+@ExtendWith(SemelExtension.class)
 class RunOnceTest {
-    private final SemelClient client = TestNode.client();
-    private final RunRequest.Builder request = TestNode.request("run");
+    private final SemelClient client = Fixtures.client();
+    private final RunRequest.Builder request = Fixtures.request("run");
 
     record Charge(UUID id, BigDecimal amount, OffsetDateTime at, Optional<String> note) {
     }
@@ -87,7 +90,7 @@ class RunOnceTest {
 
     @Test
     void noEffectFreesOnlyTheInnermostKey() {
-        RunRequest inner = TestNode.request("inner").build();
+        RunRequest inner = Fixtures.request("inner").build();
         assertThrows(NoEffectException.class, () -> run(outer -> client.runOnce(inner, Void.class, claim -> {
             throw new NoEffectException("connection refused");
         })));
@@ -101,7 +104,7 @@ class RunOnceTest {
         run(claim -> {
             Callable<JsonNode> deadline = () -> client.api().call("get", claim.id().command()).get("lease_deadline");
             JsonNode first = deadline.call();
-            TestNode.await(() -> !deadline.call().equals(first));
+            Fixtures.await(() -> !deadline.call().equals(first));
             return assertThrows(InProgressException.class, () -> run(twin -> 1)).code();
         });
     }

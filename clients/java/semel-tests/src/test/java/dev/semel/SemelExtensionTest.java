@@ -26,7 +26,7 @@ class SemelExtensionTest {
     @Test
     void aLostAnswerIsApplied() {
         semel.loseAnswer("claim");
-        ObjectNode claim = semel.client().prepare(TestNode.request("kit").build());
+        ObjectNode claim = semel.client().prepare(Fixtures.request("kit").build());
         assertThrows(UnavailableException.class, () -> semel.client().api().once("claim", claim));
         assertThat(semel.client().api().once("claim", claim).path("repeated").asBoolean()).isTrue();
         semel.loseAnswer();

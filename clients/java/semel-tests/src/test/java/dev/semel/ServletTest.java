@@ -7,7 +7,8 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import com.sun.net.httpserver.HttpExchange;
+import dev.semel.junit.BareNode;
+import dev.semel.junit.SemelExtension;
 import dev.semel.servlet.IdempotencyFilter;
 import dev.semel.servlet.KeySource;
 import dev.semel.servlet.ResolverServlet;
@@ -39,12 +40,15 @@ import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.web.embedded.tomcat.TomcatServletWebServerFactory;
 import org.springframework.boot.web.server.WebServer;
 
 /** The filter in Tomcat, in front of a plain servlet. */
+@ExtendWith(SemelExtension.class)
 class ServletTest {
     private static final AtomicInteger RUNS = new AtomicInteger();
     private static final Semaphore PROCEED = new Semaphore(0);
@@ -56,10 +60,7 @@ class ServletTest {
 
     @BeforeAll
     static void start(@TempDir Path directory) throws IOException {
-        SemelClient client = TestNode.client();
-        Duration brief = Duration.ofMillis(200);
-        FakeServer down = new FakeServer(HttpExchange::close);
-        FakeServer lossy = FakeServer.losingAnswers("complete"::equals);
+        SemelClient client = Fixtures.client();
         TomcatServletWebServerFactory factory = new TomcatServletWebServerFactory(0);
         factory.setAddress(InetAddress.getByName("127.0.0.1"));
         factory.setBaseDirectory(directory.toFile());
@@ -80,10 +81,9 @@ class ServletTest {
             IdempotencyFilter.builder(client).customizeRequest((request, run) ->
                     run.operation("custom").principal("ann").key(request.getQueryString()).payload(1))
                     .build().register(context, "/custom");
-            IdempotencyFilter.create(TestNode.builder(down.address()).apiCallTimeout(brief).build())
-                    .register(context, "/down");
-            IdempotencyFilter.create(TestNode.builder(lossy.address()).reportTimeout(brief).build())
-                    .register(context, "/lossy");
+            // It has no time to send a report again.
+            IdempotencyFilter.create(Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build())
+                    .register(context, "/hasty");
             IdempotencyFilter.create(client).register(context, "/answer");
             IdempotencyFilter.builder(client).resendFor(Duration.ofDays(1)).build().register(context, "/misconfigured");
             IdempotencyFilter.builder(client).operation(r -> "kept").keepRequest(true).keepHeaders("X-Region")
@@ -98,11 +98,15 @@ class ServletTest {
                     .addMapping("/resolve");
         });
         tomcat.start();
-        for (String path : List.of("/answer", "/detach", "/stall")) {
-            TestNode.setPolicy("POST " + path, "on_failure", "retry");
-        }
         port = tomcat.getPort();
-        RESOURCES.addAll(List.<AutoCloseable>of(tomcat::stop, tomcat::destroy, down, lossy));
+        RESOURCES.addAll(List.<AutoCloseable>of(tomcat::stop, tomcat::destroy));
+    }
+
+    @BeforeEach
+    void setPolicies() {
+        for (String path : List.of("/answer", "/detach", "/stall")) {
+            Fixtures.setPolicy("POST " + path, "on_failure", "retry");
+        }
     }
 
     @AfterAll
@@ -153,11 +157,11 @@ class ServletTest {
 
     @Test
     void aCustomizedIdentityFindsAndReservesItsReleasedName() throws Exception {
-        RunRequest.Builder released = TestNode.request("custom").principal("ann");
-        TestNode.client().runOnce(released.key("old").build(), Integer.class, claim -> 7);
+        RunRequest.Builder released = Fixtures.request("custom").principal("ann");
+        Fixtures.client().runOnce(released.key("old").build(), Integer.class, claim -> 7);
         assertThat(caller.post("/custom?old", "any").body()).isEqualTo("7");
         Caller.assertReplay(caller.post("/custom?new", "any"), new Caller(port).post("/custom?new", "other"));
-        assertThat(TestNode.client().claim(released.key("new").build())).isInstanceOf(Replay.class);
+        assertThat(Fixtures.client().claim(released.key("new").build())).isInstanceOf(Replay.class);
     }
 
     @Test
@@ -205,9 +209,9 @@ class ServletTest {
             Caller one = new Caller(port);
             one.post("/answer", "100", failure);
             ObjectNode verdict = new RecordId(null, null, "POST /answer", one.key()).command().put("actor", "test");
-            verdict.set("version", TestNode.get("POST /answer", one.key()).get("version"));
+            verdict.set("version", Fixtures.get("POST /answer", one.key()).get("version"));
             verdict.setAll(Verdict.noEffect("too early").toJson());
-            assertThatThrownBy(() -> TestNode.client().api().call("resolve", verdict))
+            assertThatThrownBy(() -> Fixtures.client().api().call("resolve", verdict))
                     .hasMessageContaining("owner_may_act");
             assertThat(one.post("/answer", "100", "Status", "429").statusCode()).isEqualTo(429);
             Caller.assertProblem(one.post("/answer", "999", "Status", "201"), 422, "key_reused");
@@ -225,7 +229,7 @@ class ServletTest {
         for (String path : List.of("/detach", "/stall")) {
             // Tomcat may drop the connection instead of answering.
             catchThrowable(() -> caller.post(path, ""));
-            TestNode.await(() -> TestNode.get("POST " + path, caller.key()).has("next"));
+            Fixtures.await(() -> Fixtures.get("POST " + path, caller.key()).has("next"));
             Caller.assertProblem(caller.post(path, ""), 409, "in_progress");
         }
     }
@@ -251,7 +255,7 @@ class ServletTest {
     private static JsonNode kept(String path, String body, String... headers) throws Exception {
         Caller one = new Caller(port);
         one.post(path, body, headers);
-        return Wire.JSON.readTree(Wire.text(TestNode.get("kept", one.key()), "kept_request"));
+        return Wire.JSON.readTree(Wire.text(Fixtures.get("kept", one.key()), "kept_request"));
     }
 
     @Test
@@ -296,20 +300,23 @@ class ServletTest {
     @Test
     void failsClosedAndWithholdsAnUnrecordedResponse() throws Exception {
         int before = RUNS.get();
-        Caller.assertProblem(caller.post("/down", ""), 503, "store_unavailable");
+        Fixtures.KIT.storeDown(() -> Caller.assertProblem(caller.post("/hasty", ""), 503, "store_unavailable"));
         assertThat(RUNS).hasValue(before);
-        var unrecorded = caller.post("/lossy", "");
+        Fixtures.KIT.loseAnswer();
+        var unrecorded = caller.post("/hasty", "");
         Caller.assertProblem(unrecorded, 503, "store_unavailable");
         assertThat(unrecorded.headers().firstValue("Semel-Effect")).contains("unknown");
     }
 
     @Test
     void theResolverServletAnswersSemelReconcile() throws Exception {
-        RunRequest request = TestNode.request("resolved").putLabel("order", "7").build();
-        TestNode.client().api().call("suspend", TestNode.abandon(request).command());
-        TestNode.cli("reconcile", "--once", "--endpoint", "http://" + TestNode.shared().address, "--operation",
-                "resolved", "--secret", "whsec_c2VjcmV0", "--url", "http://127.0.0.1:" + port + "/resolve");
-        assertThat(TestNode.client().runOnce(request, String.class, claim -> "again").value()).isEqualTo("7");
+        RunRequest request = Fixtures.request("resolved").putLabel("order", "7").build();
+        try (BareNode node = new BareNode(); SemelClient client = Fixtures.builder(node.address()).build()) {
+            client.api().call("suspend", Fixtures.abandon(client, request).command());
+            Fixtures.cli("reconcile", "--once", "--endpoint", "http://" + node.address(), "--operation", "resolved",
+                    "--secret", "whsec_c2VjcmV0", "--url", "http://127.0.0.1:" + port + "/resolve");
+            assertThat(client.runOnce(request, String.class, claim -> "again").value()).isEqualTo("7");
+        }
     }
 
     private static final class LoggedIn extends HttpServletRequestWrapper {

@@ -9,6 +9,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
+import dev.semel.junit.SemelExtension;
 import dev.semel.spring.CurrentClaim;
 import dev.semel.spring.IdempotencyFilterCustomizer;
 import dev.semel.spring.Idempotent;
@@ -25,6 +26,7 @@ import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
@@ -53,6 +55,7 @@ import org.springframework.web.servlet.ModelAndView;
 import org.springframework.web.servlet.mvc.method.annotation.RequestMappingHandlerMapping;
 
 /** The starter in a running Spring Boot application. */
+@ExtendWith(SemelExtension.class)
 class SpringBootTest {
     private static ConfigurableApplicationContext context;
 
@@ -63,7 +66,7 @@ class SpringBootTest {
     static void start(@TempDir Path directory) {
         context = SpringApplication.run(Shop.class, "--server.address=127.0.0.1", "--server.port=0",
                 "--server.tomcat.basedir=" + directory, "--server.shutdown=immediate", "--semel.service=shop",
-                "--semel.endpoint=" + TestNode.shared().address, "--semel.api-call-timeout=1m",
+                "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m",
                 "--semel.http.ignore-cookies=theme, _ga*", "--semel.http.max-body-bytes=64KB",
                 "--semel.http.fingerprint-headers=X-Currency", "--semel.http.upgrade=rolling");
     }
@@ -95,7 +98,7 @@ class SpringBootTest {
     @Test
     void aRecordsNameDoesNotDependOnTheHandlersOtherMappings() throws Exception {
         caller.post("/v1/pay/7", "{}");
-        assertThat(TestNode.get("POST /v1/pay/7", caller.key()).at("/record/operation").asText())
+        assertThat(Fixtures.get("POST /v1/pay/7", caller.key()).at("/record/operation").asText())
                 .isEqualTo("POST /v1/pay/7");
         assertThat(caller.post("/v1/pay/8", "{}").statusCode()).isEqualTo(201);
     }
@@ -105,12 +108,12 @@ class SpringBootTest {
         // What 0.2.0 claimed while the handler had only /v1/pay/{id}. The added /pay/{id} sorts before it.
         RunRequest.Builder released = RunRequest.builder().operation("POST /v1/pay/{}").principal("ann")
                 .fingerprint(Fingerprint.ofHttp("POST", "/v1/pay/7", null, Map.of(), Fingerprint.ofJson("{}")));
-        TestNode.client().runOnce(released.key(caller.key()).build(), Integer.class, claim -> -1);
+        Fixtures.client().runOnce(released.key(caller.key()).build(), Integer.class, claim -> -1);
         assertThat(caller.post("/v1/pay/7", "{}", "X-User", "ann").body()).isEqualTo("-1");
 
         Caller later = new Caller(caller.port());
         String first = later.post("/v1/pay/7", "{}", "X-User", "ann").body();
-        assertThat(TestNode.client().runOnce(released.key(later.key()).build(), Integer.class, claim -> -1).value())
+        assertThat(Fixtures.client().runOnce(released.key(later.key()).build(), Integer.class, claim -> -1).value())
                 .hasToString(first);
     }
 
@@ -135,8 +138,8 @@ class SpringBootTest {
 
     @Test
     void behindAProxyAHandledExceptionIsMarkedAndNothingIsReported() throws Exception {
-        SemelClient proxy = TestNode.client();
-        RunRequest outer = TestNode.request("POST /fail/advised").key(caller.key()).build();
+        SemelClient proxy = Fixtures.client();
+        RunRequest outer = Fixtures.request("POST /fail/advised").key(caller.key()).build();
         ObjectNode body = proxy.prepare(outer);
         try (Claim claim = MiddlewareSupport.claim(proxy, outer, body, "POST", Map.of()).claim().orElseThrow()) {
             HttpResponse<String> inner = caller.post("/fail/advised", "", "Semel-Claim", Wire.text(body, "attempt_id"));
@@ -208,14 +211,14 @@ class SpringBootTest {
     @Test
     void passesRecoverySettingsOn() throws Exception {
         assertThat(caller.post("/charge", "{}", "X-Region", "eu").statusCode()).isEqualTo(500);
-        JsonNode charge = TestNode.get("POST /charge", caller.key());
+        JsonNode charge = Fixtures.get("POST /charge", caller.key());
         assertThat(charge.path("service").asText()).isEqualTo("shop");
         assertThat(charge.path("kept_request").asText()).contains("x-region");
         assertThat(caller.post("/charge", "{}").body()).isEqualTo("2");
 
         assertThrows(IllegalStateException.class, () -> billing.remind(7));
-        assertThat(TestNode.get("remind", "7").path("service").asText()).isEqualTo("mail");
-        assertThat(TestNode.get("remind", "7").path("kept_request").asText()).isEqualTo("7");
+        assertThat(Fixtures.get("remind", "7").path("service").asText()).isEqualTo("mail");
+        assertThat(Fixtures.get("remind", "7").path("kept_request").asText()).isEqualTo("7");
         assertThat(billing.remind(7)).isEqualTo(2);
     }
 

@@ -14,6 +14,7 @@ import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.NotStoredException;
+import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.math.BigDecimal;
 import java.math.BigInteger;
@@ -29,10 +30,12 @@ import java.util.function.Function;
 import java.util.function.LongFunction;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.quicktheories.core.Gen;
 import org.quicktheories.generators.Generate;
 
 /** Different requests never share a fingerprint, and a replay is the first result or nothing. */
+@ExtendWith(SemelExtension.class)
 class ValuesTest {
     private final ValueCodec codec = ValueCodec.DEFAULT;
 
@@ -135,9 +138,9 @@ class ValuesTest {
             assertThat(replay(result, ReadOnly.class)).isEqualTo(result);
         });
         assertThat(replay(Bean.of(7L, null, null), Bean.class).id).isEqualTo(7);
-        RunRequest request = TestNode.request("values").build();
-        Object first = TestNode.client().runOnce(request, Object.class, claim -> Map.of("größe", 1L)).value();
-        assertThat(TestNode.client().runOnce(request, Object.class, claim -> null).value()).isEqualTo(first);
+        RunRequest request = Fixtures.request("values").build();
+        Object first = Fixtures.client().runOnce(request, Object.class, claim -> Map.of("größe", 1L)).value();
+        assertThat(Fixtures.client().runOnce(request, Object.class, claim -> null).value()).isEqualTo(first);
     }
 
     @Test
@@ -151,7 +154,7 @@ class ValuesTest {
 
     @Test
     void messageIdsMatchThePublishedVectors() throws IOException {
-        JsonNode vectors = Wire.JSON.readTree(TestNode.ROOT.resolve("tests/vectors/message-keys.json").toFile());
+        JsonNode vectors = Wire.JSON.readTree(Fixtures.ROOT.resolve("tests/vectors/message-keys.json").toFile());
         Map<String, Function<String, Object>> forms = Map.of("text", text -> text, "integer", Long::valueOf,
                 "bytes_hex", HexFormat.of()::parseHex, "uuid", UUID::fromString);
         assertThat(vectors.get("cases")).isNotEmpty().allSatisfy(vector -> {
@@ -166,15 +169,15 @@ class ValuesTest {
         for (Object id : Arrays.asList(null, 1.5, true, "\ud800")) {
             assertThrows(IllegalArgumentException.class, () -> MessageKeys.of(id));
         }
-        assertThat(MessageConsumer.create(TestNode.client())
+        assertThat(MessageConsumer.create(Fixtures.client())
                 .process(r -> r.operation("values").key("Köln-1:500").payload(1), claim -> { }).cause()).isEmpty();
     }
 
     @Test
     void aFailureStoresOnlyItsType() {
-        RunRequest request = TestNode.request("values").key("fails").build();
+        RunRequest request = Fixtures.request("values").key("fails").build();
         assertThrows(NumberFormatException.class,
-                () -> TestNode.client().runOnce(request, int.class, claim -> Integer.parseInt("secret")));
-        assertThat(TestNode.get("values", "fails").path("reason").asText()).endsWith("NumberFormatException");
+                () -> Fixtures.client().runOnce(request, int.class, claim -> Integer.parseInt("secret")));
+        assertThat(Fixtures.get("values", "fails").path("reason").asText()).endsWith("NumberFormatException");
     }
 }

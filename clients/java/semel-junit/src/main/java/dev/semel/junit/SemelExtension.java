@@ -38,7 +38,7 @@ public final class SemelExtension implements BeforeEachCallback, AfterEachCallba
             return;
         }
         try {
-            relay = new Relay(DevNode.start());
+            relay = new Relay(DevNode.start().address());
         } catch (IOException e) {
             throw new UncheckedIOException(e.getMessage(), e);
         }
