@@ -5,14 +5,15 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/devnode"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 func BenchmarkImport(b *testing.B) {
 	const rows = 4096
 	for _, concurrency := range []int{1, 4} {
 		b.Run(fmt.Sprint("concurrency=", concurrency), func(b *testing.B) {
-			client := test.Client(b, semel.Config{})
+			client := test.Client(b, semel.Config{Endpoint: test.Must(devnode.Shared()).URL})
 			for b.Loop() {
 				params := newImport(b, succeed)
 				params.Concurrency = concurrency

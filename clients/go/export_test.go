@@ -42,10 +42,5 @@ func (c *Client) Held() (count int) {
 	return count
 }
 
-// Elapse shortens an endpoint's pause.
-func (c *Client) Elapse(endpoint string, d time.Duration) {
-	c.transport.sharing.update(endpoint, func(e *endpointSupport) { e.pausedUntil = e.pausedUntil.Add(-d) })
-}
-
 // ReloadToken reads the token file now.
 func (c *Client) ReloadToken() { c.transport.token.get(0) }

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 func rowsOf(rows ...int) iter.Seq2[int, error] {

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 var (
@@ -85,7 +85,7 @@ func TestFailedMessageRunsAgainAndStaysOpenUntilItSucceeds(t *testing.T) {
 	for _, recovery := range []semel.Recovery{resend, retry, {}} {
 		client, params := test.RecoveringClient(t, recovery), test.Params()
 		if recovery.OnFailure == "" {
-			test.SetPolicy(t, params.Operation, test.Object{"on_failure": "retry"})
+			test.Store(t).SetPolicy(params.Operation, test.Object{"on_failure": "retry"})
 		}
 		var attempts []string
 		deliver := func(params semel.Params, err error, want semel.Action) *semel.Error {
@@ -109,7 +109,7 @@ func TestFailedMessageRunsAgainAndStaysOpenUntilItSucceeds(t *testing.T) {
 
 func TestRetakeWithoutEffectKeepsTheEarlierRequest(t *testing.T) {
 	client, rows := test.Client(t, semel.Config{}), newImport(t, func(int) error { return errProvider })
-	test.SetPolicy(t, rows.Params(0).Operation, test.Object{"on_lapse": "retake"})
+	test.Store(t).SetPolicy(rows.Params(0).Operation, test.Object{"on_lapse": "retake"})
 	unstarted, failed := rows.Params(1), rows.Params(2)
 	for _, params := range []semel.Params{unstarted, failed} {
 		test.Call(t, "claim", test.Object{"record": params.ID(), "request": params.Request, "lease_ms": 100})

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 func TestRenamedImportRecoversUnderTheFormerName(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 func TestResolverHandler(t *testing.T) {
@@ -76,7 +76,7 @@ func TestSettleIgnoresNoEffectFromWhenTheOwnerCouldStillAct(t *testing.T) {
 	client, params := test.Client(t, semel.Config{}), test.Params()
 	test.HasCode(t, errOf(run(client, params, "", errProvider)), semel.CodeIndeterminate)
 	_, err := client.Settle(t.Context(), params.ID(), func(context.Context, *semel.Record) (semel.Resolution, error) {
-		test.SetPolicy(t, params.Operation, test.Object{"effect_ms_max": 0}) // The owner's time runs out meanwhile.
+		test.Store(t).SetPolicy(params.Operation, test.Object{"effect_ms_max": 0}) // The owner's time runs out meanwhile.
 		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "not found"}, nil
 	})
 	test.HasCode(t, err, "owner_may_act")
@@ -85,7 +85,7 @@ func TestSettleIgnoresNoEffectFromWhenTheOwnerCouldStillAct(t *testing.T) {
 
 func TestResolverHandlerAnswersTheReconciler(t *testing.T) {
 	client, charged := test.Client(t, semel.Config{}), test.Params()
-	test.SetPolicy(t, charged.Operation, test.Object{"effect_ms_max": 0})
+	test.Store(t).SetPolicy(charged.Operation, test.Object{"effect_ms_max": 0})
 	neverSent := charged
 	neverSent.Key = "order-8"
 	run(client, neverSent, "", errProvider)

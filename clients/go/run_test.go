@@ -10,15 +10,22 @@ import (
 	"io"
 	"math"
 	"math/big"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
-func TestMain(m *testing.M) { test.Main(m) }
+func TestMain(m *testing.M) {
+	if deadline := os.Getenv("CONFORMANCE_DEADLINE_MS"); deadline != "" {
+		drive(deadline)
+	} else {
+		test.Main(m)
+	}
+}
 
 var errProvider = errors.New("the provider failed\n\x00\xff" + strings.Repeat("é", 1000))
 
@@ -80,7 +87,7 @@ func TestValueThatCannotBeStoredStillCompletesTheKey(t *testing.T) {
 	client := test.Client(t, semel.Config{})
 	for _, value := range []any{math.Inf(1), strings.Repeat("x", 2000), strings.Repeat("x", 5<<20)} {
 		params := test.Params()
-		test.SetPolicy(t, params.Operation, test.Object{"outcome_bytes_max": 1000})
+		test.Store(t).SetPolicy(params.Operation, test.Object{"outcome_bytes_max": 1000})
 		result, err := run(client, params, value, nil)
 		test.NoError(t, err)
 		test.Equal(t, result.Value == value, true)
@@ -151,7 +158,9 @@ func TestConsume(t *testing.T) {
 	}
 	const short = 100 * time.Millisecond
 	message := test.Params()
-	expect(test.Client(t, semel.Config{Timeout: short, WrapTransport: test.Drop("claim")}), message, nil, semel.ActionRetry, 0)
+	up := test.Store(t).Down()
+	expect(client, message, nil, semel.ActionRetry, 0)
+	up()
 	expect(client, message, semel.NoEffect(errProvider), semel.ActionRetry, 1)
 	expect(client, message, nil, semel.ActionAck, 1)
 	expect(client, message, nil, semel.ActionAck, 0)

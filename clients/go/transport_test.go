@@ -16,7 +16,8 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/devnode"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 func respond(status int, body string) (*http.Response, error) {
@@ -43,26 +44,27 @@ func TestBadConfigSaysWhatToChange(t *testing.T) {
 }
 
 func TestTLSAndRenewedTokenFromTheEnvironment(t *testing.T) {
-	node := test.Start(t, "--tls", "--auth")
+	node := test.Must(devnode.Start(devnode.Binary(), "--tls", "--auth"))
 	defer node.Stop()
+	address := strings.TrimPrefix(node.URL, "https://")
 	ca, tokenFile := filepath.Join(node.Dir, "certs/clients-ca.pem"), filepath.Join(t.TempDir(), "token")
 	var created struct{ Token string }
-	test.NoError(t, json.Unmarshal(test.Must(test.Command(t, "token", "create", "--json", "--tenant=acme",
-		"--permission=claim", "--endpoint=https://"+node.Address, "--ca", ca, "--token=@"+node.Dir+"/admin.token",
+	test.NoError(t, json.Unmarshal(test.Must(test.Command("token", "create", "--json", "--tenant=acme",
+		"--permission=claim", "--endpoint", node.URL, "--ca", ca, "--token=@"+node.Dir+"/admin.token",
 	).Output()), &created))
 
-	untrusting := test.Client(t, semel.Config{Endpoint: "https://" + node.Address, Timeout: 300 * time.Millisecond})
+	untrusting := test.Client(t, semel.Config{Endpoint: node.URL, Timeout: 300 * time.Millisecond})
 	test.Eventually(t, func() bool {
 		return errors.As(errOf(run(untrusting, test.Params(), 1, nil)), new(*tls.CertificateVerificationError))
 	})
 
 	other := filepath.Join(t.TempDir(), "certs")
-	test.Must(test.Command(t, "certs", "--out", other, "--node=1=127.0.0.1").Output())
-	rotating := test.Client(t, semel.Config{Endpoint: node.Address, Token: created.Token, CAFile: other + "/clients-ca.pem"})
+	test.Must(test.Command("certs", "--out", other, "--node=1=127.0.0.1").Output())
+	rotating := test.Client(t, semel.Config{Endpoint: address, Token: created.Token, CAFile: other + "/clients-ca.pem"})
 	test.NoError(t, os.WriteFile(other+"/clients-ca.pem", test.Must(os.ReadFile(ca)), 0o600))
 	test.NoError(t, errOf(run(rotating, test.Params(), 1, nil)))
 
-	t.Setenv("SEMEL_ENDPOINT", " "+node.Address+"/, ")
+	t.Setenv("SEMEL_ENDPOINT", " "+address+"/, ")
 	t.Setenv("SEMEL_CA", ca)
 	t.Setenv("SEMEL_TOKEN", "@"+tokenFile)
 	utf16 := "\xff\xfe" + strings.Join(strings.Split(created.Token+"\r\n", ""), "\x00") + "\x00"
@@ -79,9 +81,9 @@ func TestTLSAndRenewedTokenFromTheEnvironment(t *testing.T) {
 
 func TestClientCertificate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
-	test.Must(test.Command(t, "certs", "--out", dir, "--node=1=127.0.0.1", "--client=billing").Output())
+	test.Must(test.Command("certs", "--out", dir, "--node=1=127.0.0.1", "--client=billing").Output())
 	find := func(pattern string) string { return test.Must(filepath.Glob(filepath.Join(dir, pattern)))[0] }
-	front := httptest.NewUnstartedServer(httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: test.Shared(t).Address}))
+	front := httptest.NewUnstartedServer(httputil.NewSingleHostReverseProxy(test.Must(url.Parse(test.Store(t).Endpoint))))
 	pair := test.Must(tls.LoadX509KeyPair(find("node-1-client.pem"), find("node-1-client-key.pem")))
 	front.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert, Certificates: []tls.Certificate{pair}}
 	front.StartTLS()
@@ -127,7 +129,7 @@ func TestOtherServersAnswersAreNotBelieved(t *testing.T) {
 func TestUnreachableLeaderIsReachedThroughAFollower(t *testing.T) {
 	wrap := test.Intercept("claim", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
 		switch {
-		case r.URL.Host != test.Shared(t).Address:
+		case "http://"+r.URL.Host != test.Store(t).Endpoint:
 			return nil, errors.New("no route to host")
 		case r.Header.Get("Semel-No-Forward") != "":
 			return respond(503, `{"code":"unavailable","effect":"none","retryable":true,"leader":{"endpoint":"a.invalid:1"}}`)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 type (

@@ -12,7 +12,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 // direct calls a handler without a connection, and returns the status, with "replay" for a replay.

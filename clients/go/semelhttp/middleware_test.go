@@ -16,7 +16,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 func TestMain(m *testing.M) { test.Main(m) }
@@ -89,7 +89,7 @@ func TestConformance(t *testing.T) {
 			server.Start()
 			defer server.Close()
 			args := []string{"conformance", "--target", server.URL + "/orders", "--slow-path=/slow", "--required-path=/required"}
-			output, err := test.Command(t, append(args, flags...)...).CombinedOutput()
+			output, err := test.Command(append(args, flags...)...).CombinedOutput()
 			t.Logf("%s", output)
 			test.NoError(t, err)
 			nested := &service{Server: server, key: rand.Text()}
@@ -159,9 +159,11 @@ func TestSizeLimits(t *testing.T) {
 
 func TestStoreFailuresFailClosed(t *testing.T) {
 	const short = 100 * time.Millisecond
-	down := serve(t, semel.Config{Timeout: short, WrapTransport: test.Drop("claim")}, Options{}, unique)
+	down := serve(t, semel.Config{}, Options{}, unique)
+	up := test.Store(t).Down()
 	test.Equal(t, down.post(request{}).summary, "503 store_unavailable")
 	test.Equal(t, down.effects.Load(), 0)
+	up()
 
 	forgetful := semel.Config{RecordTimeout: short, WrapTransport: test.Drop("complete")}
 	queued := serve(t, forgetful, Options{}, unique).post(request{})

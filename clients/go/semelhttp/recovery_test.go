@@ -14,7 +14,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/contract"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 var retry = semel.Recovery{OnFailure: semel.OnFailureRetry}
@@ -59,7 +59,7 @@ func TestRetryDoesNotOverlapATimedOutHandler(t *testing.T) {
 
 func TestRefusalAfterAFailureDoesNotFreeTheKey(t *testing.T) {
 	options := Options{Operation: test.Params().Operation}
-	test.SetPolicy(t, options.Operation, test.Object{"on_failure": "retry"})
+	test.Store(t).SetPolicy(options.Operation, test.Object{"on_failure": "retry"})
 	s := serve(t, semel.Config{}, options, obey)
 	test.Equal(t, s.post(status("500")).summary, "500")
 	test.Equal(t, s.post(status("429")).summary, "429")
@@ -69,7 +69,7 @@ func TestRefusalAfterAFailureDoesNotFreeTheKey(t *testing.T) {
 
 func TestRetakePolicyNeverRepeatsARequest(t *testing.T) {
 	options := Options{Operation: test.Params().Operation, Wait: time.Minute}
-	test.SetPolicy(t, options.Operation, test.Object{"on_lapse": "retake"})
+	test.Store(t).SetPolicy(options.Operation, test.Object{"on_lapse": "retake"})
 	s := serve(t, semel.Config{}, options, unique)
 	crashed := semel.RecordID{Operation: options.Operation, Key: s.key}
 	old := options.legacyClaims(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil)[0]

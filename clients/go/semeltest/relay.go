@@ -13,9 +13,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
-const maxCallBytes = 32 << 20
+const (
+	maxCallBytes   = 32 << 20
+	ownCallTimeout = time.Minute
+)
 
 type object = map[string]any
 
@@ -178,7 +182,7 @@ func (r *relay) post(ctx context.Context, verb string, body object) (*http.Respo
 
 // call makes a call of the relay's own.
 func (r *relay) call(verb string, body object) error {
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), ownCallTimeout)
 	defer cancel()
 	response, err := r.post(ctx, verb, body)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/devnode"
 )
 
 // A Store is one test's own key space.
@@ -28,11 +29,11 @@ type Store struct {
 // New returns an empty store. The options are those of its Client. Tests that have their own can run in parallel.
 func New(t testing.TB, options ...semel.Option) *Store {
 	t.Helper()
-	endpoint, err := node()
+	node, err := devnode.Shared()
 	if err != nil {
 		t.Fatal("semeltest: ", err)
 	}
-	r := &relay{node: endpoint, tenant: "test-" + strings.ToLower(rand.Text()[:12])}
+	r := &relay{node: node.URL, tenant: "test-" + strings.ToLower(rand.Text()[:12])}
 	r.crashed, r.owners = map[string]bool{}, map[string]object{}
 	server := httptest.NewServer(r)
 	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })

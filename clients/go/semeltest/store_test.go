@@ -1,7 +1,6 @@
-package semeltest
+package semeltest_test
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -12,11 +11,12 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/devnode"
+	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semeltest"
 )
 
 func TestMain(m *testing.M) {
-	os.Setenv("SEMEL_BIN", cmp.Or(os.Getenv("SEMEL_BIN"), test.Root()+"/target/debug/semel"))
 	os.Setenv("SEMEL_STORE", "inherited")
 	os.Setenv("SEMEL_CA", "inherited")
 	m.Run()
@@ -30,10 +30,10 @@ func charge(client *semel.Client, tenant string) string {
 }
 
 func TestEachTestHasItsOwnKeys(t *testing.T) {
-	builtOnce := test.Must(semel.New(semel.Config{Endpoint: Endpoint()}, semel.WithoutEnvironment()))
+	builtOnce := test.Must(semel.New(semel.Config{Endpoint: semeltest.Endpoint()}, semel.WithoutEnvironment()))
 	for range 2 {
 		t.Run("", func(t *testing.T) {
-			store := New(t)
+			store := semeltest.New(t)
 			for _, tenant := range []string{"", "acme"} {
 				test.Equal(t, charge(builtOnce, tenant)+charge(store.Client, tenant), "10")
 			}
@@ -43,7 +43,7 @@ func TestEachTestHasItsOwnKeys(t *testing.T) {
 }
 
 func TestRelayDoesNotOfferSharedRequests(t *testing.T) {
-	response := test.Must(http.Post(New(t).Endpoint+"/v1/list", "application/json", strings.NewReader("{}")))
+	response := test.Must(http.Post(semeltest.New(t).Endpoint+"/v1/list", "application/json", strings.NewReader("{}")))
 	defer response.Body.Close()
 	test.Equal(t, response.StatusCode, http.StatusOK)
 	test.Equal(t, response.Header.Get("Semel-Calls"), "")
@@ -51,7 +51,7 @@ func TestRelayDoesNotOfferSharedRequests(t *testing.T) {
 
 func TestLoseAnswer(t *testing.T) {
 	var lost []string
-	store := New(t, semel.WithOnEvent(func(_ context.Context, event semel.Event) {
+	store := semeltest.New(t, semel.WithOnEvent(func(_ context.Context, event semel.Event) {
 		if event.Result == "unavailable" {
 			lost = append(lost, event.Name)
 		}
@@ -64,8 +64,8 @@ func TestLoseAnswer(t *testing.T) {
 
 func TestCrashAfterEffect(t *testing.T) {
 	for onFailure, want := range map[string]string{"hold": "0indeterminate", "retry": "1"} {
-		store := New(t)
-		store.SetPolicy("charge", object{"on_failure": onFailure, "effect_ms_max": 0})
+		store := semeltest.New(t)
+		store.SetPolicy("charge", test.Object{"on_failure": onFailure, "effect_ms_max": 0})
 		store.CrashAfterEffect()
 		test.Equal(t, charge(store.Client, ""), "1unrecorded")
 		test.Equal(t, charge(store.Client, ""), want)
@@ -73,7 +73,7 @@ func TestCrashAfterEffect(t *testing.T) {
 }
 
 func TestDown(t *testing.T) {
-	store := New(t)
+	store := semeltest.New(t)
 	up := store.Down()
 	test.Equal(t, charge(store.Client, ""), "0unavailable")
 	up()
@@ -82,14 +82,14 @@ func TestDown(t *testing.T) {
 
 func TestStartErrorsSayWhatToDo(t *testing.T) {
 	for binary, hint := range map[string]string{"/missing": "SEMEL_BIN", "false": "did not start"} {
-		_, err := startNode(binary)
+		_, err := devnode.Start(binary)
 		test.Mentions(t, err, hint)
 	}
 }
 
 func TestNodeEndsWithAKilledProcess(t *testing.T) {
 	if os.Getenv("KILLED_CHILD") != "" {
-		fmt.Print(test.Must(node()))
+		fmt.Print(test.Must(devnode.Shared()).URL)
 		test.Must(os.FindProcess(os.Getpid())).Kill()
 	}
 	dir, child := t.TempDir(), exec.Command(os.Args[0], "-test.run="+t.Name())
@@ -103,7 +103,7 @@ func TestNodeEndsWithAKilledProcess(t *testing.T) {
 
 func BenchmarkStart(b *testing.B) {
 	for b.Loop() {
-		test.Must(startNode(os.Getenv("SEMEL_BIN")))
+		test.Must(devnode.Start(devnode.Binary()))
 	}
 }
 
@@ -116,10 +116,10 @@ type scope struct {
 func (s *scope) Cleanup(task func()) { rest := s.end; s.end = func() { task(); rest() } }
 
 func BenchmarkNew(b *testing.B) {
-	test.Must(node())
+	test.Must(devnode.Shared())
 	for b.Loop() {
 		s := &scope{b, func() {}}
-		New(s)
+		semeltest.New(s)
 		s.end()
 	}
 }

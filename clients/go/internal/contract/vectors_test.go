@@ -18,7 +18,7 @@ import (
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
 // Runs the shared vectors, which conformance/http/vectors/README.md describes.

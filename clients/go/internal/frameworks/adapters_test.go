@@ -1,13 +1,11 @@
 package frameworks
 
 import (
-	"cmp"
 	"crypto/rand"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -16,7 +14,7 @@ import (
 	"github.com/labstack/echo/v4"
 	echo5 "github.com/labstack/echo/v5"
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelecho"
 	"github.com/semel-db/semel/clients/go/semelecho5"
 	"github.com/semel-db/semel/clients/go/semelgin"
@@ -25,7 +23,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	os.Setenv("SEMEL_BIN", cmp.Or(os.Getenv("SEMEL_BIN"), test.Root()+"/target/debug/semel"))
 	gin.SetMode(gin.ReleaseMode)
 	m.Run()
 }

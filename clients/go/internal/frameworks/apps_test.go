@@ -12,7 +12,7 @@ import (
 	echo5 "github.com/labstack/echo/v5"
 	middleware5 "github.com/labstack/echo/v5/middleware"
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelecho"
 	"github.com/semel-db/semel/clients/go/semelecho5"
 	"github.com/semel-db/semel/clients/go/semelgin"

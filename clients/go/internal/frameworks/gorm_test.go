@@ -8,7 +8,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelgorm"
 	"github.com/semel-db/semel/clients/go/semelsql"
 	"github.com/semel-db/semel/clients/go/semeltest"

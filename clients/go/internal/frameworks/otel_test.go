@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelotel"
 	"github.com/semel-db/semel/clients/go/semeltest"
 	"go.opentelemetry.io/otel/sdk/metric"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/gin-gonic/gin"
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelgorm"
 	"github.com/semel-db/semel/clients/go/semelhttp"
 	"github.com/semel-db/semel/clients/go/semeltest"

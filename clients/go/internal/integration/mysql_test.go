@@ -7,7 +7,7 @@ import (
 
 	_ "github.com/go-sql-driver/mysql"
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelsql"
 )
 

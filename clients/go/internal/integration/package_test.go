@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"golang.org/x/mod/module"
 	"golang.org/x/mod/zip"
 )
@@ -75,7 +75,7 @@ func TestPackage(t *testing.T) {
 		shell := exec.Command("sh", "-ec", "go mod init shop\n"+install+"\ngo run .")
 		shell.Dir, shell.Stderr = project, t.Output()
 		shell.Env = append(shell.Environ(), "GOPROXY=file://"+proxy, "GOSUMDB=off", "GOFLAGS=-modcacherw",
-			"GOMODCACHE="+t.TempDir(), "CHECKOUT="+test.Root(), "SEMEL_ENDPOINT="+test.Shared(t).Address, "SEMEL_TENANT="+name)
+			"GOMODCACHE="+t.TempDir(), "CHECKOUT="+test.Root(), "SEMEL_ENDPOINT="+test.Store(t).Endpoint, "SEMEL_TENANT="+name)
 		output, err := shell.Output()
 		test.NoError(t, err)
 		test.Equal(t, string(output), blocks["text"][0])

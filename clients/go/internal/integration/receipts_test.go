@@ -22,7 +22,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	semel "github.com/semel-db/semel/clients/go"
-	test "github.com/semel-db/semel/clients/go/internal/semeltest"
+	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelsql"
 )
 
@@ -100,8 +100,8 @@ func (s *shop) through(config semel.Config) *shop {
 
 // crashAfterCommit commits an order that Semel never hears of.
 func (s *shop) crashAfterCommit() {
-	s.through(semel.Config{RecordTimeout: 50 * time.Millisecond, WrapTransport: test.Drop("complete")}).expectOneOrder(false)
-	s.crash("receipt")
+	test.Store(s.t).CrashAfterEffect()
+	s.expectOneOrder(false)
 }
 
 // crash leaves the key indeterminate and in flight. If nobody holds it, it first claims it with onFailure.
@@ -158,7 +158,7 @@ func TestConcurrentRetriesSettleACrashBeforeCommit(t *testing.T) {
 		s.Isolation, s.params.Wait = c.isolation, time.Minute
 		if s.crash(c.onFailure); c.onFailure == "" {
 			s.adopt()
-			test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
+			test.Store(t).SetPolicy(s.params.Operation, test.Object{"effect_ms_max": 0})
 		}
 		var retries sync.WaitGroup
 		for range 8 {
@@ -214,7 +214,7 @@ func pausedOwnerIsFencedOff(t *testing.T, s *shop) {
 func TestReceiptOutlivesALostRecord(t *testing.T) {
 	s := newShop(t)
 	s.crashAfterCommit()
-	test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
+	test.Store(t).SetPolicy(s.params.Operation, test.Object{"effect_ms_max": 0})
 	test.Must(s.Client.Settle(t.Context(), s.params.ID(), func(context.Context, *semel.Record) (semel.Resolution, error) {
 		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "an operator's mistake"}, nil
 	}))
@@ -280,7 +280,7 @@ func TestSetupMistakesSayWhatToDo(t *testing.T) {
 func TestMissingReceiptProvesNothingUnlessPromised(t *testing.T) {
 	for _, onFailure := range []string{"", "hold", "retry"} {
 		s := newShop(t)
-		test.SetPolicy(t, s.params.Operation, test.Object{"effect_ms_max": 0})
+		test.Store(t).SetPolicy(s.params.Operation, test.Object{"effect_ms_max": 0})
 		if s.crash(onFailure); onFailure != "" {
 			s.adopt()
 		}
