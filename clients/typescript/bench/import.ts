@@ -18,9 +18,5 @@ async function measure(count: number): Promise<string> {
   return `${Math.round(count / seconds)} rows/s, ${Math.round((user + system) / count)} µs of client CPU a row`;
 }
 
-try {
-  await measure(WARM_UP_ROWS);
-  console.log(`importRows: ${await measure(ROWS)}`);
-} finally {
-  await node.stop();
-}
+await measure(WARM_UP_ROWS);
+console.log(`importRows: ${await measure(ROWS)}`);

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { after, describe, it } from 'node:test';
+import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   ConfigurationError,
@@ -19,7 +19,6 @@ import { dropping, fresh, gate, intercept, mustNotRun, SHORT_LEASE_MS } from './
 import { cli, startNode, until } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 const semel = node.client();
 
 describe('run', { concurrency: true }, () => {

@@ -4,7 +4,7 @@ import { createReadStream, writeFileSync } from 'node:fs';
 import { createServer, type Server } from 'node:http';
 import { PassThrough, Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
-import { after, describe, it } from 'node:test';
+import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createGzip } from 'node:zlib';
 import { createAdaptorServer, type HttpBindings } from '@hono/node-server';
@@ -21,7 +21,6 @@ import { caller } from './http.js';
 import { listen, startNode } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 const semel = node.client({ drainTimeoutMs: 60_000 });
 const options = { storeTimeoutMs: 30_000 };
 const CUT = '409 outcome_indeterminate';

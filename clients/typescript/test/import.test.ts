@@ -1,14 +1,13 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
-import { after, describe, it } from 'node:test';
+import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { InProgressError, importRows, NoEffectError, UnrecordedError } from 'semel';
 import { intercept, mustNotRun, SHORT_LEASE_MS } from './faults.js';
-import { startNode } from './server.js';
+import { startKit } from './server.js';
 
-const node = await startNode();
-after(node.stop);
-const semel = node.client();
+const kit = await startKit();
+const semel = kit.connect();
 
 function job(length: number) {
   const rows = Array.from({ length }, (_, index) => ({ id: `row-${index}`, cents: index }));
@@ -59,7 +58,7 @@ describe('importRows', () => {
       if (calls++ % 2 === 0) answer.items[1] = { refused: { code: 'result_unknown', retryable: true } };
       return Response.json(answer);
     });
-    assert.equal((await importRows(node.client({ fetch }), job(3), () => {})).imported, 3);
+    assert.equal((await importRows(kit.connect({ fetch }), job(3), () => {})).imported, 3);
     assert.equal(calls, 6);
   });
 });
@@ -87,7 +86,7 @@ describe('importRows and leases', { concurrency: true }, () => {
     const keys: string[] = [];
     const handler = (items: { downstreamKey: string }[]) => keys.push(...items.map((item) => item.downstreamKey));
     const fetch = intercept((_, send) => (keys.length > 0 ? Promise.reject(new Error('crashed')) : send()));
-    await assert.rejects(importRows(node.client({ fetch, reportTimeoutMs: 50 }), params, handler), UnrecordedError);
+    await assert.rejects(importRows(kit.connect({ fetch, reportTimeoutMs: 50 }), params, handler), UnrecordedError);
     assert.equal((await importRows(semel, params, handler)).imported, 3);
     assert.equal(new Set(keys).size, 3);
   });

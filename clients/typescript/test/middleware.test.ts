@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { createServer, METHODS } from 'node:http';
 import { PassThrough, Readable } from 'node:stream';
-import { after, describe, it } from 'node:test';
+import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import compression from 'compression';
 import express from 'express';
@@ -20,7 +20,6 @@ import { caller, JSON_TYPE, result } from './http.js';
 import { cli, listen, startNode, until } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 const semel = node.client();
 const WAIT = { headers: { prefer: 'wait=30' } };
 

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { createServer } from 'node:http';
-import { after, describe, it } from 'node:test';
+import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   type CallHandler,
@@ -28,7 +28,6 @@ import { caller, JSON_TYPE, result } from './http.js';
 import { listen, startNode } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 
 /** A token is `user.serial`. */
 const as = (token?: string, body = '{"cents":100}') => ({

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { after, test } from 'node:test';
+import { test } from 'node:test';
 import { promisify } from 'node:util';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { BINARY, ROOT, startNode } from './server.js';
@@ -18,7 +18,6 @@ const examples = [...pages.matchAll(/```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/g
 );
 
 const node = await startNode();
-after(node.stop);
 const env: NodeJS.ProcessEnv = {
   ...process.env,
   SEMEL_BIN: BINARY,

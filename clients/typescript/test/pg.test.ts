@@ -19,7 +19,6 @@ import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { startNode, until } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 
 describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () => {
   const { pool, drop } = await createSchema();

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
-import { after, describe, test } from 'node:test';
+import { describe, test } from 'node:test';
 import {
   IdempotencyAlreadyInProgressError,
   IdempotencyConfig,
@@ -13,7 +13,6 @@ import { dropping, gate, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
 import { startNode, until } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 const lambdaContext = { getRemainingTimeInMillis: () => 30_000 };
 const durableReplay = { lambdaContext, step() {}, durableExecutionMode: 'ReplayMode' };
 

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
-import { after, describe, it } from 'node:test';
+import { describe, it } from 'node:test';
 import {
   ConfigurationError,
   ConflictError,
@@ -17,7 +17,6 @@ import { dropping, fresh, intercept, mustNotRun, RESEND, SHORT_LEASE_MS, timeOut
 import { ROOT, startNode } from './server.js';
 
 const node = await startNode();
-after(node.stop);
 const semel = node.client();
 const refuse = () => Promise.reject(new NoEffectError('refused'));
 const job = (...rows: string[]) => ({ operation: randomUUID(), rows, key: (row: string) => row.slice(0, 36) });

@@ -82,9 +82,8 @@ test('a missing secret is an error', () => {
   }
 });
 
-test('a resolver finishes a kept request that nobody retries', async (t) => {
+test('a resolver finishes a kept request that nobody retries', async () => {
   const node = await startNode();
-  t.after(node.stop);
   const semel = node.client({ service: 'shop' });
   const params = { ...fresh(), ...RESEND, keepRequest: true };
   let uuid = '';
@@ -103,9 +102,8 @@ test('a resolver finishes a kept request that nobody retries', async (t) => {
   assert.deepEqual((await semel.run(params, mustNotRun)).value, ['shop', 'resend', 1, params.request, true, uuid]);
 });
 
-test('semel reconcile settles keys through the handler', async (t) => {
+test('semel reconcile settles keys through the handler', async () => {
   const node = await startNode();
-  t.after(node.stop);
   await node.policy('charge', 'effect_ms_max=0');
   const semel = node.client();
   const [charged, lost] = [fresh(), fresh()];

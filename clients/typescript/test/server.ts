@@ -1,21 +1,23 @@
-// Starts real servers on loopback.
+// Servers on loopback. The nodes come from the test kit, and end with the test process.
 
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { type ResolverHandler, Semel, type SemelOptions } from 'semel';
 import { startTestKit } from 'semel/testing';
+import { startNode as startBareNode } from '../src/testing/node.js';
 
 export const ROOT = fileURLToPath(new URL('../../../../', import.meta.url));
 export const BINARY = process.env.SEMEL_BIN ?? join(ROOT, 'target/debug/semel');
+process.env.SEMEL_BIN = BINARY;
 export const logger = { warn() {} };
 
 // The test runner ends a file that timed out with SIGTERM, which would skip the 'exit' listeners that stop servers.
@@ -36,56 +38,44 @@ export async function cli(...args: string[]): Promise<string> {
   return result.stdout;
 }
 
-/** Runs a command that serves, and waits for the URL that it prints. */
-export async function start(...args: string[]) {
-  const child = spawn(BINARY, args);
-  const exited = once(child, 'exit');
-  process.once('exit', () => child.kill('SIGKILL'));
-  let stdout = '';
-  let stderr = '';
-  child.stdout.on('data', (data) => {
-    stdout += data;
+export async function startProxy(store: string, upstream: string) {
+  const flags = ['--endpoint', store, '--upstream', upstream, '--listen', '127.0.0.1:0'];
+  const child = spawn(BINARY, ['proxy', ...flags]);
+  const stop = () => child.kill('SIGKILL');
+  process.once('exit', stop);
+  const [stderr, stdout] = [text(child.stderr), [] as Buffer[]];
+  child.stdout.on('data', (data) => stdout.push(data));
+  const endpoint = await until(async () => {
+    if (child.exitCode !== null) assert.fail(await stderr);
+    return /http:\/\/127\.0\.0\.1:\d+(?=\D)/.exec(stdout.join(''))?.[0];
   });
-  child.stderr.on('data', (data) => {
-    stderr += data;
-  });
-  const endpoint = await until(() => {
-    assert.equal(child.exitCode, null, stderr);
-    return /https?:\/\/127\.0\.0\.1:\d+(?=\D)/.exec(stdout)?.[0];
-  });
-  const stop = async () => {
-    child.kill('SIGKILL');
-    await exited;
-  };
   return { endpoint, stop };
 }
 
-/** Starts `semel dev`. */
+const connector = (endpoint: string) => (options?: SemelOptions) =>
+  new Semel({ endpoint, logger, drainTimeoutMs: 0, ...options });
+
+/** The test kit, with a way to create further clients. */
+export async function startKit() {
+  const kit = await startTestKit();
+  return { ...kit, connect: connector(kit.endpoint) };
+}
+
+/** The kit's node without its relay, which carries neither policies, TLS nor the gRPC of the command line. */
 export async function startNode(...flags: string[]) {
-  const directory = mkdtempSync(join(tmpdir(), 'semel-ts-'));
-  const ports = ['--listen', '--peer-listen', '--admin-listen'].flatMap((flag) => [flag, '127.0.0.1:0']);
-  const { endpoint, stop } = await start('dev', '--data-dir', directory, ...ports, ...flags);
+  const { endpoint, directory } = await startBareNode(...flags);
   return {
     endpoint,
     directory,
     read: (file: string) => readFileSync(join(directory, file), 'utf8').trim(),
-    client: (options?: SemelOptions) => new Semel({ endpoint, logger, drainTimeoutMs: 0, ...options }),
+    client: connector(endpoint),
     policy: (operation: string, ...fields: string[]) =>
       cli('policy', 'set', '--endpoint', endpoint, '--operation', operation, ...fields),
     async reconcile(operation: string, resolver: ResolverHandler, ...options: string[]) {
       const url = await listen(createServer(resolver.node));
       await cli('reconcile', '--endpoint', endpoint, '--operation', operation, '--url', url, '--once', ...options);
     },
-    async stop() {
-      await stop();
-      rmSync(directory, { recursive: true, force: true });
-    },
   };
-}
-
-export function startKit() {
-  process.env.SEMEL_BIN = BINARY;
-  return startTestKit();
 }
 
 /** Listens on a free port without keeping the process alive, and returns the URL. */

@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { after, it } from 'node:test';
+import { it } from 'node:test';
 import { context, metrics, trace } from '@opentelemetry/api';
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
 import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics';
@@ -10,15 +10,14 @@ import { idempotency } from 'semel/hono';
 import { openTelemetry } from 'semel/opentelemetry';
 import { fresh, mustNotRun, timeOut } from './faults.js';
 import { caller } from './http.js';
-import { startNode } from './server.js';
+import { startKit } from './server.js';
 
-const node = await startNode();
-after(node.stop);
+const kit = await startKit();
 
 function observed(options?: SemelOptions) {
   const events: string[] = [];
   const traces = new Set<unknown>();
-  const client = node.client({
+  const client = kit.connect({
     onEvent: ({ durationMs: _, ...event }) => events.push(Object.values(event).join(' ')),
     fetch(url, init) {
       traces.add(new Headers(init?.headers).get('traceparent'));
@@ -56,7 +55,7 @@ it("passes on a request's trace, and keeps its path out of events", async () => 
 
 it('ignores hooks that fail', async () => {
   for (const onEvent of [timeOut, mustNotRun])
-    assert.equal((await node.client({ onEvent, traceContext: mustNotRun }).run(fresh(), () => 1)).value, 1);
+    assert.equal((await kit.connect({ onEvent, traceContext: mustNotRun }).run(fresh(), () => 1)).value, 1);
 });
 
 it('records OpenTelemetry spans and metrics in the active trace', async () => {

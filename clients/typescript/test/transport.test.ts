@@ -1,59 +1,16 @@
 import assert from 'node:assert/strict';
-import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createServer as createTlsServer } from 'node:https';
 import { join } from 'node:path';
-import { after, test } from 'node:test';
+import { test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { ClusterChangedError, ConfigurationError, Semel } from 'semel';
-import { fresh, gate, intercept, mustNotRun } from './faults.js';
+import { fresh, gate, mustNotRun } from './faults.js';
 import { cli, listen, startNode, until } from './server.js';
 
 const node = await startNode();
-after(node.stop);
-
-test('repeats each call whose answer was lost, and runs once', async (t) => {
-  const seen = new Set<string>();
-  const fetch = intercept(async (method, send) => {
-    const response = await send();
-    if (seen.has(method)) return response;
-    seen.add(method);
-    throw new Error('connection reset');
-  });
-  const handler = t.mock.fn(() => 1);
-  assert.equal((await node.client({ fetch }).run(fresh(), handler)).replayed, false);
-  assert.equal(handler.mock.callCount(), 1);
-});
-
-test('concurrent runs share requests, and a waiting claim holds up none of them', async (t) => {
-  const client = node.client();
-  const [running, large] = [fresh(), fresh()];
-  const text = 'é'.repeat(100_000);
-  await client.run(large, () => text);
-  const { claim } = await client.claim(running);
-  const paths: string[] = [];
-  const note = (message: unknown) => paths.push((message as { request: { path: string } }).request.path);
-  subscribe('undici:request:create', note);
-  t.after(() => unsubscribe('undici:request:create', note));
-
-  const all = Array.from({ length: 20 }, () => fresh());
-  const runs = all.map((params) => client.run(params, () => params.key));
-  const waiter = client.run({ ...running, waitMs: 30_000 }, mustNotRun);
-  const replay = client.run(large, mustNotRun);
-  await assert.rejects(client.run({ ...large, request: 'other' }, mustNotRun), { code: 'conflict' });
-  assert.equal((await replay).value, text);
-  await Promise.all(runs);
-  const replays = await Promise.all(all.map((params) => client.run(params, mustNotRun)));
-  assert.deepEqual(
-    replays.map(({ value }) => value),
-    all.map(({ key }) => key),
-  );
-  await claim?.complete('late');
-  assert.equal((await waiter).value, 'late');
-  assert.ok(paths.includes('/v1/calls') && paths.length < 2 * all.length, String(paths));
-});
 
 test('a kept-alive connection that breaks leaves doubt, and a refused one does not', async () => {
   const used = new WeakSet();
@@ -86,25 +43,6 @@ test('follows no redirect, and stops reading an endless response', async () => {
   });
   await assert.rejects(new Semel(await listen(endless)).records.get(fresh()), { code: 'protocol' });
   await closed.opened;
-});
-
-test('a rejection after a lost answer stays unknown', async () => {
-  const responses = [new Response('', { status: 502 })];
-  const client = node.client({
-    fetch: async () => responses.pop() ?? Response.json({ code: 'forbidden', effect: 'none' }, { status: 403 }),
-  });
-  await assert.rejects(client.run(fresh(), mustNotRun), { code: 'forbidden', effect: 'unknown' });
-  await assert.rejects(client.run(fresh(), mustNotRun), { code: 'forbidden', effect: 'none' });
-});
-
-test('fails closed without a node, and fails over to another', async () => {
-  const stopped = createServer();
-  const endpoint = await listen(stopped);
-  stopped.close();
-  await assert.rejects(new Semel({ endpoint, timeoutMs: 500 }).run(fresh(), mustNotRun), { name: 'UnavailableError' });
-  const resetting = await listen(createServer((req) => req.socket.destroy()));
-  const client = new Semel(` ${resetting}/, ${node.endpoint.replace('http://127.0.0.1', 'localhost')},`);
-  assert.equal((await client.run(fresh(), () => 1)).value, 1);
 });
 
 test('times out on a stalled body, also after a garbage collection', async (t) => {
@@ -157,9 +95,8 @@ test('rejects settings that cannot work', () => {
   }
 });
 
-test('takes TLS, tenant and a renewed token file from the environment', async (t) => {
+test('takes TLS, tenant and a renewed token file from the environment', async () => {
   const secure = await startNode('--tls', '--auth');
-  t.after(secure.stop);
   await assert.rejects(secure.client({ timeoutMs: 300 }).records.get(fresh()), { code: 'unavailable' });
   const [ca, file] = [join(secure.directory, 'ca.pem'), join(secure.directory, 'app.token')];
   const created = await cli(

@@ -5,18 +5,17 @@ import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import { Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
-import { after, it } from 'node:test';
+import { it } from 'node:test';
 import type express from 'express';
 import fc from 'fast-check';
 import { consume, Fingerprint, InvalidInputError, messageKey, NotStoredError } from 'semel';
 import { idempotency } from 'semel/express';
 import { fresh, mustNotRun } from './faults.js';
 import { caller, result } from './http.js';
-import { listen, ROOT, startNode } from './server.js';
+import { listen, ROOT, startKit } from './server.js';
 
-const node = await startNode();
-after(node.stop);
-const semel = node.client();
+const kit = await startKit();
+const semel = kit.connect();
 const express4: typeof express = createRequire(import.meta.url)('express4');
 
 class Money {

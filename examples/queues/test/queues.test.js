@@ -30,7 +30,6 @@ function start(t, output, command, ...args) {
 
 describe('queue consumers', { skip: skipWithoutPostgres }, async () => {
   const node = await startNode();
-  after(node.stop);
   const { pool, url, drop } = await createSchema();
   after(drop);
   Object.assign(process.env, { SEMEL_ENDPOINT: node.endpoint, DATABASE_URL: url });

@@ -23,11 +23,13 @@ function packagedBinary(): string | undefined {
   }
 }
 
-function start(): Promise<string> {
+/** Starts a node that ends with this process. */
+export function startNode(...flags: string[]): Promise<{ endpoint: string; directory: string }> {
   const binary = env('SEMEL_BIN') ?? packagedBinary() ?? 'semel';
   const directory = mkdtempSync(join(tmpdir(), 'semel-test-'));
   const ports = ['--listen', '--peer-listen', '--admin-listen'].flatMap((flag) => [flag, '127.0.0.1:0']);
-  const child = spawn('/bin/sh', ['-c', WATCHER, 'sh', directory, binary, 'dev', '--data-dir', directory, ...ports], {
+  const command = [binary, 'dev', '--data-dir', directory, ...ports, ...flags];
+  const child = spawn('/bin/sh', ['-c', WATCHER, 'sh', directory, ...command], {
     env: Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('SEMEL_'))),
     // Ctrl-C must not end the watcher before it has cleaned up.
     detached: true,
@@ -49,16 +51,16 @@ function start(): Promise<string> {
     });
     child.stdout.on('data', (data) => {
       stdout = (stdout + data).slice(0, OUTPUT_CHARS_MAX);
-      const endpoint = /http:\/\/127\.0\.0\.1:\d+(?=\D)/.exec(stdout)?.[0];
+      const endpoint = /https?:\/\/127\.0\.0\.1:\d+(?=\D)/.exec(stdout)?.[0];
       if (!endpoint) return;
       clearTimeout(timer);
-      resolve(endpoint);
+      resolve({ endpoint, directory });
     });
   });
 }
 
 /** The node's endpoint. */
 export function sharedNode(): Promise<string> {
-  started ??= start();
+  started ??= startNode().then(({ endpoint }) => endpoint);
   return started;
 }
