@@ -1,7 +1,3 @@
-import os
-
 from semel.testing._plugin import semel_store  # noqa: F401 (a checkout has no entry point)
 
-from .node import BINARY
-
-os.environ.setdefault("SEMEL_BIN", str(BINARY))
+from . import node  # noqa: F401 (it sets SEMEL_BIN)

@@ -14,12 +14,18 @@ import tempfile
 import time
 import unittest
 import urllib.request
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Dict, List, Optional
+
+from semel import ConfigurationError
+from semel.testing._node import dev_node
 
 ROOT = Path(__file__).resolve().parents[3]
 BINARY = Path(os.environ.get("SEMEL_BIN") or ROOT / "target" / "debug" / "semel")
 LONG_S = 60.0
+
+os.environ["SEMEL_BIN"] = str(BINARY)
 
 
 def port() -> int:
@@ -39,49 +45,30 @@ def scratch(prefix: str) -> str:
 
 
 class Node:
-    """`semel dev` in a process of its own. Its port is fixed, so that it comes back where it was."""
+    """A node from the test kit's launcher, without the kit's relay. It comes back on the same port with the same data."""
 
     def __init__(self, *arguments: str) -> None:
         self.directory = scratch("semel-py-")
-        self.arguments = list(arguments)
-        self.process: Optional[subprocess.Popen[bytes]] = None
-        self.admin = ""
+        self._flags = [f"--data-dir={self.directory}/data", *arguments]
+        self._running = ExitStack()
         self._port = 0
         self.start()
 
-    @property
-    def endpoint(self) -> str:
-        scheme = "https" if "--tls" in self.arguments else "http"
-        return f"{scheme}://127.0.0.1:{self._port}"
-
     def start(self) -> None:
-        for _ in range(20):
-            self._port = self._port or port()
-            log = open(os.path.join(self.directory, "log"), "wb+")
-            self.process = subprocess.Popen(
-                [str(BINARY), "dev", "--listen", f"127.0.0.1:{self._port}", "--peer-listen", "127.0.0.1:0"]
-                + ["--admin-listen", "127.0.0.1:0", "--data-dir", os.path.join(self.directory, "data")]
-                + self.arguments,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-            )
-            log.close()
-            until = time.monotonic() + LONG_S
-            while self.process.poll() is None:
-                found = re.search(r"(?:operators|admin(?: port)?) +(https?://\S+)", self.said())
-                if found:
-                    self.admin = found.group(1)
-                    return
-                if time.monotonic() > until:
-                    raise AssertionError(f"the node is not ready: {self.said()}")
-                time.sleep(0.02)
-            if "in use" not in self.said():
-                raise AssertionError(f"the node ended: {self.said()}")
-            if not os.path.exists(os.path.join(self.directory, "data", "wal")):
-                # Somebody else took the port in between.
-                self._port = 0
-            time.sleep(0.2)
-        raise AssertionError("no port for a node")
+        def launch() -> int:
+            try:
+                listen = f"--listen=127.0.0.1:{self._port}"
+                return self._running.enter_context(dev_node(*self._flags, listen, log=Path(self.directory, "log")))
+            except ConfigurationError as error:
+                # Another program's connection may have the port for a moment.
+                if "in use" not in str(error):
+                    raise
+                return 0
+
+        self._port = until("the port is free", launch)
+        self.endpoint = f"{'https' if '--tls' in self._flags else 'http'}://127.0.0.1:{self._port}"
+        banner = re.compile(r"(?:operators|admin(?: port)?) +(https?://\S+)\s")
+        self.admin = until("it names its admin port", lambda: banner.search(self.said()))[1]
 
     def said(self) -> str:
         return Path(self.directory, "log").read_text("utf-8", "replace")
@@ -93,18 +80,10 @@ class Node:
 
     def kill(self) -> None:
         """As if the plug was pulled."""
-        assert self.process is not None
-        self.process.kill()
-        self.process.wait()
+        self._running.close()
 
     def stop(self) -> None:
-        assert self.process is not None
-        self.process.terminate()
-        try:
-            self.process.wait(20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
+        self.kill()
         shutil.rmtree(self.directory, ignore_errors=True)
 
 

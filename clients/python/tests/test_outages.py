@@ -1,11 +1,11 @@
-"""Late reports, restores and creation times, against a scripted server. conformance/clients uses real nodes."""
+"""Late reports and creation times at each entry point, and at exit. conformance/clients has the rules."""
 
 import asyncio
-import hashlib
 import subprocess
 import sys
-import threading
+from contextlib import ExitStack
 from datetime import datetime, timezone
+from unittest import mock
 
 import pytest
 import semel
@@ -14,9 +14,9 @@ from semel.consumer import consume
 from semel.imports import import_rows
 from werkzeug.test import Client as WsgiClient
 
-from .node import LONG_S, until
-from .support import must_not_run, raising
-from .test_transport import RECORD, STALE, UNAVAILABLE, Fake, granted, problem
+from .node import LONG_S
+from .support import raising
+from .test_transport import Fake, granted, problem
 
 # Longer than any deadline, so that a call gives up at once.
 DOWN = problem("unavailable", 503, True, retry_after_ms=10**6)
@@ -47,61 +47,29 @@ def store():
     store.stop()
 
 
-def unrecorded(client, key="k"):
-    with pytest.raises(semel.Unrecorded):
-        client.run("op", key, lambda _: "secret", request=1)
+def test_reports_of_every_entry_point_outlast_an_outage_without_a_retry_budget(semel_store):
+    def fail(*_):
+        outage.enter_context(semel_store.store_down())
 
-
-@pytest.mark.parametrize("refusal", [DOWN, problem("unauthenticated", 401, False), (404, b"<html>")])
-def test_every_kind_of_report_outlasts_an_outage_without_a_retry_budget(store, refusal):
-    store.refusal = lambda body: refusal
-    with semel.Client(store.endpoint) as client:
+    with semel.Client() as client:
         client.budget.withdraw = lambda owner: False
-        unrecorded(client)
-        pytest.raises(semel.Unrecorded, asyncio.run, semel.AsyncClient(client).run("op", "a", id, request=1))
-        pytest.raises(KeyError, client.run, "op", "b", raising(KeyError()), request=1)
-        pytest.raises(semel.SemelError, client.run, "op", "c", raising(semel.NoEffect("no")), request=1)
-        pytest.raises(semel.Unrecorded, import_rows, client, "op", "de", max, key=str)
-        store.recover()
-    taken = {body["record"]["key"]: verb for verb, body in store.taken}
-    assert taken == {**dict.fromkeys("kade", "complete"), "b": "suspend", "c": "release"}
+        for call in (
+            lambda: client.run("op", "a", fail, request=1),
+            lambda: asyncio.run(semel.AsyncClient(client).run("op", "b", fail, request=1)),
+            lambda: import_rows(client, "op", "cd", fail, key=str),
+        ):
+            with ExitStack() as outage:
+                pytest.raises(semel.Unrecorded, call)
+    assert {semel_store.client.records.get(semel.record_id("op", key))["state"] for key in "abcd"} == {"completed"}
 
 
-@pytest.mark.parametrize("limit", ["reports_max", "report_bytes_max"])
-def test_a_full_queue_refuses_claims_but_takes_running_owners(store, limit):
-    with semel.Client(store.endpoint, **{limit: 1}) as client:
-        running = client.claim("op", "running", request=1).claim
-        unrecorded(client)
-        error = pytest.raises(semel.Refused, client.run, "op", "new", must_not_run, request=1).value
-        assert (error.code, error.effect, store.paths.count("claim")) == ("unavailable", "none", 2)
-        pytest.raises(semel.Unrecorded, running.complete, 200)
-        store.recover()
-        until("claims work again", lambda: consume(client, "op", "new", id, request=1).done)
-    assert len(store.taken) == 3
-
-
-def test_each_report_ends_by_itself_and_the_log_has_no_key_or_body(store, caplog):
+def test_a_claim_that_never_connected_is_not_queued_even_if_it_is_cancelled(semel_store):
     events = []
-    refusals = {"stuck": DOWN, "stale": STALE, "large": problem("outcome_too_large", 413, False)}
-    with semel.Client(store.endpoint, drain_timeout_s=0, on_event=events.append) as client:
-        for key in refusals:
-            unrecorded(client, key)
-        store.refusal = lambda body: body["outcome"]["body"] and refusals[body["record"]["key"]]
-        until("two have ended", lambda: {"refused", "recorded"} <= {event.result for event in events})
-    assert store.taken[0][1]["outcome"]["headers"] == {"semel-not-stored": "true"}
-    assert "dropped" in {event.result for event in events}
-    digest = hashlib.sha256(b"stuck").hexdigest()[:16]
-    assert f"resolve`: operation='op' key_hash={digest} fence=7 status=200" in caplog.text
-    assert "stuck" not in caplog.text and "secret" not in caplog.text
-
-
-def test_close_waits_for_a_running_handler(store):
-    store.recover()
-    with semel.Client(store.endpoint) as client:
-        arguments = ("op", "k", lambda _: until("it closes", lambda: client._closed))
-        threading.Thread(target=client.run, args=arguments, kwargs={"request": 1}).start()
-        until("it has begun", lambda: "begin" in store.paths)
-    assert len(store.taken) == 1
+    with semel.Client(on_event=events.append) as client:
+        client.records._post = mock.Mock(side_effect=semel.Unreachable(semel_store.endpoint, "refused"))
+        client.records._sleep = raising(asyncio.CancelledError())
+        pytest.raises(asyncio.CancelledError, client.claim, "op", "k", request=1)
+    assert ([event.kind for event in events], client.records._post.call_count) == (["call", "run"], 1)
 
 
 def fail_thrice(store):
@@ -138,35 +106,11 @@ def test_the_asgi_middleware_drains_at_shutdown(store):
     assert (response.status_code, response.headers["semel-effect"], len(store.taken)) == (503, "unknown", 1)
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_a_client_pins_only_a_success_follows_a_restore_and_never_goes_back(request, monkeypatch, is_async):
-    def node(name, epoch):
-        fake = Fake(lambda *_: replies[name].pop(0) if replies[name] else {"from": name})
-        fake.cluster_id, fake.lineage = name, f"shop/{epoch}"
-        request.addfinalizer(fake.stop)
-        return fake
-
-    def ask(client):
-        answer = asyncio.run(semel.AsyncClient(client).records.get(RECORD)) if is_async else client.records.get(RECORD)
-        return answer["from"]
-
-    replies = {"old": [UNAVAILABLE], "new": []}
-    old, new = node("old", 9), node("new", 10)
-    endpoints = [old.endpoint, new.endpoint]
-    assert ask(semel.Client(endpoints)) == "new"
-    staying = semel.Client(endpoints)
-    monkeypatch.setenv("SEMEL_FOLLOW_RESTORES", "True")
-    following = semel.Client(endpoints)
-    assert (ask(staying), ask(following)) == ("old", "old")
-    replies["old"] = [UNAVAILABLE] * 2
-    pytest.raises(semel.ClusterChanged, ask, staying)
-    assert ask(following) == "new"
-    for old.lineage in ["shop/9", "shop/11"]:
-        replies["new"] = [UNAVAILABLE] * 2
-        assert (ask(following), following.cluster_id) == ("new", "new")
-    pytest.raises(semel.ClusterChanged, following._cluster.check, "old", "shop/11", True).match("restart this process")
-    for new.cluster_id, new.lineage in [("other", "other/11"), ("twin", "shop/10"), ("odd", "shop/x")]:
-        pytest.raises(semel.ClusterChanged, ask, following)
+def test_the_error_about_a_replaced_cluster_says_what_to_do():
+    cluster = semel.Client(follow_restores=True)._cluster
+    cluster.check("old", "shop/9", True)
+    cluster.check("new", "shop/10", True)
+    pytest.raises(semel.ClusterChanged, cluster.check, "old", "shop/11", True).match("restart this process")
 
 
 def test_every_entry_point_sends_created_at_only_if_it_has_one(store):

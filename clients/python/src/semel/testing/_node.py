@@ -31,14 +31,15 @@ def _binary() -> str:
 
 
 @contextmanager
-def dev_node() -> Iterator[int]:
-    """Yields the node's client port."""
+def dev_node(*flags: str, log: Path | None = None) -> Iterator[int]:
+    """Yields the node's client port, and then kills it. A flag `--name=value` replaces its default."""
     binary, directory, pid = _binary(), tempfile.mkdtemp(prefix="semel-test-"), os.getpid()
-    ports = [f"--{name}=127.0.0.1:0" for name in ("listen", "peer-listen", "admin-listen")]
-    log = Path(directory, "log")
+    defaults = ["--data-dir=data", *(f"--{name}=127.0.0.1:0" for name in ("listen", "peer-listen", "admin-listen"))]
+    by_name = {flag.partition("=")[0]: flag for flag in (*defaults, *flags)}
+    log = log or Path(directory, "log")
     with log.open("wb") as output:
         process = subprocess.Popen(
-            ["/bin/sh", "-c", _WATCHED, directory, binary, "dev", "--data-dir=data", *ports],
+            ["/bin/sh", "-c", _WATCHED, directory, binary, "dev", *by_name.values()],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=output,
@@ -49,7 +50,7 @@ def dev_node() -> Iterator[int]:
         )
     try:
         give_up = time.monotonic() + START_S_MAX
-        while not (ready := re.search(rb"clients +http://127\.0\.0\.1:(\d+)\D", log.read_bytes())):
+        while not (ready := re.search(rb"clients +https?://127\.0\.0\.1:(\d+)\D", log.read_bytes())):
             if process.poll() is not None or time.monotonic() > give_up:
                 raise ConfigurationError(f"`{binary} dev` did not start: {log.read_text(errors='replace')[-2000:]}")
             time.sleep(0.005)
