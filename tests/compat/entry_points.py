@@ -1,40 +1,22 @@
-"""Builds and starts each program that records keys, from a release's sources or today's, and counts its effects."""
+"""Starts each program that records keys, from a release's sources or today's, and counts its effects."""
 
-import base64
 import json
-import os
 import re
-import shutil
 import subprocess
 import sys
 import uuid
 
-from harness import HERE, WINDOW_S
-from kit import SEMEL, need_tools, request, start_mock, start_proxy
+from builds import BUILDERS, SOURCES, build_lock
+from contract_apps import FRAMEWORKS, PROFILES, ContractApp
+from key_cases import UNREPORTED
+from kit import SEMEL, WAIT_S, Relay, need
+from proxies import SETTINGS, Proxy, send_to
 
-SOURCES = HERE / "programs"
 CALLS = ["run", "consumer", "import", "receipts"]
-WITH_POSTGRES = ("psycopg", "typescript", "go", "java")
-ROUTES = """
-[[proxy.route]]
-match = "POST /orders"
-[[proxy.route]]
-match = "POST /customers/{id}/pay"
-[[proxy.route]]
-match = "PATCH /orders"
-operation = "order.update"
-"""
-PRESETS = "stripe-webhook github-webhook standard-webhooks shopify-webhook slack-events twilio json-rpc".split()
-PROXY_SETTINGS = {
-    "default": "",
-    "routes": ROUTES,
-    "shared": 'principal = "shared"' + ROUTES,
-    "header-user": 'principal = { header = "X-User" }',
-    "hashed-user": 'principal = { header = "X-User", hash = true }' + ROUTES,
-    "presets": "".join(
-        f'[[proxy.route]]\nmatch = "POST /{name}"\npreset = "{name}"\nreplay_s = {WINDOW_S}\n' for name in PRESETS
-    ),
-}
+# Files of a program that a fixture keeps, and that it gets again for the retries.
+KEPT_FILES = ("receipts.db", "*.pem")
+ADAPTER_CALLS = ["renamed", "mysql-receipts"]
+SPRING_PROFILES = [f"spring/{profile}" for profile in ("header-key", "renamed", "window", "webhook")]
 
 
 def modes(*frameworks):
@@ -43,9 +25,11 @@ def modes(*frameworks):
 
 # Each program's entry points that take HTTP requests, and those that take calls.
 PROGRAMS = {
-    "proxy": (list(PROXY_SETTINGS), []),
+    **{name: (list(settings), []) for name, settings in SETTINGS.items()},
     "tower": (["layer"], []),
+    "grpc": ([], ["layer"]),
     "rust": ([], ["run"]),
+    "rust-receipts": ([], ["receipts"]),
     "cli": ([], ["run", "identity"]),
     "python": ([], [*CALLS, "async", "decorator", "powertools", "batches"]),
     "psycopg": ([], ["receipts", "batches"]),
@@ -54,46 +38,21 @@ PROGRAMS = {
     "typescript": (modes("express", "parsed", "fastify", "hono"), [*CALLS, "typed", "powertools"]),
     "go": (modes("http"), [*CALLS, "typed"]),
     "java": ([*modes("servlet"), "spring", "spring-user"], [*CALLS, "annotation"]),
+    "python-adapters": (
+        ["fastapi-user", "starlette-user", "drf", "drf-user", "fastapi-receipt", "drf-receipt"],
+        [*ADAPTER_CALLS, "postgres-receipts", "django-receipts"],
+    ),
+    "typescript-adapters": (["nestjs", "nestjs-user"], [*ADAPTER_CALLS, "postgres-receipts"]),
+    "go-adapters": (
+        [*(name + mode for name in ("gin", "echo", "echo5") for mode in ("", "-user")), "step"],
+        [*ADAPTER_CALLS, "gorm-receipts"],
+    ),
+    "java-adapters": (["security", "security-user", "security-receipt", *SPRING_PROFILES], ADAPTER_CALLS),
+    **{
+        f"{sdk}-options": ([f"{name}/{profile}" for name in names for profile in PROFILES], [])
+        for sdk, names in FRAMEWORKS.items()
+    },
 }
-
-
-def build(directory, *command):
-    """Unlike the programs, build tools get the developer's environment, with its caches and mirrors."""
-    need_tools(command[0])
-    subprocess.run(command, cwd=directory, check=True, timeout=900)
-
-
-def build_typescript(sdk, out):
-    if not (sdk / "node_modules").exists():
-        build(sdk, "npm", "ci", "--ignore-scripts", "--prefer-offline", "--loglevel=error")
-    build(sdk, "node", "node_modules/typescript/bin/tsc", "--project", "src", "--noCheck", "--outDir", out / "dist/esm")
-    shutil.copy(sdk / "package.json", out)
-    (out / "node_modules").symlink_to(sdk / "node_modules")
-    return ["node", shutil.copy(SOURCES / "shop.mjs", out)]
-
-
-def build_go(sdk, out):
-    build(sdk / "internal/integration", "go", "build", "-o", out / "shop", SOURCES / "shop.go")
-    return [out / "shop"]
-
-
-def build_java(sdk, out):
-    # Every module writes this file. The last is semel-tests, which depends on all that the program needs.
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
-    build(sdk, "mvn", "--batch-mode", "--quiet", "compile", goal, f"-Dmdep.outputFile={out}/classpath")
-    path = f"{out}/classes{os.pathsep}{(out / 'classpath').read_text()}"
-    build(out, "javac", "-parameters", "-proc:none", "-cp", path, "-d", "classes", SOURCES / "Shop.java")
-    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", path, "shop.Shop"]
-
-
-def send_to(url, case):
-    if "path" in case:
-        got = request(
-            url + case["path"], base64.b64decode(case["body"]), method=case["method"], headers=case["headers"]
-        )
-    else:
-        got = request(url + "/call", case)
-    return {"status": got.status, "body": got.text, "replayed": "idempotent-replayed" in got.headers}
 
 
 class Server:
@@ -107,22 +66,19 @@ class Server:
         return len(re.findall(rb"order (?:\w{8}|\d+:)", self.log.read_bytes()))
 
 
-class Proxy:
-    def __init__(self, box, endpoint, binary):
-        def respond(_):
-            return 200, json.dumps({"id": 1, "result": uuid.uuid4().hex[:8]}), ("content-type", "application/json")
+class GrpcLayer(Server):
+    """The example is the server, and with arguments its client."""
 
-        address, self.paths = start_mock(box, respond)
-        self.urls = {
-            name: start_proxy(box, endpoint, f"http://{address}", text, binary=binary)
-            for name, text in PROXY_SETTINGS.items()
-        }
+    def __init__(self, box, endpoint):
+        self.box, self.example, port = box, SEMEL.parent / "examples/orders_grpc", box.port()
+        self.listen = f"127.0.0.1:{port}"
+        super().__init__(box, box.serve(port, self.example, SEMEL_ENDPOINT=endpoint, LISTEN=self.listen))
 
-    def send(self, entry, case):
-        return send_to(self.urls[entry], case)
-
-    def effects(self):
-        return len(self.paths)
+    def send(self, _, case):
+        done = self.box.run(
+            case["key"], json.dumps(case["request"]), binary=self.example, status=None, LISTEN=self.listen
+        )
+        return {"status": done.returncode, "body": done.stdout.partition(" was made ")[0]}
 
 
 class CommandLine:
@@ -168,20 +124,51 @@ class RustClient:
         return self.handled
 
 
-def start(box, name, clients, endpoint, database_url, binary=SEMEL):
+class RustReceipts:
+    """One process for each call. The HTTP relay that loses other programs' reports can't carry gRPC."""
+
+    def __init__(self, box, endpoint, env):
+        self.box, self.relay, self.handled = box, Relay(box, int(endpoint.rpartition(":")[2])), 0
+        self.example, self.env = SEMEL.parent / "examples/compat_receipts", env | {"SEMEL_ENDPOINT": self.relay.url}
+        need(self.example.exists(), f"{self.example}: run cargo build --examples")
+
+    def send(self, _, case):
+        arguments = [case["operation"], case["key"], case["principal"] or "", json.dumps(case["request"])]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with self.box.spawn("receipts", self.example, *arguments, env=self.env, stderr=None, **pipes) as process:
+            if (line := process.stdout.readline()).startswith("order "):
+                self.handled += 1
+                self.relay.drops = UNREPORTED in case["key"]
+                line = process.communicate(timeout=WAIT_S)[0]
+        self.relay.drops = False
+        return {"status": process.returncode, "body": line}
+
+    def effects(self):
+        return self.handled
+
+
+def start(box, name, clients, endpoint, databases=(), binary=SEMEL):
     """Returns an object with `send(entry, case)` and `effects()`. `clients` is the directory of the SDKs' sources."""
-    if name == "proxy":
-        return Proxy(box, endpoint, binary)
-    if kind := {"cli": CommandLine, "rust": RustClient}.get(name):
-        return kind(box, endpoint)
-    port, env = box.port(), {"SEMEL_ENDPOINT": endpoint, "DATABASE_URL": database_url}
+    sdk, _, kind = name.partition("-")
+    env = {"SEMEL_ENDPOINT": endpoint} | {database.variable: database.url for database in databases}
+    if sdk == "proxy":
+        return Proxy(box, name, endpoint, binary)
+    if kind == "options":
+        return ContractApp(box, sdk, clients, endpoint, binary)
+    if name == "rust-receipts":
+        return RustReceipts(box, endpoint, env)
+    if caller := {"cli": CommandLine, "rust": RustClient, "grpc": GrpcLayer}.get(name):
+        return caller(box, endpoint)
+    port = box.port()
     if name == "tower":
         command, env["LISTEN"] = [binary.parent / "examples/orders"], f"127.0.0.1:{port}"
-    elif builder := {"typescript": build_typescript, "go": build_go, "java": build_java}.get(name):
-        command = [*builder(clients / name, box.dir), port]
+    elif builder := BUILDERS.get(sdk):
+        with build_lock(sdk):
+            command = [*builder(clients / sdk, box.dir, kind or "shop"), port]
     else:
         env["PYTHONPATH"] = str(clients / "python/src")
-        command = [sys.executable, SOURCES / "shop.py", name if name in ("asgi", "wsgi") else "calls", port]
+        shop = [SOURCES / "shop.py", name if name in ("asgi", "wsgi") else "calls"]
+        command = [sys.executable, *([SOURCES / "adapters.py"] if kind else shop), port]
     return Server(box, box.serve(port, *command, **env))
 
 

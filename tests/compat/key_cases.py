@@ -1,7 +1,9 @@
 """The requests whose keys a release records. Its fixture keeps a copy, so a change here affects later releases only."""
 
+import base64
 import gzip
 import json
+import uuid
 from urllib.parse import quote
 
 from harness import b64
@@ -36,6 +38,36 @@ BODIES = [
 ]
 # In the key of a call whose receipt commits, but whose outcome never reaches the store.
 UNREPORTED = "unreported"
+# The subject and the alternative names of each client certificate.
+CERTIFICATES = {
+    "dns": ("/CN=shop", "DNS:Shop.example,DNS:other.example,URI:spiffe://example/shop"),
+    "uri": ("/CN=shop", "URI:spiffe://example/Shop%20A"),
+    "subject": ("/C=DE/O=Acme, Inc./CN=Shop 7", ""),
+}
+SUBSCRIBERS = [
+    {"headers": {"Host": "Shop.Example.:8443"}},
+    {"headers": {"Authorization": "Basic " + b64(b"hook:made-up")}},
+    {"query": "?b=2&a=1%20x&token=made-up&timestamp=1"},
+    {"headers": {"X-GitHub-Hook-ID": "7", "X-GitHub-Hook-Installation-Target-ID": "8", "X-Shopify-Shop-Domain": "a"}},
+]
+
+
+def with_new_key(name, request):
+    """The same request with a key that has never been sent. `name` is its program's."""
+    old, new = f".{name}.", f".{name}.{uuid.uuid4().hex[:12]}."
+    changed = json.loads(json.dumps(request).replace(old, new))
+    if "body" in request:
+        changed["body"] = b64(base64.b64decode(request["body"]).replace(old.encode(), new.encode()))
+    return changed
+
+
+def post(path, headers, body):
+    headers = {"Content-Type": "application/json", **headers}
+    return {"method": "POST", "path": path, "headers": headers, "body": b64(json.dumps(body).encode())}
+
+
+def user_header(name):
+    return {"X-User": quote(name, "@|")}
 
 
 def http_cases(program, entry):
@@ -45,7 +77,7 @@ def http_cases(program, entry):
         *({"path": path} for path in PATHS),
         *({"headers": headers} for headers in CREDENTIALS),
         *({"headers": headers, "body": body} for headers, body in BODIES),
-        *({"headers": {"X-User": quote(name, "@|")}, "path": "/customers/cus_Ab1/pay"} for name in PRINCIPALS if user),
+        *({"headers": user_header(name), "path": "/customers/cus_Ab1/pay"} for name in PRINCIPALS if user),
         {"method": "PATCH"},
         {"key": '"{} a,b\\"c"'},
     ]
@@ -72,15 +104,21 @@ def call_cases(program, entry):
         *({"key": suffix} for suffix in (' A/b,"c"%41', "é", "k" * 200, "k" * 300)),
         *({"request": value} for value in ("text", [], {"z": [1.5, 1e21, None, True], "é😀": "\n<&>"})),
     ]
-    if entry == "receipts":
+    if entry.endswith("receipts"):
         changes += [{"key": UNREPORTED}, {"key": UNREPORTED, "principal": "User@Example.com"}]
     for number, change in enumerate(changes):
         call = {"entry": entry, "operation": "order.create", "principal": None, "request": {"n": 1}, **change}
-        yield [call | {"key": f"{entry}.{program}.{number}{change.get('key', '')}"}]
+        call["key"] = f"{entry}.{program}.{number}{change.get('key', '')}"
+        if entry == "renamed":
+            # The code from before the renaming retries it, and the other way round.
+            earlier = call | {"key": f"old-{call['key']}"}
+            yield [call, call | {"entry": "run"}]
+            yield [earlier | {"entry": "run"}, earlier]
+        else:
+            yield [call]
 
 
-def preset_cases():
-    key = "presets.proxy.Ab1"
+def preset_cases(key="presets.proxy.Ab1"):
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "pay", "idempotencyKey": key}}
     for preset, headers, body in [
@@ -105,3 +143,94 @@ def preset_cases():
     ]:
         headers = {"Content-Type": "application/json", **headers}
         yield [{"method": "POST", "path": f"/{preset}", "headers": headers, "body": b64(body.encode())}]
+
+
+def subscriber_cases(program):
+    for number, change in enumerate(SUBSCRIBERS):
+        for [one] in preset_cases(f"subscribers.{program}.{number}"):
+            headers = one["headers"] | change.get("headers", {})
+            yield [one | {"path": one["path"] + change.get("query", ""), "headers": headers}]
+
+
+def graphql_cases(program):
+    key, plain = f"graphql.{program}.", "mutation { pay(amount: 1.50) { id } }"
+    with_variable = "mutation Pay($in: PayInput!) { pay(input: $in) { id } }"
+    yield [post("/graphql", {"Idempotency-Key": key + "header"}, {"query": plain})]
+    for body in [
+        {"query": plain, "extensions": {"idempotencyKey": key + "extension"}},
+        {"query": f'mutation {{ pay(amount: 1, idempotencyKey: "{key}literal") {{ id }} }}'},
+        {"query": with_variable, "operationName": "Pay", "variables": {"in": {"idempotencyKey": key + "variable"}}},
+    ]:
+        yield [post("/graphql", {}, body)]
+
+
+def principal_cases(program, entry):
+    def jwt(subject, expires):
+        claims = base64.urlsafe_b64encode(json.dumps({"sub": subject, "exp": expires}).encode()).decode().rstrip("=")
+        return {"headers": {"Authorization": f"Bearer e30.{claims}.bWFkZS11cA"}}
+
+    if entry == "cookie":
+        values = ["s1", '"quoted"', "a%20b=", "ab" * 32, "s" * 300]
+        callers = [[{"headers": {"Cookie": f"_ga={n}; session={value}"}} for n in (1, 2)] for value in values]
+    elif entry == "jwt":
+        callers = [[jwt(subject, expires) for expires in (1, 2)] for subject in [*PRINCIPALS, 42]]
+    else:
+        callers = [[{"certificate": name, "headers": {}}] for name in CERTIFICATES]
+    for number, (first, *renewed) in enumerate(callers):
+        for path in ("/orders", "/customers/cus_Ab1/pay"):
+            key = {"Idempotency-Key": f"{entry}.{program}.{number}{len(path)}"}
+            yield [one | post(path, one["headers"] | key, {"n": 1}) for one in (first, *renewed)]
+
+
+def open_route_cases(program, entry):
+    """Mostly requests whose outcome is lost, so that a retry runs the handler and must find its receipt or step."""
+    paths = ["/orders", "/orders?item=7", "/orders?item=a%2Fb&item=&item=%C3%A9"] if entry == "step" else ["/receipt"]
+    callers = [{}, {"Authorization": "Bearer made-up"}, *map(user_header, ("42", "User@Example.com"))]
+    yield [post(paths[0], {"Idempotency-Key": f"{entry}.{program}.reported"}, {"n": 1})]
+    for number, (path, caller) in enumerate((path, caller) for path in paths for caller in callers):
+        yield [post(path, {"Idempotency-Key": f"{entry}.{program}.{number}{UNREPORTED}", **caller}, {"n": 1})]
+
+
+def profile_cases(program, entry):
+    """For an entry point FRAMEWORK/PROFILE, with a profile of contract_apps.py."""
+    profile, user = entry.partition("/")[2], user_header("user-7")
+    under = {"user": "readable", "readable": "user", "named": "renamed", "renamed": "named"}.get(profile)
+    # Each is a first request, followed by what its retries change.
+    changes = [[{}], [{"path": "/Customers/007/pay/?b=2&a=1"}], [{"headers": CREDENTIALS[0] | CREDENTIALS[3]}]]
+    if under:
+        changes = [[{"headers": user}], *([{"headers": user_header(name)}] for name in PRINCIPALS[1:7])]
+        changes += [[{"headers": user, "path": "/Customers/007/pay/"}], [{}]]
+        changes = [[first, {"profile": under}] for [first] in changes]
+    elif profile == "header-key":
+        changes += [[{"headers": user_header(name)}] for name in PRINCIPALS]
+    elif profile.endswith("window"):
+        changes = [[first | {"headers": user | first.get("headers", {})}] for [first] in changes] + [[{}]]
+        changes = [[first, {"key": "second-click"}, {"key": None}] for [first] in changes]
+    elif profile == "parts":
+        changes = [[{"path": f"/orders?line={line}"}] for line in ("1", "a:b%25", "%C3%A9", "7" * 300)]
+    elif profile == "webhook":
+        changes = [[{"path": "/hook" + one.get("query", ""), "headers": one.get("headers", {})}] for one in SUBSCRIBERS]
+    elif profile == "tuned":
+        headers = {"X-Currency": "EUR", "X-Badge": "b1", "Cookie": "session=s1; _ga=1"}
+        changes = [[{"headers": headers}, {"headers": headers | {"Cookie": "session=s1; _ga=2"}, "sent_at": 2}]]
+
+    def build(reference, path="/orders", headers=None, profile=profile, key="", sent_at=1):
+        keyed = {} if key is None else {"Idempotency-Key": reference + key}
+        return post(path, {"X-Profile": profile, **keyed, **(headers or {})}, {"ref": reference, "sent_at": sent_at})
+
+    for number, (first, *retries) in enumerate(changes):
+        yield [build(f"{entry}.{program}.{number}", **(first | retry)) for retry in [{}, *retries]]
+
+
+def cases_of(program, entry, takes_http):
+    if not takes_http:
+        return call_cases(program, entry)
+    if program == "proxy-principals":
+        return principal_cases(program, entry)
+    if entry == "presets":
+        return preset_cases()
+    if special := {"subscribers": subscriber_cases, "graphql": graphql_cases}.get(entry):
+        return special(program)
+    if entry == "step" or entry.endswith("-receipt"):
+        return open_route_cases(program, entry)
+    return (profile_cases if "/" in entry else http_cases)(program, entry)

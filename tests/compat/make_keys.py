@@ -3,18 +3,21 @@
 
 import argparse
 import json
-import re
 import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import entry_points
-from entry_points import PROGRAMS, WITH_POSTGRES, attempt
+from databases import start_databases
+from entry_points import KEPT_FILES, PROGRAMS, attempt
 from harness import DAY_S, HERE, WINDOW_S, Running, left_s, request, scratch, service
-from key_cases import UNREPORTED, call_cases, http_cases, preset_cases
-from kit import ROOT, Sandbox, start_postgres, until
-from make import LONGEST, good, pack
+from key_cases import UNREPORTED, cases_of
+from kit import ROOT, Sandbox, until
+from writing import LONGEST, good, pack
+
+PROGRAMS_AT_ONCE = 4
 
 
 def losing_reports(node):
@@ -26,7 +29,8 @@ def losing_reports(node):
         if not (handler.path == "/v1/complete" and UNREPORTED.encode() in body):
             answers[handler.path] = request(node.apis[0], "POST", handler.path, body, headers)
         status, received, answer = answers[handler.path]
-        return status, {name: value for name, value in received.items() if name != "content-length"}, answer
+        # Without Semel-Calls, every report has a request of its own.
+        return status, {name: received[name] for name in received.keys() - {"content-length", "semel-calls"}}, answer
 
     return service(respond)
 
@@ -35,65 +39,73 @@ def record(program, entry, cases):
     """Yields the requests that ran nothing when the release got them as retries, each with its answer."""
     for first, *retries in cases:
         original, effects = attempt(program, entry, first)
-        answer, repeats = (original, 0) if UNREPORTED in first.get("key", "") else attempt(program, entry, first)
+        answer, repeats = (original, 0) if UNREPORTED in json.dumps(first) else attempt(program, entry, first)
         assert not repeats, f"the release itself runs this twice: {first}"
         if not effects and not answer.get("replayed"):
             continue  # The release rejects this input.
         assert (answer["status"], answer["body"]) == (original["status"], original["body"]), (first, original, answer)
-        yield {"request": first, "answer": answer}
+        yield {"request": first, "answer": (replay := answer)}
         for retry in retries:
             program.send(entry, retry)  # The release may take it for a new request.
             answer, repeats = attempt(program, entry, retry)
             assert not repeats, f"the release itself runs this twice: {retry}"
-            yield {"request": retry, "answer": answer if answer["replayed"] else None}
+            yield {"request": retry, "answer": answer if answer["replayed"] or answer == replay else None}
 
 
 def record_program(box, name, clients, node, out):
-    database = start_postgres(box) if name in WITH_POSTGRES else ""
-    http_entries, call_entries = PROGRAMS[name]
-    port = box.enter_context(losing_reports(node)).server_port if "receipts" in call_entries else node.apis[0]
-    program = entry_points.start(box, name, clients, f"http://127.0.0.1:{port}", database)
+    databases, (http_entries, call_entries) = start_databases(box, name), PROGRAMS[name]
+    cases = {entry: list(cases_of(name, entry, entry in http_entries)) for entry in http_entries + call_entries}
+    loses = UNREPORTED in json.dumps(cases) and name != "rust-receipts"
+    port = box.enter_context(losing_reports(node)).server_port if loses else node.apis[0]
+    program = entry_points.start(box, name, clients, f"http://127.0.0.1:{port}", databases)
     recorded = {}
-    for entry in http_entries + call_entries:
-        cases = (
-            preset_cases() if entry == "presets" else (http_cases if entry in http_entries else call_cases)(name, entry)
-        )
-        recorded[entry] = list(record(program, entry, cases))
+    for entry in cases:
+        recorded[entry] = list(record(program, entry, cases[entry]))
         assert recorded[entry], f"{name} {entry} recorded nothing"
-        print(name, entry, len(recorded[entry]), flush=True)
+        print(name, entry, f"{len(recorded[entry])} of {sum(map(len, cases[entry]))}", flush=True)
     (out / f"{name}.json").write_text(json.dumps(recorded, indent=1))
-    if database:
-        dump = box.run("--inserts", "--no-owner", database, binary="pg_dump").stdout
-        (out / f"{name}.sql").write_text(re.sub(r"(?m)^(--|\\|SET ).*\n", "", dump))
-    elif name == "python":
-        shutil.copy(box.dir / "receipts.db", out)
+    for database in databases:
+        (out / f"{name}.{database.suffix}").write_text(database.dump())
+    for pattern in KEPT_FILES:
+        for path in box.dir.glob(pattern):
+            shutil.copy(path, out)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commit")
-    folder = HERE / parser.parse_args().commit
-    if (folder / "keys.tar.xz").exists():
-        sys.exit(f"{folder.name} has its keys already, and a release's fixtures are never made twice")
+    parser.add_argument("programs", nargs="*", metavar="PROGRAM", help=f"default: all of {', '.join(PROGRAMS)}")
+    parser.add_argument("--name", default="keys", help="for a further archive, a name that starts with `keys-`")
+    parser.add_argument("--clients", type=Path, help="the release's SDKs, to reuse their builds; default: from Git")
+    arguments = parser.parse_args()
+    folder, programs = HERE / arguments.commit, arguments.programs or list(PROGRAMS)
+    if (folder / f"{arguments.name}.tar.xz").exists():
+        sys.exit(f"{folder.name} has {arguments.name}.tar.xz already, and a release's fixtures are never made twice")
     with scratch() as root:
-        archive = subprocess.check_output(["git", "archive", folder.name, "clients"], cwd=ROOT)
-        subprocess.run(["tar", "-x"], cwd=root, input=archive, check=True)
+        clients = arguments.clients.resolve() if arguments.clients else root / "clients"
+        if not arguments.clients:
+            archive = subprocess.check_output(["git", "archive", folder.name, "clients"], cwd=ROOT)
+            subprocess.run(["tar", "-x"], cwd=root, input=archive, check=True)
         (root / "keys").mkdir()
         with Running(root, []) as node:
             good(node.call("policy/set", {"tenant": "default", "policy": LONGEST}))
+            # Go's steps are under `retry`, which would wait this long after the fixture's restore.
+            good(
+                node.call("policy/set", {"tenant": "default", "operation": "checkout", "policy": {"effect_ms_max": 0}})
+            )
 
             def record_one(name):
                 with Sandbox(root / name) as box:
-                    record_program(box, name, root / "clients", node, root / "keys")
+                    record_program(box, name, clients, node, root / "keys")
 
-            with ThreadPoolExecutor(len(PROGRAMS)) as pool:
-                list(pool.map(record_one, PROGRAMS))
+            with ThreadPoolExecutor(PROGRAMS_AT_ONCE) as pool:
+                list(pool.map(record_one, programs))
             until(lambda: all(left_s(one["lease_deadline"]) < 0 for one in node.records("default", "in_progress")))
             for one in node.records("default", "completed"):
                 assert left_s(one["replay_until"]) > WINDOW_S - DAY_S, f"this record would expire early: {one}"
             # A final backup is far smaller than the directory, and its restore blocks no new key.
             node.operate("backup", "--final", "--out", "backup")
-        pack(folder, "keys", root, "backup", "keys")
+        pack(folder, arguments.name, root, "backup", "keys")
 
 
 if __name__ == "__main__":

@@ -2,19 +2,36 @@
 
 import json
 import shutil
+import tarfile
+from pathlib import Path
 
 import entry_points
 import pytest
-from entry_points import PROGRAMS, WITH_POSTGRES, attempt
+from databases import start_databases
+from entry_points import KEPT_FILES, attempt
 from harness import HERE, cli, scratch
-from kit import ROOT, Sandbox, start_dev, start_postgres
+from key_cases import with_new_key
+from kit import ROOT, Sandbox, start_dev
 
-QUICK = ("proxy", "tower", "rust", "python", "wsgi")
+# For scripts/test: the programs that need no build and no database.
+QUICK = {
+    "042485f": ("proxy", "tower", "rust", "python", "wsgi"),
+    "9dd30155": ("proxy-options", "rust-options"),
+}
 
 
-@pytest.fixture(scope="module", params=sorted(HERE.glob("*/keys.tar.xz")), ids=lambda path: path.parent.name)
-def node(request):
-    with scratch(request.param) as root, Sandbox(root) as box:
+def recordings():
+    for archive in sorted(HERE.glob("*/keys*.tar.xz")):
+        with tarfile.open(archive) as tar:
+            names = [Path(member).stem for member in tar.getnames() if Path(member).match("keys/*.json")]
+        for name in names:
+            marks = [] if name in QUICK.get(archive.parent.name, ()) else pytest.mark.slow
+            yield pytest.param(archive, name, marks=marks, id=f"{archive.parent.name}-{name}")
+
+
+@pytest.fixture(scope="module")
+def node(archive):
+    with scratch(archive) as root, Sandbox(root) as box:
         cli("restore", "backup", "--data-dir", "data", "--no-gap", cwd=root)
         yield start_dev(box, name="data")
 
@@ -27,19 +44,19 @@ def failures(program, name, entry, cases):
             yield f"{'RAN AGAIN' if effects else 'not replayed'}: {case}, got {answer}"
     # Shows that effects are counted, and that the store would have let a forgotten key run.
     usual = next((case for case in cases if case["request"].get("path") == "/orders"), cases[0])
-    fresh = json.loads(json.dumps(usual["request"]).replace(f".{name}.", f".{name}.new."))
+    fresh = with_new_key(name, usual["request"])
     if (counts := [attempt(program, entry, fresh)[1] for _ in range(2)]) != [1, 0]:
         yield f"a new key and its retry had {counts} effects: {fresh}"
 
 
-@pytest.mark.parametrize("name", [pytest.param(n, marks=[] if n in QUICK else pytest.mark.slow) for n in PROGRAMS])
+@pytest.mark.parametrize(("archive", "name"), list(recordings()), scope="module")
 def test_recorded_keys_replay(box, node, name):
-    saved, database = node.box.dir / "keys", ""
-    shutil.copy(saved / "receipts.db", box.dir)
-    if name in WITH_POSTGRES:
-        database = start_postgres(box)
-        box.run("--set=ON_ERROR_STOP=1", f"--file={saved / name}.sql", database, binary="psql")
-    program = entry_points.start(box, name, ROOT / "clients", node.url, database)
+    saved, databases = node.box.dir / "keys", start_databases(box, name)
+    for path in (path for pattern in KEPT_FILES for path in saved.glob(pattern)):
+        shutil.copy(path, box.dir)
+    for database in databases:
+        database.load(saved / f"{name}.{database.suffix}")
+    program = entry_points.start(box, name, ROOT / "clients", node.url, databases)
     recorded = json.loads((saved / f"{name}.json").read_text())
     failed = [text for entry, cases in recorded.items() for text in failures(program, name, entry, cases)]
     assert not failed, f"{len(failed)} failures, starting with:\n" + "\n".join(failed[:20])

@@ -1,42 +1,36 @@
-"""The same program with the SDK or proxy of 0.2.0 and with today's, on one store, runs no key twice."""
+"""The same program with the SDK or proxy of a release and with today's, on one store, runs no key twice."""
 
-import base64
-import json
 import sys
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 import entry_points
 import pytest
-from entry_points import PROGRAMS, WITH_POSTGRES, attempt
-from harness import b64
-from key_cases import http_cases, preset_cases
-from kit import ROOT, SEMEL, Relay, Sandbox, start_dev, start_postgres, until
+from databases import start_databases
+from entry_points import PROGRAMS, attempt
+from key_cases import http_cases, preset_cases, with_new_key
+from kit import ROOT, SEMEL, Relay, Sandbox, start_dev, until
 from kit.releases import extract_release, release_binary
 
-RELEASE = "0.2.0"
-WITH_HTTP = [name for name, (entries, _) in PROGRAMS.items() if entries]
+RELEASES = ["0.2.0", "0.3.0"]
+WITH_HTTP = ["proxy", "tower", "asgi", "wsgi", "typescript", "go", "java"]
 # Text that only the report of an outcome has. Over gRPC, that is the outcome's content type.
 REPORTS = {"proxy": b"application/json", "tower": b"text/plain"}
 
 pytestmark = pytest.mark.slow
-each_http_program = pytest.mark.parametrize("pair", WITH_HTTP, indirect=True)
+each_http_program = pytest.mark.parametrize(
+    "pair", [(release, name) for release in RELEASES for name in WITH_HTTP], indirect=True, ids="-".join
+)
 
 
 class Pair(NamedTuple):
+    release: str
     name: str
     old: Any
     new: Any
     relay: Relay
     #: What each of today's entry points answered, and its effects, while the server was still the release's.
     at_old_server: dict
-
-
-def with_new_key(name, request):
-    old, new = f".{name}.", f".{name}.{uuid.uuid4().hex[:12]}."
-    body = base64.b64decode(request["body"]).replace(old.encode(), new.encode())
-    return json.loads(json.dumps(request).replace(old, new)) | {"body": b64(body)}
 
 
 def requests_of(name, entry):
@@ -54,24 +48,25 @@ def with_headers(request, headers):
 
 @pytest.fixture(scope="module")
 def pair(request, tmp_path_factory):
-    name, binary = request.param, release_binary(RELEASE, "orders")
+    release, name = request.param
+    binary = release_binary(release, "orders")
     with Sandbox(tmp_path_factory.mktemp(name)) as box:
         node = start_dev(box, binary=binary)
         relay = Relay(box, node.ports["client"])
         relay.marker = REPORTS.get(name, b"/v1/complete")
-        database = start_postgres(box) if name in WITH_POSTGRES else ""
+        databases = start_databases(box, name)
 
         def start(directory, root, binary):
             own = box.enter_context(Sandbox(box.dir / directory))
-            return entry_points.start(own, name, root / "clients", relay.url, database, binary)
+            return entry_points.start(own, name, root / "clients", relay.url, databases, binary)
 
-        old = start("old", extract_release(RELEASE, box.dir / "release", "clients"), binary)
+        old = start("old", extract_release(release, box.dir / "release", "clients"), binary)
         new = start("new", ROOT, SEMEL)
         early = {entry: attempt(new, entry, order(name, entry)) for entry in PROGRAMS[name][0]}
         node.kill().binary = SEMEL
         node.launch().wait_ready()
         until(lambda: "answer" in node.claim("probe", never_retake=True), "the node to raise its feature level")
-        yield Pair(name, old, new, relay, early)
+        yield Pair(release, name, old, new, relay, early)
 
 
 @pytest.fixture(scope="module")
@@ -111,6 +106,9 @@ def retry(program, entry, request):
 @each_http_program
 def test_an_old_server_fails_closed(pair):
     for entry, (answer, effects) in pair.at_old_server.items():
+        if pair.release != "0.2.0" and answer["status"] in (200, 201):
+            assert effects == 1, (entry, answer)  # This server has all that the entry point needs.
+            continue
         assert (answer["status"], effects) == (503, 0), (entry, answer)
         assert "upgrade the servers first" in answer["body"].lower(), (entry, answer)
 
@@ -132,9 +130,9 @@ def test_a_retry_at_the_other_release(pair, protected, direction):
             finally:
                 pair.relay.flowing.set()
         replay, completed = pending.result(), retry(second, entry, request)
-        # The release can't verify a header that its fingerprint ignores, so it may have to refuse.
+        # Release 0.2.0 can't verify a header that its fingerprint ignores, so it may have to refuse.
         usual = {"Content-Type", "Content-Encoding", "Idempotency-Key", "Authorization", "X-User"}
-        may_refuse = second is pair.old and set(request["headers"]) - usual
+        may_refuse = pair.release == "0.2.0" and second is pair.old and set(request["headers"]) - usual
         if not (may_refuse and running["status"] == completed["status"] == 422):
             assert running["status"] == 409, f"while the first runs: {running}"
             assert completed == replay, f"not replayed: {completed}"
@@ -171,9 +169,10 @@ def test_a_kept_old_fingerprint_admits_no_other_caller(pair):
         assert retry(pair.new, entry, with_headers(request, {"Stripe-Account": "b"}))["status"] == 422, entry
 
 
-def test_renaming_beside_the_release(box):
+@pytest.mark.parametrize("release", RELEASES)
+def test_renaming_beside_the_release(box, release):
     node = start_dev(box)
-    old = entry_points.start(box, "python", extract_release(RELEASE, box.dir, "clients") / "clients", node.url, "")
+    old = entry_points.start(box, "python", extract_release(release, box.dir, "clients") / "clients", node.url)
     renamed = """
 import semel, sys
 print(repr(semel.Client().run("order.place", sys.argv[1], lambda _: "new", request=1, formerly=["order.create"]).value))

@@ -1,0 +1,65 @@
+"""The SDKs' test applications for conformance/http, which serve every middleware with any options."""
+
+import json
+import re
+import socket
+from functools import partial
+
+from builds import build, build_lock
+from harness import WINDOW_S, b64
+from proxies import send_to
+
+USER = {"principal": {"header": "X-User"}}
+# These stand for users' configurations: add profiles, but don't change one.
+PROFILES = {
+    "default": {},
+    "user": USER,
+    "readable": USER | {"hash_principal": False},
+    "named": USER | {"operation": "order.create"},
+    "renamed": USER | {"operation": "order.place", "formerly": ["order.create"]},
+    "window": {"duplicate_window": WINDOW_S},
+    "user-window": USER | {"duplicate_window": WINDOW_S},
+    "parts": {"key_from": [{"json": "/ref"}, {"query": "line"}]},
+    "webhook": {"preset": "webhook", "key_from": {"json": "/ref"}, "replay_s": WINDOW_S},
+    "tuned": {
+        "fingerprint_headers": ["X-Currency"],
+        "fingerprint_without": ["/sent_at"],
+        "credential_headers": ["X-Badge"],
+        "ignore_cookies": ["_ga*"],
+    },
+}
+FRAMEWORKS = {
+    "rust": ["axum"],
+    "python": ["fastapi", "flask", "django", "fastapi-route", "drf"],
+    "typescript": ["express", "fastify", "hono", "nestjs"],
+    "go": ["go"],
+    "java": ["servlet"],
+}
+SCRIPT = json.dumps({"id": "1", "status": 201, "headers": [["content-type", "text/plain"]], "body": b64(b"created")})
+
+
+class ContractApp:
+    def __init__(self, box, sdk, clients, endpoint, binary):
+        directory, manifest = box.dir, {"build": [], "run": [binary.parent / "examples/conformance_http"]}
+        if sdk != "rust":
+            directory = clients / sdk
+            manifest = json.loads((directory / "conformance-http.json").read_text())
+        with build_lock(sdk):
+            for command in manifest["build"]:
+                build(directory, *command)
+        self.ports = {name: box.port() for name in FRAMEWORKS[sdk]}
+        env = {
+            "SEMEL_ENDPOINT": endpoint,
+            "CONFORMANCE_PORTS": ",".join(f"{name}={port}" for name, port in self.ports.items()),
+            "CONFORMANCE_PROFILES": str(box.file("profiles.json", json.dumps(PROFILES))),
+        }
+        self.process = box.spawn(sdk, *manifest["run"], env=env, cwd=directory, start_new_session=True)
+        for name, port in self.ports.items():
+            self.process.until(partial(socket.create_connection, ("127.0.0.1", port)), f"{name} to listen").close()
+
+    def send(self, entry, case):
+        url = f"http://127.0.0.1:{self.ports[entry.partition('/')[0]]}"
+        return send_to(url, case | {"headers": case["headers"] | {"X-Script": SCRIPT}})
+
+    def effects(self):
+        return len(re.findall(rb"effect 1 ", self.process.log.read_bytes()))
