@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
-	"github.com/semel-db/semel/clients/go/internal/devnode"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
@@ -13,7 +12,7 @@ func BenchmarkImport(b *testing.B) {
 	const rows = 4096
 	for _, concurrency := range []int{1, 4} {
 		b.Run(fmt.Sprint("concurrency=", concurrency), func(b *testing.B) {
-			client := test.Client(b, semel.Config{Endpoint: test.Must(devnode.Shared()).URL})
+			client := test.DirectClient(b)
 			for b.Loop() {
 				params := newImport(b, succeed)
 				params.Concurrency = concurrency

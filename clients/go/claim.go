@@ -44,7 +44,8 @@ type Claim struct {
 	ctx       context.Context // the caller's values, for the telemetry of renewals and reports
 	requested RecordID        // the current name, also where a former one answered
 	grant     ownerRequest    // the record and fence, safe from changes to the exported fields
-	nested    bool            // a proxy in front owns the key, renews its lease and reports the outcome
+	proof     *grantProof
+	nested    bool // a proxy in front owns the key, renews its lease and reports the outcome
 	freed     atomic.Bool
 
 	mu            sync.Mutex
@@ -69,6 +70,7 @@ func newClaim(ctx context.Context, client *Client, request claimRequest, answer 
 		ctx:           context.WithoutCancel(ctx),
 		requested:     request.Record,
 		grant:         ownerRequest{Record: answer.record(request), Fence: answer.Fence},
+		proof:         answer.proof(request),
 		nested:        answer.Nested,
 		lease:         millis(answer.LeaseMS),
 	}
@@ -267,6 +269,10 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 		dropped, err := storeOutcome(outcome, func(outcome *Outcome) error {
 			request := c.grant
 			request.Outcome = outcome
+			if err := call("complete", request, nil); !c.needsProof(err) {
+				return err
+			}
+			request.grantProof = c.proof
 			return call("complete", request, nil)
 		})
 		if dropped && err == nil {
@@ -274,6 +280,11 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 		}
 		return err
 	}}
+}
+
+// needsProof reports whether a complete that failed like this may succeed with the grant's proof.
+func (c *Claim) needsProof(err error) bool {
+	return err != nil && c.proof != nil && details(err).Code == "stale_fence"
 }
 
 func (c *Claim) unrecorded(err error) error {

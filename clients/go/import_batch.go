@@ -142,6 +142,10 @@ func (b *importBatch[T]) complete(ctx context.Context) {
 	})
 	for i, row := range b.applied {
 		row.claim.end(nil)
+		if row.claim.needsProof(results[i].err) {
+			b.finish(row, false, row.claim.complete(nullOutcome))
+			continue
+		}
 		b.client.reports.followUp(row.claim.completeReport(nullOutcome), results[i].err)
 		b.finish(row, false, row.claim.unrecorded(results[i].err))
 	}

@@ -51,7 +51,7 @@ func newImport(t testing.TB, apply func(row int) error) semel.ImportParams[int] 
 func succeed(int) error { return nil }
 
 func TestImportResumesAfterCancellation(t *testing.T) {
-	client := test.Client(t, semel.Config{})
+	client := test.DirectClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	params := newImport(t, func(row int) error {
 		if row == 299 {

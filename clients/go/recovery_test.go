@@ -125,7 +125,7 @@ func TestRetakeWithoutEffectKeepsTheEarlierRequest(t *testing.T) {
 
 func TestImportRepeatsAFailedRowAndKeepsLargeOnes(t *testing.T) {
 	const rows = 80 // Together they exceed the size of a call.
-	client, operation := test.RecoveringClient(t, resend), test.Params().Operation
+	client, operation := test.Must(test.DirectClient(t).WithRecovery(resend)), test.Params().Operation
 	params := semel.ImportParams[int]{
 		Params: func(row int) semel.Params {
 			return semel.Params{Operation: operation, Key: fmt.Sprint(row), Request: strings.Repeat(`"`, 16_000), Lease: time.Minute}

@@ -7,8 +7,10 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -65,6 +67,17 @@ type claimAnswer struct {
 	Record        RecordID    `json:"record"`
 	Nested        bool        `json:"nested"`
 	Held          string      `json:"held"`
+	Proof         string      `json:"proof"`
+}
+
+// proof returns nil if the server gave none.
+func (a *claimAnswer) proof(request claimRequest) *grantProof {
+	if a.Proof == "" {
+		return nil
+	}
+	// The handler gets the fingerprints too, and the caller owns the labels.
+	request.Fingerprints, request.Labels, request.KeptRequest = slices.Clone(request.Fingerprints), maps.Clone(request.Labels), ""
+	return &grantProof{Claim: request, Proof: a.Proof}
 }
 
 // record returns the record that answered, which every later call must name.
@@ -111,6 +124,13 @@ type ownerRequest struct {
 	InFlight bool     `json:"in_flight,omitempty"`
 	Ended    bool     `json:"ended,omitempty"`
 	*Checkpoint
+	*grantProof
+}
+
+// grantProof lets an outcome be recorded although a restore has lost its claim.
+type grantProof struct {
+	Claim claimRequest `json:"claim"`
+	Proof string       `json:"proof"`
 }
 
 type ownerAnswer struct {

@@ -75,6 +75,12 @@ func Client(t testing.TB, config semel.Config, options ...semel.Option) *semel.C
 	return client
 }
 
+// DirectClient returns a client of the kit's node without the relay, which slows down large batches.
+func DirectClient(t testing.TB) *semel.Client {
+	t.Helper()
+	return Client(t, semel.Config{Endpoint: Must(devnode.Shared()).URL})
+}
+
 // RecoveringClient returns a client of the test's store with recovery settings.
 func RecoveringClient(t testing.TB, recovery semel.Recovery) *semel.Client {
 	t.Helper()
