@@ -57,7 +57,7 @@ def connect(command: Command) -> semel.Client:
     os.environ.update(command["env"])
     client = semel.Client(
         deadline_s=command["deadline_ms"] / 1000,
-        report_s=command.get("report_ms", command["deadline_ms"]) / 1000,
+        report_s=(command.get("report_ms") or command["deadline_ms"]) / 1000,
         drain_timeout_s=command["drain_ms"] / 1000,
         share_requests=command.get("share_requests"),
         reports_max=command["reports_max"],
