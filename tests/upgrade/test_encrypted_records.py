@@ -54,7 +54,7 @@ def test_encrypted_records(box, release):
     first = cluster.nodes[1]
     grant = {"tenant": "shop", "operations": ["*"], "permissions": ["claim", "reconcile", "read_outcomes"]}
     box.file("shop.token", first.api("token/create", grant, "admin")["token"])
-    expected = {}
+    expected, bundled = {}, release.level >= 5
 
     def compare(*new_keys):
         expected.update({key: read(first, key) for key in new_keys})
@@ -66,7 +66,7 @@ def test_encrypted_records(box, release):
     cluster.restart(2, SEMEL)
     rotate(cluster, leader=1)
     compare(*write_records(first))
-    assert stored(cluster) == [(2, False)] * 6
+    assert stored(cluster) == [(2, bundled)] * 6
 
     cluster.restart(3, SEMEL)
     until(lambda: "answer" in first.claim(next(iter(expected)), "shop", never_retake=True), "feature level 5")
@@ -78,7 +78,7 @@ def test_encrypted_records(box, release):
     first.complete("recovered", "shop", on_failure="retry", wait_ms=10_000)
     compare("recovered")
     assert expected["recovered"][0]["attempt"] == 2
-    assert stored(cluster) == [(2, False)] * 6 + [(2, True)] * 4
+    assert stored(cluster) == [(2, bundled)] * 6 + [(2, True)] * 4
 
     traffic = Traffic(cluster)
     with traffic.running():
