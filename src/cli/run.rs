@@ -1,6 +1,6 @@
 //! `semel run`: runs a command at most once for a key.
 
-mod channel;
+pub(super) mod channel;
 mod input;
 mod job;
 mod output;

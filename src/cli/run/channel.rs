@@ -10,17 +10,17 @@ use tokio::{
 
 /// The first message to the supervisor.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Start {
-    pub(super) command: Vec<OsString>,
+pub(in crate::cli) struct Start {
+    pub(in crate::cli) command: Vec<OsString>,
     /// The process group to join, or 0 for a new one.
-    pub(super) group: i32,
+    pub(in crate::cli) group: i32,
     /// As in [`Request::Deadline`].
-    pub(super) deadline: Duration,
+    pub(in crate::cli) deadline: Duration,
 }
 
 /// The later messages to the supervisor. The end of the stream tells it to kill the job.
 #[derive(Deserialize, Serialize)]
-pub(super) enum Request {
+pub(in crate::cli) enum Request {
     /// When the lease ends, counted from [`Report::Ready`]. The supervisor starts counting before `semel run` does, so
     /// a delay in either process can only make the deadline earlier.
     Deadline(Duration),
@@ -32,32 +32,33 @@ pub(super) enum Request {
 
 /// The messages from the supervisor. It exits with 0 once no process of the job is left.
 #[derive(Deserialize, Serialize)]
-pub(super) enum Report {
+pub(in crate::cli) enum Report {
     Ready,
+    Started { id: i32 },
     NotStarted { not_found: bool, error: String },
     Exited { wait_status: i32, lease_lost: bool },
 }
 
-pub(super) struct Channel(Lines<BufReader<UnixStream>>);
+pub(in crate::cli) struct Channel(Lines<BufReader<UnixStream>>);
 
 impl Channel {
-    pub(super) fn new(socket: net::UnixStream) -> io::Result<Self> {
+    pub(in crate::cli) fn new(socket: net::UnixStream) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         Ok(Self(BufReader::new(UnixStream::from_std(socket)?).lines()))
     }
 
     /// A write fails only if the stream has ended, which `receive` reports.
-    pub(super) async fn send(&mut self, message: &impl Serialize) {
+    pub(in crate::cli) async fn send(&mut self, message: &impl Serialize) {
         let line = serde_json::to_string(message).expect("the messages contain no maps") + "\n";
         let _ = self.0.get_mut().write_all(line.as_bytes()).await;
     }
 
     /// `None` at the end of the stream. Cancel safe.
-    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
+    pub(in crate::cli) async fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         serde_json::from_str(&self.0.next_line().await.ok()??).ok()
     }
 
-    pub(super) async fn close(&mut self) {
+    pub(in crate::cli) async fn close(&mut self) {
         // It fails only if the other side has closed first.
         let _ = self.0.get_mut().shutdown().await;
     }

@@ -1,22 +1,15 @@
 //! The job as `semel run` sees it: starts the supervisor, and keeps telling it when the lease ends.
 
 use std::{
-    env,
     ffi::OsString,
     fs::File,
     io,
-    os::{
-        fd::AsRawFd,
-        unix::{net::UnixStream, process::ExitStatusExt},
-    },
+    os::unix::process::ExitStatusExt,
     process::{ExitStatus, Stdio},
     time::Duration,
 };
 
-use rustix::{
-    io::{FdFlags, fcntl_setfd},
-    process::{Pid, Signal, kill_process},
-};
+use rustix::process::{Pid, Signal, kill_process};
 use semel_client::Claim;
 use tokio::{
     process::{Child, Command},
@@ -151,7 +144,7 @@ impl Job {
     async fn step(&mut self, claim: &Claim) {
         tokio::select! {
             report = self.channel.receive(), if self.supervisor_succeeded.is_none() => {
-                self.end = Some(self.read(report).await);
+                self.end = self.read(report).await;
             }
             Some(signal) = self.signals.next() => self.channel.send(&signal).await,
             () = sleep(update_interval(claim)) => {}
@@ -159,8 +152,9 @@ impl Job {
         self.send_deadline(claim).await;
     }
 
-    async fn read(&mut self, report: Option<Report>) -> End {
-        match report {
+    async fn read(&mut self, report: Option<Report>) -> Option<End> {
+        Some(match report {
+            Some(Report::Started { .. }) => return None,
             Some(Report::NotStarted { not_found, error }) => End::NotStarted { not_found, error },
             Some(Report::Exited { wait_status, lease_lost }) => {
                 let status = ExitStatus::from_raw(wait_status);
@@ -175,7 +169,7 @@ impl Job {
                 self.supervisor_succeeded = Some(self.supervisor.wait().await.is_ok_and(|status| status.success()));
                 End::SupervisorLost
             }
-        }
+        })
     }
 
     async fn send_deadline(&mut self, claim: &Claim) {
@@ -198,22 +192,15 @@ fn update_interval(claim: &Claim) -> Duration {
 
 /// The job inherits the supervisor's environment and descriptors.
 fn start_supervisor(claim: &Claim) -> io::Result<(Child, Channel)> {
-    let (ours, theirs) = UnixStream::pair()?;
-    fcntl_setfd(&theirs, FdFlags::empty())?;
-    // The link still leads to this version after an upgrade has replaced the file.
-    let binary = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? };
-    let supervisor = Command::new(binary)
-        // Its own name and group keep it alive when `semel` is killed by name or by group.
-        .arg0("supervisor")
-        .process_group(0)
-        .args([supervisor::FLAG, &theirs.as_raw_fd().to_string()])
-        .env("SEMEL_DOWNSTREAM_KEY", claim.downstream_key())
-        .env("SEMEL_DOWNSTREAM_UUID", claim.downstream_uuid(""))
-        .env("SEMEL_FENCE", claim.fence().to_string())
-        .env("SEMEL_ATTEMPT", claim.attempt().to_string())
-        .env("SEMEL_RECOVERING", claim.recovering().to_string())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    Ok((supervisor, Channel::new(ours)?))
+    supervisor::start(|command| {
+        Command::from(command)
+            .env("SEMEL_DOWNSTREAM_KEY", claim.downstream_key())
+            .env("SEMEL_DOWNSTREAM_UUID", claim.downstream_uuid(""))
+            .env("SEMEL_FENCE", claim.fence().to_string())
+            .env("SEMEL_ATTEMPT", claim.attempt().to_string())
+            .env("SEMEL_RECOVERING", claim.recovering().to_string())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+    })
 }

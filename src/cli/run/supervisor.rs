@@ -8,12 +8,18 @@ use std::{
     env,
     fs::File,
     io,
-    os::unix::{net::UnixStream, process::CommandExt},
+    os::{
+        fd::AsRawFd,
+        unix::{net::UnixStream, process::CommandExt},
+    },
     process::{Command, ExitCode},
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use rustix::{
+    io::{FdFlags, fcntl_setfd},
+    process::{Pid, Signal, WaitOptions, kill_process, wait},
+};
 use tokio::{
     signal::unix::{self, SignalKind},
     time::{Instant, sleep_until},
@@ -26,13 +32,25 @@ use super::{
 };
 
 /// The first argument of a supervisor. The second is the descriptor of its socket.
-pub(super) const FLAG: &str = "--supervise-job";
+const FLAG: &str = "--supervise-job";
 /// The longest time between a signal that asks processes to stop and SIGKILL.
 pub(super) const GRACE_MAX: Duration = Duration::from_secs(10);
 /// SIGTERM comes when one such part of the lease is left.
 const GRACES_PER_LEASE: u32 = 8;
 /// The longest pause between two rounds of killing.
 const KILL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Starts a supervisor with `spawn`. Its job inherits the directory, environment and streams that `spawn` sets.
+pub(in crate::cli) fn start<C>(spawn: impl FnOnce(Command) -> io::Result<C>) -> io::Result<(C, Channel)> {
+    let (ours, theirs) = UnixStream::pair()?;
+    fcntl_setfd(&theirs, FdFlags::empty())?;
+    // The link still leads to this version after an upgrade has replaced the file.
+    let mut command =
+        Command::new(if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? });
+    // Its own name and group keep it alive when `semel` is killed by name or by group.
+    command.arg0("supervisor").process_group(0).args([FLAG, &theirs.as_raw_fd().to_string()]);
+    Ok((spawn(command)?, Channel::new(ours)?))
+}
 
 /// Supervises a job if this process was started for that.
 pub(in crate::cli) fn run_if_requested() -> Option<ExitCode> {
@@ -55,6 +73,7 @@ async fn supervise(socket: UnixStream) -> io::Result<()> {
     match spawn(&start, deadline) {
         Ok(command) => {
             tree.add_group(command);
+            channel.send(&Report::Started { id: command.as_raw_pid() }).await;
             // The output pipes must close when the job closes them.
             sys::redirect_stdio(&null);
             let grace = (start.deadline / GRACES_PER_LEASE).min(GRACE_MAX);
