@@ -13,6 +13,7 @@ mod certs;
 mod client;
 mod cluster;
 mod conformance;
+mod crash_test;
 mod dev;
 mod doctor;
 mod endpoints;
@@ -79,6 +80,8 @@ enum Command {
     Reconcile(reconcile::Reconcile),
     /// Test how any HTTP endpoint handles the Idempotency-Key header.
     Conformance(conformance::Conformance),
+    /// Kill your application at every point of a request, and check that each effect happens once.
+    CrashTest(crash_test::CrashTest),
     /// Create a cluster, change its members or show its status.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -175,6 +178,7 @@ impl Command {
             Command::Reconcile(command) => command.run(),
             Command::Bench(command) => command.run(),
             Command::Conformance(command) => command.run(),
+            Command::CrashTest(command) => command.run(),
             Command::Cluster(command) => command.run(),
             Command::Doctor(command) => command.run(),
             Command::Health(command) => command.run(),

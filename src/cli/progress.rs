@@ -39,6 +39,13 @@ pub(super) fn note(message: impl std::fmt::Display) {
     eprintln!("{}{message}", if redraws() { ERASE_LINE } else { "" });
 }
 
+/// Shows a line on a terminal until the next one replaces it.
+pub(super) fn status(line: &str) {
+    if redraws() {
+        let _ = write!(io::stderr(), "{ERASE_LINE}{line}");
+    }
+}
+
 const ERASE_LINE: &str = "\r\x1b[K";
 
 fn redraws() -> bool {

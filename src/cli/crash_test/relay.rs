@@ -1,0 +1,246 @@
+//! Forwards the application's calls to the node, notes each one, and can pause one before or after it is applied.
+
+mod grpc;
+mod json;
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use anyhow::{Result, ensure};
+use axum::{body::Body, extract::State, serve::ListenerExt};
+use http::{Request, Response, StatusCode, header, request::Parts};
+use parking_lot::Mutex;
+use semel_core::limits;
+use serde_json::Value;
+use tokio::{net::TcpListener, sync::oneshot, task::JoinSet, time::Instant};
+
+use super::wire::Paused;
+use crate::cli::call::{self, Written};
+
+/// The most calls that are noted in one scenario.
+const CALLS_MAX: usize = 10_000;
+/// The largest message that is buffered.
+const MESSAGE_BYTES_MAX: usize = 256 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Record {
+    pub tenant: String,
+    pub principal: String,
+    pub operation: String,
+    pub key: String,
+}
+
+impl Record {
+    fn new(tenant: &str, principal: &str, operation: &str, key: &str) -> Self {
+        let tenant = if tenant.is_empty() { "default" } else { tenant };
+        Self { tenant: tenant.into(), principal: principal.into(), operation: operation.into(), key: key.into() }
+    }
+
+    pub(super) fn from_json(id: &Value) -> Option<Self> {
+        let text = |name| id[name].as_str().unwrap_or_default();
+        id.is_object().then(|| Self::new(text("tenant"), text("principal"), text("operation"), text("key")))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Answer {
+    /// A claim's answer, an error's code, or `ok`.
+    pub word: String,
+    pub on_failure: Option<String>,
+    lease_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub at: Instant,
+    /// As in the HTTP API, such as `claim`.
+    pub name: String,
+    /// A batch has none.
+    pub record: Option<Record>,
+    /// `None` if it never reached the node.
+    pub answer: Option<Answer>,
+}
+
+impl Call {
+    pub(super) fn operation(&self) -> &str {
+        self.record.as_ref().map_or("", |record| &record.operation)
+    }
+
+    pub(super) fn got(&self, word: &str) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.word == word)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Side {
+    /// The node has not got the call.
+    Before,
+    /// The node has applied the call, and the caller has not got the answer.
+    After,
+}
+
+/// One call of a request: the `nth` with this name, and with this operation if one is given.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Point {
+    pub name: String,
+    pub operation: Option<String>,
+    pub nth: usize,
+}
+
+impl Point {
+    pub(super) fn is_like(&self, call: &Call) -> bool {
+        self.name == call.name && self.operation.as_ref().is_none_or(|operation| operation == call.operation())
+    }
+}
+
+#[derive(Default)]
+struct Log {
+    calls: Vec<Call>,
+    /// Counts the resets, so that a late answer is not noted for another scenario's call.
+    scenario: u64,
+    trap: Option<(Side, Point, oneshot::Sender<Paused>)>,
+    /// The records of earlier scenarios. A worker may go on calling about them.
+    earlier: HashSet<Record>,
+    has_finished_earlier: bool,
+    tenants: BTreeSet<String>,
+    longest_lease_ms: u64,
+}
+
+/// A call that was noted and awaits its answer.
+#[derive(Default)]
+struct Pending {
+    /// Its scenario and its position there.
+    place: Option<(u64, usize)>,
+    trap: Option<oneshot::Sender<Paused>>,
+}
+
+struct Shared {
+    log: Mutex<Log>,
+    node: SocketAddr,
+    http1: reqwest::Client,
+    http2: reqwest::Client,
+}
+
+pub(super) struct Relay {
+    pub address: SocketAddr,
+    shared: Arc<Shared>,
+    _task: JoinSet<std::io::Result<()>>,
+}
+
+impl Relay {
+    pub(super) async fn start(node: SocketAddr, api: &call::Node) -> Result<Self> {
+        let (http1, http2) = (api.client(Written::Http1 { title_case: false })?, api.client(Written::Http2)?);
+        let shared = Arc::new(Shared { log: Mutex::default(), node, http1, http2 });
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let (address, mut task) = (listener.local_addr()?, JoinSet::new());
+        let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
+        task.spawn(
+            axum::serve(listener, axum::Router::new().fallback(relay).with_state(Arc::clone(&shared))).into_future(),
+        );
+        Ok(Self { address, shared, _task: task })
+    }
+
+    pub(super) fn reset(&self) {
+        let log = &mut *self.shared.log.lock();
+        log.earlier.extend(log.calls.drain(..).filter_map(|call| call.record));
+        (log.scenario, log.trap, log.has_finished_earlier) = (log.scenario + 1, None, false);
+    }
+
+    /// The calls since the last reset. Renewals are left out, because only time decides when they come.
+    pub(super) fn calls(&self) -> Vec<Call> {
+        self.shared.log.lock().calls.clone()
+    }
+
+    /// Whether a record of an earlier scenario was settled in this one.
+    pub(super) fn has_finished_earlier(&self) -> bool {
+        self.shared.log.lock().has_finished_earlier
+    }
+
+    pub(super) fn tenants(&self) -> BTreeSet<String> {
+        self.shared.log.lock().tenants.iter().cloned().chain(["default".to_owned()]).collect()
+    }
+
+    pub(super) fn longest_lease_ms(&self) -> u64 {
+        self.shared.log.lock().longest_lease_ms.max(limits::LEASE_MS_DEFAULT.into())
+    }
+
+    /// Pauses this call when it comes.
+    pub(super) fn on_call(&self, side: Side, point: Point) -> oneshot::Receiver<Paused> {
+        let (sender, receiver) = oneshot::channel();
+        self.shared.log.lock().trap = Some((side, point, sender));
+        receiver
+    }
+}
+
+async fn relay(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let is_grpc =
+        head.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let response = if is_grpc { grpc::relay(shared, head, body).await } else { json::relay(&shared, head, body).await };
+    response.unwrap_or_else(|_| {
+        let mut response = Response::default();
+        *response.status_mut() = StatusCode::BAD_GATEWAY;
+        response
+    })
+}
+
+impl Shared {
+    /// Notes a call, and waits if it is to be paused. An error means that it must not be forwarded.
+    async fn before(&self, name: &str, record: Option<Record>) -> Result<Pending> {
+        let (pending, trap) = self.log.lock().note(name, record);
+        ensure!(Paused::at(trap).await, "the call was dropped");
+        Ok(pending)
+    }
+
+    /// The same for its answer.
+    async fn after(&self, pending: Pending, answer: Answer) -> Result<()> {
+        {
+            let mut log = self.log.lock();
+            log.longest_lease_ms = log.longest_lease_ms.max(answer.lease_ms.unwrap_or_default());
+            if let Some((_, at)) = pending.place.filter(|(scenario, _)| *scenario == log.scenario) {
+                log.calls[at].answer = Some(answer);
+            }
+        }
+        ensure!(Paused::at(pending.trap).await, "the answer was dropped");
+        Ok(())
+    }
+
+    async fn forward(&self, head: &Parts, body: reqwest::Body) -> Result<Response<Body>> {
+        let client = if head.version == http::Version::HTTP_2 { &self.http2 } else { &self.http1 };
+        let url = format!("http://{}{}", self.node, head.uri.path_and_query().map_or("/", |target| target.as_str()));
+        let mut headers = head.headers.clone();
+        for name in [header::CONTENT_LENGTH, header::TRANSFER_ENCODING, header::EXPECT] {
+            headers.remove(name);
+        }
+        let response = client.request(head.method.clone(), url).headers(headers).body(body).send().await?;
+        Ok(Response::<reqwest::Body>::from(response).map(Body::new))
+    }
+}
+
+/// Whether a call is about one record or a batch. Listings and renewals are not.
+fn is_noted(name: &str, record: Option<&Record>) -> bool {
+    name == "batch" || (record.is_some() && !matches!(name, "renew" | "history"))
+}
+
+impl Log {
+    /// Also returns the trap to spring before the call.
+    fn note(&mut self, name: &str, record: Option<Record>) -> (Pending, Option<oneshot::Sender<Paused>>) {
+        let is_earlier = record.as_ref().is_some_and(|record| self.earlier.contains(record));
+        self.has_finished_earlier |= is_earlier && matches!(name, "complete" | "resolve");
+        if is_earlier || !is_noted(name, record.as_ref()) || self.calls.len() >= CALLS_MAX {
+            return Default::default();
+        }
+        self.tenants.extend(record.as_ref().map(|record| record.tenant.clone()));
+        let place = Some((self.scenario, self.calls.len()));
+        self.calls.push(Call { at: Instant::now(), name: name.to_owned(), record, answer: None });
+        let count = |point: &Point| self.calls.iter().filter(|call| point.is_like(call)).count();
+        match self.trap.take_if(|(_, point, _)| count(point) == point.nth) {
+            Some((Side::Before, _, trap)) => (Pending { place, trap: None }, Some(trap)),
+            Some((Side::After, _, trap)) => (Pending { place, trap: Some(trap) }, None),
+            None => (Pending { place, trap: None }, None),
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The calls of the HTTP API, each on its own route or several in `/v1/calls`.
+
+use anyhow::Result;
+use axum::body::{Body, to_bytes};
+use bytes::Bytes;
+use http::{Response, header, request::Parts};
+use serde_json::Value;
+
+use super::{Answer, MESSAGE_BYTES_MAX, Record, Shared, is_noted};
+
+pub(super) async fn relay(shared: &Shared, head: Parts, body: Body) -> Result<Response<Body>> {
+    let body = to_bytes(body, MESSAGE_BYTES_MAX).await?;
+    let (name, record) = (head.uri.path().trim_start_matches("/v1/"), record_in(&body));
+    if name == "calls" && !body.is_empty() {
+        return relay_each_line(shared, &head, &body).await;
+    }
+    if !is_noted(name, record.as_ref()) {
+        return shared.forward(&head, body.into()).await;
+    }
+    let pending = shared.before(name, record).await?;
+    let (head, body) = exchange(shared, &head, body).await?.into_parts();
+    shared.after(pending, answer_in(&body)).await?;
+    Ok(Response::from_parts(head, body.into()))
+}
+
+/// Forwards the calls one by one, so that a failure can come between any two. None of them waits.
+async fn relay_each_line(shared: &Shared, head: &Parts, body: &Bytes) -> Result<Response<Body>> {
+    let (mut last, mut answers) = (Response::default(), Vec::new());
+    for line in body.split_inclusive(|byte| *byte == b'\n') {
+        let mut fields = line.splitn(3, |byte| *byte == b' ');
+        let name = String::from_utf8_lossy(fields.next().unwrap_or_default());
+        let pending = shared.before(&name, fields.nth(1).and_then(record_in)).await?;
+        last = exchange(shared, head, body.slice_ref(line)).await?;
+        if last.status() != 200 {
+            return Ok(last.map(Body::from));
+        }
+        let answer = match last.body().splitn(2, |byte| *byte == b' ').nth(1) {
+            Some(json) => answer_in(json),
+            None => Answer { word: "send it alone".to_owned(), ..Answer::default() },
+        };
+        shared.after(pending, answer).await?;
+        answers.extend_from_slice(last.body());
+    }
+    last.headers_mut().remove(header::CONTENT_LENGTH);
+    Ok(last.map(|_| answers.into()))
+}
+
+async fn exchange(shared: &Shared, head: &Parts, body: Bytes) -> Result<Response<Bytes>> {
+    let (head, body) = shared.forward(head, body.into()).await?.into_parts();
+    Ok(Response::from_parts(head, to_bytes(body, MESSAGE_BYTES_MAX).await?))
+}
+
+fn record_in(request: &[u8]) -> Option<Record> {
+    Record::from_json(&serde_json::from_slice::<Value>(request).ok()?["record"])
+}
+
+fn answer_in(response: &[u8]) -> Answer {
+    let json: Value = serde_json::from_slice(response).unwrap_or_default();
+    Answer {
+        word: json["answer"].as_str().or(json["code"].as_str()).unwrap_or("ok").to_owned(),
+        on_failure: json["on_failure"].as_str().map(str::to_owned),
+        lease_ms: json["lease_ms"].as_u64(),
+    }
+}

@@ -1,0 +1,234 @@
+//! The results: a line for each scenario as it ends, then the failures and a summary; or JSON; and JUnit XML.
+
+use std::{
+    env,
+    fmt::Write as _,
+    fs::File,
+    io::{self, Write},
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, anyhow};
+use serde_json::{Value, json};
+
+use super::{cannot_run, scenario::Scenario, settings::Settings, verdict::Verdict};
+use crate::cli::{
+    failure::Failure,
+    progress,
+    show::{self, printable},
+};
+
+/// The most events of a timeline that are shown: half from its start, and half from its end.
+const EVENTS_MAX: usize = 24;
+const WORDS: [&str; 6] = ["once", "held", "twice", "lost", "leaked", "untested"];
+
+pub(super) struct Outcome {
+    pub scenario: Scenario,
+    pub verdict: Verdict,
+    pub detail: String,
+    pub cause: Option<&'static str>,
+    /// How each count has changed.
+    pub effects: Vec<(String, f64)>,
+    pub timeline: Vec<(Duration, String)>,
+    pub duration: Duration,
+}
+
+impl Outcome {
+    pub(super) fn untested(scenario: Scenario, detail: String) -> Self {
+        let (effects, timeline) = Default::default();
+        Self { scenario, verdict: Verdict::Untested, detail, cause: None, effects, timeline, duration: Duration::ZERO }
+    }
+
+    /// This run's command, for this scenario alone.
+    fn command(&self) -> String {
+        let (mut words, mut arguments) = (Vec::new(), env::args_os().map(|word| word.to_string_lossy().into_owned()));
+        while let Some(word) = arguments.next() {
+            match word.split_once('=').map_or((&*word, false), |(name, _)| (name, true)) {
+                ("--only" | "--seed" | "--junit", false) => drop(arguments.next()),
+                ("--only" | "--seed" | "--junit" | "--json", _) => {}
+                _ => words.push(quoted(&word)),
+            }
+        }
+        format!("{} --only {}", words.join(" "), quoted(&self.scenario.to_string()))
+    }
+
+    fn explanation(&self) -> String {
+        let mut lines: Vec<_> = (self.timeline.iter())
+            .map(|(at, event)| format!("  {:7.3} s  {}\n", at.as_secs_f64(), printable(event)))
+            .collect();
+        if lines.len() > EVENTS_MAX {
+            let gap = format!("             ({} more events)\n", lines.len() - EVENTS_MAX);
+            lines.splice(EVENTS_MAX / 2..lines.len() - EVENTS_MAX / 2, [gap]);
+        }
+        lines.extend(self.cause.map(|cause| format!("  Likely cause: {cause}\n")));
+        let command = self.command().lines().map(printable).collect::<Vec<_>>().join("\n");
+        format!("{}  Repeat it: {command}", lines.concat())
+    }
+
+    fn json(&self) -> Value {
+        let number = |value: f64| if value.fract() == 0.0 { json!(value as i64) } else { json!(value) };
+        let timeline = self.timeline.iter().map(|(at, event)| json!({ "ms": at.as_millis() as u64, "event": event }));
+        json!({
+            "name": self.scenario.to_string(),
+            "verdict": self.verdict.word(),
+            "detail": self.detail,
+            "effects": self.effects.iter().map(|(name, change)| (name, number(*change))).collect::<Value>(),
+            "cause": self.cause,
+            "timeline": timeline.collect::<Value>(),
+            "repeat": self.verdict.fails_the_run().then(|| self.command()),
+        })
+    }
+}
+
+pub(super) struct Report {
+    seed: u64,
+    as_json: bool,
+    junit: Option<File>,
+    started: Instant,
+    outcomes: Vec<Outcome>,
+}
+
+impl Report {
+    pub(super) fn new(seed: u64, as_json: bool, junit: Option<PathBuf>) -> Result<Self> {
+        let create = |path: PathBuf| File::create(&path).with_context(|| format!("can't write {}", path.display()));
+        Ok(Self { seed, as_json, junit: junit.map(create).transpose()?, started: Instant::now(), outcomes: Vec::new() })
+    }
+
+    /// Prints text for people. With `--json` it is progress, and goes to standard error.
+    fn say(&self, text: &str) {
+        progress::status("");
+        // A closed pipe must not keep the test from cleaning up.
+        let _ = if self.as_json { writeln!(io::stderr(), "{text}") } else { writeln!(io::stdout(), "{text}") };
+    }
+
+    pub(super) fn introduce(&self, settings: &Settings) {
+        let request = &settings.request;
+        let path = request.target.split('?').next().unwrap_or_default().replace(request.key(), "{{key}}");
+        let instead = request.named_host.as_ref().map(|host| format!(", not to {host}")).unwrap_or_default();
+        let (method, host) = (&request.method, settings.host);
+        self.say(&printable(&format!(
+            "Sending {method} {path} to the application on {host}{instead}. Its effects are real."
+        )));
+        self.say(&format!("Starting it, and learning what one request does (seed {}).\n", self.seed));
+    }
+
+    pub(super) fn add(&mut self, outcome: Outcome, total: usize) {
+        let (number, width) = (self.outcomes.len() + 1, total.to_string().len());
+        let (word, name) = (outcome.verdict.word(), outcome.scenario.to_string());
+        self.say(&printable(&format!("{number:width$}/{total}  {word:8}  {name:24}  {}", outcome.detail)));
+        self.outcomes.push(outcome);
+    }
+
+    fn count(&self, is_counted: impl Fn(Verdict) -> bool) -> usize {
+        self.outcomes.iter().filter(|outcome| is_counted(outcome.verdict)).count()
+    }
+
+    /// Prints the rest, also of a run that has stopped with an error, and decides the exit status.
+    pub(super) fn finish(mut self, result: Result<()>) -> Result<(), Failure> {
+        progress::status("");
+        let (failures, undecided) = (self.count(Verdict::is_failure), self.count(|own| own == Verdict::Undecided));
+        let error = result.err().map(|error| Failure::Failed(error).summary());
+        let totals = WORDS.map(|word| (word, self.count(|verdict| verdict.word() == word)));
+        if self.as_json {
+            let json = json!({
+                "passed": error.is_none() && failures + undecided == 0,
+                "error": error,
+                "seed": self.seed,
+                "totals": totals.into_iter().collect::<Value>(),
+                "scenarios": self.outcomes.iter().map(Outcome::json).collect::<Value>(),
+            });
+            let _ = writeln!(io::stdout(), "{}", show::json(&json.to_string()));
+        } else if error.is_none() {
+            self.explain(&totals);
+        }
+        let xml = self.junit_xml(error.as_deref());
+        if let Some(file) = &mut self.junit {
+            file.write_all(xml.as_bytes()).context("can't write the JUnit file").map_err(cannot_run)?;
+        }
+        match error {
+            Some(error) => Err(Failure::Usage(error)),
+            None if failures > 0 => Err(Failure::Differ),
+            None if undecided > 0 => Err(cannot_run(anyhow!("{undecided} of the scenarios could not be decided"))),
+            None => Ok(()),
+        }
+    }
+
+    fn explain(&self, totals: &[(&str, usize)]) {
+        // One mistake usually fails many scenarios. The first of each cause stands for them.
+        let failed: Vec<_> = self.outcomes.iter().filter(|outcome| outcome.verdict.fails_the_run()).collect();
+        for (at, outcome) in failed.iter().enumerate() {
+            let is_alike = |other: &&&Outcome| other.cause == outcome.cause;
+            if !failed[..at].iter().any(|other| is_alike(&other)) {
+                let heading = format!("{} in {}: {}", outcome.verdict.word(), outcome.scenario, outcome.detail);
+                self.say(&format!("\n{}\n{}", printable(&heading), outcome.explanation()));
+                let others: Vec<_> =
+                    failed[at + 1..].iter().filter(is_alike).map(|own| own.scenario.to_string()).collect();
+                if !others.is_empty() {
+                    self.say(&printable(&format!("  Likewise: {}", others.join(", "))));
+                }
+            }
+        }
+        let totals: Vec<_> =
+            totals.iter().filter(|(_, count)| *count > 0).map(|(word, count)| format!("{count} {word}")).collect();
+        let word = match failed.iter().any(|outcome| outcome.verdict.is_failure()) {
+            true => "Failed",
+            false if failed.is_empty() => "No failure",
+            false => "Undecided",
+        };
+        self.say(&format!("\n{word}: {}, in {} s.", totals.join(", "), self.started.elapsed().as_secs()));
+        if self.count(|verdict| verdict == Verdict::Held) > 0 {
+            self.say("A held request is safe, but its retries fail until a person or a resolver settles it.");
+        }
+    }
+
+    fn junit_xml(&self, error: Option<&str>) -> String {
+        let mut cases = String::new();
+        let mut add = |name: &str, duration: Duration, tag: &str, message: &str, text: &str| {
+            let (name, seconds) = (escaped(name), duration.as_secs_f64());
+            let attribute =
+                if tag == "system-out" { String::new() } else { format!(" message=\"{}\"", escaped(message)) };
+            let child = format!("<{tag}{attribute}>{}</{tag}>", escaped(text));
+            writeln!(
+                cases,
+                "  <testcase classname=\"crash-test\" name=\"{name}\" time=\"{seconds:.3}\">{child}</testcase>"
+            )
+            .expect("writing to a string cannot fail");
+        };
+        for outcome in &self.outcomes {
+            let line = format!("{}: {}", outcome.verdict.word(), outcome.detail);
+            let (tag, text) = match outcome.verdict {
+                Verdict::Once | Verdict::Held => ("system-out", line.clone()),
+                Verdict::Untested => ("skipped", String::new()),
+                Verdict::Undecided => ("error", outcome.explanation()),
+                Verdict::Twice | Verdict::Lost | Verdict::Leaked => ("failure", outcome.explanation()),
+            };
+            add(&outcome.scenario.to_string(), outcome.duration, tag, &line, &text);
+        }
+        if let Some(error) = error {
+            add("run", Duration::ZERO, "error", error.lines().next().unwrap_or_default(), error);
+        }
+        let stopped = usize::from(error.is_some());
+        format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"semel crash-test\" tests=\"{}\" failures=\"{}\" \
+             errors=\"{}\" skipped=\"{}\" time=\"{:.3}\">\n{cases}</testsuite>\n",
+            self.outcomes.len() + stopped,
+            self.count(Verdict::is_failure),
+            self.count(|verdict| verdict == Verdict::Undecided) + stopped,
+            self.count(|verdict| verdict == Verdict::Untested),
+            self.started.elapsed().as_secs_f64(),
+        )
+    }
+}
+
+fn escaped(text: &str) -> String {
+    let text = text.lines().map(printable).collect::<Vec<_>>().join("\n").replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}");
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+/// One word for a POSIX shell.
+fn quoted(word: &str) -> String {
+    let is_plain =
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./=:,".contains(&byte));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}

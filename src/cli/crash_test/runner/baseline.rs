@@ -1,0 +1,205 @@
+//! Learns what the request does when nothing fails.
+
+use std::{pin::pin, time::Duration};
+
+use anyhow::{Result, bail, ensure};
+use futures_util::future::maybe_done;
+use tokio::time::Instant;
+
+use super::{OTHER_STORE, Runner, faults::catch};
+use crate::cli::crash_test::{
+    client::Reply,
+    counts::Counts,
+    relay::{Call, Point},
+    verdict::{Finding, Verdict},
+};
+
+/// How long counts must stand still before the first request and after each of these.
+const QUIET_WHILE_LEARNING: Duration = Duration::from_millis(1500);
+/// The same in a scenario, if the effects come with the response.
+const QUIET_MIN: Duration = Duration::from_millis(250);
+/// How often the request is sent before it counts as failing.
+const TRIES_MAX: usize = 3;
+
+#[derive(Default)]
+pub(super) struct Baseline {
+    /// What one run does to the counts.
+    pub unit: Counts,
+    /// The store calls, each with the name that scenarios use, such as `claim-2`.
+    pub points: Vec<(String, Point)>,
+    /// From the request's arrival at the application to the start of its response.
+    pub duration: Duration,
+    /// How long after the response the last effect or call came.
+    pub lag: Duration,
+    pub has_late_calls: bool,
+    /// How often a client has to send the request.
+    pub tries: usize,
+}
+
+impl Baseline {
+    /// How long counts must stand still before they are believed.
+    pub(super) fn quiet(&self) -> Duration {
+        QUIET_MIN + self.lag.mul_f64(1.5)
+    }
+
+    pub(super) fn point(&self, name: &str) -> Option<&Point> {
+        self.points.iter().find(|(own, _)| own == name).map(|(_, point)| point)
+    }
+}
+
+impl Runner<'_> {
+    pub(super) async fn learn(&mut self) -> Result<Finding> {
+        self.first.start().await?;
+        self.latest = self.counter.settle(QUIET_WHILE_LEARNING, Duration::ZERO, async |_| Ok(true)).await?.counts;
+        if self.settings.login.iter().any(|header| self.template.header(header.name.as_str()).is_none()) {
+            self.client.log_in(&self.first.entrance()).await?;
+        }
+        // The first run may do more than later ones, such as create a customer.
+        let mut samples: Vec<(Counts, Vec<Call>)> = Vec::new();
+        while !matches!(&samples[..], [.., (one, _), (other, _)] if one == other) {
+            if samples.len() == 3 {
+                let changes: Vec<_> = samples.iter().map(|(change, _)| self.counter.describe(change)).collect();
+                bail!(
+                    "three runs of the request changed the counts differently ({}); count only what this request \
+                     does, and stop whatever else uses the same data",
+                    changes.join("; ")
+                );
+            }
+            if let Some(finding) = self.sample(samples.is_empty()).await? {
+                return Ok(finding);
+            }
+            samples.push((self.change.clone(), self.store.relay.calls()));
+        }
+        self.baseline.unit = self.change.clone();
+        self.baseline.points = points(&samples.into_iter().map(|(_, calls)| calls).collect::<Vec<_>>());
+        let detail = format!("{}; store calls: {}", self.counter.describe(&self.change), self.baseline.points.len());
+        if self.settings.proxy.is_some() {
+            self.look_behind_the_proxy().await?;
+        }
+        Ok(Finding::new(Verdict::Once, detail))
+    }
+
+    /// Runs the request once. Returns a finding if even that repeats an effect.
+    async fn sample(&mut self, is_first: bool) -> Result<Option<Finding>> {
+        let mut request = self.begin().await?;
+        let mut first_change = None;
+        for tries in 1..=TRIES_MAX {
+            let reply = self.measure(&request).await?;
+            let (answered_at, was) = (Instant::now(), self.latest.clone());
+            let has_moved = async |now: &Counts| Ok((now - &self.before).values().all(|change| change != 0.0));
+            let patience = if reply.is_success() { self.settings.wait } else { Duration::ZERO };
+            let settled = self.counter.settle(QUIET_WHILE_LEARNING, patience, has_moved).await?;
+            let change = &settled.counts - &was;
+            (self.change, self.latest) = (&settled.counts - &self.before, settled.counts);
+            self.client.note(format!("counts: {}", self.counter.describe(&self.change)));
+            let (earlier, calls) = (first_change.get_or_insert(change.clone()), self.store.relay.calls());
+            let repeated =
+                earlier.values().zip(change.values()).map(|(then, now)| tries > 1 && now != 0.0 && now == then);
+            let repeated = self.counter.names(repeated);
+            if !repeated.is_empty() {
+                return Ok(Some(Finding::new(
+                    Verdict::Twice,
+                    format!("the request failed, and its retry repeated {repeated}"),
+                )));
+            }
+            if reply.is_success() {
+                self.check_success(&calls, is_first)?;
+                let last_call = calls.last().map(|call| call.at).filter(|at| *at > answered_at);
+                let lag = settled.changed_at.max(last_call).map_or(Duration::ZERO, |at| at - answered_at);
+                self.baseline.lag = self.baseline.lag.max(lag);
+                self.baseline.has_late_calls |= last_call.is_some();
+                self.baseline.tries = tries;
+                return Ok(None);
+            }
+            if let (307 | 308, Some(location)) = (reply.status(), reply.header("location")) {
+                // Only the path is followed: nothing is sent to another host.
+                let target = location.parse::<http::Uri>().ok().and_then(|uri| uri.path_and_query().cloned());
+                request.target = target.map_or(request.target, |target| target.to_string());
+                self.template = request.clone();
+            }
+            let has_acted = self.change.values().any(|change| change != 0.0);
+            if tries == TRIES_MAX || !(has_acted || reply.is_retryable()) {
+                let is_unreached = calls.is_empty() && reply.header("semel-error") == Some("store_unavailable");
+                let advice = match reply.asks_for_login() {
+                    _ if is_unreached => "Make the application take Semel's address from $SEMEL_ENDPOINT",
+                    true => "Put valid credentials into the request, or give --login",
+                    false => "It must succeed each time that it is sent with a new key",
+                };
+                bail!("the request gets {}\n{advice}", reply.excerpt());
+            }
+        }
+        unreachable!("the last try returns")
+    }
+
+    async fn measure(&mut self, request: &super::Request) -> Result<Reply> {
+        let (arrival, response) = (self.first.wire.on_request(), self.first.wire.on_response());
+        let entrance = self.first.entrance();
+        let mut sending = pin!(maybe_done(self.client.send("the request", request, &entrance)));
+        if let Some(paused) = catch(sending.as_mut(), response, Duration::ZERO).await {
+            self.baseline.duration = arrival.await.map_or(Duration::ZERO, |at| at.elapsed());
+            paused.resume();
+        }
+        sending.as_mut().await;
+        sending.take_output().expect("it has ended")
+    }
+
+    fn check_success(&self, calls: &[Call], is_first: bool) -> Result<()> {
+        ensure!(
+            self.settings.without_semel || !calls.is_empty(),
+            "the request made no call to the test's node. If the application uses Semel, it must take the address \
+             from $SEMEL_ENDPOINT and protect this route; it may have talked to another Semel. If it doesn't use \
+             Semel, add --without-semel"
+        );
+        let (unmoved, seconds) =
+            (self.counter.names(self.change.values().map(|change| change == 0.0)), self.settings.wait.as_secs());
+        let advice = match is_first {
+            true => "Check its command, and start the worker that it needs with --start",
+            false => {
+                "It did with the first key. Write {{key}} into the part that makes a request new, such as an order's id"
+            }
+        };
+        ensure!(
+            unmoved.is_empty(),
+            "the request succeeded, but the count of {unmoved} did not change within {seconds} s. {advice}"
+        );
+        Ok(())
+    }
+
+    /// The proxy's calls would hide that middleware behind it uses another store. So it is asked for a replay.
+    async fn look_behind_the_proxy(&mut self) -> Result<()> {
+        let (request, entrance, change) =
+            (self.begin().await?, self.first.direct_entrance(), self.baseline.unit.clone());
+        let request = self.client.signed_in(&request, &entrance);
+        let mut runs = 0.0;
+        for _ in 0..2 {
+            let reply = self.client.send_as_it_is("a request past the proxy", &request, &entrance).await?;
+            let is_semel = reply.header("semel-completed-at").is_some()
+                || reply.header("semel-error") == Some("store_unavailable");
+            ensure!(!is_semel || !self.store.relay.calls().is_empty(), OTHER_STORE);
+            runs = if reply.is_success() { 1.0 } else { runs };
+        }
+        self.settle(runs).await?;
+        self.begin().await?;
+        self.change = change;
+        Ok(())
+    }
+}
+
+/// The calls of all samples. Where an operation is the same in each, it identifies its calls among a worker's.
+fn points(samples: &[Vec<Call>]) -> Vec<(String, Point)> {
+    let is_stable =
+        |call: &Call| samples.iter().all(|calls| calls.iter().any(|own| own.operation() == call.operation()));
+    let mut points: Vec<(String, Point)> = Vec::new();
+    for calls in samples {
+        for (at, call) in calls.iter().enumerate() {
+            let operation = is_stable(call).then(|| call.operation().to_owned());
+            let mut point = Point { name: call.name.clone(), operation, nth: 0 };
+            point.nth = calls[..=at].iter().filter(|call| point.is_like(call)).count();
+            if !points.iter().any(|(_, known)| *known == point) {
+                let number = 1 + points.iter().filter(|(_, known)| known.name == point.name).count();
+                points.push((if number == 1 { point.name.clone() } else { format!("{}-{number}", point.name) }, point));
+            }
+        }
+    }
+    points
+}

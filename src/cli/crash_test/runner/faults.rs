@@ -1,0 +1,255 @@
+//! The scenarios that kill processes, break connections and race two instances.
+
+use std::{
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use anyhow::Result;
+use futures_util::future::{MaybeDone, maybe_done, try_join_all};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::Runner;
+use crate::cli::crash_test::{
+    client::Reply,
+    instance::{Entrance, Instance},
+    relay::{Point, Side},
+    request::Request,
+    scenario::Scenario,
+    verdict::{Ending, Finding, Verdict},
+};
+
+/// The store stays down until the response, but no longer than this. SDKs give up on a claim sooner.
+const OUTAGE_MAX: Duration = Duration::from_secs(20);
+/// How long a queued report gets after an outage, and a duplicate that waits for the first request.
+const GRACE: Duration = Duration::from_secs(3);
+const CONCURRENT_ROUNDS: usize = 3;
+const CONCURRENT_COPIES: usize = 8;
+
+/// Waits for a trap to spring, until `grace` after the response.
+pub(super) async fn catch<F: Future, T>(
+    sending: Pin<&mut MaybeDone<F>>,
+    trap: oneshot::Receiver<T>,
+    grace: Duration,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        caught = trap => caught.ok(),
+        () = async { sending.await; sleep(grace).await } => None,
+    }
+}
+
+/// Timers have whole milliseconds, which is as long as many requests take.
+async fn sleep_precisely_until(moment: Instant) {
+    if moment > Instant::now() + Duration::from_millis(3) {
+        sleep_until(moment - Duration::from_millis(3)).await;
+    }
+    std::thread::sleep(moment - Instant::now());
+}
+
+impl Runner<'_> {
+    pub(super) async fn fault(&mut self, scenario: &Scenario, mut request: Request) -> Result<Finding> {
+        let needs_store = matches!(scenario, Scenario::StoreDown | Scenario::StoreLost | Scenario::EarlyRetry);
+        if needs_store && self.baseline.points.is_empty() {
+            return Ok(Finding::new(Verdict::Untested, "the request makes no call to the store"));
+        }
+        if *scenario == Scenario::Overlap
+            && let Some(finding) = self.start_second().await?
+        {
+            return Ok(finding);
+        }
+        for is_cold in [false, true] {
+            let (reply, was_reached) = self.inject(scenario, &request).await?;
+            let finding = self.recover(scenario, &request, reply).await?;
+            if was_reached || finding.verdict.fails_the_run() {
+                return Ok(finding);
+            }
+            if !is_cold {
+                // Some calls are made only without a warm connection or cache.
+                self.first.kill();
+                request = self.begin().await?;
+            }
+        }
+        Ok(Finding::new(Verdict::Untested, "the request did not get to this point, in two tries"))
+    }
+
+    /// The store call at which a scenario strikes, if it has one.
+    fn point_of(&self, scenario: &Scenario) -> Option<(Side, Point)> {
+        let first = || self.baseline.points.first().map(|(_, point)| point);
+        let (side, point) = match scenario {
+            Scenario::KillAtCall(side, call) => (*side, self.baseline.point(call)),
+            Scenario::EarlyRetry => (Side::After, first()),
+            Scenario::Overlap => (Side::Before, self.baseline.point("complete")),
+            Scenario::StoreLost => (Side::Before, self.baseline.point("complete").or_else(first)),
+            _ => return None,
+        };
+        Some((side, point?.clone()))
+    }
+
+    /// Sends the request and fails it. Also returns whether it got to the point of the failure.
+    async fn inject(&mut self, scenario: &Scenario, request: &Request) -> Result<(Reply, bool)> {
+        let (entrance, point) = (self.first.entrance(), self.point_of(scenario));
+        let Self { client, first, second, store, baseline, .. } = self;
+        let mut sending = pin!(maybe_done(client.send_first(request, &entrance, baseline.tries)));
+        let grace = if baseline.has_late_calls { self.effect_patience } else { Duration::ZERO };
+        let (mut duplicate, mut was_reached) = (None, true);
+
+        // Waits for the scenario's moment. What is paused there stays so until after the failure.
+        let (mut paused, mut _held_response) = (None, None);
+        match (scenario, point) {
+            (_, Some((side, point))) => {
+                paused = catch(sending.as_mut(), store.relay.on_call(side, point), grace).await;
+                was_reached = paused.is_some();
+            }
+            (Scenario::KillBeforeResponse | Scenario::DroppedConnection, _) => {
+                paused = catch(sending.as_mut(), first.wire.on_response(), Duration::ZERO).await;
+                was_reached = paused.is_some();
+            }
+            (Scenario::KillAt(_) | Scenario::Sigterm | Scenario::Overlap, _) => {
+                let delay = if let Scenario::KillAt(delay) = scenario { *delay } else { baseline.duration / 2 };
+                // If this run is quicker than usual, the client still gets no response.
+                _held_response = matches!(scenario, Scenario::KillAt(_)).then(|| first.wire.on_response());
+                match catch(sending.as_mut(), first.wire.on_request(), Duration::ZERO).await {
+                    Some(arrival) => sleep_precisely_until(arrival + delay).await,
+                    None => was_reached = false,
+                }
+            }
+            (Scenario::StoreDown, _) => {}
+            _ => sending.as_mut().await,
+        }
+
+        match scenario {
+            _ if !was_reached => {}
+            Scenario::LostResponse => client.note("the response is lost"),
+            Scenario::DroppedConnection => client.note("the connection to the application breaks before its response"),
+            Scenario::StoreDown | Scenario::StoreLost => {
+                store.wire.close().await;
+                client.note("the store goes down");
+                paused = None;
+                let _ = timeout(OUTAGE_MAX, sending.as_mut()).await;
+                store.wire.open().await?;
+                client.note("the store is back");
+            }
+            Scenario::Overlap => {
+                let other = second.as_ref().expect("it was started").entrance();
+                let mut copy = pin!(maybe_done(client.send("a copy to the second instance", request, &other)));
+                let _ = timeout(GRACE, copy.as_mut()).await;
+                paused.take().into_iter().for_each(|paused| paused.resume());
+                tokio::join!(copy.as_mut(), sending.as_mut());
+                duplicate = copy.take_output().transpose()?;
+            }
+            Scenario::Sigterm => {
+                client.note("the application gets SIGTERM");
+                first.terminate().await;
+            }
+            Scenario::KillAt(_) | Scenario::KillBeforeResponse => {
+                client.note("the application is killed");
+                first.kill_application();
+            }
+            _ => {
+                client.note(if self.settings.proxy.is_some() {
+                    "the application and the proxy are killed"
+                } else {
+                    "the application is killed"
+                });
+                first.kill();
+            }
+        }
+        drop((paused, _held_response));
+        sending.as_mut().await;
+        let reply = sending.take_output().expect("it has ended")?;
+        Ok((duplicate.filter(|duplicate| !duplicate.is_success()).unwrap_or(reply), was_reached))
+    }
+
+    /// Restarts what was killed, retries, and counts.
+    async fn recover(&mut self, scenario: &Scenario, request: &Request, reply: Reply) -> Result<Finding> {
+        let is_killed = self.first.is_killed();
+        if is_killed {
+            if *scenario != Scenario::EarlyRetry {
+                self.store.expire_leases();
+            }
+            self.is_restarted = self.first.start().await?;
+            let change = &self.counter.read().await? - &self.before;
+            self.had_acted = change.values().any(|change| change != 0.0);
+            self.client.note(format!("the application is back; counts: {}", self.counter.describe(&change)));
+        }
+        let ending = match scenario {
+            Scenario::LostResponse => self.retry(request).await?,
+            Scenario::EarlyRetry if is_killed && !reply.is_success() => {
+                let reply = self.retry_before_the_lease_ends(request).await?;
+                self.retry_unless_successful(request, reply).await?
+            }
+            Scenario::StoreDown | Scenario::StoreLost => {
+                self.wait_for_queued_report().await;
+                if reply.is_success() {
+                    let finding = self.judge(Ending::Final(reply)).await?;
+                    if finding.verdict.fails_the_run() {
+                        return Ok(finding);
+                    }
+                    // Had the application run without the store, only a retry would show it.
+                    self.client.note("the response is lost");
+                }
+                self.retry(request).await?
+            }
+            _ => self.retry_unless_successful(request, reply).await?,
+        };
+        self.judge(ending).await
+    }
+
+    async fn retry_before_the_lease_ends(&self, request: &Request) -> Result<Reply> {
+        let (entrance, known) = (self.first.entrance(), self.store.relay.calls().len());
+        let mut sending = pin!(maybe_done(self.client.send("an early retry", request, &entrance)));
+        // A claim that waits for the dead owner is not left waiting.
+        while timeout(GRACE, sending.as_mut()).await.is_err() && self.store.relay.calls().len() == known {}
+        self.store.expire_leases();
+        sending.as_mut().await;
+        sending.take_output().expect("it has ended")
+    }
+
+    async fn wait_for_queued_report(&self) {
+        let deadline = Instant::now() + GRACE;
+        while self.store.relay.calls().last().is_some_and(|call| call.answer.is_none()) && Instant::now() < deadline {
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Returns a finding if there can't be a second instance.
+    async fn start_second(&mut self) -> Result<Option<Finding>> {
+        if self.second.is_none() {
+            self.second = Some(Instance::new(self.settings, &self.store.endpoint(), self.scratch).await?);
+        }
+        let started = self.second.as_mut().expect("it was just set").start().await;
+        Ok(started.err().map(|error| {
+            self.second = None;
+            let text = format!("{error:#}");
+            let (first, last) =
+                (text.lines().next().unwrap_or_default(), text.lines().skip(1).last().unwrap_or_default());
+            Finding::new(Verdict::Undecided, format!("a second instance did not start: {first} {last}"))
+        }))
+    }
+
+    pub(super) async fn concurrent(&mut self, mut request: Request) -> Result<Finding> {
+        if let Some(finding) = self.start_second().await? {
+            return Ok(finding);
+        }
+        let entrances: Vec<Entrance> = [&self.first].into_iter().chain(&self.second).map(Instance::entrance).collect();
+        for round in 1.. {
+            let labels: Vec<_> = (1..=CONCURRENT_COPIES).map(|copy| format!("copy {copy}")).collect();
+            let copies = labels.iter().zip(entrances.iter().cycle());
+            let replies =
+                try_join_all(copies.map(|(label, entrance)| self.client.send(label, &request, entrance))).await?;
+            // A client that was told to wait retries.
+            let reply = replies.into_iter().min_by_key(Reply::is_success).expect("there are copies");
+            let ending = self.retry_unless_successful(&request, reply).await?;
+            let finding = self.judge(ending).await?;
+            if finding.verdict != Verdict::Once || round == CONCURRENT_ROUNDS {
+                return Ok(finding);
+            }
+            request = self.begin().await?;
+        }
+        unreachable!("the last round returns")
+    }
+}

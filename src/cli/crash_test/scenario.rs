@@ -1,0 +1,125 @@
+//! The scenarios and their names.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use super::relay::Side;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Scenario {
+    /// The request with nothing injected. It shows what one run does.
+    Plain,
+    LostResponse,
+    /// The application's response is lost on its way to the proxy or the gateway.
+    DroppedConnection,
+    ChangedBody,
+    OtherUser,
+    NoCredentials,
+    ForgedCredentials,
+    RenewedCredentials,
+    /// Many copies at the same moment, on two instances.
+    Concurrent,
+    /// A copy on a second instance while the first has acted and not finished.
+    Overlap,
+    StoreDown,
+    StoreLost,
+    /// A kill at a store call, such as `claim` or `claim-2`.
+    KillAtCall(Side, String),
+    /// A retry that comes before the lease of the killed process has ended.
+    EarlyRetry,
+    KillBeforeResponse,
+    KillAfterResponse,
+    /// A kill this long after the request has reached the application.
+    KillAt(Duration),
+    Sigterm,
+}
+
+const NAMES: [(Scenario, &str); 16] = [
+    (Scenario::Plain, "plain"),
+    (Scenario::LostResponse, "lost-response"),
+    (Scenario::DroppedConnection, "dropped-connection"),
+    (Scenario::ChangedBody, "changed-body"),
+    (Scenario::OtherUser, "other-user"),
+    (Scenario::NoCredentials, "no-credentials"),
+    (Scenario::ForgedCredentials, "forged-credentials"),
+    (Scenario::RenewedCredentials, "renewed-credentials"),
+    (Scenario::Concurrent, "concurrent"),
+    (Scenario::Overlap, "overlap"),
+    (Scenario::StoreDown, "store-down"),
+    (Scenario::StoreLost, "store-lost"),
+    (Scenario::EarlyRetry, "early-retry"),
+    (Scenario::KillBeforeResponse, "kill-before-response"),
+    (Scenario::KillAfterResponse, "kill-after-response"),
+    (Scenario::Sigterm, "sigterm"),
+];
+
+impl Scenario {
+    /// All that need no argument, except the plain request.
+    pub(super) fn fixed() -> impl Iterator<Item = Self> {
+        NAMES.into_iter().skip(1).map(|(scenario, _)| scenario)
+    }
+
+    /// Rounds the moment to what its name can say.
+    pub(super) fn kill_at(moment: Duration) -> Self {
+        Self::KillAt(Duration::from_micros((moment.as_secs_f64() * 1e5).round() as u64 * 10))
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::KillAtCall(Side::Before, call) => write!(f, "kill-before-{call}"),
+            Self::KillAtCall(Side::After, call) => write!(f, "kill-after-{call}"),
+            Self::KillAt(moment) => write!(f, "kill-at-{:.2}ms", moment.as_secs_f64() * 1e3),
+            _ => f.write_str(NAMES.iter().find(|(scenario, _)| scenario == self).expect("the others are listed").1),
+        }
+    }
+}
+
+impl FromStr for Scenario {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        const MOMENT_MS_MAX: f64 = 3_600_000.0;
+        let name = name.trim();
+        let ms = name.strip_prefix("kill-at-").and_then(|rest| rest.strip_suffix("ms")?.parse().ok());
+        if let Some((scenario, _)) = NAMES.into_iter().find(|(_, own)| *own == name) {
+            Ok(scenario)
+        } else if let Some(call) = name.strip_prefix("kill-before-") {
+            Ok(Self::KillAtCall(Side::Before, call.to_owned()))
+        } else if let Some(call) = name.strip_prefix("kill-after-") {
+            Ok(Self::KillAtCall(Side::After, call.to_owned()))
+        } else if let Some(ms) = ms.filter(|ms| (0.0..=MOMENT_MS_MAX).contains(ms)) {
+            Ok(Self::kill_at(Duration::from_secs_f64(ms / 1e3)))
+        } else {
+            let names = NAMES.map(|(_, name)| name).join(", ");
+            Err(format!("the scenarios are {names}, and kills such as kill-after-claim or kill-at-12.5ms"))
+        }
+    }
+}
+
+/// Seeded numbers from 0 to 1 (SplitMix64).
+pub(super) struct Draw(pub u64);
+
+impl Draw {
+    pub(super) fn fraction(&mut self) -> f64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) as f64 / u64::MAX as f64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_printed_name_repeats_its_scenario(micros in 0..60_000_000_u64, call in "[a-z]{1,7}(-[2-9])?") {
+            let kills = [Scenario::kill_at(Duration::from_micros(micros)), Scenario::KillAtCall(Side::After, call)];
+            for scenario in Scenario::fixed().chain(kills) {
+                assert_eq!(scenario.to_string().parse(), Ok(scenario));
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The temporary node, whose clock can be moved forward so that no lease has to be waited for.
+
+use std::{collections::HashSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, anyhow};
+use http::{HeaderMap, Method};
+use parking_lot::Mutex;
+use semel_core::{id::Time, limits};
+use semel_node::{
+    Node, World,
+    config::{Exposure, Overrides, Purpose, Source},
+};
+use semel_runtime::clock::{Clock, Monotonic, SystemClock};
+use serde_json::{Value, json};
+
+use super::{
+    relay::{Record, Relay},
+    wire::Wire,
+};
+use crate::cli::{
+    call::{self, Written},
+    dev::with_small_log,
+};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Default)]
+struct SkippingClock {
+    real: SystemClock,
+    skipped_ms: Mutex<u64>,
+}
+
+impl Clock for SkippingClock {
+    fn monotonic(&self) -> Monotonic {
+        self.real.monotonic() + Duration::from_millis(*self.skipped_ms.lock())
+    }
+
+    fn wall(&self) -> Time {
+        self.real.wall().plus_ms(*self.skipped_ms.lock())
+    }
+}
+
+/// A record whose outcome is unknown.
+pub(super) struct Unsettled {
+    pub record: Record,
+    /// False if the next attempt may run.
+    pub is_held: bool,
+}
+
+pub(super) struct Store {
+    /// What the application connects to.
+    pub wire: Wire,
+    pub relay: Relay,
+    api: call::Node,
+    clock: Arc<SkippingClock>,
+    /// The unsettled records of earlier scenarios.
+    earlier: HashSet<Record>,
+    _node: Node,
+}
+
+impl Store {
+    pub(super) async fn start(directory: &Path) -> Result<Self> {
+        let any_port = || Some("127.0.0.1:0".to_owned());
+        let source = Source::default().with(Overrides {
+            data_dir: Some(directory.display().to_string()),
+            listen: any_port(),
+            peer_listen: any_port(),
+            admin_listen: any_port(),
+            ..Overrides::default()
+        });
+        let config = with_small_log(source.check(Purpose::Dev, Exposure::default())?);
+        let clock = Arc::new(SkippingClock::default());
+        let world = World { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..World::real(&config) };
+        let node = Node::start_in(config, world).await.context("could not start the temporary node")?;
+        let api = connection(node.listen(), CALL_TIMEOUT)?;
+        let relay = Relay::start(node.listen(), &api).await?;
+        Ok(Self { wire: Wire::new(relay.address).await?, relay, api, clock, earlier: HashSet::new(), _node: node })
+    }
+
+    pub(super) fn endpoint(&self) -> String {
+        format!("http://{}", self.wire.address)
+    }
+
+    /// Moves the clock past every lease, and past the time for which its owner could still act.
+    pub(super) fn expire_leases(&self) {
+        *self.clock.skipped_ms.lock() += self.relay.longest_lease_ms() + u64::from(limits::EFFECT_MS_MAX_DEFAULT) + 1;
+    }
+
+    /// Forgets the calls and the records so far.
+    pub(super) async fn begin_scenario(&mut self) -> Result<()> {
+        let unsettled = self.unsettled().await?;
+        self.earlier.extend(unsettled.into_iter().map(|unsettled| unsettled.record));
+        self.relay.reset();
+        Ok(())
+    }
+
+    /// The indeterminate records of this scenario.
+    pub(super) async fn unsettled(&self) -> Result<Vec<Unsettled>> {
+        let mut found = Vec::new();
+        for tenant in self.relay.tenants() {
+            let mut request = json!({ "state": "indeterminate", "tenant": tenant, "page_size": 1000 });
+            loop {
+                let page = self.list(&request).await?;
+                let records = page["records"].as_array().into_iter().flatten();
+                found.extend(records.filter_map(|listed| {
+                    let record =
+                        Record::from_json(&listed["record"]).filter(|record| !self.earlier.contains(record))?;
+                    Some(Unsettled { record, is_held: listed["next"] != "retry" })
+                }));
+                if !page["cursor"].is_string() {
+                    break;
+                }
+                request["cursor"] = page["cursor"].clone();
+            }
+        }
+        Ok(found)
+    }
+
+    async fn list(&self, request: &Value) -> Result<Value> {
+        let (body, written) = (request.to_string().into(), Written::Http1 { title_case: false });
+        let response = self.api.exchange(Method::POST, "/v1/list", HeaderMap::new(), body, written).await;
+        let response = response.map_err(|failure| anyhow!("the temporary node failed: {}", failure.summary()))?;
+        let text = String::from_utf8_lossy(response.body());
+        // No record has a tenant whose name is invalid.
+        anyhow::ensure!(matches!(response.status().as_u16(), 200 | 400), "the temporary node failed: {text}");
+        Ok(serde_json::from_str(&text)?)
+    }
+}
+
+/// Sends each request once, to this address only.
+pub(super) fn connection(address: SocketAddr, timeout: Duration) -> Result<call::Node> {
+    call::Node::plain(&format!("http://{address}"), None, None, timeout).map_err(|failure| anyhow!(failure.summary()))
+}
