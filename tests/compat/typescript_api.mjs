@@ -27,6 +27,14 @@ function declare(directory, output) {
   );
 }
 
+const isPrivate = (member) => /^(#|private |protected )/.test(member.getText());
+
+/** A base class that is not exported. Its private members would make the released and today's subclasses unrelated. */
+function withoutPrivate(node) {
+  const members = node.members.filter((member) => !isPrivate(member)).map((member) => member.getText());
+  return `${node.getSourceFile().text.slice(node.getStart(), node.members.pos)}\n${members.join('\n')}\n}`;
+}
+
 /** The renamed declaration, without private members, and with methods as properties, whose parameters compare strictly. */
 function renamed(node) {
   const name = `Released${node.name.text}`;
@@ -36,7 +44,7 @@ function renamed(node) {
   const members = [];
   const methods = new Map();
   for (const member of node.members) {
-    if (/^(#|private |protected )/.test(member.getText())) continue;
+    if (isPrivate(member)) continue;
     if (ts.isMethodDeclaration(member) || ts.isMethodSignature(member)) {
       const end = (member.questionToken ?? member.name).end;
       const key = text.slice(member.getStart(), end);
@@ -92,6 +100,13 @@ for (const [entry, module] of oldEntries) {
     }
     for (const [from, to] of pairs)
       checks.push({ name: `${symbol.name} of semel${entry.slice(1)}`, code: `(value: ${from}): ${to} => value;` });
+  }
+}
+for (const node of [...replacements.keys()].filter(ts.isClassDeclaration)) {
+  for (const type of checker.getBaseTypes(checker.getTypeAtLocation(node))) {
+    const base = type.symbol?.declarations.find(ts.isClassDeclaration);
+    const isOwn = base?.getSourceFile().fileName.startsWith(`${released}/old/`);
+    if (isOwn && !replacements.has(base)) replacements.set(base, withoutPrivate(base));
   }
 }
 for (const file of new Set([...replacements.keys()].map((node) => node.getSourceFile()))) {
