@@ -17,6 +17,7 @@ from ._claims.owner import RENEWAL_PAUSE_S_MIN
 from ._results import result_of
 from ._telemetry import continuing
 from ._transport.bridge import run_blocking
+from ._transport.proof import Granted, proof_of
 from ._transport.reports import Report, is_final, log_fields, name_of
 from ._transport.retry import Backoff
 from ._values.former import former_identities, located
@@ -167,6 +168,7 @@ class Batch:
         unsent = self.items
         try:
             answers = _send(self._client, [item.command(*item.report) for item in self.items], self._client.report_s)
+            self._prove(answers)
             unsent = [
                 item
                 for item, answer in zip(self.items, answers)
@@ -183,10 +185,24 @@ class Batch:
         finally:
             for item in unsent:
                 [(verb, body)] = item.command(*item.report).items()
-                self._client._reports.add(Report(name_of(item.claimed), verb, body, self._trace))
+                self._client._reports.add(
+                    Report(name_of(item.claimed), verb, body, self._trace, proof=proof_of(item.grant))
+                )
             self._client._reports.running.pop(self, None)
             self._reported = True
             self._client.renewals.cancel(self._ticket)
+
+    def _prove(self, answers: list[Answer]) -> None:
+        """Repeats with its proof each `complete` whose fence the store does not know, and replaces its answer."""
+        again = {
+            at: item.command("complete", {**item.report[1], **proof})
+            for at, item in enumerate(self.items)
+            if item.report[0] == "complete" and answers[at].get("refused", {}).get("code") == "stale_fence"
+            if (proof := proof_of(item.grant))
+        }
+        if again:
+            for at, answer in zip(again, _send(self._client, list(again.values()), self._client.report_s)):
+                answers[at] = answer
 
     def _log_fields(self) -> list[str]:
         return [log_fields(item.record, item.fence, item.status) for item in self.items]
@@ -324,9 +340,10 @@ class Importer:
         for item in items:
             run_blocking(self.client._reports.before_claim(item.claimed, self.client.records.call))
         watch, sent_at = SuspendWatch(), time.monotonic()
-        answers = _send(self.client, [{"claim": self._claim(item)} for item in items], self.client.deadline_s)
+        sent = [self._claim(item) for item in items]
+        answers = _send(self.client, [{"claim": body} for body in sent], self.client.deadline_s)
         owned, leases_ms, failure = [], [], None
-        for item, answer in zip(items, answers):
+        for item, body, answer in zip(items, sent, answers):
             claim = answer.get("claim")
             item.record, item.detail = located(item.claimed, claim or {}), ""
             if claim is None:
@@ -337,7 +354,7 @@ class Importer:
                     failure = error
             elif claim["answer"] == "new":
                 item.fence, item.downstream_key = claim["fence"], claim["downstream_key"]
-                item.grant = claim
+                item.grant = Granted(claim, body)
                 item.release("the import never started this row")
                 owned.append(item)
                 leases_ms.append(claim["lease_ms"])

@@ -17,6 +17,7 @@ from urllib.parse import urlencode
 
 from ._transport.bridge import resolved, run_blocking, sleep
 from ._transport.reports import name_of
+from ._transport.proof import Granted
 from ._transport.retry import Backoff, repeat
 from ._transport.session import Session
 from ._transport.withdrawal import Tries, Withdrawal
@@ -166,7 +167,8 @@ class Commands(Generic[R]):
         client, tries = self._client, Tries()
         await client._reports.before_claim(body["record"], self.call)
         try:
-            return await self._await_answer(body, wait_ms, tries)
+            answer = await self._await_answer(body, wait_ms, tries)
+            return Granted(answer, body) if "proof" in answer else answer
         except BaseException:
             if withdraws and tries.in_doubt:
                 client._reports.add(Withdrawal(name_of(body["record"]), "release", body, client._telemetry.trace()))

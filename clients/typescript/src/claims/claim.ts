@@ -1,3 +1,4 @@
+import { sendComplete } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
 import type { CallOptions } from '../transport/options.js';
 import type { Owner, Report } from '../transport/reports.js';
@@ -174,11 +175,13 @@ export class Claim {
     } catch (error) {
       stored = omitResult(error);
     }
+    const complete = (call: Call): Promise<unknown> =>
+      sendComplete(this.#transport, { record: this.record, fence: this.fence, outcome: stored }, this.#grant, call);
     const send = (call: Call): Promise<unknown> =>
-      this.#call('complete', { outcome: stored }, call).catch((error) => {
+      complete(call).catch((error) => {
         if (!hasCode(error, ...UNSTORABLE)) throw error;
         stored = omitResult(error);
-        return this.#call('complete', { outcome: stored }, call);
+        return complete(call);
       });
     try {
       const bytes = (outcome?.body.length ?? 0) + JSON.stringify(stored.headers).length;

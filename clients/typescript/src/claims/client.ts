@@ -1,5 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import { toCreatedAt } from '../contract/first-sent.js';
+import { withClaim } from '../transport/completion.js';
 import { type CallOptions, env, type SemelOptions } from '../transport/options.js';
 import { Records } from '../transport/records.js';
 import { type Call, Transport } from '../transport/transport.js';
@@ -231,6 +232,7 @@ export class Semel {
     try {
       answer = await this.#sendClaim(command, { signal, timeoutMs, waitMs, trace });
       if (answer.answer !== 'new') return answer;
+      answer = withClaim(answer, command);
       const record = answer.record ?? command.record;
       return await (command.staged || answer.phase === 'staged'
         ? Claim.begin(this.transport, record, answer, { signal, timeoutMs, trace })

@@ -9,6 +9,7 @@ import {
   type Windows,
 } from '../claims/client.js';
 import { Lease, now } from '../claims/lease.js';
+import { needsProof, sendComplete, withClaim } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
 import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
@@ -179,7 +180,7 @@ class Import<Row> {
           if (answer.code === 'invalid_argument') this.#fail(entry, answer);
           else fatal = answer;
         } else if (answer.answer === 'new')
-          owned.push({ ...entry, record: answer.record ?? entry.record, grant: answer });
+          owned.push({ ...entry, record: answer.record ?? entry.record, grant: withClaim(answer, entry.command) });
         else if (answer.answer === 'completed' || answer.answer === 'expired') this.#report.skipped++;
         else if (answer.answer === 'in_progress' && mayWait) busy.push(entry);
         else this.#fail(entry, claimError(answer));
@@ -271,12 +272,19 @@ class Import<Row> {
       if (error instanceof SemelError) return commands.map(() => error);
       throw error;
     });
-    for (const [position, command] of commands.entries()) {
-      if (!(answers[position] instanceof SemelError)) continue;
-      const send = (call: Call): Promise<unknown> => transport.call(method, command, call);
-      transport.reports.failed({ ...command, method, status: method, send }, answers[position]);
-    }
-    return answers.find((answer) => answer instanceof SemelError);
+    const errors = owned.map(async ({ record, grant }, position): Promise<unknown> => {
+      const [answer, command] = [answers[position], commands[position] as object];
+      if (!(answer instanceof SemelError)) return undefined;
+      const send = (call: Call): Promise<unknown> =>
+        method === 'complete' ? sendComplete(transport, command, grant, call) : transport.call(method, command, call);
+      const report = { record, fence: grant.fence, method, status: method, send };
+      if (method === 'complete' && needsProof(answer, grant)) {
+        return transport.reports.submit(report, timeoutMs).catch((error: unknown) => error);
+      }
+      transport.reports.failed(report, answer);
+      return answer;
+    });
+    return (await Promise.all(errors)).find((error) => error !== undefined);
   }
 
   #fail({ row, index }: { row: Row; index: number }, error: SemelError): void {

@@ -99,6 +99,10 @@ export interface Grant {
   recovering?: boolean;
   /** The attempt that `within` named owns the record, and reports its outcome. */
   nested?: boolean;
+  /** Shows a restored store that this fence was granted. */
+  proof?: string;
+  /** The claim that `proof` is about. The client adds it. */
+  claim?: object;
 }
 
 /** `record` is set if the record that answered is not the one that was named. Every later call must use it. */

@@ -14,6 +14,7 @@ from typing import Any
 from .._results import UNSTORABLE, Done, not_stored, result_of
 from .._telemetry import code_of, continuing
 from .._transport.bridge import resolved, run_blocking
+from .._transport.proof import proof_of, send_proving
 from .._transport.reports import Report, is_final, log_fields, name_of
 from .._values.former import located
 from .._values.recovery import downstream_uuid
@@ -107,6 +108,7 @@ class Owner:
         self._client = client
         # A proxy in front owns the record and its lease, so this claim sends nothing.
         self._is_nested = grant.get("nested") is True
+        self._proof = proof_of(grant)
         self._records = records
         # Serializes this owner's commands, so that a retry never overtakes a later command.
         self._order = order
@@ -358,7 +360,7 @@ class Owner:
                 self._count("unrecorded")
             elif value is not False:
                 body[name] = statement(value) if isinstance(value, str) else value
-        self._client._reports.add(Report(self._name, verb, body, self._trace, unless_retake))
+        self._client._reports.add(Report(self._name, verb, body, self._trace, unless_retake, self._proof))
 
     def _count(self, result: str) -> None:
         """Emits the one `run` event of this attempt."""
@@ -375,9 +377,16 @@ class Owner:
     async def _send(self, records: Commands[Any], verb: str, **fields: Any) -> Answer:
         if self._is_nested:
             return {}
+
+        def send(proof: Mapping[str, Any]) -> Any:
+            if not proof:
+                return getattr(records, verb)(self.record, self.fence, **fields)
+            members = {"outcome": fields["outcome"].to_wire(), **proof}
+            return records._owner(verb, self.record, self.fence, members, give_up=fields.get("give_up"))
+
         try:
             with continuing(self._trace):
-                answer: Answer = await resolved(getattr(records, verb)(self.record, self.fence, **fields))
+                answer: Answer = await send_proving(send, self._proof if verb == "complete" else {})
             return answer
         except SemelError as error:
             if ends_ownership(error):

@@ -20,6 +20,7 @@ from .._results import UNSTORABLE, not_stored
 from .._telemetry import Telemetry, continuing, start_detached
 from ..errors import ConfigurationError, Refused, RefusedAtLast, SemelError
 from .bridge import resolved, run_blocking
+from .proof import send_proving
 from .retry import Backoff
 
 log = logging.getLogger("semel")
@@ -65,6 +66,8 @@ class Report:
     trace: Mapping[str, str]
     #: For a release that must leave a `retake` record alone; see `Owner._free`.
     unless_retake: bool = False
+    #: For a `complete`: what proves its grant to a restored store.
+    proof: Mapping[str, Any] = field(default_factory=dict)
     queued_at: float = field(default_factory=time.monotonic)
 
     def __str__(self) -> str:
@@ -79,13 +82,17 @@ class Report:
             if (await resolved(call("/v1/get", {"record": self.body["record"]}))).get("on_lapse") == "retake":
                 return
         try:
-            await resolved(call(f"/v1/{self.verb}", self.body))
+            await self._post(call, self.body)
         except SemelError as error:
             if self.verb != "complete" or error.code not in UNSTORABLE:
                 raise
             log.warning("completing a key without its result (%s): %s", self, error)
             outcome = not_stored(self.body["outcome"]["status"]).to_wire()
-            await resolved(call("/v1/complete", {**self.body, "outcome": outcome}))
+            await self._post(call, {**self.body, "outcome": outcome})
+
+    async def _post(self, call: Call, body: Mapping[str, Any]) -> None:
+        proof = self.proof if self.verb == "complete" else {}
+        await send_proving(lambda more: call(f"/v1/{self.verb}", {**body, **more}), proof)
 
 
 class ReportQueue:
@@ -120,7 +127,7 @@ class ReportQueue:
 
     def add(self, report: Report) -> None:
         """Takes the report even if the queue is full: the limits stop new claims."""
-        size = len(json.dumps(report.body))
+        size = len(json.dumps([report.body, report.proof], default=str))
         with self._lock:
             others = self._by_name.get(report.claimed, ())
             if any(one.identity() == report.identity() for one in others):

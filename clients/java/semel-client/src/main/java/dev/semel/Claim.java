@@ -39,6 +39,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private final String fingerprint;
     private final RecordId id;
     private final JsonNode grant;
+    /** The claim that the grant's proof is about. Null if the server gave none. */
+    private final JsonNode proven;
     private final long fence;
     private final AtomicReference<Lease> lease;
     private final AtomicBoolean open = new AtomicBoolean(true);
@@ -56,6 +58,9 @@ public final class Claim implements ClaimResult, AutoCloseable {
         this.fingerprint = request.at("/fingerprints/0/digest").asText();
         this.id = id;
         this.grant = grant;
+        this.proven = grant.has("proof")
+                ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without("kept_request")
+                : null;
         this.fence = Wire.number(grant, "fence");
         this.lease = new AtomicReference<>(new Lease(sentAt, Wire.number(grant, "lease_ms")));
     }
@@ -274,8 +279,24 @@ public final class Claim implements ClaimResult, AutoCloseable {
     }
 
     Report completion(Outcome outcome) {
-        return new Report(this, "complete", outcome,
-                sender -> outcome.sendWithFallback(json -> sender.send("complete", command().set("outcome", json))));
+        return new Report(this, "complete", outcome, sender -> outcome.sendWithFallback(json -> send(sender, json)));
+    }
+
+    /** Sends an outcome, and again with the grant's proof if a restore may have lost the claim. */
+    private void send(Api.Sender sender, JsonNode outcome) {
+        ObjectNode command = command().set("outcome", outcome);
+        try {
+            sender.send("complete", command);
+        } catch (SemelException e) {
+            if (!needsProof(e)) {
+                throw e;
+            }
+            sender.send("complete", command.<ObjectNode>set("claim", proven).set("proof", grant.get("proof")));
+        }
+    }
+
+    boolean needsProof(SemelException error) {
+        return proven != null && "stale_fence".equals(error.code());
     }
 
     Report suspension(JsonNode command) {

@@ -98,14 +98,26 @@ final class ClaimBatch implements AutoCloseable {
         SemelException error = null;
         for (Pending pending : batch) {
             JsonNode refusal = answers.next().get("refused");
-            if (refusal != null) {
-                error = Wire.error(refusal);
-                client.reports().failed(pending.report(), error);
+            try {
+                if (refusal != null) {
+                    followUp(pending, Wire.error(refusal));
+                }
+            } catch (SemelException e) {
+                error = e;
             }
         }
         if (error != null) {
             throw error;
         }
+    }
+
+    /** Throws unless the report succeeds when it is sent alone with its proof. */
+    private void followUp(Pending pending, SemelException refusal) {
+        if (!pending.item().has("complete") || !pending.report().claim().needsProof(refusal)) {
+            client.reports().failed(pending.report(), refusal);
+            throw refusal;
+        }
+        client.reports().send(pending.report());
     }
 
     private void scheduleRenewal() {
