@@ -123,7 +123,7 @@ func TestSharingDoesNotHoldALoneCallBehindWaitingClaims(t *testing.T) {
 	for i := range 4 {
 		params := semel.Params{Operation: "waiting", Key: strconv.Itoa(i), Wait: time.Minute}
 		go semel.Run[int](t.Context(), s.Client, params, nil)
-		test.Eventually(t, func() bool { return strings.Contains(<-s.requests, "wait_ms") })
+		test.Eventually(t, func() bool { return len(s.requests) > 0 && strings.Contains(<-s.requests, "wait_ms") })
 	}
 	test.NoError(t, s.get())
 }
