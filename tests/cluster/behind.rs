@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use semel_testkit::PATIENCE;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::{
     caller::record,
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     ledger::{Load, verify},
 };
 

@@ -7,12 +7,13 @@ use std::{
     time::Duration,
 };
 
+use semel_testkit::PATIENCE;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::{
     caller::record,
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     ledger::{Load, verify},
     node::Node,
 };

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, process::Output, sync::Arc, time::Duration};
 
+use semel_testkit::{PATIENCE, Port};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -10,11 +11,7 @@ use crate::{
     caller::Caller,
     links::{Links, own_address},
     node::{CLUSTER_TOKEN, Node, semel},
-    ports::Port,
 };
-
-/// What a debug build on a busy machine may take for what takes a second.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes of one cluster.
 pub struct Cluster {

@@ -10,12 +10,13 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use semel_testkit::PATIENCE;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     caller::{Reply, record},
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     ledger::{Load, verify},
     node::Node,
 };

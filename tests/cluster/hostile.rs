@@ -15,6 +15,7 @@ use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use semel_testkit::PATIENCE;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,7 +26,7 @@ use tokio::{
 
 use crate::{
     caller::{Caller, record},
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     node::{CALLER_TOKEN, CLUSTER_TOKEN, Node, semel},
 };
 

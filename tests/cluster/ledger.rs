@@ -14,16 +14,14 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use semel_testkit::PATIENCE;
 use serde_json::{Value, json};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
 
-use crate::{
-    caller::{Caller, Reply, record},
-    cluster::PATIENCE,
-};
+use crate::caller::{Caller, Reply, record};
 
 /// How long a call may take: longer than any but a waiting one is allowed to.
 const CALL: Duration = Duration::from_secs(12);

@@ -9,6 +9,7 @@ mod behind;
 mod caller;
 mod clocks;
 mod cluster;
+mod dev;
 mod disks;
 mod full;
 mod hostile;
@@ -20,8 +21,6 @@ mod node;
 mod partitions;
 mod pauses;
 mod planted;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod process;
 mod rekeying;
 mod restore;

@@ -2,8 +2,10 @@
 
 use std::{fs, process::Output};
 
+use semel_testkit::PATIENCE;
+
 use crate::{
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     ledger::{Load, verify},
 };
 

@@ -12,9 +12,10 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use semel_testkit::{PATIENCE, Port};
 use serde_json::Value;
 
-use crate::{caller::Caller, cluster::PATIENCE, ports::Port};
+use crate::caller::Caller;
 
 /// The product.
 pub fn semel() -> Command {

@@ -41,7 +41,7 @@ async fn a_leader_that_stood_still_answers_nothing_stale() {
         let reply = caller.post(other, "/v1/claim", &own, within).await;
         match reply {
             Ok(reply) if reply.status == 200 => break reply,
-            _ => assert!(since.elapsed() < crate::cluster::PATIENCE, "{reply:?}"),
+            _ => assert!(since.elapsed() < semel_testkit::PATIENCE, "{reply:?}"),
         }
         sleep(Duration::from_millis(50)).await;
     };

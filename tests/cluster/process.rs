@@ -3,30 +3,22 @@
 use std::{fs, time::Duration};
 
 use rustix::process::Signal;
+use semel_testkit::{PATIENCE, until_within};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     task::JoinSet,
-    time::{Instant, sleep},
 };
 
 use crate::{
     caller::record,
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     node::{CLUSTER_TOKEN, TENANT},
 };
 
 const WITHIN: Duration = Duration::from_secs(12);
 const FLOOD: usize = 3000;
-
-async fn until(what: &str, within: Duration, mut is_so: impl AsyncFnMut() -> bool) {
-    let since = Instant::now();
-    while !is_so().await {
-        assert!(since.elapsed() < within, "not within {within:?}: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
 
 /// One node that serves.
 async fn alone(variables: &[(&str, &str)]) -> Cluster {
@@ -54,7 +46,7 @@ async fn sighup_has_tokens_and_the_log_filter_read_again() {
     );
     fs::write(node.file("tokens.toml"), &more).unwrap();
     node.signal(Signal::HUP);
-    until("the new token is good", soon, async || {
+    until_within("the new token is good", soon, async || {
         newcomer.post(node.listen, "/v1/claim", &claim("k"), WITHIN).await.is_ok_and(|reply| reply.status == 200)
     })
     .await;
@@ -66,7 +58,7 @@ async fn sighup_has_tokens_and_the_log_filter_read_again() {
     assert_eq!(failures().await, Some(0));
     fs::write(node.file("tokens.toml"), "[[token]]\ntoken = \"short\"\n").unwrap();
     node.signal(Signal::HUP);
-    until("the bad file is counted", soon, async || failures().await == Some(1)).await;
+    until_within("the bad file is counted", soon, async || failures().await == Some(1)).await;
     let still = newcomer.post(node.listen, "/v1/claim", &claim("k2"), WITHIN).await.unwrap();
     assert_eq!(still.word(), "new", "the tokens before stay in force");
     fs::write(node.file("tokens.toml"), &more).unwrap();
@@ -77,10 +69,10 @@ async fn sighup_has_tokens_and_the_log_filter_read_again() {
     let config = fs::read_to_string(node.file("semel.toml")).unwrap();
     fs::write(node.file("semel.toml"), format!("log = \"debug\"\n{config}")).unwrap();
     node.signal(Signal::HUP);
-    until("more is logged", PATIENCE, async || says("DEBUG") && says("the log filter is now debug")).await;
+    until_within("more is logged", PATIENCE, async || says("DEBUG") && says("the log filter is now debug")).await;
     fs::write(node.file("semel.toml"), format!("log = \"semel=loud\"\n{config}")).unwrap();
     node.signal(Signal::HUP);
-    until("what is no filter is said", PATIENCE, async || says("could not reload the log filter")).await;
+    until_within("what is no filter is said", PATIENCE, async || says("could not reload the log filter")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

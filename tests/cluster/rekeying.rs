@@ -3,11 +3,12 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use rustix::process::Signal;
+use semel_testkit::PATIENCE;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     node::{Node, semel},
     sealing::{generate, live, ok, record, seal, told},
     shredding::asked,

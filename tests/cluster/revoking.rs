@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use semel::proto::v1::{self, records_client::RecordsClient};
+use semel_testkit::PATIENCE;
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -14,7 +15,7 @@ use tonic::{Code, Request, Streaming, transport::Endpoint};
 
 use crate::{
     caller::{Caller, record},
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     node::CLUSTER_TOKEN,
 };
 

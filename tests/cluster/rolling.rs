@@ -12,12 +12,10 @@ use semel::{
     Client,
     client::{Done, Verdict},
 };
+use semel_testkit::PATIENCE;
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::{
-    cluster::{Cluster, PATIENCE},
-    node::CALLER_TOKEN,
-};
+use crate::{cluster::Cluster, node::CALLER_TOKEN};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_shows_no_error_to_the_client_librarys_callers() {

@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
+use semel_testkit::PATIENCE;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::{Cluster, PATIENCE},
+    cluster::Cluster,
     node::{CLUSTER_TOKEN, Node},
     sealing::{WITHIN, all_contents, contents, live, ok, outcome, record, seal},
 };

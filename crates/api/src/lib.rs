@@ -3,7 +3,7 @@
 //! Internal to Semel: depend on the `semel` crate instead.
 #![warn(unreachable_pub)]
 
-mod admission;
+pub mod admission;
 pub mod auth;
 pub mod compat;
 pub mod console;

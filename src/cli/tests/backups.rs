@@ -7,41 +7,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use semel_node::{
-    Node,
-    config::{Config, Exposure, Forming, Overrides, Purpose, Source},
-};
+use semel_node::config::Forming;
+use semel_testkit::TestNode;
 
 use super::{super::call::Node as Door, *};
 
 struct Running {
-    node: Node,
+    node: TestNode,
     runtime: tokio::runtime::Runtime,
 }
 
 impl Running {
     fn start(dir: &Path, forming: Forming) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let source =
-            Source::default().with(Overrides { data_dir: Some(dir.display().to_string()), ..Overrides::default() });
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let config = source.check(Purpose::Dev, Exposure::default()).unwrap();
-        let config = Config { listen: any, peer_listen: any, admin_listen: any, forming, ..config };
-        let node = runtime.block_on(Node::start(config)).unwrap();
-        let running = Self { node, runtime };
-        if forming == Forming::ByItself {
-            until(|| running.is_ready());
-        }
-        running
-    }
-
-    fn is_ready(&self) -> bool {
-        use std::io::{Read, Write};
-        let mut stream = TcpStream::connect(self.node.admin_listen()).unwrap();
-        stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer.starts_with("HTTP/1.1 200")
+        let start = TestNode::with(|config| (config.data_dir, config.forming) = (dir.to_owned(), forming));
+        Self { node: runtime.block_on(start), runtime }
     }
 
     fn admin(&self) -> String {
@@ -213,7 +193,7 @@ fn a_backup_is_streamed_into_a_node_that_is_in_no_cluster_and_into_no_other() {
     assert_eq!(text(&ours.claim("other", 1), "answer"), "indeterminate");
     ours.stop();
     let ours = Running::start(&temporary.path().join("new"), Forming::OnInit);
-    until(|| ours.is_ready());
+    ours.runtime.block_on(ours.node.wait_until_ready());
     assert_eq!(text(&ours.claim("other", 1), "answer"), "indeterminate");
     ours.stop();
 }

@@ -43,7 +43,7 @@ impl Drop for Exclusive {
 ///
 /// This doesn't queue on the semaphore, which would hand the permit to a waiter that may never be polled again: a
 /// command of a session whose client has stopped reading. The time-out covers a wake-up lost to such a waiter.
-pub(crate) async fn exclusive() -> Exclusive {
+pub async fn exclusive() -> Exclusive {
     // The previous holder must not take it again at once.
     yield_now().await;
     while THREAD.forget_permits(1) == 0 {

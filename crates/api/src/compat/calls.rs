@@ -217,16 +217,6 @@ impl<L: Log> Service<L> {
         *request = current.into();
         admitted
     }
-
-    #[cfg(feature = "test-util")]
-    pub async fn has_local_outcome(
-        &self,
-        caller: &Caller,
-        request: &ClaimRequest,
-        seen: semel_core::id::Position,
-    ) -> bool {
-        self.is_answered_locally(caller, &request.clone().into(), seen).await
-    }
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl<L: Log> Service<L> {
 
     /// Whether a waiting claim that last saw position `seen` would be answered without a read barrier.
     #[cfg(feature = "test-util")]
-    pub(crate) async fn is_answered_locally(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
+    pub async fn is_answered_locally(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
         let (_, claim) = self
             .claims
             .prepare_claim(caller, request, super::claim::Address::AsNamed)

@@ -1,4 +1,4 @@
-//! Tests that need no node; the others are in the `semel` crate's `tests/node`.
+//! Tests that need no node; the others are in `crates/node/tests`.
 
 use std::sync::Arc;
 

@@ -41,7 +41,7 @@ const CALLS: [&str; 11] = [
 /// An empty key space for one test. Faults affect only its own clients, so tests can run in parallel.
 #[derive(Debug)]
 pub struct TestStore {
-    endpoint: &'static str,
+    endpoint: String,
     scene: Arc<Scene>,
 }
 
@@ -59,7 +59,13 @@ impl TestStore {
     /// # Errors
     /// [`Error::Configuration`] if the node does not start.
     pub fn with_binary(binary: impl AsRef<Path>) -> Result<Self, Error> {
-        Ok(Self { endpoint: node::endpoint(binary.as_ref())?, scene: Arc::new(Scene::new()) })
+        Ok(Self { endpoint: node::endpoint(binary.as_ref())?.to_owned(), scene: Arc::new(Scene::new()) })
+    }
+
+    /// On a running node that needs no token. For Semel's own tests, which have no binary.
+    #[cfg(feature = "test-util")]
+    pub fn at(endpoint: String) -> Self {
+        Self { endpoint, scene: Arc::new(Scene::new()) }
     }
 
     /// A new client of this key space.
@@ -72,14 +78,14 @@ impl TestStore {
 
     /// For a client with further settings. Each tenant that it names is mapped to an empty one.
     pub fn builder(&self) -> Builder {
-        let mut builder = Client::builder().endpoint(self.endpoint).tenant(&self.scene.tenant);
+        let mut builder = Client::builder().endpoint(&self.endpoint).tenant(&self.scene.tenant);
         builder.options.scene = Some(Arc::clone(&self.scene));
         builder
     }
 
     /// The variables that point another process at this key space. Faults don't affect it.
     pub fn env(&self) -> [(&'static str, &str); 2] {
-        [("SEMEL_ENDPOINT", self.endpoint), ("SEMEL_TENANT", &self.scene.tenant)]
+        [("SEMEL_ENDPOINT", &self.endpoint), ("SEMEL_TENANT", &self.scene.tenant)]
     }
 
     /// The next `complete` is applied and its answer dropped. The client repeats it.

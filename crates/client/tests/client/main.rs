@@ -1,0 +1,13 @@
+//! The client library against a real node in this process, over its real port.
+#![allow(clippy::unwrap_used, reason = "the lint knows test functions alone, and this is what they share")]
+
+mod cluster;
+mod consuming;
+mod freeing;
+mod importing;
+mod kit;
+mod owning;
+mod receipts;
+mod reconciling;
+mod recovering;
+mod resolvers;

@@ -1,0 +1,92 @@
+//! Recovery options during an upgrade, and a scan for open keys that races with a takeover.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::{FutureExt, future::maybe_done};
+use semel_api::{
+    auth::Caller,
+    service::{
+        Calls,
+        answer::{Found, New},
+        recovery::OpenKeysRequest,
+        request::*,
+    },
+};
+use semel_core::{
+    records::{
+        policy::Patch,
+        recovery::{Basis, OnFailure, RECOVERY_LEVEL, RecoveryPatch, ResolverOptions},
+    },
+    refusal::Code,
+};
+
+use super::{Running, evidence, name, request};
+
+fn with_receipt() -> Box<ClaimRequest> {
+    let mut claim = request(0);
+    claim.recovery.on_failure = Some(OnFailure::Receipt);
+    claim
+}
+
+fn suspend(fence: semel_core::id::Fence) -> Box<OwnerRequest> {
+    super::owner(fence, OwnerAction::Suspend { reason: None })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn before_the_upgrade_claims_with_options_fail_and_resolvers_work() {
+    let running = Running::at_level(RECOVERY_LEVEL - 1).await;
+    let (service, caller) = (&*running.service, &Caller::open());
+    let recovery = RecoveryPatch { attempts_max: Patch::Set(3), ..Default::default() };
+    let set = SetPolicyRequest { tenant: None, operation: None, patch: Default::default(), recovery };
+    let batch = BatchRequest { items: vec![Ok(Command::Claim(with_receipt()))] };
+    for error in [
+        service.claim(caller, with_receipt()).await.unwrap_err(),
+        service.batch(caller, batch).await.unwrap().items.remove(0).unwrap_err(),
+        service.set_policy(caller, set).await.unwrap_err(),
+    ] {
+        assert!(error.code == Code::InvalidArgument && error.detail.contains("upgrade every node"), "{error}");
+    }
+
+    service.owner(caller, suspend(running.own().await)).await.unwrap();
+    let options = |service: &str, basis| ResolverOptions { services: vec![service.into()], resend: true, basis };
+    let ask = |resolver| InvestigateRequest { record: name(), lease_ms: None, actor: None, version: None, resolver };
+    assert_eq!(service.investigate(caller, ask(options("shop", None))).await.unwrap_err().code, Code::WrongState);
+    let version = service.investigate(caller, ask(options("", None))).await.unwrap().version;
+    for (resolver, expected) in [
+        (options("shop", None), Some(Code::WrongState)),
+        (options("", Some(Basis::Receipt)), Some(Code::WrongState)),
+        (options("*", Some(Basis::AdoptedReceipt)), None),
+    ] {
+        let (verdict, evidence) = (Verdict::NoEffect, evidence().unwrap());
+        let request =
+            ResolveRequest { record: name(), version, verdict, actor: None, evidence, request_id: None, resolver };
+        assert_eq!(service.resolve(caller, request).await.err().map(|error| error.code), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_takeover_at_any_step_of_the_scan_leaves_the_key_open() {
+    let running = Running::start().await;
+    let (service, caller) = (&*running.service, &Caller::open());
+    for steps in 1..8 {
+        let mut claim = with_receipt();
+        claim.record.key = semel_core::id::Key::parse(&steps.to_string()).unwrap();
+        let own = async || match service.claim(caller, claim.clone()).await.unwrap().found {
+            Found::New(new) => *new,
+            other => panic!("{other:?}"),
+        };
+        let New { fence, downstream_key, .. } = own().await;
+        service
+            .owner(caller, Box::new(OwnerRequest { record: claim.record.clone(), ..*suspend(fence) }))
+            .await
+            .unwrap();
+        let mut scan = pin!(maybe_done(service.open_keys(caller, OpenKeysRequest(vec![downstream_key.clone()]))));
+        for _ in 0..steps {
+            scan.as_mut().now_or_never();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        own().await;
+        scan.as_mut().await;
+        assert_eq!(scan.take_output().unwrap().unwrap().open, [downstream_key], "after {steps} steps");
+    }
+}

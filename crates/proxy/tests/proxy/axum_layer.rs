@@ -1,0 +1,124 @@
+//! The tower layer inside an axum application.
+
+use std::{io, sync::Arc};
+
+use axum::{Router, body::Body, routing::post};
+use futures_util::{StreamExt, stream};
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use semel_client::Client;
+use semel_proto::v1::{self, State};
+use semel_proxy::{
+    Door, IdempotencyLayer, Settings,
+    engine::Who,
+    layer::{NoEffect, Options},
+};
+use semel_testkit::{TestNode, until};
+use tokio::sync::Semaphore;
+use tower::ServiceExt;
+
+fn layer(client: &Client, options: Options) -> IdempotencyLayer {
+    IdempotencyLayer::new(Door::new(client.clone(), Settings::default())).options(options).unwrap()
+}
+
+fn orders() -> Router {
+    Router::new().route("/orders", post(async || "made")).route("/", post(async || "made"))
+}
+
+async fn send(app: &Router, path: &str, key: &str, body: Body) -> Response<Body> {
+    let request = Request::post(path).header("idempotency-key", key).header("prefer", "wait=10");
+    app.clone().oneshot(request.body(body).unwrap()).await.unwrap()
+}
+
+/// The status, and whether it is a replay.
+async fn ask(app: &Router, path: &str, key: &str) -> (u16, bool) {
+    let response = send(app, path, key, Body::empty()).await;
+    (response.status().as_u16(), response.headers().contains_key("idempotent-replayed"))
+}
+
+async fn records(client: &Client, state: State) -> Vec<v1::Record> {
+    let mut listing = client.list(v1::ListRequest { state: Some(state.into()), ..Default::default() });
+    listing.next_page().await.unwrap().unwrap().records
+}
+
+#[tokio::test]
+async fn a_nested_layer_sees_the_prefix_and_finds_records_without_it() {
+    let node = TestNode::start().await;
+    let client = node.store().client();
+    let plain = layer(&client, Options::default());
+    let nest = |router| Router::new().nest("/shops/{shop}", router);
+    let (inside, outside) = (nest(orders().layer(plain.clone())), nest(orders()).layer(plain.clone()));
+    for path in ["/shops/a/orders", "/shops/b/orders?x=1", "/shops/c/orders", "/shops/a"] {
+        assert_eq!(ask(&inside, path, "k").await, (200, false), "{path}");
+        assert_eq!(ask(&outside, path, "k").await, (200, true), "{path}");
+    }
+    // Release 0.2.0 saw what a router without the prefix sees.
+    for layer in [plain.clone(), plain.operation(|_| Some("order.create".into()))] {
+        let old = orders().layer(layer);
+        let new = nest(old.clone());
+        assert_eq!(ask(&old, "/orders", "old").await, (200, false));
+        assert_eq!(ask(&new, "/shops/a/orders", "old").await, (200, true));
+        assert_eq!(ask(&new, "/shops/a/orders", "new").await, (200, false));
+        assert_eq!(ask(&old, "/orders", "new").await, (422, false));
+    }
+}
+
+#[tokio::test]
+async fn a_principal_is_hashed_and_its_records_in_clear_are_found() {
+    let node = TestNode::start().await;
+    let client = node.store().client();
+    let [new, old] = [Options::default(), Options::default().hash_principal(false)].map(|options| {
+        orders().layer(layer(&client, options).who(|_| Ok(Who { tenant: None, principal: Some("sk_secret".into()) })))
+    });
+    for (first, second, key) in [(&new, &old, "new"), (&old, &new, "old")] {
+        assert_eq!([ask(first, "/orders", key).await, ask(second, "/orders", key).await], [(200, false), (200, true)]);
+        assert_eq!(format!("{:?}", records(&client, State::Completed).await).contains("sk_secret"), key == "old");
+    }
+}
+
+#[tokio::test]
+async fn no_effect_frees_the_key_whatever_the_status() {
+    let node = TestNode::start().await;
+    let grpc = async || {
+        let mut status = tonic::Status::unavailable("not sent");
+        status.set_source(Arc::new(NoEffect::new()));
+        status.into_http::<Body>()
+    };
+    let app = Router::new()
+        .route("/free", post(async || (StatusCode::BAD_GATEWAY, NoEffect::new(), "not sent")))
+        .route("/grpc", post(grpc))
+        .route("/held", post(async || StatusCode::BAD_GATEWAY))
+        .layer(layer(&node.store().client(), Options::default()));
+    for (path, first, second) in [("/free", 502, 502), ("/grpc", 200, 200), ("/held", 502, 409)] {
+        assert_eq!([ask(&app, path, "k").await, ask(&app, path, "k").await], [(first, false), (second, false)]);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_is_recorded_whole_or_not_at_all() {
+    static EVENTS: Semaphore = Semaphore::const_new(2);
+    let node = TestNode::start().await;
+    let events = async |body: String| {
+        let is_cut = body == "cut";
+        let events = stream::iter(0..6).then(move |number| async move {
+            EVENTS.acquire().await.unwrap().forget();
+            if is_cut && number == 2 { Err(io::Error::other("secret")) } else { Ok(number.to_string()) }
+        });
+        ([("content-type", "text/event-stream")], Body::from_stream(events))
+    };
+    let client = node.store().client();
+    let app = Router::new().route("/", post(events)).layer(layer(&client, Options::default()));
+
+    let broken_upload = Body::from_stream(stream::iter([Ok("half"), Err(io::Error::other("gone"))]));
+    assert_eq!(send(&app, "/", "k", broken_upload).await.status(), 400);
+    // The client leaves after the first event.
+    send(&app, "/", "k", Body::empty()).await.frame().await.unwrap().unwrap();
+    EVENTS.add_permits(100);
+    assert_eq!(ask(&app, "/", "k").await, (200, true));
+    assert_eq!(send(&app, "/", "k", Body::empty()).await.collect().await.unwrap().to_bytes(), "012345");
+
+    assert!(send(&app, "/", "cut", "cut".into()).await.collect().await.is_err());
+    until("it is indeterminate", async || records(&client, State::Indeterminate).await.len() == 1).await;
+    let stored = format!("{:?}", records(&client, State::Indeterminate).await);
+    assert!(stored.contains("axum_core") && !stored.contains("secret"), "{stored}");
+}

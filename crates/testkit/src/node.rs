@@ -1,0 +1,142 @@
+//! One node in the test's process.
+
+use std::{net::SocketAddr, ops::Deref, path::Path};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper_util::{client::legacy, rt::TokioExecutor};
+use semel_client::{Client, testing::TestStore};
+use semel_node::{
+    Node,
+    config::{Config, Exposure, Forming, Overrides, Purpose, Source},
+};
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+use crate::{PATIENCE, Port, until_within};
+
+/// A node that keeps its temporary directory and its three ports across restarts. It dereferences to the running [`Node`].
+pub struct TestNode {
+    node: Option<Node>,
+    config: Config,
+    _ports: [Port; 3],
+    // Removed last.
+    dir: TempDir,
+}
+
+impl TestNode {
+    /// Starts a node like that of `semel dev`, and waits until it is ready.
+    pub async fn start() -> Self {
+        Self::with(|_| ()).await
+    }
+
+    /// Starts a node with a changed configuration. The parent of `data_dir` is [`dir`](Self::dir).
+    ///
+    /// It doesn't wait for readiness if the node has yet to join a cluster, or if its admin port uses TLS.
+    pub async fn with(change: impl FnOnce(&mut Config)) -> Self {
+        let (dir, ports) = (tempfile::tempdir().unwrap(), [Port::local(), Port::local(), Port::local()]);
+        let [listen, peer_listen, admin_listen] = ports.each_ref().map(Port::address);
+        let mut config = Config { listen, peer_listen, admin_listen, ..dev_config(&dir.path().join("data")) };
+        change(&mut config);
+        let mut node = Self { node: None, config, _ports: ports, dir };
+        node.start_again().await;
+        // Only the first start gets it, so a later one must find it in the log.
+        node.config.first_token = None;
+        node
+    }
+
+    /// Stops the node and removes its directory.
+    pub async fn stop(mut self) {
+        self.stop_for_now().await;
+    }
+
+    /// Stops the node, if it runs, and keeps its directory and ports.
+    pub async fn stop_for_now(&mut self) {
+        if let Some(node) = self.node.take() {
+            node.stop().await;
+            // The task that holds this listener ends a moment later.
+            let is_closed = async || TcpStream::connect(self.config.peer_listen).await.is_err();
+            until_within("the peer port is closed", PATIENCE, is_closed).await;
+        }
+    }
+
+    pub async fn start_again(&mut self) {
+        self.node = Some(Node::start(self.config.clone()).await.unwrap());
+        if self.config.forming == Forming::ByItself && self.config.tls.admin.is_none() {
+            self.wait_until_ready().await;
+        }
+    }
+
+    pub async fn restarted(mut self) -> Self {
+        self.stop_for_now().await;
+        self.start_again().await;
+        self
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.node.is_some()
+    }
+
+    pub async fn wait_until_ready(&self) {
+        until_within("the node is ready", PATIENCE, async || self.admin("/readyz").await.0 == 200).await;
+    }
+
+    /// A directory for the node's other files, such as certificates.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub fn peer_listen(&self) -> SocketAddr {
+        self.config.peer_listen
+    }
+
+    /// The URL of the client port.
+    pub fn endpoint(&self) -> String {
+        format!("http://{}", self.config.listen)
+    }
+
+    pub async fn client(&self) -> Client {
+        Client::connect(self.endpoint()).await.unwrap()
+    }
+
+    /// An empty key space on this node, from the test kit that the client ships.
+    pub fn store(&self) -> TestStore {
+        TestStore::at(self.endpoint())
+    }
+
+    /// The status and body of a GET on the admin port.
+    pub async fn admin(&self, path: &str) -> (u16, String) {
+        request("GET", self.admin_listen(), path, String::new()).await
+    }
+
+    /// The value of a metric without labels.
+    pub async fn metric(&self, name: &str) -> Option<u64> {
+        let (_, text) = self.admin("/metrics").await;
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+}
+
+impl Deref for TestNode {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        self.node.as_ref().expect("the node runs")
+    }
+}
+
+/// The configuration of `semel dev` in this directory.
+pub fn dev_config(data_dir: &Path) -> Config {
+    let overrides = Overrides { data_dir: Some(data_dir.display().to_string()), ..Overrides::default() };
+    Source::default().with(overrides).check(Purpose::Dev, Exposure::default()).unwrap()
+}
+
+/// Sends one HTTP request, and returns the status and the body. The status is 0 if no whole response came.
+pub async fn request(method: &str, to: SocketAddr, path: &str, body: String) -> (u16, String) {
+    let http = legacy::Client::builder(TokioExecutor::new()).build_http();
+    let request = http::Request::builder().method(method).uri(format!("http://{to}{path}"));
+    let response = async {
+        let (head, body) = http.request(request.body(Full::<Bytes>::from(body)).unwrap()).await.ok()?.into_parts();
+        Some((head.status.as_u16(), String::from_utf8(body.collect().await.ok()?.to_bytes().into()).unwrap()))
+    };
+    response.await.unwrap_or_default()
+}
