@@ -13,38 +13,48 @@ pub mod node {
 
 pub mod auth {
     pub use semel_api::auth::{
-        Authenticator, Caller, GrantError, KeySetError, LogTokens, Method, Permission, Permissions, Rated, Refusals,
+        Authenticator, Caller, GrantError, KeySetError, LogTokens, Method, Permission, Permissions, Refusals,
         Remembered, RequestRates, Scope, TokenFile, TokenFileError, TokenText, authenticator, caller, certificate, jwt,
         origin, permission, scope, token, token_file,
     };
+
+    pub use crate::compat::api::rates::Rated;
 }
 
 pub mod console {
-    pub use semel_api::{compat::Console, console::Options};
+    pub use semel_api::console::Options;
+
+    pub use crate::compat::api::Console;
 }
 
 pub mod http {
     pub use semel_api::http::{Lingering, admin, moment_text, operations, problem, serve};
 
     pub mod client {
-        pub use semel_api::{
-            compat::Clients,
-            http::client::{name_cluster, served},
-        };
+        pub use semel_api::http::client::{name_cluster, served};
+
+        pub use crate::compat::api::Clients;
     }
 }
 
 pub mod rpc {
     pub use semel_api::{
-        compat::rpc::{Door, generated},
+        compat::generated,
         rpc::{answer, codec, request, status},
     };
+
+    pub use crate::compat::api::rpc::Door;
 }
 
 pub mod service {
-    pub use semel_api::{
-        compat::service::{Calls, Changes, answer, request},
-        service::{Admitted, Conflict, KeyQuery, Log, Seen, Service, StreamPlace, Streams, heavy, sealed_as, token},
+    pub use semel_api::service::{
+        Admitted, Conflict, KeyQuery, Log, Seen, Service, StreamPlace, Streams, sealed_as, token,
+    };
+
+    pub use crate::compat::api::{
+        calls::{Calls, Changes},
+        heavy,
+        service::{answer, request},
     };
 }
 
@@ -97,9 +107,11 @@ pub mod backup {
 
 pub mod disk {
     pub use semel_storage::disk::{
-        Call, Disk, DiskError, EntryKind, File, Leaving, Lock, Mode, OsDisk, Pace, Space, fault, is_full,
+        Call, Disk, DiskError, EntryKind, File, Lock, Mode, OsDisk, Pace, Space, fault, is_full,
         removed_files_are_closed,
     };
+
+    pub use crate::compat::leaving::Leaving;
 }
 
 pub mod seal {

@@ -261,9 +261,6 @@ pub const PROPOSE_QUEUE_BYTES_MAX: usize = 64 << 20;
 pub const PROPOSE_TICKS_MAX: usize = 16_384;
 /// What one turn of a tenant is worth while another waits, bytes: some hundred claims.
 pub const PROPOSE_TURN_BYTES: usize = 64 << 10;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const PROPOSE_LINES_KEPT: usize = 1024;
 /// Places that an empty line keeps at most.
 pub const PROPOSE_LINE_KEPT: usize = 8192;
 /// How long a command waits for a leader before it is refused, ms.
@@ -354,8 +351,6 @@ pub const FORWARD_GATHERED_MS: u64 = 5;
 pub const FORWARDS_OF_TENANT_MAX: usize = 16;
 /// Largest file of a promise, bytes: as many members as there can be, with the longest addresses.
 pub const PROMISE_BYTES_MAX: usize = 64 << 10;
-/// Longest address of a node, bytes.
-pub const ADDRESS_BYTES_MAX: usize = 256;
 /// Members of a cluster.
 pub const MEMBERS_MAX: usize = 32;
 /// How long a leader that stops waits for another to take over, ms.
@@ -416,8 +411,6 @@ pub const AUDIT_S: u32 = 400 * 24 * 3600;
 pub const GAP_SKEW_MS: u32 = 60_000;
 /// How far a restore's first position must be above the backup's.
 pub const RESTORE_POSITION_GAP: u64 = 1 << 20;
-/// A restore's first position is its Unix time in ms times this.
-pub const RESTORE_POSITIONS_PER_MS: u64 = 1 << 20;
 
 const _: () = assert!(LEASE_MS_MIN <= LEASE_MS_DEFAULT && LEASE_MS_DEFAULT <= LEASE_MS_MAX_DEFAULT);
 const _: () = assert!(LEASE_MS_MAX_DEFAULT <= LEASE_MS_LIMIT && WAIT_MS_MAX_DEFAULT <= WAIT_MS_LIMIT);
@@ -444,9 +437,6 @@ pub const LAPSE_POLL_MS_MAX: u64 = 1000;
 pub const LEADERLESS_PAUSE_MS: u64 = 100;
 /// How long ago a node may have heard the leader's time to go on from it by its own clock, ms.
 pub const LEADER_TIME_MS_MAX: u64 = 1000;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const RATES_KEPT_MAX: usize = 10_000;
 /// Changes of indeterminate records that watchers can resume from.
 pub const WATCH_CHANGES_KEPT: usize = 16_384;
 /// Records in one message of a watch.

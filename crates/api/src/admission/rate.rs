@@ -47,7 +47,8 @@ enum Meter {
     Logged,
 }
 
-pub(crate) struct RateLimiter {
+/// The request rates of credentials and tenants, and the tenant throttle.
+pub struct RateLimiter {
     throttle_per_s: NonZeroU32,
     state: Mutex<State>,
 }
@@ -60,13 +61,14 @@ struct State {
 }
 
 impl RateLimiter {
-    pub(crate) fn new(throttle_per_s: NonZeroU32) -> Self {
+    /// A limiter that slows a flood to this many calls a second.
+    pub fn new(throttle_per_s: NonZeroU32) -> Self {
         let buckets = RecentMap::new(BUCKETS_MAX);
         Self { throttle_per_s, state: Mutex::new(State { buckets, quiet: [None, None], throttled: 0 }) }
     }
 
     /// Counts a request against its credential's limit, then against its tenant's. An open node has neither.
-    pub(crate) fn check_request(&self, caller: &Caller, rates: RequestRates) -> Result<(), Refusal> {
+    pub fn check_request(&self, caller: &Caller, rates: RequestRates) -> Result<(), Refusal> {
         let tenant = match caller.scope() {
             Scope::Open => return Ok(()),
             Scope::Tenant(tenant) => Some(tenant),

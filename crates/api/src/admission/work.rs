@@ -53,7 +53,7 @@ pub async fn exclusive() -> Exclusive {
 }
 
 /// Collects `items` up to the first error, and yields to other tasks every few items.
-pub(crate) async fn in_steps<T>(items: impl Iterator<Item = Result<T, Refusal>>) -> Result<Vec<T>, Refusal> {
+pub async fn in_steps<T>(items: impl Iterator<Item = Result<T, Refusal>>) -> Result<Vec<T>, Refusal> {
     let mut collected = Vec::new();
     for item in items {
         collected.push(item?);

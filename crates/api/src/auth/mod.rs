@@ -15,7 +15,6 @@ mod jwks;
 pub mod jwt;
 pub mod origin;
 pub mod permission;
-mod rates;
 mod refused;
 mod remembered;
 pub mod scope;
@@ -28,8 +27,6 @@ pub use grant::GrantError;
 pub use jwks::KeySetError;
 pub use jwt::settings::issuer_files;
 pub use permission::{Method, Permission, Permissions};
-#[allow(deprecated)]
-pub use rates::Rated;
 pub use refused::Refusals;
 pub use remembered::Remembered;
 pub use semel_runtime::settings::RequestRates;

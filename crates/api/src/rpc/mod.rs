@@ -43,7 +43,6 @@ use tonic::{Status, service::Routes};
 use tonic_health::pb::health_server::HealthServer;
 use tonic_types::StatusExt;
 
-pub use crate::compat::rpc::generated;
 use crate::{
     auth::{Authenticator, Caller},
     service::{

@@ -16,8 +16,6 @@ mod draft;
 mod events;
 pub(crate) mod former;
 mod guessable;
-#[doc(hidden)]
-pub mod heavy;
 pub(crate) mod late_reports;
 mod list;
 mod log;
@@ -228,6 +226,6 @@ pub trait Calls: Send + Sync + 'static {
 }
 
 /// What keeps no tokens answers so.
-pub(crate) fn no_tokens() -> Refusal {
+pub fn no_tokens() -> Refusal {
     Refusal::new(Code::Unavailable, "this server does not manage tokens")
 }

@@ -32,8 +32,6 @@ pub const CLIENT_KEEP_ALIVE_MS: u64 = 10_000;
 pub const CLIENT_ENDPOINTS_MAX: usize = 32;
 /// Claims of a client that wait for another owner at once; a server takes no more streams on one connection.
 pub const CLIENT_WAITS_MAX: usize = 200;
-/// Unused: the client's `reports_max` option bounds its queue.
-pub const CLIENT_ABANDONED_MAX: usize = 4096;
 /// Queued reports that are sent at once.
 pub const CLIENT_ABANDONED_AT_ONCE_MAX: usize = 64;
 /// Retries that a client may spend at once; refilled by what it calls. Enough for what is in flight while a leader is

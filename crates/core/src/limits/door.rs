@@ -12,16 +12,8 @@ pub const DOOR_PARTS_MAX: usize = 1000;
 pub const DOOR_BOUNDARY_BYTES_MAX: usize = 70;
 /// Routes of a door.
 pub const DOOR_ROUTES_MAX: usize = 1000;
-/// Names in one list of a route.
-pub const DOOR_NAMES_MAX: usize = 32;
-/// Largest body of a request with a key by default, bytes.
-pub const DOOR_BODY_BYTES_MAX_DEFAULT: usize = 16 << 20;
-/// The most that can be chosen for it, bytes.
-pub const DOOR_BODY_BYTES_LIMIT: u64 = 1 << 30;
 /// Largest answer whose body is recorded by default, bytes.
 pub const DOOR_OUTCOME_BYTES_MAX_DEFAULT: usize = 1 << 20;
-/// The longest that a caller may wait for another one by default, ms.
-pub const DOOR_WAIT_MS_MAX_DEFAULT: u32 = 30_000;
 /// How long the upstream may take by default, s.
 pub const DOOR_UPSTREAM_TIMEOUT_S_DEFAULT: u64 = 60;
 /// The longest that can be chosen for a time of the door, s.
@@ -52,12 +44,8 @@ pub const DOOR_REPORT_MS: u64 = 600_000;
 pub const DOOR_SETTLE_MS: u64 = 5_000;
 /// Requests with a key at once.
 pub const DOOR_WORKS_MAX: usize = 2048;
-/// Bytes of requests with a key that are held at once, KiB.
-pub const DOOR_SPOOL_KIB_MAX: usize = 512 << 10;
 /// Pieces of a streamed answer that wait for its caller.
 pub const DOOR_PIECES_MAX: usize = 8;
-/// JSON bodies up to this size are read beside each other, bytes; larger ones take turns.
-pub const DOOR_TURN_BYTES_MIN: usize = 64 << 10;
 /// Open tunnels: connections that were upgraded to another protocol.
 pub const DOOR_TUNNELS_MAX: usize = 1024;
 /// Connections to the port of a door's metrics.

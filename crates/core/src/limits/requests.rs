@@ -56,9 +56,6 @@ pub const MESSAGES_JOINED_BYTES: usize = 32 << 10;
 pub const BODY_COPIED_BYTES: usize = 2 << 10;
 /// Room in which an answer is written as JSON to begin with, bytes.
 pub const JSON_BYTES_USUAL: usize = 512;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const OPERATION_HASHES_KEPT_MAX: usize = 32;
 
 // Overload.
 
@@ -107,6 +104,3 @@ pub const FLOOD_WAIT_MS_MAX: u64 = 3000;
 pub const FLOOD_OWNER_WAIT_MS_MAX: u64 = 50;
 /// Items of a batch that go on together in a flood.
 pub const FLOOD_BATCH_ITEMS: usize = 8;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FLOOD_TENANTS_KEPT: usize = 1024;

@@ -6,12 +6,6 @@ use super::{CHECKPOINT_BYTES_MAX, OUTCOME_BYTES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
 
 /// How long the allocator keeps what was freed before it goes back to the system, ms.
 pub const FREED_KEPT_MS: std::ffi::c_long = 50;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const SPARE_BYTES_MAX: usize = 8 << 10;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const SPARES_OF_CLASS_BYTES_MAX: usize = 128 << 10;
 /// Bytes of the stack that are overwritten behind a keyed hash. Optimized, it leaves copies of its key in the first 1,200.
 pub const STACK_WIPED_BYTES: usize = if cfg!(debug_assertions) { 16 << 10 } else { 4 << 10 };
 
@@ -171,46 +165,3 @@ const _: () = assert!(SNAPSHOT_ROW_BYTES_MAX > 2 * OUTCOME_BYTES_MAX as usize + 
 const _: () = assert!(SNAPSHOT_LOG_ID_BYTES_MAX + SNAPSHOT_MEMBERSHIP_BYTES_MAX + 1024 < SNAPSHOT_FRAME_BYTES_MAX);
 
 // ---- Public names of release 0.1.0 ----
-
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const DISK_LEAVING_BYTES_MIN: u64 = 4 << 20;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const DISK_FREED_STEP_BYTES: usize = 1 << 20;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const DISK_FREED_PER_TAKEN_IN: u64 = 4;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const DISK_LEAVING_FILES_MAX: usize = 256;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const DISK_LEAVING_LOOK: std::time::Duration = std::time::Duration::from_millis(250);
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_RUNS_MERGED: usize = 8;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_SMALL_BYTES: u64 = 64 << 20;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_ROWS_PER_TOMBSTONE: u64 = 5;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_FILTER_BITS: f32 = 16.0;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_FILTER_BITS_YOUNG: f32 = 20.0;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_RECENT_KEYS_MAX: usize = 5 << 20;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_RECENT_KEYS_PER_WORD: usize = 5;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_CALM_BYTES_PER_S: u64 = 2 << 20;
-#[doc(hidden)]
-#[deprecated(note = "no longer used")]
-pub const FJALL_OPEN_FILES: usize = 256;

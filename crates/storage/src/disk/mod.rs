@@ -14,7 +14,6 @@
 //! [`OsDisk`] is the real one. [`fault::FaultDisk`] lives in memory and does what a bad day does.
 
 pub mod fault;
-mod leaving;
 mod os;
 mod paced;
 mod removal;
@@ -28,8 +27,6 @@ use std::{
     sync::Arc,
 };
 
-#[allow(deprecated)]
-pub use leaving::Leaving;
 pub(crate) use os::walk;
 pub use os::{EntryKind, OsDisk};
 pub use paced::Pace;

@@ -1,8 +1,7 @@
 //! The work budget under its names in release 0.1.0.
 
+use semel_api::admission::work;
 use semel_core::refusal::Refusal;
-
-use crate::admission::work;
 
 #[deprecated(note = "internal to the server")]
 pub type Turn = work::Exclusive;

@@ -2,32 +2,6 @@
 
 use semel_core::refusal::Refusal;
 
-pub use super::calls::{Calls, Changes};
-
-/// Declares a released struct and its conversions. Added fields get their default in one direction, and are dropped in
-/// the other.
-macro_rules! frozen {
-    ($($(#[$meta:meta])? $Name:ident { $($field:ident: $Type:ty $(=> $convert:ident)?,)* } added { $($added:ident),* })*) => {$(
-        #[derive(Clone, Debug, PartialEq)]
-        $(#[$meta])?
-        pub struct $Name { $(pub $field: $Type,)* }
-
-        impl From<$Name> for current::$Name {
-            fn from($Name { $($field,)* }: $Name) -> Self {
-                $($(let $field = super::$convert($field);)?)*
-                Self { $($field,)* $($added: Default::default(),)* }
-            }
-        }
-
-        impl From<current::$Name> for $Name {
-            fn from(current::$Name { $($field,)* .. }: current::$Name) -> Self {
-                $($(let $field = super::$convert($field);)?)*
-                Self { $($field,)* }
-            }
-        }
-    )*};
-}
-
 /// Converts between a released enum and the current one, in both directions.
 macro_rules! variants {
     ($Name:ident $arms:tt) => {
@@ -53,22 +27,15 @@ fn each_ok<A, B: From<A>>(items: Vec<Result<A, Refusal>>) -> Vec<Result<B, Refus
 }
 
 pub mod request {
+    use semel_api::{auth::Method, frozen, service::request as current};
+    pub use semel_api::{compat::ClaimRequest, service::request::*};
     use semel_core::{
-        fingerprint::Fingerprint,
-        id::{Fence, Operation, Position, Principal, Tenant, Time, Uuid},
-        records::{command::LapseRule, policy::PolicyPatch, record::StateWord},
+        id::{Fence, Operation, Position, Principal, Tenant, Uuid},
+        records::{policy::PolicyPatch, record::StateWord},
         refusal::Refusal,
     };
 
-    pub use crate::service::request::*;
-    use crate::{auth::Method, service::request as current};
-
     frozen! {
-        #[derive(Eq)] ClaimRequest {
-            record: RecordName, fingerprints: Vec<Fingerprint>, attempt_id: Option<Uuid>, lease_ms: Option<u32>,
-            wait_ms: u32, staged: bool, on_lapse: Option<LapseRule>, labels: Labels, first_sent_at: Option<Time>,
-            replay_s: Option<u32>, evidence_s: Option<u32>, ttl_ms: Option<u32>,
-        } added { recovery }
         #[derive(Eq)] OwnerRequest {
             record: RecordName, fence: Fence, action: OwnerAction,
         } added { ended }
@@ -120,6 +87,14 @@ pub mod request {
 }
 
 pub mod answer {
+    pub use semel_api::service::answer::*;
+    use semel_api::{
+        frozen,
+        service::{
+            answer as current,
+            request::{Checkpoint, Labels, OwnerKind},
+        },
+    };
     use semel_core::{
         fingerprint::Fingerprint,
         id::{Fence, Position, RecordId, Time, Uuid},
@@ -130,12 +105,6 @@ pub mod answer {
             record::StateWord,
         },
         refusal::Refusal,
-    };
-
-    pub use crate::service::answer::*;
-    use crate::service::{
-        answer as current,
-        request::{Checkpoint, Labels, OwnerKind},
     };
 
     frozen! {

@@ -1,5 +1,4 @@
-//! The public name of release 0.1.0's background file deletion. [`Disk::remove`](super::Disk::remove) does that job now.
-#![allow(deprecated)]
+//! The public name of release 0.1.0's background file deletion. `Disk::remove` does that job now.
 
 use std::path::Path;
 
@@ -14,7 +13,7 @@ impl Leaving {
     }
 
     pub fn are_gone() -> impl Fn() -> bool {
-        super::removed_files_are_closed
+        semel_storage::disk::removed_files_are_closed
     }
 
     pub fn hand_over(self) {}

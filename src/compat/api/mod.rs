@@ -1,12 +1,15 @@
-//! This crate's API as of release 0.2.0, which the `semel` crate exports.
+//! The service layer and its servers as of release 0.2.0.
 //!
 //! A released type that has since gained a field has a frozen copy here, with conversions. A node uses none of this.
 //! To add a field, add it to the current type and name it after `added` in that type's `frozen!` entry.
-#![allow(missing_docs, reason = "each item is documented at the current item of the same name")]
 
-mod calls;
-pub mod rpc;
-pub mod service;
+pub(super) mod calls;
+pub mod heavy;
+pub(super) mod rates;
+pub(super) mod rpc;
+pub(super) mod service;
+#[cfg(test)]
+mod tests;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,14 +17,14 @@ use axum::{Router, body::Body};
 use futures_util::FutureExt;
 use http::{Request, Response};
 use hyper::body::Incoming;
-
-use self::calls::{Adapter, Calls};
-use crate::{
+use semel_api::{
     auth::Authenticator,
     console,
     http::{admin::Observed, client},
     service::Seen,
 };
+
+use self::calls::{Adapter, Calls};
 
 pub struct Clients<C>(Arc<client::Clients<Adapter<C>>>);
 

@@ -3,6 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
+use semel_api::{
+    auth::Authenticator,
+    compat::generated,
+    rpc::{self, server},
+    service,
+};
 use semel_core::refusal::Refusal;
 use semel_proto::{frames, v1, wire};
 use tokio::sync::watch;
@@ -12,16 +18,6 @@ use super::{
     calls::{Adapter, Calls},
     service::{answer, request},
 };
-use crate::{
-    auth::Authenticator,
-    rpc::{self, server},
-    service,
-};
-
-#[allow(clippy::all, clippy::unwrap_used, rustdoc::all)]
-pub mod generated {
-    include!(concat!(env!("OUT_DIR"), "/v1/semel.v1.rs"));
-}
 
 pub struct Door<C> {
     pub calls: Arc<C>,
@@ -116,7 +112,6 @@ macro_rules! requests {
 }
 
 requests! {
-    ClaimRequest => ClaimRequest,
     BeginRequest | RenewRequest | CheckpointRequest | CompleteRequest | ReleaseRequest | SuspendRequest => OwnerRequest,
     Item => Command,
     ListRequest => ListRequest,

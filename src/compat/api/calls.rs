@@ -3,16 +3,16 @@
 use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, TryStreamExt};
+use semel_api::{
+    auth::Caller,
+    service::{self as current, KeyQuery, StreamPlace, no_tokens},
+};
 use semel_core::{
     id::{ClusterId, RecordId},
     refusal::{Code, Refusal},
 };
 
 use super::service::{answer::*, request::*};
-use crate::{
-    auth::Caller,
-    service::{self as current, Admitted, KeyQuery, Log, Service, StreamPlace, no_tokens},
-};
 
 pub type Changes = Pin<Box<dyn Stream<Item = Result<WatchAnswer, Refusal>> + Send>>;
 
@@ -203,21 +203,12 @@ const _: () = {
 };
 
 const _: () = {
-    use crate::service::{Changes, answer::*, request::*};
+    use semel_api::service::{Changes, answer::*, request::*};
 
     impl<C: Calls> current::Calls for Adapter<C> {
         forward!(Calls, |self| &*self.0, downgrade);
     }
 };
-
-impl<L: Log> Service<L> {
-    pub async fn admit(&self, caller: &Caller, request: &mut ClaimRequest) -> Result<Option<Admitted<'_>>, Refusal> {
-        let mut current = request.clone().into();
-        let admitted = self.admit_claim(caller, &mut current).await;
-        *request = current.into();
-        admitted
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,11 +1,8 @@
 //! The request limits under their name in release 0.1.0.
-#![allow(deprecated)]
 
+use semel_api::{admission::rate::RateLimiter, auth::Caller};
 use semel_core::refusal::Refusal;
 use semel_runtime::settings::RequestRates;
-
-use super::caller::Caller;
-use crate::admission::rate::RateLimiter;
 
 #[doc(hidden)]
 #[deprecated(note = "a node applies its request limits itself")]
@@ -38,7 +35,7 @@ mod tests {
         };
         let tenants = ["acme", "acme", "acme", "other"];
         let text: String = tenants.iter().enumerate().map(|(token, tenant)| entry(token, tenant)).collect();
-        let file = crate::auth::TokenFile::parse(&text, 1).expect("a file");
+        let file = semel_api::auth::TokenFile::parse(&text, 1).expect("a file");
         std::array::from_fn(|token| file.find(format!("{token:016}").as_bytes()).expect("its token").clone())
     }
 
