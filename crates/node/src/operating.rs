@@ -19,7 +19,10 @@ use semel_core::{
 use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding};
 use semel_storage::seal::{Field, Subject};
 
-use super::{Founding, form, keys::Keys};
+use super::{
+    founding::{Founding, form},
+    keys::Keys,
+};
 use crate::config::{BackupConfig, MemberAt};
 
 /// A node, operated.
