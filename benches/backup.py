@@ -22,7 +22,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path[:0] = [str(Path(__file__).resolve().parents[1] / path) for path in ("tests", "tests/backup")]
+sys.path[:0] = [str(Path(__file__).resolve().parents[1] / path) for path in ("tests", "tests/recovery/backup")]
 
 from backup_harness import Node, Site, backed_up, backup_config  # noqa: E402
 from kit import Sandbox, leader_of, start_s3, token  # noqa: E402

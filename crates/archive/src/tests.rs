@@ -1,4 +1,4 @@
-//! Formats, names and retention. `tests/backup` covers the rest against real nodes and an S3 server.
+//! Formats, names and retention. `tests/recovery/backup` covers the rest against real nodes and an S3 server.
 
 use std::{path::Path, sync::Arc};
 

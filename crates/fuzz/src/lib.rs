@@ -1,7 +1,7 @@
 //! Mutated inputs for whatever decodes bytes that others wrote. No engine and no nightly compiler: an ordinary test runs so
 //! many inputs, the same for the same seed, and one command, `scripts/fuzz`, runs them for hours.
 //!
-//! A target begins with good inputs, and with what is kept in `tests/fuzz`: a line of digits for each input that once broke
+//! A target begins with good inputs, and with what is kept in `crates/fuzz/inputs`: a line of digits for each input that once broke
 //! something (`NAME.hex`) or was the first to reach some edge of the program (`reached/NAME.hex`). What it takes as good joins
 //! the pool that the next inputs are made from; under `scripts/fuzz`, where edges are counted, whatever reaches a new one does.
 //!
@@ -121,7 +121,7 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], words: &[&str], draw: &mut Draw) {
 }
 
 fn path_of(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz").join(format!("{name}.hex"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("inputs").join(format!("{name}.hex"))
 }
 
 /// The inputs that are kept under this name.
@@ -215,7 +215,7 @@ fn keep(name: &str, mut pool: Vec<Vec<u8>>, mut takes: impl FnMut(&[u8]) -> bool
 fn feed(name: &str, input: &[u8], takes: &mut impl FnMut(&[u8]) -> bool) -> bool {
     let began = Instant::now();
     let taken = catch_unwind(AssertUnwindSafe(|| takes(input))).unwrap_or_else(|panic| {
-        eprintln!("tests/fuzz/{name}.hex should keep this input:\n{}", hex(input));
+        eprintln!("crates/fuzz/inputs/{name}.hex should keep this input:\n{}", hex(input));
         resume_unwind(panic);
     });
     let took = began.elapsed();

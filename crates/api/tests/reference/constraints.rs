@@ -1,4 +1,4 @@
-//! The server's validation rules for requests, which protobuf cannot express. `tests/openapi` checks them against a node.
+//! The server's validation rules for requests, which protobuf cannot express. `tests/api` checks them against a node.
 
 use semel_api::{auth::Permission, service::recovery::OPEN_KEYS_MAX};
 use semel_core::{

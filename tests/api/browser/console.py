@@ -2,7 +2,7 @@
 """The console in a real browser: Chromium, driven by chromedriver over the WebDriver protocol (W3C), with nothing but the
 standard library. A node of its own; the records' keys, labels and reasons are markup that must stay text.
 
-    python3 tests/browser/console.py [SEMEL] [SCREENSHOTS]
+    python3 tests/api/browser/console.py [SEMEL] [SCREENSHOTS]
 
 Where Chromium or chromedriver is missing it says so and does nothing.
 """

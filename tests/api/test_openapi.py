@@ -1,4 +1,4 @@
-"""Checks the OpenAPI document against a real node. Run with `pytest tests/openapi`."""
+"""Checks the OpenAPI document against a real node. Run with `pytest tests/api`."""
 
 import json
 import os
