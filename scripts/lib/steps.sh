@@ -72,6 +72,18 @@ python_packages() {
     "$tools/venv/bin/pip" install --quiet --disable-pip-version-check "${options[@]}" && cat "${files[@]}" >"$stamp"
 }
 
+# remedy TOOL: how to get what `has` did not find.
+remedy() {
+    case $1 in
+    cargo-fmt | cargo-clippy) echo "run \`rustup component add rustfmt clippy\`" ;;
+    git | go | mvn | node | npm | python3)
+        echo "install it yourself: .ci/install expects Git, Go, Maven, Node and Python 3.11 or later" ;;
+    root | tmpfs-mounts) echo "run the tests as root, with the right to mount" ;;
+    *-open-files) echo "raise the hard limit of open files (\`ulimit -Hn\`)" ;;
+    *) echo "on Debian run \`${installer:-.ci/install}\`; elsewhere, that script names the packages" ;;
+    esac
+}
+
 # needs WHAT TOOL…: true if every tool is installed. Otherwise WHAT is recorded as skipped.
 needs() {
     local what=$1 tool missing=
@@ -80,6 +92,23 @@ needs() {
     [[ -z $missing ]] && return
     skipped+=("$what: needs$missing")
     return 1
+}
+
+# skips_of FILE: adopts the skips that another run wrote to its SKIPS_FILE.
+skips_of() {
+    local line
+    [[ -f $1 ]] || return 0
+    while read -r line; do skipped+=("$line"); done <"$1"
+    rm "$1"
+}
+
+# Lists the skips, and then the missing tools, grouped by how to get them.
+print_skips() {
+    local tool
+    printf 'SKIPPED %s\n' "${skipped[@]}"
+    for tool in $(printf '%s\n' "${skipped[@]##*: needs }" | tr ' ' '\n' | sort -u); do
+        printf '%s\t%s\n' "$tool" "$(remedy "$tool")"
+    done | awk -F '\t' '{ tools[$2] = tools[$2] " " $1 } END { for (how in tools) print "MISSING" tools[how] ": " how }'
 }
 
 with_databases() { scripts/with-postgres scripts/with-mysql "$@"; }
@@ -103,7 +132,8 @@ run_parts() {
     printf '\n== finished after %d s\n' "$SECONDS"
     if ((${#durations[@]})); then printf '%s\n' "${durations[@]}"; fi
     if ((${#skipped[@]})); then
-        printf 'SKIPPED %s\n' "${skipped[@]}"
+        print_skips
+        if [[ -n ${SKIPS_FILE:-} ]]; then printf '%s\n' "${skipped[@]}" >"$SKIPS_FILE"; fi
         if [[ ${CI:-} == true ]]; then failed+=("nothing may be skipped when CI=true"); fi
     fi
     if ((${#failed[@]})); then printf 'FAILED %s\n' "${failed[@]}"; fi
