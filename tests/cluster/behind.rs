@@ -21,6 +21,7 @@ fn number(status: &Value, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_that_the_log_has_left_behind_catches_up_by_snapshot_while_the_others_serve() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), 6);

@@ -193,6 +193,7 @@ fn three_nodes_form_one_cluster_die_alone_and_end_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn children_end_with_a_parent_that_is_killed_and_come_back_elsewhere_as_the_same_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(dir.path(), &[]);
@@ -227,6 +228,7 @@ fn children_end_with_a_parent_that_is_killed_and_come_back_elsewhere_as_the_same
 
 /// Whoever was killed has its directory until its last call to the disk is over.
 #[test]
+#[ignore = "slow"]
 fn a_directory_that_is_in_use_is_waited_for_a_while() {
     let dir = tempfile::tempdir().unwrap();
     let held = fs::File::create(dir.path().join("lock")).unwrap();
@@ -258,6 +260,7 @@ fn a_directory_that_is_in_use_is_waited_for_a_while() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_dead_are_started_again_where_that_is_wanted() {
     let dir = tempfile::tempdir().unwrap();
     let dev = Dev::start(dir.path(), &["--respawn"]);

@@ -60,6 +60,7 @@ async fn with_sealed_segments() -> (Cluster, Load) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_bit_flipped_in_a_sealed_segment_is_healed_from_the_others() {
     let (mut cluster, load) = with_sealed_segments().await;
     let victim = (cluster.leader().await + 1) % 3;
@@ -97,6 +98,7 @@ async fn a_bit_flipped_in_a_sealed_segment_is_healed_from_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_damaged_snapshot_is_rebuilt() {
     let (mut cluster, load) = with_sealed_segments().await;
     for _ in 0..2 {

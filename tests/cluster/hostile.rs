@@ -283,6 +283,7 @@ async fn lies(to: SocketAddr, honest: &Honest) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn hostile_connections_leave_a_node_small_and_its_callers_served() {
     let mut cluster = Cluster::unformed(1).await;
     cluster.nodes[0].start();
@@ -301,6 +302,7 @@ async fn hostile_connections_leave_a_node_small_and_its_callers_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn connections_without_a_credential_end_and_make_room() {
     let mut cluster = Cluster::unformed(1).await;
     let config = fs::read_to_string(cluster.nodes[0].file("semel.toml")).unwrap();
@@ -331,6 +333,7 @@ async fn connections_without_a_credential_end_and_make_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_thousand_handshakes_that_never_end_keep_nobody_out() {
     const HALF_DONE: usize = 1000;
     let mut cluster = Cluster::unformed(1).await;

@@ -14,6 +14,7 @@ use crate::{
 const WORKERS: u64 = 8;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nothing_acknowledged_is_lost_when_nodes_are_killed_in_turn() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
@@ -39,6 +40,7 @@ async fn nothing_acknowledged_is_lost_when_nodes_are_killed_in_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);

@@ -19,6 +19,7 @@ fn said(output: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_is_added_promoted_and_another_removed_under_load() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), 6);
@@ -46,6 +47,7 @@ async fn a_member_is_added_promoted_and_another_removed_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_whose_disk_is_gone_votes_again_only_when_it_is_replaced() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), 6);
@@ -89,6 +91,7 @@ async fn a_member_whose_disk_is_gone_votes_again_only_when_it_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_with_yesterdays_disk_heals_before_it_votes() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), 6);

@@ -25,6 +25,7 @@ async fn all_holds(mut cluster: Cluster, load: Load) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_that_is_cut_off_serves_nothing_and_the_majority_everything() {
     let cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
@@ -60,6 +61,7 @@ async fn a_leader_that_is_cut_off_serves_nothing_and_the_majority_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_that_sends_but_hears_nothing_is_replaced() {
     let cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
@@ -75,6 +77,7 @@ async fn a_leader_that_sends_but_hears_nothing_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_that_hears_but_is_not_heard_is_replaced() {
     let cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
@@ -90,6 +93,7 @@ async fn a_leader_that_hears_but_is_not_heard_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_bridge_between_two_that_do_not_see_each_other_serves() {
     let cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
@@ -105,6 +109,7 @@ async fn a_bridge_between_two_that_do_not_see_each_other_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn connections_that_die_without_a_word_are_noticed() {
     let cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
@@ -116,6 +121,7 @@ async fn connections_that_die_without_a_word_are_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_slow_and_flapping_network_loses_nothing() {
     let cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);

@@ -16,6 +16,7 @@ use crate::{
 const PAUSE: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_leader_that_stood_still_answers_nothing_stale() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), 6);

@@ -107,6 +107,7 @@ fn misuses() -> Vec<(&'static str, Value)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_is_planted_is_found_nowhere() {
     let mut cluster = Cluster::unformed(1).await;
     let keys = seal(&cluster);

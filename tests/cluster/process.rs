@@ -76,6 +76,7 @@ async fn sighup_has_tokens_and_the_log_filter_read_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs 7000 open files"]
 async fn a_flood_of_connections_is_answered_whatever_the_soft_limit_of_files() {
     let mut cluster = Cluster::unformed(1).await;
     // The first connection stays silent until the last is open. On a busy machine that outlasts the default of 10 s.

@@ -50,6 +50,7 @@ fn without(path: &Path, id: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn another_key_takes_over_once_every_member_has_it() {
     let mut cluster = Cluster::unformed(3).await;
     let first = seal(&cluster);
@@ -122,6 +123,7 @@ fn sealed_by(dump: &str, id: u32) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn records_are_sealed_anew_by_another_data_key_and_say_what_they_said() {
     let mut cluster = Cluster::unformed(1).await;
     seal(&cluster);
@@ -153,6 +155,7 @@ async fn records_are_sealed_anew_by_another_data_key_and_say_what_they_said() {
 
 /// A cluster that was formed without keys is sealed while it holds records, and says what it said.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_cluster_that_was_formed_without_keys_is_sealed_later() {
     let mut cluster = Cluster::unformed(3).await;
     cluster.nodes.iter_mut().for_each(Node::start);

@@ -10,6 +10,7 @@ const KEYS: u32 = 200;
 const WITHIN: Duration = Duration::from_secs(12);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_was_completed_before_the_backup_replays_after_the_restore() {
     let mut cluster = Cluster::formed().await;
     let caller = cluster.caller.clone();

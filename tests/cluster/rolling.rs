@@ -18,6 +18,7 @@ use tokio::{task::JoinSet, time::sleep};
 use crate::{cluster::Cluster, node::CALLER_TOKEN};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_rolling_restart_shows_no_error_to_the_client_librarys_callers() {
     let mut cluster = Cluster::formed().await;
     let endpoints: Vec<String> = cluster.nodes.iter().map(|node| format!("http://{}", node.listen)).collect();

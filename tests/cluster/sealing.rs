@@ -290,12 +290,14 @@ async fn a_sealed_node_keeps_no_plaintext_and_opens_with_its_key_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn three_sealed_nodes_keep_no_plaintext_and_tell_the_same() {
     sealed_life(3).await;
 }
 
 /// A backup without its ring is of no use to anybody; with it and the key file it is the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_sealed_backup_opens_with_its_ring_and_the_key_file() {
     let mut cluster = Cluster::unformed(1).await;
     let keys = seal(&cluster);

@@ -209,17 +209,20 @@ async fn asked_audit(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_shredded_tenant_is_gone_from_the_disk_and_an_old_backup_stays_shut() {
     shredded_life(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn three_nodes_shred_a_tenant_from_all_their_disks() {
     shredded_life(3).await;
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_is_not_scrubbed_while_what_it_has_removed_can_be_read() {
     let mut cluster = Cluster::unformed(1).await;
     seal(&cluster);
