@@ -82,6 +82,11 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// A failed read of the log, which Raft's interface wraps in an I/O error.
+    pub(crate) fn of_log_read(error: io::Error) -> Self {
+        error.downcast().map_or_else(Self::Kept, Self::Wal)
+    }
+
     /// Whether the disk has lost or changed what was written: what members can heal.
     pub(crate) fn is_damage(&self) -> bool {
         match self {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use semel_storage::store::records::Records;
+use semel_storage::{store::records::Records, wal::Identity};
 
 use crate::{
-    base::{codec::message::Promise, error::StartError},
+    base::{blocking::blocking, codec::message::Promise, error::StartError},
     cluster::vouch::Unvouched,
     running::{
         Running,
@@ -34,13 +34,14 @@ impl Options {
         let Some(identity) = self.identity()? else {
             return self.found_without_log(promise);
         };
-        let (opener, of) = (self.clone(), Arc::clone(peers));
-        let opened = crate::base::blocking::blocking(move || opener.open(identity, None, &of)).await;
+        let inspected = self.inspect(identity, promise.as_ref(), peers).await;
         let promised = promise.clone().filter(|promise| promise.cluster_id == identity.cluster_id);
-        let opened = match (opened, promised) {
-            (Ok(opened), _) => opened,
+        let (opened, unvouched) = match (inspected, promised) {
+            (Ok(inspected), _) => inspected,
             (Err(error), Some(promised)) if promised.known.len() > 1 && error.is_damage() => {
                 tracing::error!(%error, "this node's data is unusable");
+                peers.roster.forget_all();
+                peers.history.close();
                 let new = self.put_aside_at_start(identity, &promised)?;
                 let records = self.shown(Arc::new(Records::open(self.engines.fresh()?)?));
                 return Ok(Found { records, promise: Some(new), running: None, unvouched: None });
@@ -48,8 +49,6 @@ impl Options {
             (Err(error), _) => return Err(error),
         };
         let records = self.shown(Arc::clone(&opened.state.records));
-        let (unvouched, position_bound) = opened.unvouched(identity, promise.as_ref()).await?;
-        peers.history.set_position_bound(position_bound);
         if unvouched.has_others() {
             return Ok(Found { records, promise, running: None, unvouched: Some((opened, unvouched)) });
         }
@@ -60,6 +59,30 @@ impl Options {
         }
         let running = Arc::new(Running::begin(self, identity, opened, peers).await?);
         Ok(Found { records, promise, running: Some(running), unvouched: None })
+    }
+
+    /// Opens the directory and reads all that the node needs before it takes part. After an error nothing is left open,
+    /// so that the directory can be moved.
+    async fn inspect(
+        &self,
+        identity: Identity,
+        promise: Option<&Promise>,
+        peers: &Arc<Peers>,
+    ) -> Result<(Opened, Unvouched), StartError> {
+        let (opener, of) = (self.clone(), Arc::clone(peers));
+        let open = move || opener.open_log(identity).map(|log| (log.0.clone(), opener.open(log, None, &of)));
+        let (wal, opened) = blocking(open).await?;
+        let inspect = async move {
+            let opened = opened?;
+            let (unvouched, position_bound) = opened.unvouched(identity, promise).await?;
+            peers.history.set_position_bound(position_bound);
+            Ok((opened, unvouched))
+        };
+        let inspected = inspect.await;
+        if inspected.is_err() {
+            wal.closed().await;
+        }
+        inspected
     }
 
     /// Records whose every entry is shown to whoever wants to see.

@@ -191,7 +191,8 @@ impl Opened {
         // The newest may be in the log behind what is applied.
         let mut from = crate::storage::state_machine::applied(&mark).map_or(0, |id| id.index + 1);
         loop {
-            let more = self.log.read(from..u64::MAX, limits::LOG_READ_BYTES_MAX).await.map_err(StartError::Kept)?;
+            let more =
+                self.log.read(from..u64::MAX, limits::LOG_READ_BYTES_MAX).await.map_err(StartError::of_log_read)?;
             let Some(last) = more.last().map(|entry| entry.log_id.index) else { break };
             for entry in more {
                 match entry.payload {

@@ -83,7 +83,7 @@ impl Running {
         peers: &Arc<Peers>,
     ) -> Result<Self, StartError> {
         let (opener, of) = (options.clone(), Arc::clone(peers));
-        let opened = blocking(move || opener.open(identity, empty, &of)).await?;
+        let opened = blocking(move || opener.open(opener.open_log(identity)?, empty, &of)).await?;
         Self::begin(options, identity, opened, peers).await
     }
 

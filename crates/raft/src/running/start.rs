@@ -27,7 +27,7 @@ use semel_storage::{
             store::{Snapshot, SnapshotStore},
         },
     },
-    wal::{self, Identity, Wal, WalError},
+    wal::{self, Identity, Recovered, Wal, WalError},
 };
 
 use crate::{
@@ -132,18 +132,23 @@ impl Options {
         }
     }
 
-    /// Opens log, snapshots and store, and makes the store agree with the log. Where the log was just created, `empty` is
+    /// Opens the log. Blocks on the disk.
+    pub(crate) fn open_log(&self, identity: Identity) -> Result<(Wal, Recovered), WalError> {
+        Wal::open(Arc::clone(&self.disk), &self.wal_dir(), identity, &self.wal_options()?)
+    }
+
+    /// Opens snapshots and store, and makes the store agree with the log. Where the log was just created, `empty` is
     /// what the node has held so far. Blocks on the disk.
     ///
     /// # Errors
     /// What keeps this node from taking part.
     pub(crate) fn open(
         &self,
-        identity: Identity,
+        (wal, recovered): (Wal, Recovered),
         empty: Option<Arc<Records>>,
         peers: &Peers,
     ) -> Result<Opened, StartError> {
-        let (wal, recovered) = Wal::open(Arc::clone(&self.disk), &self.wal_dir(), identity, &self.wal_options()?)?;
+        let identity = recovered.identity;
         if let Some(torn) = &recovered.torn {
             tracing::warn!(?torn, "truncated an incomplete write at the end of the log");
         }
@@ -151,7 +156,7 @@ impl Options {
         let snapshots = SnapshotStore::open(Arc::clone(&self.disk), self.dir.join("snapshots"), owner, [])?;
         let progress = Arc::new(Progress::default());
         peers.roster.recovered(recovered.peer_marks.iter().filter(|mark| mark.node_id != identity.node_id));
-        let log = LogStore::open(wal.clone(), &recovered, Arc::clone(&progress)).map_err(StartError::Kept)?;
+        let log = LogStore::open(wal.clone(), &recovered, Arc::clone(&progress)).map_err(StartError::of_log_read)?;
         peers.history.open(&*self.disk, &self.dir, identity.disk_id);
         let log = log.with_history(Arc::clone(&peers.history));
         let records = match empty {

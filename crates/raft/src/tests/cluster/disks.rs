@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use semel_core::id::DiskId;
+use semel_storage::wal::{self, Wal};
 
 use super::*;
 use crate::base::{
@@ -181,6 +182,52 @@ async fn a_bit_flipped_in_a_sealed_segment_of_one_node_is_found_and_healed() {
     cluster.claim(1).await;
     cluster.agree().await;
     assert!(cluster.quarantines(id));
+}
+
+/// Opening the log checks only the footers of full segments, but a starting node also reads the entries that its store
+/// lacks, and the last one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_is_rebuilt_wherever_its_start_finds_the_log_damaged() {
+    type Damage = fn(&Member);
+    fn flip_in_full_segment(member: &Member) {
+        assert!(member.segments().len() > 2, "several segments: {:?}", member.segments());
+        assert!(member.disk.flip_bit(&member.segments()[0], 200_000, 5));
+    }
+    fn flip_in_last_entry(member: &Member) {
+        let (dir, options) = (Path::new(DIR).join("wal"), wal::Options::new(1 << 20).unwrap());
+        let identity = Wal::identity(&member.disk, &dir).unwrap().unwrap();
+        let (log, recovered) = Wal::open(Arc::new(member.disk.clone()), &dir, identity, &options).unwrap();
+        let last = log.read(recovered.next - 1..recovered.next, 0).unwrap().remove(0).payload;
+        log.roll(|_| ());
+        log.close();
+        let find = |file: &PathBuf| member.disk.contents(file)?.windows(last.len()).rposition(|bytes| bytes == last);
+        let (file, at) =
+            member.segments().into_iter().rev().find_map(|file| Some((file.clone(), find(&file)?))).unwrap();
+        assert!(member.disk.flip_bit(&file, at as u64, 5));
+    }
+    fn flip_in_every_header(member: &Member) {
+        member.segments().iter().for_each(|file| assert!(member.disk.flip_bit(file, 20, 5)));
+    }
+    let cases: [(Damage, bool); 3] =
+        [(flip_in_full_segment, false), (flip_in_last_entry, true), (flip_in_every_header, false)];
+    let mut cluster = Cluster::new(3).await;
+    for (round, (damage, keeps_store)) in (0..).zip(cases) {
+        for number in 0..8 {
+            cluster.propose_on_leader(large(8 * round + number)).await;
+        }
+        cluster.claim(round).await;
+        cluster.agree().await;
+        let id = cluster.follower().await.status().node_id;
+        let promise = |cluster: &Cluster| cluster.node(id).shared.options.read_promise().ok()?;
+        let old = wait_long(|| promise(&cluster).filter(|promise| promise.known.len() == 3)).await.disk_id;
+        let member = cluster.member(id);
+        member.kill(keeps_store).await;
+        damage(member);
+        member.start().await;
+        wait_long(|| promise(&cluster).filter(|new| new.disk_id != old && new.healing.is_none())).await;
+        assert!(is_in_progress(&cluster.claim(round).await));
+        cluster.agree().await;
+    }
 }
 
 /// A message is on its way in while the log that it is for is put aside: the empty one in its place must not answer it, or
