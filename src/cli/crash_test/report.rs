@@ -139,8 +139,11 @@ impl Report {
                 "scenarios": self.outcomes.iter().map(Outcome::json).collect::<Value>(),
             });
             let _ = writeln!(io::stdout(), "{}", show::json(&json.to_string()));
-        } else if error.is_none() {
-            self.explain(&totals);
+        } else {
+            self.explain_failures();
+            if error.is_none() {
+                self.summarize(&totals);
+            }
         }
         let xml = self.junit_xml(error.as_deref());
         if let Some(file) = &mut self.junit {
@@ -154,7 +157,7 @@ impl Report {
         }
     }
 
-    fn explain(&self, totals: &[(&str, usize)]) {
+    fn explain_failures(&self) {
         // One mistake usually fails many scenarios. The first of each cause stands for them.
         let failed: Vec<_> = self.outcomes.iter().filter(|outcome| outcome.verdict.fails_the_run()).collect();
         for (at, outcome) in failed.iter().enumerate() {
@@ -169,11 +172,14 @@ impl Report {
                 }
             }
         }
+    }
+
+    fn summarize(&self, totals: &[(&str, usize)]) {
         let totals: Vec<_> =
             totals.iter().filter(|(_, count)| *count > 0).map(|(word, count)| format!("{count} {word}")).collect();
-        let word = match failed.iter().any(|outcome| outcome.verdict.is_failure()) {
+        let word = match self.count(Verdict::is_failure) > 0 {
             true => "Failed",
-            false if failed.is_empty() => "No failure",
+            false if self.count(Verdict::fails_the_run) == 0 => "No failure",
             false => "Undecided",
         };
         self.say(&format!("\n{word}: {}, in {} s.", totals.join(", "), self.started.elapsed().as_secs()));

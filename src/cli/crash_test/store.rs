@@ -1,6 +1,12 @@
 //! The temporary node, whose clock can be moved forward so that no lease has to be waited for.
 
-use std::{collections::HashSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::HashSet,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, anyhow};
 use http::{HeaderMap, Method};
@@ -24,19 +30,33 @@ use crate::cli::{
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-#[derive(Default)]
-struct SkippingClock {
-    real: SystemClock,
-    skipped_ms: Mutex<u64>,
+/// A clock that can be stopped and moved forward.
+struct TestClock {
+    origin: Time,
+    /// A reading, and since when the clock has run on from it, unless it is stopped.
+    state: Mutex<(Monotonic, Option<Instant>)>,
 }
 
-impl Clock for SkippingClock {
+impl TestClock {
+    fn new() -> Self {
+        Self { origin: SystemClock::default().wall(), state: Mutex::new((Monotonic::ZERO, Some(Instant::now()))) }
+    }
+
+    fn set(&self, skip: Duration, is_running: bool) {
+        let (reading, since) = &mut *self.state.lock();
+        *reading += skip + since.map_or(Duration::ZERO, |since| since.elapsed());
+        *since = is_running.then(Instant::now);
+    }
+}
+
+impl Clock for TestClock {
     fn monotonic(&self) -> Monotonic {
-        self.real.monotonic() + Duration::from_millis(*self.skipped_ms.lock())
+        let state = self.state.lock();
+        state.0 + state.1.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn wall(&self) -> Time {
-        self.real.wall().plus_ms(*self.skipped_ms.lock())
+        self.origin.plus_ms(self.monotonic().as_millis() as u64)
     }
 }
 
@@ -52,7 +72,7 @@ pub(super) struct Store {
     pub wire: Wire,
     pub relay: Relay,
     api: call::Node,
-    clock: Arc<SkippingClock>,
+    clock: Arc<TestClock>,
     /// The unsettled records of earlier scenarios.
     earlier: HashSet<Record>,
     _node: Node,
@@ -69,7 +89,7 @@ impl Store {
             ..Overrides::default()
         });
         let config = with_small_log(source.check(Purpose::Dev, Exposure::default())?);
-        let clock = Arc::new(SkippingClock::default());
+        let clock = Arc::new(TestClock::new());
         let world = World { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..World::real(&config) };
         let node = Node::start_in(config, world).await.context("could not start the temporary node")?;
         let api = connection(node.listen(), CALL_TIMEOUT)?;
@@ -83,11 +103,18 @@ impl Store {
 
     /// Moves the clock past every lease, and past the time for which its owner could still act.
     pub(super) fn expire_leases(&self) {
-        *self.clock.skipped_ms.lock() += self.relay.longest_lease_ms() + u64::from(limits::EFFECT_MS_MAX_DEFAULT) + 1;
+        let ms = self.relay.longest_lease_ms() + u64::from(limits::EFFECT_MS_MAX_DEFAULT) + 1;
+        self.clock.set(Duration::from_millis(ms), true);
+    }
+
+    /// Stops the clock until they are expired, or until the next scenario.
+    pub(super) fn keep_leases(&self) {
+        self.clock.set(Duration::ZERO, false);
     }
 
     /// Forgets the calls and the records so far.
     pub(super) async fn begin_scenario(&mut self) -> Result<()> {
+        self.clock.set(Duration::ZERO, true);
         let unsettled = self.unsettled().await?;
         self.earlier.extend(unsettled.into_iter().map(|unsettled| unsettled.record));
         self.relay.reset();

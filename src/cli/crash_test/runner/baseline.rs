@@ -191,10 +191,18 @@ fn points(samples: &[Vec<Call>]) -> Vec<(String, Point)> {
         |call: &Call| samples.iter().all(|calls| calls.iter().any(|own| own.operation() == call.operation()));
     let mut points: Vec<(String, Point)> = Vec::new();
     for calls in samples {
+        let mut distinct = Vec::new();
         for (at, call) in calls.iter().enumerate() {
+            // A client repeats a call whose answer is slow, which the next run may not.
+            let previous =
+                calls[..at].iter().rfind(|earlier| earlier.record.is_some() && earlier.record == call.record);
+            if call.name != "checkpoint" && previous.is_some_and(|previous| previous.name == call.name) {
+                continue;
+            }
             let operation = is_stable(call).then(|| call.operation().to_owned());
             let mut point = Point { name: call.name.clone(), operation, nth: 0 };
-            point.nth = calls[..=at].iter().filter(|call| point.is_like(call)).count();
+            distinct.push(call);
+            point.nth = distinct.iter().filter(|call| point.is_like(call)).count();
             if !points.iter().any(|(_, known)| *known == point) {
                 let number = 1 + points.iter().filter(|(_, known)| known.name == point.name).count();
                 points.push((if number == 1 { point.name.clone() } else { format!("{}-{number}", point.name) }, point));

@@ -62,6 +62,10 @@ impl Runner<'_> {
             return Ok(finding);
         }
         for is_cold in [false, true] {
+            if *scenario == Scenario::EarlyRetry {
+                // A restart can take longer than a lease.
+                self.store.keep_leases();
+            }
             let (reply, was_reached) = self.inject(scenario, &request).await?;
             let finding = self.recover(scenario, &request, reply).await?;
             if was_reached || finding.verdict.fails_the_run() {
@@ -81,7 +85,7 @@ impl Runner<'_> {
         let first = || self.baseline.points.first().map(|(_, point)| point);
         let (side, point) = match scenario {
             Scenario::KillAtCall(side, call) => (*side, self.baseline.point(call)),
-            Scenario::EarlyRetry => (Side::After, first()),
+            Scenario::EarlyRetry => (Side::After, self.baseline.point("claim").or_else(first)),
             Scenario::Overlap => (Side::Before, self.baseline.point("complete")),
             Scenario::StoreLost => (Side::Before, self.baseline.point("complete").or_else(first)),
             _ => return None,
@@ -193,6 +197,10 @@ impl Runner<'_> {
                     self.client.note("the response is lost");
                 }
                 self.retry(request).await?
+            }
+            Scenario::EarlyRetry => {
+                self.store.expire_leases();
+                self.retry_unless_successful(request, reply).await?
             }
             _ => self.retry_unless_successful(request, reply).await?,
         };
