@@ -13,7 +13,7 @@ TARGET = os.environ.get("CARGO_TARGET_DIR") or str(ROOT / "target")
 BUILDS = {
     "go": "go build",
     "typescript": "npm install --no-save --install-links ../../../clients/typescript && npm run build",
-    "java": "mvn -Bq -f ../../../clients/java install -DskipTests -pl '!semel-tests' && mvn -Bq package -DskipTests",
+    "java": "mvn -B -f ../../../clients/java install -DskipTests -pl '!semel-tests' && mvn -B package -DskipTests",
     "rust": "cp ../../../Cargo.lock . && cargo build",
     "python": "python3 -m pip install --quiet --requirement requirements.txt",
 }
