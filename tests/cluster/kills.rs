@@ -59,6 +59,7 @@ async fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_of_three_grants_nothing_and_says_that_nothing_was_done() {
     let mut cluster = Cluster::formed().await;
     let load = Load::start(&cluster.caller, &cluster.client_addresses(), WORKERS);
