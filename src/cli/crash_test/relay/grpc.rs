@@ -26,6 +26,9 @@ const PREFIX_BYTES: usize = 5;
 const ITEMS: [&str; 10] =
     ["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get", "suspend", "claim"];
 
+/// Decodes a session's message into its items, each with a message of its own.
+type Split<T> = fn(&[u8]) -> Option<Vec<(Bytes, T)>>;
+
 /// Any request about one record.
 #[derive(Message)]
 struct AboutRecord {
@@ -105,10 +108,7 @@ async fn session(shared: Arc<Shared>, head: Parts, body: Body) -> Result<Respons
 }
 
 /// The frames of a session, each with its one item. Trailers, and messages without readable items, have none.
-fn items<T: Send>(
-    body: Body,
-    split: fn(&[u8]) -> Option<Vec<(Bytes, T)>>,
-) -> impl Stream<Item = Result<(Frame<Bytes>, Option<T>)>> + Send {
+fn items<T: Send>(body: Body, split: Split<T>) -> impl Stream<Item = Result<(Frame<Bytes>, Option<T>)>> + Send {
     let split = move |frame: Frame<Bytes>| {
         let items = frame.data_ref().and_then(|message| split(payload(message)?)).filter(|items| !items.is_empty());
         let frames: Vec<_> = match items {
