@@ -65,10 +65,15 @@ def test_each_call_needs_its_own_permission(box):
 
 
 @pytest.mark.slow
-def test_a_claim_that_waits_for_a_late_report_goes_alone(box):
+def test_a_claim_that_waits_for_a_late_report_delays_no_other_call(box):
     [node] = start_cluster(box, 1)
-    node.claim("late", lease_ms=1000)
+    late = {"record": {"operation": "pay", "key": "late"}}
+    fence = node.claim("late", lease_ms=1000)["fence"]
     node.kill()
     time.sleep(4)
     node.start().wait_ready()
     assert share(node, line("claim", "late", request={}), line("claim", "k", request={})) == ["alone", "200 new"]
+    items = [{"claim": {**late, "request": {}}}, {"complete": {**late, "fence": fence, "outcome": {"status": 200}}}]
+    claim, report = node.api("batch", {"items": items})["items"]
+    assert (claim["refused"]["code"], claim["refused"]["effect"]) == ("rate_limited", "none")
+    assert report["complete"]["state"] == "completed"

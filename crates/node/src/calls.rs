@@ -14,6 +14,7 @@ use semel_api::{
     service::{
         Calls, Changes, KeyQuery, Log, Service, StreamPlace,
         answer::*,
+        goes_alone,
         recovery::{OpenKeysAnswer, OpenKeysRequest},
         request::{Command as Item, *},
     },
@@ -178,6 +179,8 @@ impl NodeCalls {
                 traces::answered(word);
                 self.metrics.answered(method, word, began.elapsed());
             }
+            // It is counted when it comes again.
+            Err(refusal) if goes_alone(refusal) => traces::answered("alone"),
             Err(refusal) => {
                 traces::answered(refusal.code.as_str());
                 self.metrics.refused(method, refusal.code, began.elapsed());
@@ -240,7 +243,11 @@ impl Calls for NodeCalls {
 
     async fn claim_in_line(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let began = Instant::now();
-        let shed = |refusal: &Refusal| self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
+        let shed = |refusal: &Refusal| {
+            if !goes_alone(refusal) {
+                self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
+            }
+        };
         let _admitted = self.service.admit_claim(caller, &mut request).await.inspect_err(shed)?;
         self.claim(caller, request).await
     }

@@ -115,6 +115,17 @@ impl RateLimiter {
 
     /// Counts `requests` and returns their delay, if any.
     pub(crate) fn throttle(&self, tenant: &Tenant, requests: usize, now: Instant) -> Option<Duration> {
+        self.throttle_up_to(Duration::MAX, tenant, requests, now)
+    }
+
+    /// The same for requests that are sent again if their delay exceeds `longest`, and counted then.
+    pub(crate) fn throttle_up_to(
+        &self,
+        longest: Duration,
+        tenant: &Tenant,
+        requests: usize,
+        now: Instant,
+    ) -> Option<Duration> {
         let mut state = self.state.lock();
         let recently = Duration::from_millis(limits::FLOOD_SLOWED_MS);
         let contended = state.quiet.iter().flatten().any(|(other, at)| other != tenant && now < *at + recently);
@@ -122,6 +133,9 @@ impl RateLimiter {
         // Traffic that disturbed nobody is not held against the tenant later.
         let level = bucket.level(now).min(if contended { Duration::MAX } else { BURST });
         let wait = level.saturating_sub(BURST).min(WAIT_MAX);
+        if wait > longest {
+            return Some(wait);
+        }
         if wait < WAIT_MAX {
             bucket.set(level + self.time_of(requests), now);
         }
@@ -203,6 +217,14 @@ mod tests {
         limiter.throttle(&tenant("quiet"), 1, now);
         assert_eq!((0..10_000).filter_map(|_| limiter.throttle(&loud, 1, now)).max(), Some(WAIT_MAX));
         assert_eq!(limiter.throttle(&loud, 1, now + 10 * MS), Some(WAIT_MAX - 10 * MS));
+    }
+
+    #[test]
+    fn what_is_sent_again_alone_is_counted_only_then() {
+        let (limiter, loud, now) = flooded();
+        limiter.throttle(&tenant("quiet"), 1, now);
+        assert_eq!((0..100).filter_map(|_| limiter.throttle_up_to(5 * MS, &loud, 1, now)).max(), Some(6 * MS));
+        assert_eq!(limiter.take_throttled(), 5);
     }
 
     #[test]

@@ -25,6 +25,8 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
+use super::delay;
+
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
@@ -70,8 +72,10 @@ impl Shedder {
         let (admitted, next) = self.join(&tenant);
         match next {
             Next::Run => return Ok(admitted),
-            Next::Wait(wait_ms) => match timeout(ms(wait_ms), self.slots.acquire()).await {
+            Next::Wait(wait_ms) => match timeout(ms(wait_ms).min(delay::longest()), self.slots.acquire()).await {
                 Ok(slot) => return Ok(Admitted { slot: slot.ok(), ..admitted }),
+                // The time-out was cut short for a claim in a shared request. It queues again when it comes alone.
+                Err(_) if ms(wait_ms) > delay::longest() => delay::announce(ms(wait_ms))?,
                 Err(_) if self.claims.held_by(&tenant) > limits::CROWD_CLAIMS => {
                     self.state
                         .lock()
@@ -82,7 +86,7 @@ impl Shedder {
             },
             Next::RejectAt(at) => {
                 drop(admitted);
-                sleep_until(at).await;
+                let _ = timeout(delay::longest(), sleep_until(at)).await;
             }
         }
         Err(self.shed(Instant::now()))

@@ -20,9 +20,10 @@ use super::{
     write::ToJson,
 };
 use crate::{
+    admission::delay,
     auth::{Caller, Method},
     rpc::request::Suspend,
-    service::{Calls, answer::Found, late_reports, request::*},
+    service::{Calls, answer::Found, request::*},
 };
 
 pub(super) const PATH: &str = "/v1/calls";
@@ -47,9 +48,13 @@ pub(super) async fn answer(
     let _memory = account.keep(lines.len() * limits::REQUEST_KEPT_BYTES + body.len());
     let answers = join_all(lines.into_iter().map(async |line| {
         let call = Call::parse(line)?;
-        traces::part_of(traces::named(call.traceparent), call.method.as_str(), call.run(service, caller).boxed()).await
+        let (parent, method) = (traces::named(call.traceparent), call.method.as_str());
+        match traces::part_of(parent, method, call.run(service, caller).boxed()).await {
+            Err(refusal) if delay::goes_alone(&refusal) => Ok(None),
+            answer => answer,
+        }
     }));
-    let answers = late_reports::without_grace(answers).await;
+    let answers = delay::refusing(answers).await;
     let mut text = String::with_capacity(answers.len() * limits::JSON_BYTES_USUAL);
     for answer in answers {
         text = match answer {
@@ -135,7 +140,6 @@ async fn claim(service: &impl Calls, caller: &Caller, mut request: Box<ClaimRequ
     match service.claim_in_line(caller, request).await {
         Ok(answer) if would_wait && matches!(answer.found, Found::InProgress { .. }) => Ok(None),
         Ok(answer) => Ok(if_small(&wire::ClaimAnswer::from(answer))),
-        Err(refusal) if late_reports::is_in_grace(&refusal) => Ok(None),
         Err(refusal) if would_wait && refusal.code == Code::Unavailable && refusal.index.is_none() => Ok(None),
         Err(refusal) => Err(refusal),
     }

@@ -9,6 +9,7 @@ mod documents;
 mod fields;
 pub(crate) mod gzip;
 mod health;
+mod order;
 mod policies;
 mod records;
 pub mod request;

@@ -3,13 +3,14 @@
 //! Commands that name one record are applied in the order sent: the next starts once the one before has its answer.
 //! All others run at once, and answers go out in whatever order they come, as many a frame as are ready. A claim that
 //! waits gives up its turn while it waits, so that the owner's completion, sent later over the same session, can end
-//! its waiting.
+//! its waiting. An owner's command also passes a claim or a get that is delayed: see [`Order`].
 
 use std::{
-    collections::{HashMap, VecDeque, hash_map::Entry},
+    collections::{HashMap, hash_map::Entry},
     hash::BuildHasher,
     pin::Pin,
     sync::Arc,
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -34,9 +35,14 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{Door, answer, codec, documents::Documents, status::status};
+use super::{
+    Door, answer, codec,
+    documents::Documents,
+    order::{Order, Sender},
+    status::status,
+};
 use crate::{
-    admission::work,
+    admission::{delay, work},
     auth::{Caller, caller::unauthenticated},
     service::{
         Calls, StreamPlace,
@@ -65,9 +71,33 @@ struct Sent {
 /// What a command has come to.
 enum Step {
     /// It is answered. The record whose turn it held, if it still did.
-    Answered { id: u64, turn: Option<Turn>, answer: Result<ItemAnswer, Refusal> },
+    Answered { id: u64, turn: Option<(Turn, Sender)>, answer: Result<ItemAnswer, Refusal> },
     /// A claim goes on waiting without its turn.
     Waits { id: u64, turn: Turn, claim: Box<ClaimRequest> },
+    /// A claim or a get is delayed, and goes on as `rest`.
+    Delayed { turn: Turn, rest: BoxFuture<'static, Step> },
+}
+
+/// A command that has started.
+struct Running {
+    call: BoxFuture<'static, Step>,
+    /// Its record, if the session needs to know when the command is delayed.
+    watched: Option<Turn>,
+}
+
+impl Future for Running {
+    type Output = Step;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Step> {
+        let Some(turn) = self.watched else { return self.call.poll_unpin(context) };
+        match delay::watch(|| self.call.poll_unpin(context)) {
+            (Poll::Pending, true) => {
+                let rest = std::mem::replace(&mut self.call, std::future::pending().boxed());
+                Poll::Ready(Step::Delayed { turn, rest })
+            }
+            (polled, _) => polled,
+        }
+    }
 }
 
 /// Opens a session. It ends when the client has ended its side and everything is answered, when the client is gone, or
@@ -104,12 +134,12 @@ struct Session<C: Calls> {
     account: Arc<Account>,
     /// All in the session's own task: the answers of an entry then wake it once, and leave in one frame, where a task for
     /// each would be woken by itself. They end with the session.
-    running: FuturesUnordered<BoxFuture<'static, Step>>,
+    running: FuturesUnordered<Running>,
     /// Claims that wait, a task each. Of all who wait for a record one at a time has the turn to propose, and must go on
     /// with it also while a client that reads no answers holds up its session. They end with the session.
     waiting: JoinSet<Step>,
     /// Records with a command that holds their turn, and what stands behind it.
-    turns: HashMap<Turn, VecDeque<Sent>, RandomState>,
+    turns: HashMap<Turn, Order<Sent>, RandomState>,
     /// How many stand behind one, over all records.
     queued: usize,
     /// Among the streams of its tenant.
@@ -156,7 +186,7 @@ impl<C: Calls> Session<C> {
                 }
                 () = out.closed() => return,
             };
-            if let Some(frame) = answers {
+            if let Some(frame) = answers.filter(|frame| !frame.as_ref().is_ok_and(|frame| frame.items.is_empty())) {
                 let is_last = frame.is_err();
                 if out.send(self.kept(frame)).await.is_err() || is_last {
                     return;
@@ -190,7 +220,7 @@ impl<C: Calls> Session<C> {
                 Ok(command) => self.enter(Sent { id, command, parent, share }),
                 Err(refusal) => {
                     let step = Step::Answered { id, turn: None, answer: Err(refusal) };
-                    self.running.push(std::future::ready(step).boxed());
+                    self.running.push(Running { call: std::future::ready(step).boxed(), watched: None });
                 }
             }
         }
@@ -206,24 +236,18 @@ impl<C: Calls> Session<C> {
     fn enter(&mut self, sent: Sent) {
         let RecordName { tenant: _, principal, operation, key } = sent.command.record();
         let turn = Turn(self.turns.hasher().hash_one((principal, operation, key)));
-        match self.turns.entry(turn) {
-            Entry::Occupied(mut behind) => {
-                behind.get_mut().push_back(sent);
-                self.queued += 1;
-            }
-            Entry::Vacant(free) => {
-                free.insert(VecDeque::new());
-                self.start(turn, sent);
-            }
+        match self.turns.entry(turn).or_insert_with(Order::new).enter(sender_of(&sent.command), sent) {
+            Some(sent) => self.start(turn, sent),
+            None => self.queued += 1,
         }
     }
 
     fn start(&mut self, turn: Turn, Sent { id, command, parent, share }: Sent) {
-        let method = command.method().as_str();
+        let (method, sender) = (command.method().as_str(), sender_of(&command));
         let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
         let answered = move |turn, answer| {
             drop(share);
-            Step::Answered { id, turn: Some(turn), answer }
+            Step::Answered { id, turn: Some((turn, sender)), answer }
         };
         // A future for each kind: one for all would be as large as the largest.
         let running = match command {
@@ -252,7 +276,8 @@ impl<C: Calls> Session<C> {
             }
             .boxed(),
         };
-        self.running.push(traces::part_of(parent, method, running));
+        let watched = (sender == Sender::Other).then_some(turn);
+        self.running.push(Running { call: traces::part_of(parent, method, running), watched });
     }
 
     fn wait(&mut self, id: u64, claim: Box<ClaimRequest>) {
@@ -263,15 +288,16 @@ impl<C: Calls> Session<C> {
         });
     }
 
-    /// A record's turn passes to the next command behind, if there is one.
-    fn pass(&mut self, turn: Turn) {
-        let Entry::Occupied(mut behind) = self.turns.entry(turn) else { return };
-        match behind.get_mut().pop_front() {
+    /// Updates a record's order, and starts the command that this lets go.
+    fn pass(&mut self, turn: Turn, update: impl FnOnce(&mut Order<Sent>) -> Option<Sent>) {
+        let Entry::Occupied(mut order) = self.turns.entry(turn) else { return };
+        match update(order.get_mut()) {
             Some(next) => {
                 self.queued -= 1;
                 self.start(turn, next);
             }
-            None => drop(behind.remove()),
+            None if order.get().is_empty() => drop(order.remove()),
+            None => {}
         }
     }
 
@@ -289,15 +315,19 @@ impl<C: Calls> Session<C> {
         while let Some(done) = step {
             match done {
                 Step::Waits { id, turn, claim } => {
-                    self.pass(turn);
+                    self.pass(turn, |order| order.ended(Sender::Other));
                     self.wait(id, claim);
+                }
+                Step::Delayed { turn, rest } => {
+                    self.running.push(Running { call: rest, watched: None });
+                    self.pass(turn, Order::delayed);
                 }
                 Step::Answered { answer: Err(refusal), .. } if refusal.code == Code::Unauthenticated => {
                     return Err(status(unauthenticated()));
                 }
                 Step::Answered { id, turn, answer } => {
-                    if let Some(turn) = turn {
-                        self.pass(turn);
+                    if let Some((turn, sender)) = turn {
+                        self.pass(turn, |order| order.ended(sender));
                     }
                     let item = frames::Answer { id, answer: answer::item(answer).encode_to_vec().into() };
                     bytes += item.encoded_len();
@@ -314,6 +344,10 @@ impl<C: Calls> Session<C> {
         }
         Ok(frames::Answers { items })
     }
+}
+
+fn sender_of(command: &Command) -> Sender {
+    if matches!(command, Command::Owner(_)) { Sender::Owner } else { Sender::Other }
 }
 
 /// What a task came to. None is cancelled while its session lives; a panic goes on in the session.

@@ -18,7 +18,10 @@ use super::{
     request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, RecordName},
 };
 use crate::{
-    admission::rate::{RateLimiter, WAIT_MAX},
+    admission::{
+        delay,
+        rate::{RateLimiter, WAIT_MAX},
+    },
     auth::Caller,
 };
 
@@ -37,6 +40,10 @@ fn owner_calls(request: &OwnerRequest) -> usize {
 
 fn item_calls(items: &[Result<Command, Refusal>]) -> usize {
     items.iter().map(|item| if let Ok(Command::Owner(owner)) = item { owner_calls(owner) } else { 1 }).sum()
+}
+
+fn has_owner(batch: &BatchRequest) -> bool {
+    batch.items.iter().any(|item| matches!(item, Ok(Command::Owner(_))))
 }
 
 /// Returned only after the longest delay, so that immediate retries stay throttled too.
@@ -69,7 +76,10 @@ impl<L: Log> Throttle<L> {
 
     /// Delays a request if its tenant is throttled, and returns the delay. A revoked credential ends the wait.
     pub(super) async fn request(&self, caller: &Caller, record: &RecordName) -> Result<Duration, Refusal> {
-        let Some(wait) = self.wait_of(caller, record, 1) else { return Ok(Duration::ZERO) };
+        let tenant = caller.tenant(record.tenant.as_ref()).ok();
+        let wait = tenant.and_then(|tenant| self.limiter.throttle_up_to(delay::longest(), &tenant, 1, Instant::now()));
+        let Some(wait) = wait else { return Ok(Duration::ZERO) };
+        delay::announce(wait)?;
         let until = Instant::now() + wait;
         while Instant::now() < until {
             sleep_until(until.min(Instant::now() + Duration::from_millis(limits::STREAM_JUDGED_MS))).await;
@@ -84,8 +94,20 @@ impl<L: Log> Throttle<L> {
         }
     }
 
-    /// Runs a batch, a few items at a time if its tenant is throttled.
+    /// Runs a batch. If it mixes claims with owners' commands, an item is refused instead of being delayed.
     pub(super) async fn batch(
+        &self,
+        claims: &Claims<L>,
+        caller: &Caller,
+        request: BatchRequest,
+    ) -> Result<BatchAnswer, Refusal> {
+        let is_urgent = has_owner(&request) && request.items.iter().any(|item| matches!(item, Ok(Command::Claim(_))));
+        let batch = Box::pin(self.paced_batch(claims, caller, request));
+        if is_urgent { delay::refusing(batch).await } else { batch.await }
+    }
+
+    /// Runs a batch, a few items at a time if its tenant is throttled.
+    async fn paced_batch(
         &self,
         claims: &Claims<L>,
         caller: &Caller,
@@ -96,8 +118,7 @@ impl<L: Log> Throttle<L> {
         let wait = first.and_then(|first| self.wait_of(caller, first.record(), item_calls(&request.items)));
         let Some(wait) = wait else { return Batch::run(claims, caller, request).await };
         let received = Instant::now();
-        let has_owner = request.items.iter().any(|item| matches!(item, Ok(Command::Owner(_))));
-        let longest = if has_owner { OWNER_WAIT_MAX } else { WAIT_MAX };
+        let longest = if has_owner(&request) { OWNER_WAIT_MAX } else { WAIT_MAX };
         let (mut next, mut left) = (received + wait.min(longest), request.items.into_iter());
         let mut answer = BatchAnswer { items: Vec::with_capacity(left.len()), index: Position(0) };
         while left.len() > 0 {

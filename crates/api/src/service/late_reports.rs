@@ -7,29 +7,16 @@ use std::time::Duration;
 
 use semel_core::{
     records::{command::RecordRef, record::Stored, state::State},
-    refusal::{Code, Refusal},
+    refusal::Refusal,
 };
 use tokio::time::{Instant, sleep};
 
 use super::{Log, replica::Replica};
+use crate::admission::delay;
 
 /// Clients repeat a queued report every second, and give a call five.
 const GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
-const IN_GRACE: &str = "the record's owner may still report; repeat the call";
-
-tokio::task_local! {
-    static NO_GRACE: ();
-}
-
-/// Runs calls that must not be delayed. One that would be is refused instead: see [`is_in_grace`].
-pub(crate) fn without_grace<F: Future>(calls: F) -> impl Future<Output = F::Output> {
-    NO_GRACE.scope((), calls)
-}
-
-pub(crate) fn is_in_grace(refusal: &Refusal) -> bool {
-    refusal.detail == IN_GRACE
-}
 
 impl<L: Log> Replica<L> {
     /// If the record's lease had expired when an outage ended, waits for its owner until [`GRACE`] after that.
@@ -48,9 +35,7 @@ impl<L: Log> Replica<L> {
         let until = Instant::now() + (GRACE - since);
         while Instant::now() < until && lease_end().is_some_and(|end| Duration::from_millis(now.since_ms(end)) > since)
         {
-            if NO_GRACE.try_with(|()| ()).is_ok() {
-                return Err(Refusal::new(Code::Unavailable, IN_GRACE));
-            }
+            delay::announce(GRACE)?;
             Box::pin(sleep(POLL)).await;
         }
         Ok(())

@@ -16,7 +16,7 @@ mod draft;
 mod events;
 pub(crate) mod former;
 mod guessable;
-pub(crate) mod late_reports;
+mod late_reports;
 mod list;
 mod log;
 mod lookup;
@@ -60,7 +60,7 @@ use semel_core::{
 };
 pub use streams::{StreamPlace, Streams};
 
-pub use crate::admission::shedding::Admitted;
+pub use crate::admission::{delay::goes_alone, shedding::Admitted};
 use crate::auth::Caller;
 
 /// Changes of the indeterminate records, until the caller stops listening. A refusal is the last item.

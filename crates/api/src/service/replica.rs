@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::{Log, names::Names, request::RecordName, tenants::Tenants};
 use crate::{
-    admission::work,
+    admission::{delay, work},
     auth::{
         Caller, Method,
         caller::{forbidden, unauthenticated},
@@ -197,6 +197,7 @@ impl<L: Log> Replica<L> {
         // old level. In a cluster with an old voter, only the first calls wait in vain.
         let grace_end = *self.first_below_level.get_or_init(Instant::now) + LEVEL_POLL * LEVEL_POLLS_MAX;
         for _ in (0..LEVEL_POLLS_MAX).take_while(|_| level() == 1 || (level() < wanted && Instant::now() < grace_end)) {
+            delay::announce(LEVEL_POLL * LEVEL_POLLS_MAX)?;
             Box::pin(tokio::time::sleep(LEVEL_POLL)).await;
         }
         Ok(level() >= wanted)

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "also in what the tests share")]
 
 mod claims;
+mod delays;
 mod encrypted;
 mod idle;
 mod measured;

@@ -136,3 +136,12 @@ fn it_is_over_when_nobody_is_refused_and_at_last_in_any_case() {
     limit.rejects(MANY, end, Duration::default).unwrap();
     assert!(limit.is_over(end));
 }
+
+#[tokio::test]
+async fn a_claim_in_a_shared_request_leaves_the_queue_and_goes_alone() {
+    let shedder = Shedder::new();
+    let _running = crowd(&shedder, "loud");
+    let goes_alone = async { shedder.enter(tenant("loud")).await.is_err_and(|refusal| delay::goes_alone(&refusal)) };
+    assert!(delay::refusing(goes_alone).await);
+    assert_eq!(shedder.claims.held_by(&tenant("loud")), limits::ADMITTED_MAX);
+}

@@ -65,6 +65,16 @@ async fn before_the_upgrade_claims_with_options_fail_and_resolvers_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_with_a_renewal_does_not_wait_for_the_feature_level_of_a_claim() {
+    let running = Running::at_level(RECOVERY_LEVEL - 1).await;
+    let renew = OwnerRequest { action: OwnerAction::Renew { lease_ms: None }, ..*suspend(running.own().await) };
+    let items = vec![Ok(Command::Claim(with_receipt())), Ok(Command::Owner(Box::new(renew)))];
+    let batch = running.service.batch(&Caller::open(), BatchRequest { items }).await.unwrap();
+    let codes: Vec<_> = batch.items.into_iter().map(|item| item.err().map(|error| error.code)).collect();
+    assert_eq!(codes, [Some(Code::RateLimited), None]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_takeover_at_any_step_of_the_scan_leaves_the_key_open() {
     let running = Running::start().await;
     let (service, caller) = (&*running.service, &Caller::open());
