@@ -164,10 +164,11 @@ impl Link {
         give_up: Instant,
     ) -> impl Future<Output = Result<Answer, Error>> {
         let name = name_of(&command);
+        let is_owner = !matches!(command, Command::Claim(_) | Command::ClaimWithOptions(_) | Command::Get(_));
         let call = self.start_call(name, record_of(&mut command).as_ref());
         let item = Bytes::from(wire::Item { command: Some(command) }.encode_to_vec());
         async move {
-            let attempt = || self.session.call(&item, &self.options.telemetry, give_up);
+            let attempt = || self.session.call(&item, is_owner, &self.options.telemetry, give_up);
             let answer = self.measured(call, name, kind, give_up, attempt).await?;
             wire::ItemAnswer::decode(answer)
                 .ok()

@@ -27,7 +27,7 @@ use semel_core::{
 };
 use semel_proto::frames::{Answers, Command, Commands};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -53,10 +53,15 @@ const NO_FORWARD_METADATA: &str = "semel-no-forward";
 /// A node is not left for its silence sooner than this, however short an attempt is.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 
+/// Claims and gets that may be queued or unanswered at once. A node may delay them for seconds, so the rest of the
+/// window is kept for owners' commands, whose leases are running.
+const CLAIMS_AND_GETS_MAX: usize = limits::CLIENT_IN_FLIGHT_MAX * 3 / 4;
+
 /// The queue's end at which commands are put in.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     queue: mpsc::Sender<Queued>,
+    claims_and_gets: Arc<Semaphore>,
     nodes: Arc<Nodes>,
     attempt: Duration,
 }
@@ -67,6 +72,8 @@ struct Queued {
     /// The trace that it belongs to.
     trace: Option<String>,
     ticket: Arc<Ticket>,
+    /// Its share of [`CLAIMS_AND_GETS_MAX`], held until it is answered.
+    permit: Option<OwnedSemaphorePermit>,
     answer: oneshot::Sender<Result<Bytes, Error>>,
 }
 
@@ -109,21 +116,33 @@ impl Session {
             answered_at: None,
         };
         tokio::spawn(driver.run());
-        Self { queue, nodes, attempt: options.attempt }
+        Self { queue, claims_and_gets: Arc::new(Semaphore::new(CLAIMS_AND_GETS_MAX)), nodes, attempt: options.attempt }
     }
 
     /// Sends one item and waits for its answer, both encoded, until `give_up`. While no connection comes about the command stays
     /// queued, which costs nobody anything; once it was sent, it is waited for as long as one attempt may take.
-    pub(super) async fn call(&self, item: &Bytes, telemetry: &Telemetry, give_up: Instant) -> Result<Bytes, Error> {
+    pub(super) async fn call(
+        &self,
+        item: &Bytes,
+        is_owner: bool,
+        telemetry: &Telemetry,
+        give_up: Instant,
+    ) -> Result<Bytes, Error> {
         if item.len() > limits::CLIENT_ITEM_BYTES_MAX {
             // It would break the stream, for all who share it.
             return Err(Refusal::new(Code::RequestTooLarge, "the request is larger than the limit of 4 MiB").into());
         }
         let started = Instant::now();
+        let permit = if is_owner { None } else { Some(self.permit(give_up).await?) };
         let ticket = Arc::new(Ticket::default());
         let (sender, mut receiver) = oneshot::channel();
-        let queued =
-            Queued { item: item.clone(), trace: telemetry.traceparent(), ticket: ticket.clone(), answer: sender };
+        let queued = Queued {
+            item: item.clone(),
+            trace: telemetry.traceparent(),
+            ticket: ticket.clone(),
+            permit,
+            answer: sender,
+        };
         if let Err(unsent) = self.queue.try_send(queued) {
             // Boxed: a queue that is seldom full must not make the future of every call large.
             let queued = Box::pin(timeout_at(give_up, self.queue.send(unsent.into_inner()))).await;
@@ -143,6 +162,15 @@ impl Session {
                 }
             }
         }
+    }
+
+    async fn permit(&self, give_up: Instant) -> Result<OwnedSemaphorePermit, Error> {
+        if let Ok(permit) = self.claims_and_gets.clone().try_acquire_owned() {
+            return Ok(permit);
+        }
+        // Boxed to keep the future of every other call small.
+        let permit = Box::pin(timeout_at(give_up, self.claims_and_gets.clone().acquire_owned())).await;
+        permit.map_err(|_| self.unreachable("too many calls are waiting for a connection"))?.map_err(|_| Error::Closed)
     }
 
     fn unreachable(&self, detail: &str) -> Error {
@@ -181,6 +209,7 @@ struct Stream {
 /// A command that was sent.
 struct Waiting {
     sent_at: Instant,
+    _permit: Option<OwnedSemaphorePermit>,
     answer: oneshot::Sender<Result<Bytes, Error>>,
 }
 
@@ -392,7 +421,7 @@ impl Driver {
             }
             self.next_id += 1;
             items.push(Command { id: self.next_id, item: queued.item, traceparent: queued.trace });
-            in_flight.insert(self.next_id, Waiting { sent_at, answer: queued.answer });
+            in_flight.insert(self.next_id, Waiting { sent_at, _permit: queued.permit, answer: queued.answer });
         }
         Commands { items }
     }

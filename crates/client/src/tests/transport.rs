@@ -451,3 +451,18 @@ async fn a_stream_whose_answers_are_overdue_is_left() {
     client.get(get("k")).await.unwrap();
     assert_eq!(server.names(), ["get", "get"]);
 }
+
+#[tokio::test]
+async fn unanswered_claims_and_gets_leave_room_for_an_owner() {
+    let server = serve(|call, _| if name(call) == "get" { Reply::Silence } else { usual(call) }).await;
+    let patience = Duration::from_secs(60);
+    let client = Client::builder().endpoint(server.endpoint()).deadline(patience).attempt_deadline(patience);
+    let client = client.connect().await.unwrap();
+    let gets =
+        (0..=limits::CLIENT_IN_FLIGHT_MAX).map(|n| tokio::task::unconstrained(client.get(get(n.to_string()))).boxed());
+    let mut gets: Vec<_> = gets.collect();
+    assert!(gets.iter_mut().all(|call| call.now_or_never().is_none()));
+    let renew = semel_proto::wire::RenewRequest { fence: Some(1), ..Default::default() };
+    client.link.owner(semel_proto::wire::item::Command::Renew(renew), client.link.deadline()).await.unwrap();
+    assert_eq!(server.sessions(), 1, "the session was not given up for its silence");
+}
