@@ -85,8 +85,9 @@ func list[T any](ctx context.Context, c *Client, params ListParams, services []s
 	}
 }
 
-// OpenKeys returns those of the downstream keys that are in progress or indeterminate, in any tenant. During the
-// quarantine after a restore, that is all of them. It needs the reconcile permission.
+// OpenKeys returns those of the downstream keys that may be in progress or indeterminate. That is all of them during
+// the quarantine after a restore, and for a tenant that may share its receipt table with another. It needs the
+// reconcile or cluster permission.
 func (c *Client) OpenKeys(ctx context.Context, downstreamKeys []string) (open []string, err error) {
 	for keys := range slices.Chunk(downstreamKeys, maxOpenKeysPerCall) {
 		var answer struct {

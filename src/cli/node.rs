@@ -154,6 +154,7 @@ impl Serve {
         }
         let config = source.check(Purpose::Serve, self.flags.exposure(false))?;
         let placement = config::placement(&source)?;
+        let tenants_with_own_table = config::tenants_with_own_table(&source)?;
         let filter = logging::init(&settings.log.clone().unwrap_or_else(serve_log), format);
         misspellings.iter().for_each(|message| tracing::warn!("{message}"));
         keep_memory_off_the_disk();
@@ -161,6 +162,7 @@ impl Serve {
         let file = self.config;
         run(config, AtHangup::Reload(Box::new(move || filter.read_again(file.as_deref()))), |config, node| {
             semel_node::place(node, placement);
+            semel_node::set_tenants_with_own_table(node, tenants_with_own_table);
             let (listen, admin) = (node.listen(), node.admin_listen());
             tracing::info!(node_id = config.node_id, %listen, %admin, "serving");
         })

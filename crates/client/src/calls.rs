@@ -106,7 +106,8 @@ impl Client {
         self.link.call("resolve", Kind::Owner, wire::ResolveRequest::from(request), resolve).await
     }
 
-    /// Of up to 1,000 downstream keys, those whose record is in progress or indeterminate, in any tenant or operation.
+    /// Of up to 1,000 downstream keys, those whose record may be in progress or indeterminate. That is all of them for a
+    /// tenant that may share its receipt table with another.
     ///
     /// # Errors
     /// `forbidden` without the `reconcile` permission, `invalid_argument` from a server before 0.3.0.

@@ -15,6 +15,7 @@ mod keys;
 mod placement;
 mod portable;
 mod protection;
+mod receipts;
 mod requests;
 pub mod settings;
 mod template;
@@ -31,13 +32,15 @@ use std::{
 };
 
 pub use backup::BackupConfig;
+use by_name::{Setting, Table};
 pub use environment::Environment;
 use exposure::check_exposure;
 pub use jwt::token_rules;
 use keys::{check_keys, offset_of, place};
-pub use placement::{PlacementSettings, placement, print};
+pub use placement::{PlacementSettings, placement};
 pub use portable::check_portable;
 pub use protection::Tls;
+pub use receipts::{ReceiptSettings, tenants_with_own_table};
 use semel_api::auth::{TokenText, certificate::CertifiedCaller, jwt::Rules};
 use semel_core::{id::NodeId, limits};
 pub use semel_runtime::settings::{NodeLimits, RaftTimes, Requests};
@@ -257,11 +260,27 @@ pub enum ConfigError {
     },
 }
 
+/// The whole configuration as a file, with every key explained.
+pub fn print(source: &Source) -> String {
+    let added = source.added_tables().map(|(name, about, keys)| settings::print_table(name, about, keys));
+    source.settings.print() + &added.concat()
+}
+
+/// Removes a table from a parsed file, and reads it.
+fn take_table<'a, T: Deserialize<'a> + Default>(
+    file: &mut toml::de::DeTable<'a>,
+    name: &str,
+) -> Result<T, toml::de::Error> {
+    file.remove(name).map_or_else(|| Ok(T::default()), |table| T::deserialize(table.into_deserializer()))
+}
+
 /// Settings, and where they came from.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     settings: Settings,
+    // `Settings` and `Config` are public and can't gain a field, so newer tables are held beside them.
     placement: PlacementSettings,
+    receipts: ReceiptSettings,
     file: Option<(PathBuf, String)>,
     /// The keys that environment variables have set.
     from_environment: Vec<String>,
@@ -291,11 +310,10 @@ impl Source {
         };
         let mut tables = toml::de::DeTable::parse(&text).map_err(shape)?;
         check_keys(path, &text, tables.get_ref())?;
-        let placement = tables.get_mut().remove(placement::TABLE);
-        let placement = placement.map(|table| PlacementSettings::deserialize(table.into_deserializer()));
-        let placement = placement.transpose().map_err(shape)?.unwrap_or_default();
+        let placement = take_table(tables.get_mut(), placement::TABLE).map_err(shape)?;
+        let receipts = take_table(tables.get_mut(), receipts::TABLE).map_err(shape)?;
         let settings = Settings::deserialize(toml::Deserializer::from(tables)).map_err(shape)?;
-        Ok(Self { settings, placement, file: Some((path.to_owned(), text)), from_environment: Vec::new() })
+        Ok(Self { settings, placement, receipts, file: Some((path.to_owned(), text)), from_environment: Vec::new() })
     }
 
     /// Lays flags and the environment over it.
@@ -319,6 +337,20 @@ impl Source {
         &self.settings
     }
 
+    /// The tables beside [`Settings`], with their documentation and keys.
+    fn added_tables(&self) -> [(&'static str, &'static str, Vec<settings::KeyText>); 2] {
+        [
+            (placement::TABLE, "Zones and the preferred leader.", self.placement.keys()),
+            (receipts::TABLE, "Clean-up of the receipts in applications' databases.", self.receipts.keys()),
+        ]
+    }
+
+    /// Every setting by its dotted name.
+    fn by_name(&mut self) -> Vec<(String, &mut dyn Setting)> {
+        let added = [self.placement.by_name(placement::TABLE), self.receipts.by_name(receipts::TABLE)];
+        self.settings.by_name("").into_iter().chain(added.into_iter().flatten()).collect()
+    }
+
     /// Checks everything.
     ///
     /// # Errors
@@ -334,6 +366,7 @@ impl Source {
         let admin_listen = self.address("admin_listen", &settings.admin_listen)?;
         self.check_apart([("listen", listen), ("peer_listen", peer_listen), ("admin_listen", admin_listen)])?;
         placement(self)?;
+        tenants_with_own_table(self)?;
         let tls = self.tls(&settings.tls, &settings.limits)?;
         check_exposure(purpose, self.allowed(exposure), [listen, peer_listen, admin_listen], &tls)?;
         Ok(Config {

@@ -283,6 +283,11 @@ pub fn place(node: &Node, placement: semel_raft::Placement) {
     semel_raft::Topology::place(&node.consensus, placement);
 }
 
+/// Names the tenants that share their receipt tables with no other tenant.
+pub fn set_tenants_with_own_table(node: &Node, tenants: std::collections::BTreeSet<semel_core::id::Tenant>) {
+    semel_api::service::set_tenants_with_own_table(&node.calls.service, tenants);
+}
+
 /// Returns unless the node hangs.
 pub async fn ping(node: &Node) {
     node.consensus.ping().await;

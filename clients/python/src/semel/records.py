@@ -301,7 +301,7 @@ class Commands(Generic[R]):
         return self.call("/v1/resolve", body)
 
     def open_keys(self, downstream_keys: Iterable[str]) -> R:
-        """Answers in `open` which of up to 1,000 downstream keys are in progress or indeterminate, in any tenant."""
+        """Answers in `open` which of up to 1,000 downstream keys may be in progress or indeterminate."""
         return self._run(self._open_keys(list(downstream_keys)))
 
     async def _open_keys(self, downstream_keys: List[str]) -> Answer:

@@ -132,7 +132,7 @@ export class Records {
     );
   }
 
-  /** Which of up to 1,000 downstream keys are in progress or indeterminate, in any tenant. */
+  /** Which of up to 1,000 downstream keys may be in progress or indeterminate. */
   async openKeys(downstreamKeys: readonly string[], options?: CallOptions): Promise<string[]> {
     try {
       const params = { downstream_keys: downstreamKeys };

@@ -159,6 +159,11 @@ impl Caller {
         allowed.then_some(()).ok_or_else(forbidden)
     }
 
+    /// Refuses a caller that may not ask for open keys. Only a `cluster` credential may ask about every tenant's.
+    pub(crate) fn permit_open_keys(&self) -> Result<(), Refusal> {
+        if self.scope == Scope::Cluster { Ok(()) } else { self.permit(Method::OPEN_KEYS) }
+    }
+
     /// The tenant of a request that names this one, or none.
     ///
     /// # Errors

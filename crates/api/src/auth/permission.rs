@@ -240,7 +240,7 @@ const RPC_ALIASES: [(&str, Method); 6] = [
 ];
 
 impl Method {
-    /// The row whose permission `OpenKeys` needs.
+    /// The row whose permission `OpenKeys` needs from a tenant's credential. `cluster` allows it too.
     pub(crate) const OPEN_KEYS: Self = Self::Investigate;
 
     /// The method of this RPC path. None: not in the table, and so denied.

@@ -50,7 +50,7 @@ pub use audit::sealed_as;
 pub use log::Log;
 #[doc(hidden)]
 pub use lookup::KeyQuery;
-pub use node::Service;
+pub use node::{Service, set_tenants_with_own_table};
 use recovery::{OpenKeysAnswer, OpenKeysRequest};
 use request::*;
 pub use seen::{Conflict, Seen};
@@ -133,7 +133,7 @@ pub trait Calls: Send + Sync + 'static {
         caller: &Caller,
         request: ResolveRequest,
     ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
-    /// Which downstream keys belong to an open record, in any tenant.
+    /// Which downstream keys may belong to an open record.
     fn open_keys(
         &self,
         _caller: &Caller,

@@ -1,12 +1,13 @@
 //! The service: builds its components and dispatches each call to them.
 
 use std::{
+    collections::BTreeSet,
     num::NonZeroU32,
     sync::{Arc, Weak},
 };
 
 use semel_core::{
-    id::Position,
+    id::{Position, Tenant},
     records::{
         command::{Entry, RecordRef},
         state::{Event, State},
@@ -25,6 +26,7 @@ use super::{
     admit::Throttle,
     claim::Claims,
     events::Events,
+    open_keys::ReceiptTables,
     replica::{Passed, Replica},
     tenants::Tenants,
     waiters::Waiters,
@@ -43,6 +45,7 @@ pub struct Service<L> {
     shedder: Shedder,
     events: Arc<Events>,
     streams: Arc<Streams>,
+    receipt_tables: ReceiptTables,
     /// What was turned away, for people to see.
     pub seen: Arc<Seen>,
 }
@@ -66,7 +69,16 @@ impl<L: Log> Service<L> {
         let replica = Arc::new(Replica { log, records, tenants, first_below_level: Default::default() });
         let throttle = Throttle { replica: Arc::clone(&replica), limiter: Arc::clone(&limiter) };
         let claims = Claims { replica: Arc::clone(&replica), waiters, seen: Arc::clone(&seen), limiter };
-        Self { replica, claims, throttle, shedder: Shedder::new(), events, streams: Arc::default(), seen }
+        Self {
+            replica,
+            claims,
+            throttle,
+            shedder: Shedder::new(),
+            events,
+            streams: Arc::default(),
+            receipt_tables: ReceiptTables::default(),
+            seen,
+        }
     }
 
     /// How many claims wait now.
@@ -126,6 +138,11 @@ impl<L: Log> Service<L> {
     }
 }
 
+/// Names the tenants that share their receipt tables with no other tenant. Not a method, because those are public API.
+pub fn set_tenants_with_own_table<L>(service: &Service<L>, tenants: BTreeSet<Tenant>) {
+    *service.receipt_tables.unshared.lock() = tenants;
+}
+
 /// Calls that need only the replica.
 macro_rules! stateless {
     ($($module:ident::$call:ident($Request:ty) -> $Answer:ty $(, throttled by $record:ident)?;)*) => {$(
@@ -175,7 +192,7 @@ impl<L: Log> Calls for Service<L> {
     }
 
     async fn open_keys(&self, caller: &Caller, request: OpenKeysRequest) -> Result<OpenKeysAnswer, Refusal> {
-        open_keys::open_keys(&self.replica, &self.events, caller, request).await
+        open_keys::open_keys(&self.replica, &self.events, &self.receipt_tables, caller, request).await
     }
 
     stateless! {

@@ -1,11 +1,19 @@
-//! Finds which downstream keys belong to an open record.
+//! Finds which downstream keys may belong to an open record, so that a clean-up keeps their receipts.
 //!
-//! A downstream key is a hash with no index, so this scans every tenant's open records, in steps that let commands be
-//! applied in between. Within a list, a record in progress only moves forward. Any other move is in the watchers'
-//! change log, which is read last. So a record that is open throughout the call is never missed.
+//! A downstream key doesn't show its tenant. To a tenant's credential, another tenant's open key must look like an
+//! unknown one, and its receipt may be in the same table. So that credential is told that a key is not open only if no
+//! other tenant's receipt can be in its table. Otherwise every key counts as open.
+//!
+//! Downstream keys have no index, so this scans the open records, in steps that let commands be applied in between.
+//! Within a list, a record in progress only moves forward. Any other move is in the watchers' change log, which is read
+//! last. So a record that is open throughout the call is never missed.
 
-use std::{collections::HashSet, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
 
+use parking_lot::Mutex;
 use semel_core::{
     id::{Position, Tenant},
     limits,
@@ -18,7 +26,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_storage::store::overlay::Overlay;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{
     Log,
@@ -28,20 +36,52 @@ use super::{
 };
 use crate::{
     admission::work,
-    auth::{Caller, Method},
+    auth::{Caller, Scope},
 };
 
 const SCAN_TIME_MAX: Duration = Duration::from_secs(60);
+/// A clean-up makes one call for each page of its table, and they need not all be logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What the node's configuration says about receipt tables.
+#[derive(Default)]
+pub(super) struct ReceiptTables {
+    /// The tenants that share theirs with no other tenant.
+    pub unshared: Mutex<BTreeSet<Tenant>>,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl ReceiptTables {
+    /// The tenants whose receipts the caller may be cleaning up. None if the caller may not know about all of them.
+    fn tenants_of(&self, caller: &Caller, state: &Overlay) -> Option<BTreeSet<Tenant>> {
+        let mut all = state.tenants().map(|(tenant, _)| tenant).filter(|tenant| !is_closed(state, tenant));
+        let Scope::Tenant(own) = caller.scope() else { return Some(all.cloned().collect()) };
+        if self.unshared.lock().contains(own) || all.all(|tenant| tenant == own) {
+            return Some(BTreeSet::from([own.clone()]));
+        }
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(
+                tenant = %own,
+                "a receipt clean-up deletes nothing, because other tenants may share its table; if none does, add the \
+                 tenant to receipts.tenants_with_own_table, and otherwise clean up with a `cluster` token"
+            );
+        }
+        None
+    }
+}
 
 pub(super) async fn open_keys(
     replica: &Replica<impl Log>,
     events: &Events,
+    tables: &ReceiptTables,
     caller: &Caller,
     OpenKeysRequest(keys): OpenKeysRequest,
 ) -> Result<OpenKeysAnswer, Refusal> {
-    caller.permit(Method::OPEN_KEYS)?;
+    caller.permit_open_keys()?;
     replica.log.barrier().await?;
-    replica.judge(caller, Some(&caller.tenant(None)?))?;
+    replica.judge(caller, if let Scope::Tenant(own) = caller.scope() { Some(own) } else { None })?;
     let (index, tenants) = {
         let state = replica.records.read();
         let index = state.globals().position;
@@ -49,10 +89,11 @@ pub(super) async fn open_keys(
         if state.globals().doubt.is_some() || state.ended().is_some() || state.globals().formed.is_none() {
             return Ok(OpenKeysAnswer { open: keys, index });
         }
-        (index, state.tenants().map(|(tenant, _)| tenant.clone()).collect())
+        let Some(tenants) = tables.tenants_of(caller, &state) else { return Ok(OpenKeysAnswer { open: keys, index }) };
+        (index, tenants)
     };
     let mut scan = Scan { replica, start: index, unseen: keys.iter().map(String::as_str).collect() };
-    timeout(SCAN_TIME_MAX, scan.run(tenants, events)).await.map_err(|_| incomplete())??;
+    timeout(SCAN_TIME_MAX, scan.run(&tenants, events)).await.map_err(|_| incomplete())??;
     Ok(OpenKeysAnswer { open: keys.iter().filter(|key| !scan.unseen.contains(key.as_str())).cloned().collect(), index })
 }
 
@@ -68,15 +109,17 @@ struct Scan<'a, L> {
 }
 
 impl<L: Log> Scan<'_, L> {
-    async fn run(&mut self, tenants: Vec<Tenant>, events: &Events) -> Result<(), Refusal> {
-        for tenant in &tenants {
+    async fn run(&mut self, tenants: &BTreeSet<Tenant>, events: &Events) -> Result<(), Refusal> {
+        for tenant in tenants {
             self.list(tenant, SinceList::InProgress).await?;
             self.list(tenant, SinceList::Indeterminate).await?;
         }
         if self.replica.position() == self.start {
             return Ok(());
         }
-        for changes in events.after(self.start).ok_or_else(incomplete)?.chunks(limits::PAGE_STEP_RECORDS) {
+        let mut changes = events.after(self.start).ok_or_else(incomplete)?;
+        changes.retain(|change| tenants.contains(&change.record.tenant));
+        for changes in changes.chunks(limits::PAGE_STEP_RECORDS) {
             let _turn = work::exclusive().await;
             changes.iter().try_for_each(|change| self.examine(&change.record))?;
         }

@@ -16,7 +16,10 @@ use crate::{
     schemas::{Direction, Schemas, reference},
 };
 
-pub(crate) fn permissions(method: Method) -> String {
+pub(crate) fn permissions(method: Method, path: &str) -> String {
+    if path.ends_with("/open-keys") || path.ends_with("/OpenKeys") {
+        return "`reconcile` or `cluster`".to_owned();
+    }
     let Needs::AnyOf(needed) = method.needs() else { return "that of each command".to_owned() };
     let names = Permission::ALL.into_iter().filter(|one| needed.has(*one)).map(|one| format!("`{}`", one.as_str()));
     names.collect::<Vec<_>>().join(" or ")
@@ -91,7 +94,7 @@ fn operation(schemas: &mut Schemas<'_>, method: Method, path: &str) -> Value {
     };
     operation["operationId"] = (name[..1].to_lowercase() + &name[1..]).into();
     operation["summary"] = comment.split('.').next().into();
-    operation["description"] = format!("{comment}\n\nPermission: {}.", permissions(method)).into();
+    operation["description"] = format!("{comment}\n\nPermission: {}.", permissions(method, path)).into();
     for status in errors().keys() {
         operation["responses"][status.to_string()] = json!({"$ref": format!("#/components/responses/Error{status}")});
     }

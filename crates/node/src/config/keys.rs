@@ -7,6 +7,7 @@ use semel_core::{limits, text_position::line_and_column};
 use super::{
     ConfigError,
     placement::{self, PlacementSettings},
+    receipts::{self, ReceiptSettings},
     settings::{
         AuthSettings, BackupSettings, ConsoleSettings, JwtSettings, LimitSettings, ListenerTlsSettings,
         MetricsSettings, RaftSettings, SealSettings, Settings, TlsSettings,
@@ -14,7 +15,7 @@ use super::{
 };
 
 /// The tables of the file by their names, with the names of their keys.
-pub(super) const TABLES: [(&str, &[&str]); 13] = [
+pub(super) const TABLES: [(&str, &[&str]); 14] = [
     ("raft", RaftSettings::KEYS),
     ("limits", LimitSettings::KEYS),
     ("auth", AuthSettings::KEYS),
@@ -28,6 +29,7 @@ pub(super) const TABLES: [(&str, &[&str]); 13] = [
     ("seal", SealSettings::KEYS),
     ("backup", BackupSettings::KEYS),
     (placement::TABLE, PlacementSettings::KEYS),
+    (receipts::TABLE, ReceiptSettings::KEYS),
 ];
 
 pub(super) fn check_keys(path: &Path, text: &str, tables: &toml::de::DeTable<'_>) -> Result<(), ConfigError> {

@@ -1,4 +1,4 @@
-//! The `[placement]` table. `Settings` and `Config` are public and can't gain a field, so [`Source`] holds it beside them.
+//! The `[placement]` table.
 
 use semel_raft::Placement;
 use serde::Deserialize;
@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::{
     ConfigError, Source,
     by_name::{Setting, Table, dotted},
-    settings::{KeyText, Toml, print_table, table},
+    settings::{KeyText, Toml, table},
 };
 
 pub(super) const TABLE: &str = "placement";
@@ -41,16 +41,4 @@ pub fn placement(source: &Source) -> Result<Placement, ConfigError> {
         zone: zone.map(|zone| parse("placement.zone", zone)).transpose()?,
         leader_zones: leader_zones.into_iter().map(|zone| parse(LEADER_ZONES, zone)).collect::<Result<_, _>>()?,
     })
-}
-
-/// The whole configuration as a file, with every key explained.
-pub fn print(source: &Source) -> String {
-    source.settings.print() + &print_table(TABLE, "Zones and the preferred leader.", source.placement.keys())
-}
-
-impl Source {
-    /// Every setting by its dotted name.
-    pub(super) fn by_name(&mut self) -> Vec<(String, &mut dyn Setting)> {
-        self.settings.by_name("").into_iter().chain(self.placement.by_name(TABLE)).collect()
-    }
 }

@@ -38,7 +38,8 @@ fn the_printed_file_has_every_key_with_its_documentation() {
         }
     }
     let all = super::keys::TABLES.iter().map(|(_, keys)| keys.len()).sum::<usize>();
-    assert_eq!(keys + super::PlacementSettings::KEYS.len(), Settings::KEYS.len() + all);
+    let added: usize = Source::default().added_tables().iter().map(|(_, _, keys)| keys.len()).sum();
+    assert_eq!(keys + added, Settings::KEYS.len() + all);
 }
 
 #[test]

@@ -230,6 +230,7 @@ async fn kept_requests_and_open_keys_need_their_permissions() {
         text(&node.create(&node.first, &body.to_string()).await.1, "token").to_owned()
     };
     let post = async |path, token: &str, body: Value| node.post(path, token, &body.to_string()).await.1;
+    let mut grpc = RecordsClient::connect(format!("http://{}", node.node.listen())).await.unwrap();
     let (owner, stranger) = (token("acme", &["claim"]).await, token("other", &["reconcile"]).await);
     for (permissions, shown) in [(&["reconcile"][..], ""), (&["reconcile", "read_outcomes"], "[7]")] {
         let record = json!({"operation": "pay", "key": format!("k{shown}")});
@@ -240,10 +241,14 @@ async fn kept_requests_and_open_keys_need_their_permissions() {
         let key = text(&new, "downstream_key");
         let keys = json!({"downstream_keys": ["unknown", key]});
         assert_eq!(text(&post("/v1/open-keys", &owner, keys.clone()).await, "code"), "forbidden");
-        assert_eq!(
-            post("/v1/open-keys", &stranger, keys).await.member("open").unwrap().to_text(),
-            json!([key]).to_string()
-        );
+        for (token, open) in [(&stranger, vec!["unknown", key]), (&node.first, vec![key])] {
+            let answer = post("/v1/open-keys", token, keys.clone()).await;
+            assert_eq!(answer.member("open").unwrap().to_text(), json!(open).to_string());
+            let mut request =
+                tonic::Request::new(wire::OpenKeysRequest { downstream_keys: vec!["unknown".into(), key.into()] });
+            request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+            assert_eq!(grpc.open_keys(request).await.unwrap().into_inner().open, open);
+        }
     }
     node.node.stop().await;
 }
