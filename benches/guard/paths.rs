@@ -176,7 +176,8 @@ fn calls(times: u64) {
                 body: Payload(Bytes::from_static(&[b'x'; 300])),
                 valid_until: None,
             };
-            let request = OwnerRequest { record, fence, action: OwnerAction::Complete(outcome), ended: false };
+            let request =
+                OwnerRequest { record, fence, action: OwnerAction::Complete(outcome), ended: false, claim: None };
             service.owner(&caller, request.into()).await.expect("the claim is held");
         }
     });

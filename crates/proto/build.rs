@@ -53,6 +53,8 @@ fn generate(descriptors: FileDescriptorSet, shared: &[&str], out: PathBuf) -> st
         .build_server(false)
         .codec_path("crate::AnswerCodec")
         .bytes(".")
+        // It is rarely set, and would make every completion as large as a claim.
+        .boxed(".semel.v1.CompleteRequest.claim")
         // Ordered maps, so that the same answer is always the same bytes.
         .btree_map(".")
         .compile_fds_with_config(descriptors, config)

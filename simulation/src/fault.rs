@@ -100,6 +100,7 @@ faults! {
     RequestInFlight = "request_in_flight", PerMille, 100..=400: "A request reaches the provider seconds after its sender gave up.";
     HandlerFailure = "handler_failure", PerMille, 600..=900: "A handler fails, and a retry takes over as `on_failure` allows.";
     KeyRotation = "key_rotation", PerMinute, 10..=30: "The cluster encrypts its data, and a key is rotated.";
+    Freeze = "freeze", PerMinute, 2..=6: "All nodes stand still for seconds, which only their wall clocks show afterwards.";
 }
 
 impl FaultKind {

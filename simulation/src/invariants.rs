@@ -17,7 +17,7 @@ mod r10_replicas_equal;
 mod r11_monotonic;
 mod r13_windows_kept;
 mod r14_outcomes_deleted;
-mod r15_r24_recovery;
+mod r15_r29_recovery;
 
 use std::collections::BTreeMap;
 
@@ -27,10 +27,12 @@ use semel_core::{
     records::{
         answer::{Answer, Applied, Changed, ClaimAnswer, New},
         command::{Command, RecordRef, Sealed},
+        model::record_of,
     },
 };
 
-pub use self::{r02_nothing_lost::is_same, r15_r24_recovery::is_recovery};
+pub use self::r02_nothing_lost::is_same;
+use self::r15_r29_recovery::is_recovery;
 use crate::{
     history::{Answered, Call, Name, Operation},
     ledger::Effect,
@@ -47,8 +49,6 @@ pub struct Evidence {
     pub effects: Vec<Effect>,
     /// What happened outside in the recovery workload.
     pub orders: Orders,
-    /// Whether the nodes' clocks could be wrong or stand still.
-    pub has_clock_faults: bool,
     /// The log, in order.
     pub steps: Vec<Step>,
     /// First positions of restores, with the positions of their backups.
@@ -99,7 +99,7 @@ pub const ALL: &[(&str, Invariant)] = &[
     ("R13", r13_windows_kept::check),
     ("R14", r14_outcomes_deleted::check),
     ("R1", r01_one_effect::check),
-    ("R15 to R24", r15_r24_recovery::check),
+    ("R15 to R29", r15_r29_recovery::check),
 ];
 
 /// Checks all of them; the first that is broken.

@@ -133,6 +133,11 @@ impl Log {
         self.lock().time
     }
 
+    /// The highest feature level that was reached.
+    pub fn level(&self) -> u32 {
+        self.lock().level
+    }
+
     /// First positions of restores, with the positions of the backups that they began with.
     pub fn restores(&self) -> BTreeMap<u64, u64> {
         self.lock().restores.clone()

@@ -14,7 +14,8 @@ const OPERATIONS: (u32, u32) = (300, 1_200);
 /// The round trips of the one seed in sixteen that spans regions, ms.
 const WAN_MS: [u64; 3] = [280, 140, 70];
 /// The faults that a single node must survive without peers.
-const SINGLE_NODE_FAULTS: [FaultKind; 8] = [
+const SINGLE_NODE_FAULTS: [FaultKind; 9] = [
+    FaultKind::Freeze,
     FaultKind::ClockJump,
     FaultKind::ClockStrobe,
     FaultKind::Crash,
@@ -107,14 +108,16 @@ impl Options {
                 options.faults.insert(*kind, rate);
             }
         }
-        // One seed in sixteen steps the clock of a single node, where no quorum can outvote it.
+        // One seed in sixteen runs a single node, whose clock no quorum can outvote. Half of them step it and half freeze it.
+        let steps_only_clock = seed % 32 == 7;
         if seed % 16 == 7 {
             options.nodes = 1;
             options.faults.retain(|kind, _| SINGLE_NODE_FAULTS.contains(kind));
-            options.faults.insert(FaultKind::ClockJump, FaultKind::ClockJump.rates().1);
+            let kind = if steps_only_clock { FaultKind::ClockJump } else { FaultKind::Freeze };
+            options.faults.insert(kind, kind.rates().1);
         }
         // It adds a workload with keys of its own, so it hides no other fault and most runs can have it.
-        if !seed.is_multiple_of(4) {
+        if !seed.is_multiple_of(4) && !steps_only_clock {
             let (from, to) = FaultKind::HandlerFailure.rates();
             options.faults.insert(FaultKind::HandlerFailure, rng.random_range(from..=to));
         }
@@ -129,6 +132,11 @@ impl Options {
     /// Whether a kind is enabled.
     pub fn has(&self, kind: FaultKind) -> bool {
         self.rate(kind) > 0
+    }
+
+    /// Whether at most one node's clock is wrong at a time, which the recovery workload assumes.
+    pub fn keeps_right_clocks(&self) -> bool {
+        self.has(FaultKind::HandlerFailure)
     }
 
     /// The randomness of one purpose of this run.

@@ -11,10 +11,16 @@ use crate::history::Name;
 pub const TENANT: &str = "shop";
 /// How long the provider remembers an idempotency key.
 pub const KEY_LIFE_MS: u64 = 6_000;
+/// The same for some orders, so that it spans a restore or a change of the policy.
+pub const LONG_KEY_LIFE_MS: u64 = 18_000;
 /// How long an effect stays invisible to a lookup.
 pub const LOOKUP_LAG_MS: u64 = 400;
-/// The part of `effect_ms_max` that no request uses, to allow for errors of cluster time.
-pub const CLOCK_SLACK_MS: u64 = 500;
+/// The part of `effect_ms_max` that no request uses. It allows for the error of the cluster's clock readings.
+pub const CLOCK_SLACK_MS: u64 = 700;
+/// A fence that no attempt ever had.
+pub const FORGED_FENCE: u64 = 1;
+/// The operation with a duplicate window. Its orders have two keys, where others have two operations.
+pub const CLICK: &str = "click";
 /// The tenant's `attempts_max`.
 pub const ATTEMPTS_MAX: usize = 5;
 
@@ -29,14 +35,18 @@ const RENAMED_SUFFIX: &str = ".v2";
 /// The orders of a run, by their old names.
 pub type Orders = BTreeMap<Name, Order>;
 
-/// What the new release calls the record with this old name.
+/// What the new release, or the second click, calls the record with this old name.
 pub fn new_name(old: &Name) -> Name {
+    if old.operation == CLICK {
+        return Name { key: format!("{}{RENAMED_SUFFIX}", old.key), ..old.clone() };
+    }
     Name { operation: format!("{}{RENAMED_SUFFIX}", old.operation), ..old.clone() }
 }
 
 /// The old name of a record that has either name.
 pub fn old_name(name: &Name) -> Name {
-    Name { operation: name.operation.trim_end_matches(RENAMED_SUFFIX).to_owned(), ..name.clone() }
+    let [operation, key] = [&name.operation, &name.key].map(|part| part.trim_end_matches(RENAMED_SUFFIX).to_owned());
+    Name { operation, key, ..name.clone() }
 }
 
 /// As much of an amount as a fingerprint scheme covers.
@@ -85,11 +95,17 @@ pub struct Inquiry {
 pub struct Order {
     /// Only this service can see the order's effects.
     pub service: &'static str,
-    /// Its caller changed to another method.
+    /// The `effect_ms_max` of its operation.
+    pub effect_ms_max: u64,
+    /// The creation time that its claims give, as a date.
+    pub created_at: Option<u64>,
+    /// Its caller changed to another method, or gave a key to another order.
     pub is_redeployed: bool,
+    /// One of its keys was claimed for another request.
+    pub is_reused: bool,
     /// Callers of both releases handle it.
     pub is_renamed: bool,
-    /// Its provider remembers the key for long enough to span a restore.
+    /// Its provider remembers the key for [`LONG_KEY_LIFE_MS`].
     pub has_long_key_life: bool,
     /// When an outcome was first reported.
     pub reported_at: Option<u64>,
@@ -106,7 +122,7 @@ pub struct Order {
 
 impl Order {
     pub fn key_life_ms(&self) -> u64 {
-        if self.has_long_key_life { 3 * KEY_LIFE_MS } else { KEY_LIFE_MS }
+        if self.has_long_key_life { LONG_KEY_LIFE_MS } else { KEY_LIFE_MS }
     }
 
     /// The requests that take effect, in order of time. Those that end in the future may still change.
@@ -133,14 +149,16 @@ impl Order {
         effects
     }
 
-    /// Whether a resolver finds an effect. To read the receipts table, it first commits a fence row.
+    /// Whether a resolver finds an effect under a downstream key. To read the receipts table, it first commits a fence row.
     pub fn inquire(&mut self, inquiry: Inquiry, downstream_key: &str, version: u64, now: u64) -> bool {
         self.inquiries.insert(version, inquiry);
         if inquiry.service != self.service {
             return false;
         }
         if !inquiry.is_by_receipt {
-            return self.effects().iter().any(|effect| effect.ends + LOOKUP_LAG_MS <= now);
+            let is_shown =
+                |effect: &&Request| effect.downstream_key == downstream_key && effect.ends + LOOKUP_LAG_MS <= now;
+            return self.effects().iter().any(is_shown);
         }
         self.fence_rows.insert(version, (downstream_key.to_owned(), now));
         let is_receipt = |effect: &Request| effect.kind == Kind::Transaction && effect.downstream_key == downstream_key;
@@ -173,12 +191,13 @@ pub mod tests {
     }
 
     #[test]
-    fn a_lookup_lags_and_sees_only_its_own_service() {
+    fn a_lookup_lags_and_sees_only_its_own_service_and_key() {
         let mut order = order(Kind::Charge, &[10]);
         let mut finds = |service, now| order.inquire(Inquiry { service, is_by_receipt: false }, "key", 1, now);
         assert!(!finds("own", 9 + LOOKUP_LAG_MS));
         assert!(finds("own", 10 + LOOKUP_LAG_MS));
         assert!(!finds("other", 10 + LOOKUP_LAG_MS));
+        assert!(!order.inquire(Inquiry { service: "own", is_by_receipt: false }, "other key", 1, 10 + LOOKUP_LAG_MS));
     }
 
     #[test]

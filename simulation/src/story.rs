@@ -35,7 +35,7 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
     }
     let names = Names::of(evidence).unwrap_or_default();
     for (command, applied, step) in evidence.commands() {
-        let name = crate::spec::record_of(command).and_then(|record| names.name(record));
+        let name = semel_core::records::model::record_of(command).and_then(|record| names.name(record));
         let Some(name) = name.filter(|name| old_name(name) == old_name(about)) else { continue };
         let other_name = if name == about { String::new() } else { format!(" ({})", name.operation) };
         let line = format!(

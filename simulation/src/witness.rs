@@ -1,5 +1,5 @@
-//! The witness check: every answer names its position. In that order the log is replayed against the contract (`spec`),
-//! each client's answer is compared with what the contract says at its position, reads after the step that they reflect,
+//! The witness check: every answer names its position. In that order the log is replayed against the reference model,
+//! each client's answer is compared with what the model says at its position, reads after the step that they reflect,
 //! and one sweep looks for an order that real time forbids. What passes is linearizable: the order is the proof.
 //!
 //! Calls whose result nobody knows need no guess: what took place of them stands in the log.
@@ -10,7 +10,9 @@ use semel_core::{
     id::Uuid,
     records::{
         command::{Command, RecordRef},
+        late_report,
         memory::MemoryState,
+        model::{Model, Said, State, record_of},
         record::Standing,
         state::State as _,
     },
@@ -19,11 +21,8 @@ use semel_proto::v1;
 
 use crate::{
     history::{Answered, Call, Operation},
-    invariants::{Broken, Evidence, Names, is_recovery, is_same},
-    spec::{
-        Spec,
-        said::{Said, agrees_with_body, ms, word},
-    },
+    invariants::{Broken, Evidence, Names, is_same},
+    told::{agrees_with_body, agrees_with_claim, agrees_with_owner, ms, word},
 };
 
 /// Checks, and tells how many answers it has certified.
@@ -33,14 +32,14 @@ use crate::{
 pub fn check(evidence: &Evidence, names: &Names) -> Result<u64, Broken> {
     real_time(evidence)?;
     let mut witness = Witness::new(evidence, names);
-    let mut spec = Spec::default();
+    let mut model = Model::default();
     // The states that backups may hold.
-    let mut kept: BTreeMap<u64, Spec> = BTreeMap::new();
+    let mut kept: BTreeMap<u64, Model> = BTreeMap::new();
     let mut before = None;
     for step in &evidence.steps {
         let is_restore = step.commands.iter().any(|(command, _)| matches!(**command, Command::Restored(_)));
         if let Some(backup) = evidence.restores.get(&step.position) {
-            spec = kept.range(..=*backup).next_back().map(|(_, spec)| spec.clone()).unwrap_or_default();
+            model = kept.range(..=*backup).next_back().map(|(_, model)| model.clone()).unwrap_or_default();
         }
         let first = step.position - step.commands.len() as u64;
         if let Some(before) = before.filter(|before| !is_restore && first != before + 1) {
@@ -48,18 +47,18 @@ pub fn check(evidence: &Evidence, names: &Names) -> Result<u64, Broken> {
             return Err(Broken::of("log", None, detail));
         }
         before = Some(step.position);
-        // The model has no `on_failure`: the recovery workload is judged by its effects.
-        for (command, applied) in step.commands.iter().filter(|(command, _)| !is_recovery(command)) {
-            witness.command(&mut spec, command, applied)?;
+        model.begin_entry(step.time);
+        for (command, applied) in &step.commands {
+            witness.command(&mut model, command, applied)?;
         }
-        spec.pass(step.position, step.time);
-        witness.reads(&spec, step.position)?;
+        model.end_entry(step.position);
+        witness.reads(&model, step.position)?;
         if evidence.restores.values().any(|backup| *backup == step.position) {
-            kept.insert(step.position, spec.clone());
+            kept.insert(step.position, model.clone());
         }
     }
     witness.nothing_left()?;
-    final_states(evidence, &spec, names)?;
+    final_states(evidence, &model, names)?;
     Ok(witness.certified)
 }
 
@@ -117,22 +116,17 @@ impl<'a> Witness<'a> {
     /// A command of the log: answered as the contract says, and whoever asked for it was told so.
     fn command(
         &mut self,
-        spec: &mut Spec,
+        model: &mut Model,
         command: &Command,
         applied: &semel_core::records::answer::Applied,
     ) -> Result<(), Broken> {
-        let about = crate::spec::record_of(command).and_then(|record| self.names.name(record));
+        let about = record_of(command).and_then(|record| self.names.name(record));
         let index = applied.index.0;
-        let expected = spec.apply(command, index, applied.now.0);
-        let Some(actual) = Said::of(&applied.answer) else { return Ok(()) };
-        match &expected {
-            Some(expected) if *expected != actual => {
-                let detail =
-                    format!("position {index}: answered {actual:?}, the contract says {expected:?}; to {command:?}");
-                return Err(Broken::of("contract", about, detail));
-            }
-            Some(_) => {}
-            None => spec.follow(command, &actual),
+        let actual = Said::of(&applied.answer);
+        let expected = model.apply(command, index, &actual);
+        if expected != actual && !is_reencrypted(&expected, &actual) {
+            let detail = format!("position {index}: answered {actual:?}, the model says {expected:?}; to {command:?}");
+            return Err(Broken::of("contract", about, detail));
         }
         let Some(waiting) = self.at.get_mut(&index) else { return Ok(()) };
         let mut told = Vec::new();
@@ -148,10 +142,10 @@ impl<'a> Witness<'a> {
         });
         for operation in told {
             let agrees = match &operation.answered {
-                Answered::Claim(answer) => actual.agrees_with_claim(answer),
-                Answered::Owner(answer) => actual.agrees_with_owner(answer),
+                Answered::Claim(answer) => agrees_with_claim(&actual, answer),
+                Answered::Owner(answer) => agrees_with_owner(&actual, answer),
                 Answered::Record(record) => actual == Said::Investigated { version: record.version },
-                Answered::Refused { code, .. } => matches!(actual, Said::Refused(actual) if actual.as_str() == code),
+                Answered::Refused { code, .. } => actual.code().is_some_and(|actual| actual.as_str() == code),
                 _ => true,
             };
             if !agrees {
@@ -164,16 +158,16 @@ impl<'a> Witness<'a> {
     }
 
     /// What was read after this step.
-    fn reads(&mut self, spec: &Spec, position: u64) -> Result<(), Broken> {
+    fn reads(&mut self, model: &Model, position: u64) -> Result<(), Broken> {
         for operation in self.at.remove(&position).unwrap_or_default() {
             let record = self.names.record(&operation.name);
             let problem = match (&operation.call, &operation.answered, record) {
-                (Call::Get(_), Answered::Record(read), Some(record)) => differs(spec, record, read),
+                (Call::Get(_), Answered::Record(read), Some(record)) => differs(model, record, read),
                 (Call::Get(_), Answered::Refused { code, .. }, record) if code == "not_found" => record
-                    .and_then(|record| spec.read(record))
+                    .and_then(|record| model.read(record))
                     .map(|(word, _)| format!("not found, while it was {word:?}")),
                 (Call::Claim(request), Answered::Claim(answer), Some(record)) => {
-                    self.claim_differs(spec, record, request, answer)
+                    self.claim_differs(model, record, request, answer)
                 }
                 (_, Answered::Refused { .. }, _) => None,
                 (Call::Get(_), Answered::Record(_), None) => Some("a record that no claim ever made".to_owned()),
@@ -195,7 +189,7 @@ impl<'a> Witness<'a> {
     /// A claim that was answered from the state as it was.
     fn claim_differs(
         &self,
-        spec: &Spec,
+        model: &Model,
         of: &RecordRef,
         request: &v1::ClaimRequest,
         answer: &v1::ClaimAnswer,
@@ -203,7 +197,7 @@ impl<'a> Witness<'a> {
         if answer.answer() == v1::Answer::Expired && answer.reason() == "too_old" {
             return request.first_sent_at.is_none().then(|| "too old without having named a time".to_owned());
         }
-        let Some((found, record)) = spec.read(of) else {
+        let Some((found, record)) = model.read(of) else {
             return Some(format!("told {:?} of a record that was absent", answer.answer()));
         };
         let own = self.attempts.get(&record.grant.attempt_id);
@@ -219,13 +213,14 @@ impl<'a> Witness<'a> {
             return Some(format!("told {:?} under another request", answer.answer()));
         }
         let id = request.attempt_id.as_deref().and_then(Uuid::parse_hyphenated).unwrap_or_default();
-        let mut expected = spec.found(of, id);
+        let mut expected = model.found(of, id);
         // A read counts its retry hint from the time of the read, which may be later than the last entry.
         if let Said::InProgress { retry_after_ms, .. } | Said::Indeterminate { retry_after_ms, .. } = &mut expected {
             *retry_after_ms =
-                u64::from(answer.retry_after_ms().max(spec.limits.retry_after_ms_min)).min(*retry_after_ms);
+                u64::from(answer.retry_after_ms().max(model.limits.retry_after_ms_min)).min(*retry_after_ms);
         }
-        (!expected.agrees_with_claim(answer)).then(|| format!("told {answer:?}, while the contract says {expected:?}"))
+        (!agrees_with_claim(&expected, answer))
+            .then(|| format!("told {answer:?}, while the contract says {expected:?}"))
     }
 
     /// Every answer was explained.
@@ -244,9 +239,19 @@ impl<'a> Witness<'a> {
     }
 }
 
+/// Whether both are replays of one completion, under different data keys. R4 compares what clients are shown.
+fn is_reencrypted(expected: &Said, actual: &Said) -> bool {
+    let (Said::Completed { at, meta, body }, Said::Completed { at: actual_at, meta: actual_meta, body: actual_body }) =
+        (expected, actual)
+    else {
+        return false;
+    };
+    at == actual_at && body.is_some() == actual_body.is_some() && meta.key_id < actual_meta.key_id
+}
+
 /// Where a record as it was read differs from the contract's.
-fn differs(spec: &Spec, of: &RecordRef, read: &v1::Record) -> Option<String> {
-    let Some((found, record)) = spec.read(of) else {
+fn differs(model: &Model, of: &RecordRef, read: &v1::Record) -> Option<String> {
+    let Some((found, record)) = model.read(of) else {
         return Some(format!("read as {:?}, while it was absent", read.state()));
     };
     let grant = &record.grant;
@@ -261,7 +266,7 @@ fn differs(spec: &Spec, of: &RecordRef, read: &v1::Record) -> Option<String> {
     same("fence", read.fence.to_string(), grant.fence.to_string());
     same("attempt", read.attempt.to_string(), grant.attempt.to_string());
     same("since", format!("{:?}", read.since.as_ref().map(ms)), format!("{:?}", Some(record.since(&found))));
-    if let crate::spec::record::State::Done(done) = &record.state {
+    if let State::Done(done) = &record.state {
         let told = [read.completed_at, read.replay_until, read.evidence_until].map(|time| time.as_ref().map(ms));
         let is = [done.at, done.replay_until, done.evidence_until].map(Some);
         same("windows", format!("{told:?}"), format!("{is:?}"));
@@ -274,19 +279,19 @@ fn differs(spec: &Spec, of: &RecordRef, read: &v1::Record) -> Option<String> {
 }
 
 /// The replicas hold what the contract says is left, and nothing more that can be seen.
-fn final_states(evidence: &Evidence, spec: &Spec, names: &Names) -> Result<(), Broken> {
+fn final_states(evidence: &Evidence, model: &Model, names: &Names) -> Result<(), Broken> {
     for (node, position, dump) in &evidence.dumps {
-        if *position != spec.position {
+        if *position != model.position {
             continue;
         }
         let state = MemoryState::load(dump)
             .map_err(|error| Broken::of("log", None, format!("n{node} holds what can't be read: {error}")))?;
         let globals = state.globals();
-        for record in spec.records.keys() {
-            let head = state.head(record);
+        for record in model.records.keys() {
+            let head = late_report::read(&state, record, globals.time);
             let standing = Standing::of(head.as_deref(), globals.time, globals);
             let found = standing.present().map(|(head, _)| (standing.word(), head.version.0));
-            let expected = spec.read(record).map(|(word, record)| (word.state(), record.version));
+            let expected = model.read(record).map(|(word, record)| (word.state(), record.version));
             if found != expected {
                 let detail = format!("n{node} ends with {found:?}, the contract with {expected:?}");
                 return Err(Broken::of("R2", names.name(record), detail));

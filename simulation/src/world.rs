@@ -1,6 +1,7 @@
 //! The run itself: nodes and clients on a simulated network, disk and clocks.
 
 mod clock;
+mod clock_faults;
 mod crashes;
 mod disk;
 mod encryption;
@@ -400,12 +401,10 @@ impl<'a> Run<'a> {
             (id, position, rows.filter(|(key, _)| *key != mark[..]).map(|(key, value)| (key.to_vec(), value)).collect())
         };
         let setting = &self.callers.setting;
-        let clock_faults = [FaultKind::ClockJump, FaultKind::ClockDrift, FaultKind::ClockStrobe, FaultKind::NodePause];
         Evidence {
             operations: setting.history.all(),
             effects: setting.ledger.effects(),
             orders: self.callers.shop.orders(),
-            has_clock_faults: clock_faults.into_iter().any(|kind| self.options.has(kind)),
             steps: encryption::with_plain_ids(self.log.steps()),
             restores: self.log.restores(),
             diverged: self.log.broken(),

@@ -53,10 +53,10 @@ async fn what_was_completed_before_the_backup_replays_after_the_restore() {
         let changed = caller.post(node, "/v1/claim", &claim(&key, number + 1), WITHIN).await.unwrap();
         assert_eq!(changed.word(), "conflict", "{key}: {changed:?}");
     }
-    // The old owner's fence is worth nothing, and nobody knows whether a new key was used in the gap.
+    // The old owner's fence can't act, and nobody knows whether a new key was used in the gap.
     let node = restored.nodes[0].listen;
-    let outcome = json!({"record": record("owned"), "fence": owned.json["fence"], "outcome": {"status": 200}});
-    let late = caller.post(node, "/v1/complete", &outcome, WITHIN).await.unwrap();
+    let renewal = json!({"record": record("owned"), "fence": owned.json["fence"]});
+    let late = caller.post(node, "/v1/renew", &renewal, WITHIN).await.unwrap();
     assert_eq!(late.word(), "stale_fence", "{late:?}");
     for key in ["owned", "never-seen"] {
         let doubtful = caller.post(node, "/v1/claim", &claim(key, 1), WITHIN).await.unwrap();

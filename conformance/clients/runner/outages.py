@@ -7,6 +7,8 @@ import hashlib
 import socket
 from typing import Any
 
+import kit
+
 from .driver import DEADLINE_MS
 from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal
 from .session import Scenarios, Session, about
@@ -235,3 +237,24 @@ async def a_client_follows_a_restore_and_never_goes_back(s: Session) -> None:
     }.items():
         await ask(s, False, cluster(name, lineage))
     await ask(s, True, new)
+
+
+@scenarios.add()
+async def an_outcome_is_recorded_after_a_restore_that_lost_its_claim(s: Session) -> None:
+    node = await asyncio.to_thread(kit.start_dev, s.box, name=s.operation)
+    async with Gateway(node.ports["client"]) as gateway:
+        await s.connect({"SEMEL_ENDPOINT": gateway.url, "SEMEL_FOLLOW_RESTORES": "true"})
+        kept = await s.entered(s.send(s.run("kept")))
+        await asyncio.to_thread(s.box.run, "backup", f"--out={node.name}.backup", *node.admin_flags())
+        lost = await s.entered(s.send(s.run("lost", formerly=["older"])))
+        node.kill()
+        await asyncio.to_thread(s.box.run, "restore", f"{node.name}.backup", f"--data-dir={node.name}-restored")
+        node.name += "-restored"
+        await asyncio.to_thread(node.launch().wait_ready)
+        for run in (kept, lost):
+            await s.end(run, result="ran")
+        await asyncio.to_thread(s.box.run, "cluster", "end-doubt", *node.admin_flags())
+        for key in ("kept", "lost"):
+            await s.done(s.send(s.run(key)), "replayed", value=7)
+        await s.close()
+    node.kill()

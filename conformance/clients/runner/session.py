@@ -56,6 +56,7 @@ class Session:
 
     def __init__(self, driver: Driver, node: kit.Node, slowdown: int) -> None:
         self.driver = driver
+        self.box = node.box
         self.slowdown = slowdown
         self.failure: Failure | None = None
         self.gateway = Gateway(node.ports["client"])

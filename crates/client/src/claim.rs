@@ -28,7 +28,7 @@ use super::{
     link::Link,
     outcome::{Outcome, Verdict, statement},
     recovery::{self, OnFailure},
-    report::{Report, release_unstarted},
+    report::{Proof, Report, release_unstarted},
     retry::Kind,
     telemetry::{Measurement, with_traceparent},
 };
@@ -62,6 +62,7 @@ pub struct Claim {
     reported: bool,
     /// A report that was attempted. Unless it was answered, dropping the claim queues it.
     report: Option<Box<Report>>,
+    proof: Option<Box<Proof>>,
     /// Whether an effect may have been started: by hand, as soon as the record is begun.
     starts: Starts,
     granted_begun: bool,
@@ -175,7 +176,13 @@ impl Owner {
 }
 
 impl Claim {
-    pub(super) fn new(link: Arc<Link>, record: Option<wire::RecordId>, grant: Grant, sent_at: Instant) -> Self {
+    pub(super) fn new(
+        link: Arc<Link>,
+        record: Option<wire::RecordId>,
+        request: &wire::ClaimRequest,
+        grant: Grant,
+        sent_at: Instant,
+    ) -> Self {
         let owner = Arc::new(Owner {
             link,
             record,
@@ -192,6 +199,7 @@ impl Claim {
             order: tokio::sync::Mutex::new(()),
             reported: grant.nested,
             report: None,
+            proof: grant.proof.map(|proof| Proof::new(request, proof)),
             starts: Starts::ByHand,
             granted_begun: grant.begun,
             attempt: grant.attempt,
@@ -406,8 +414,8 @@ impl Claim {
         self.owner.send(Command::Checkpoint(request), self.owner.link.deadline()).await.map(drop)
     }
 
-    /// Records the outcome and returns once it is durable. It is sent even if the lease seems lost, because the server
-    /// accepts a late report until someone else has taken over.
+    /// Records the outcome and returns once it is durable. It is sent even if the lease seems lost, because a
+    /// true report counts after a takeover or a restore too.
     ///
     /// # Errors
     /// [`Error::Unrecorded`] with the outcome, if it was refused or not recorded in time.
@@ -425,10 +433,14 @@ impl Claim {
 
     async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> wire::Outcome>) -> Result<(), Error> {
         let message = outcome.clone().into_message();
-        let request =
-            wire::CompleteRequest { record: self.named(), fence: Some(self.owner.fence), outcome: Some(message) };
+        let request = wire::CompleteRequest {
+            record: self.named(),
+            fence: Some(self.owner.fence),
+            outcome: Some(message),
+            ..Default::default()
+        };
         let mut report = Report::from(Command::Complete(request));
-        report.fallback = fallback;
+        (report.fallback, report.proof) = (fallback, self.proof.take());
         self.report(report)
             .await
             .map(drop)

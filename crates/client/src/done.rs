@@ -118,7 +118,8 @@ impl Indeterminate {
         self.may_retry
     }
 
-    /// Why `on_failure` did not let this claim run: `method_changed`, `other_service`, `attempts_max` or `resend_window`.
+    /// Why `on_failure` did not let this claim run: `method_changed`, `other_service`, `other_name`, `attempts_max` or
+    /// `resend_window`.
     pub fn held(&self) -> Option<&str> {
         self.held.as_deref()
     }
@@ -158,6 +159,7 @@ pub(super) struct Grant {
     pub(super) lease_ms: u32,
     pub(super) downstream_key: String,
     pub(super) checkpoint: Option<v1::CheckpointData>,
+    pub(super) proof: Option<String>,
 }
 
 impl Said {
@@ -210,5 +212,6 @@ fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         lease_ms: m.lease_ms.ok_or(Error::Protocol { missing: "lease_ms" })?,
         downstream_key: m.downstream_key.ok_or(Error::Protocol { missing: "downstream_key" })?,
         checkpoint: m.checkpoint,
+        proof: m.proof,
     })
 }

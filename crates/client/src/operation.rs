@@ -344,7 +344,7 @@ impl Operation {
         Ok(match Said::of_message(answer, self.request.staged())? {
             Said::New(grant) => {
                 let record = other.or_else(|| self.request.record.clone());
-                Found::New(Claim::new(self.link.clone(), record, grant, sent_at))
+                Found::New(Claim::new(self.link.clone(), record, &self.request, grant, sent_at))
             }
             Said::Completed(outcome) => Found::Completed(outcome),
             Said::Conflict(conflict) => Found::Conflict(conflict),

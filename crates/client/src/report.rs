@@ -25,11 +25,24 @@ pub(super) struct Report {
     created: Instant,
     /// Replaces an outcome that the server won't store, except for its status.
     pub(super) fallback: Option<fn() -> wire::Outcome>,
+    pub(super) proof: Option<Box<Proof>>,
+}
+
+/// Lets an outcome be recorded although a restore has lost its claim.
+pub(super) struct Proof {
+    claim: wire::ClaimRequest,
+    proof: String,
+}
+
+impl Proof {
+    pub(super) fn new(claim: &wire::ClaimRequest, proof: String) -> Box<Self> {
+        Box::new(Self { claim: wire::ClaimRequest { kept_request: None, ..claim.clone() }, proof })
+    }
 }
 
 impl From<Command> for Report {
     fn from(command: Command) -> Self {
-        Self { command, created: Instant::now(), fallback: None }
+        Self { command, created: Instant::now(), fallback: None, proof: None }
     }
 }
 
@@ -48,10 +61,22 @@ impl Report {
         }
         loop {
             match link.owner_as(kind, self.command.clone(), give_up).await {
-                Err(error) if self.falls_back(&error) => {}
+                Err(error) if self.falls_back(&error) || self.adds_proof(link, &error) => {}
                 answer => return answer.map(|answer| answer.state()),
             }
         }
+    }
+
+    fn adds_proof(&mut self, link: &Link, error: &Error) -> bool {
+        if error.code() == Some(Code::StaleFence)
+            && let Command::Complete(request) = &mut self.command
+            && let Some(mut proven) = self.proof.take()
+        {
+            link.options.name_claim(&mut proven.claim);
+            (request.claim, request.proof) = (Some(Box::new(proven.claim)), Some(proven.proof));
+            return true;
+        }
+        false
     }
 
     fn falls_back(&mut self, error: &Error) -> bool {
@@ -92,7 +117,8 @@ impl Report {
         let mut record = record_of(&mut self.command).clone();
         link.options.name(&mut record);
         let record = record.unwrap_or_default();
-        Summary { bytes: self.command.encoded_len() + record.encoded_len(), record, verb, fence, status }
+        let proof_bytes = self.proof.as_ref().map_or(0, |proof| proof.claim.encoded_len());
+        Summary { bytes: self.command.encoded_len() + record.encoded_len() + proof_bytes, record, verb, fence, status }
     }
 }
 

@@ -115,6 +115,19 @@ bugs! {
     NameNotReserved = "name_not_reserved": "A claim does not reserve its former identities.";
     ReservationExpires = "reservation_expires": "A reservation is swept while its record still exists.";
     WeakFingerprintMatched = "weak_fingerprint_matched": "A former fingerprint matches a record that has a higher scheme.";
+    EarlierSuccessDropped = "earlier_success_dropped": "The success of an earlier attempt is refused.";
+    WaitingReportDropped = "waiting_report_dropped": "A success that arrives while another attempt runs is forgotten.";
+    LostReportDropped = "lost_report_dropped": "The success of an attempt that a restore has lost is refused.";
+    AnyFenceReports = "any_fence_reports": "A fence that was never granted for a record can complete it.";
+    OldWindowOffered = "old_window_offered": "A resolver may resend for a window that the policy has since shortened.";
+    OldPolicyRepeats = "old_policy_repeats": "A renamed operation repeats a request by the policy of its old name.";
+    LateClockTrusted = "late_clock_trusted": "The resend window counts only cluster time, even after a freeze.";
+    CatchUpShortensWait = "catch_up_shortens_wait": "The wait for a request in flight ends early when cluster time catches up.";
+    HashedIdShared = "hashed_id_shared": "A user whose id is the hash of another's gets that user's outcome.";
+    ReservationShared = "reservation_shared": "A user follows another user's reservation of a name without a principal.";
+    ReservationOutlivesRequest = "reservation_outlives_request": "A reservation points to a key that was reused for another request.";
+    OtherNameIgnored = "other_name_ignored": "After a restore, a request that may have run under another name goes by its own downstream key.";
+    RenamingForgotten = "renaming_forgotten": "After a restore, old code resends a request that may have run under its new name.";
 }
 
 #[cfg(feature = "planted")]

@@ -6,9 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::records::command::{Command, LapseRule, OwnerAction, Verdict};
+use semel_core::records::{
+    command::{Command, LapseRule, OwnerAction, Verdict},
+    record::StateWord,
+};
 
-use super::{Broken, Checked, Evidence, Names, changed, granted};
+use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
 use crate::{
     history::{Micros, Name},
     ledger::Effect,
@@ -90,16 +93,17 @@ enum Kind {
 fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
     let (mut grants, mut clear) = (Grants::new(), Clear::new());
     for (command, applied, step) in evidence.commands() {
-        let Some(record) = crate::spec::record_of(command) else { continue };
+        let Some(record) = record_of(command) else { continue };
         let Some(name) = names.name(record) else { continue };
         let is_taken = changed(applied).is_some();
+        let is_done = changed(applied).is_some_and(|left| left.state == StateWord::Completed);
         let kind = match command {
             Command::Claim(_) => granted(applied).and_then(|new| {
                 grants.insert((name.clone(), new.fence.0), Some(rule(&new.head)));
                 (new.attempt == 1).then_some(Kind::Granted)
             }),
             Command::Owner(owner) => {
-                (matches!(owner.action, OwnerAction::Release(_)) && is_taken).then_some(Kind::Stated)
+                (matches!(owner.action, OwnerAction::Release(_)) && is_taken && !is_done).then_some(Kind::Stated)
             }
             Command::Resolve(resolve) => match resolve.verdict {
                 Verdict::NoEffect(()) => is_taken.then_some(Kind::Stated),

@@ -1,28 +1,38 @@
-//! R3: a fence other than the current one changes nothing (records.md, Invariants): every such command in the log is refused,
-//! and no client was told otherwise.
+//! R3: a fence other than the current one changes nothing (records.md, Invariants): every such command in the log is refused.
+//! The one exception is the success of an attempt that was granted for the same request (R25).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::{records::command::Command, refusal::Code};
+use semel_core::{
+    records::command::{Command, OwnerAction},
+    refusal::Code,
+};
 
-use super::{Broken, Checked, Evidence, Names, granted};
+use super::{Broken, Checked, Evidence, Names, granted, record_of};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
-    let mut current: BTreeMap<_, u64> = BTreeMap::new();
+    let (mut current, mut attempts) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for (command, applied, _) in evidence.commands() {
         if let Command::Restored(_) = command {
             // Every fence from before is nobody's now.
             current.clear();
         }
-        let Some(record) = crate::spec::record_of(command) else { continue };
+        let Some(record) = record_of(command) else { continue };
         if let Some(new) = granted(applied) {
             current.insert(record, new.fence.0);
+            let fences = attempts.entry(record).or_default();
+            if new.attempt == 1 && !evidence.is_lost(new.fence.0) {
+                fences.clear();
+            }
+            fences.insert(new.fence);
         }
         let Command::Owner(owner) = command else { continue };
         let is_current = current.get(record) == Some(&owner.fence.0);
         let is_refused = matches!(&applied.answer, Err(refusal) if refusal.code == Code::StaleFence
             || refusal.code == Code::Unavailable || refusal.code == Code::Forbidden);
-        if !is_current && !is_refused {
+        let is_report = matches!(owner.action, OwnerAction::Complete(_))
+            && attempts.get(record).is_some_and(|all| all.contains(&owner.fence));
+        if !is_current && !is_refused && !is_report {
             let detail = format!(
                 "fence {} was taken at position {} while {:?} was the last one granted",
                 owner.fence.0,

@@ -1,16 +1,19 @@
 //! R4: a completed outcome never changes (records.md, Invariants): whoever is shown an outcome is shown, byte for byte, the
-//! one that was recorded last before, in the life of the record at that position.
+//! one that was recorded last before, in the life of the record at that position. A report that waited for another attempt to
+//! fail (R25) is recorded without a command of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::records::command::{Command, OwnerAction, ProposedOutcome, Verdict};
 
-use super::{Broken, Checked, Evidence, Names, changed, granted, shown_outcome};
-use crate::{history::Name, spec::said::agrees_with_body};
+use super::{Broken, Checked, Evidence, Names, changed, granted, record_of, shown_outcome};
+use crate::{history::Name, told::agrees_with_body};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     // Of each record: from which position on which outcome stands, none while there is none.
     let mut stands: BTreeMap<&Name, BTreeMap<u64, Option<&ProposedOutcome>>> = BTreeMap::new();
+    // The fences of each record, and the reports that were refused under them, with their positions.
+    let (mut fences, mut waiting) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
     for (command, applied, _) in evidence.commands() {
         if let Command::Restored(_) = command {
             // What stood at the backup stands again.
@@ -20,7 +23,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
                 of.insert(applied.index.0, stood.flatten());
             }
         }
-        let Some(name) = crate::spec::record_of(command).and_then(|record| names.name(record)) else { continue };
+        let Some(name) = record_of(command).and_then(|record| names.name(record)) else { continue };
         let of = stands.entry(name).or_default();
         let index = applied.index.0;
         let now = of.values().next_back().copied().flatten();
@@ -37,6 +40,12 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         };
         if granted(applied).is_some() {
             of.insert(index, None);
+            fences.insert((name, index));
+        } else if let (Command::Owner(owner), Some(outcome), Err(_)) = (command, reported, &applied.answer) {
+            waiting
+                .entry(name)
+                .or_default()
+                .extend(fences.contains(&(name, owner.fence.0)).then_some((index, outcome)));
         } else if let Some(outcome) = reported
             && changed(applied).is_some_and(|left| left.version == Some(applied.index))
         {
@@ -55,7 +64,11 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             Some(Some(outcome)) => shown.not_stored || agrees_with_body(Some(&outcome.body), shown),
             // The log's beginning, or a backup's content, isn't known here.
             None => true,
-            Some(None) => evidence.was_restored(),
+            Some(None) => {
+                let mut reports = waiting.get(&operation.name).into_iter().flatten().filter(|(at, _)| *at <= index);
+                evidence.was_restored()
+                    || reports.any(|(_, one)| shown.not_stored || agrees_with_body(Some(&one.body), shown))
+            }
         };
         if !agrees {
             let detail = format!("{operation}: not what was recorded");

@@ -11,7 +11,7 @@ use semel_core::records::{
 use super::{Broken, Checked, Evidence, Names, granted};
 use crate::{
     history::{Answered, Name},
-    spec::said::ms,
+    told::ms,
 };
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {

@@ -13,7 +13,9 @@ use semel_core::records::{
 };
 use semel_proto::v1;
 
-use super::{Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_doubt};
+use super::{
+    Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_doubt, record_of,
+};
 use crate::history::{Answered, Name};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
@@ -50,7 +52,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             doubtful.retain(|name, _| !restored.contains(name));
             restored.clear();
         }
-        let Some(name) = crate::spec::record_of(command).and_then(|record| names.name(record)) else { continue };
+        let Some(name) = record_of(command).and_then(|record| names.name(record)) else { continue };
         // An abandoned record stays in progress while it is investigated.
         let is_reserved = matches!(&applied.answer, Ok(Answer::Investigated(head)) if matches!(head.stored, Stored::Indeterminate(_)));
         let is_marked = is_recorded_doubt(applied) || is_reserved;

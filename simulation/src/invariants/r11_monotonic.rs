@@ -3,12 +3,12 @@
 
 use semel_core::records::command::Command;
 
-use super::{Broken, Checked, Evidence, Names, granted};
+use super::{Broken, Checked, Evidence, Names, granted, record_of};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     let (mut position, mut now, mut fence) = (0, 0, 0);
     for (command, applied, _) in evidence.commands() {
-        let about = crate::spec::record_of(command).and_then(|record| names.name(record));
+        let about = record_of(command).and_then(|record| names.name(record));
         let index = applied.index.0;
         if let Command::Restored(_) = command {
             // The time that a lost cluster had reached is lost with it, but for that of its backup.

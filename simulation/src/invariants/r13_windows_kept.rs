@@ -8,7 +8,7 @@ use semel_proto::v1;
 use super::{Broken, Checked, Evidence, Names};
 use crate::{
     history::{Answered, Name},
-    spec::said::ms,
+    told::ms,
 };
 
 pub fn check(evidence: &Evidence, _: &Names) -> Checked {

@@ -73,6 +73,13 @@ impl SimClock {
         reading.is_frozen = is_frozen;
     }
 
+    /// Whether the wall clock shows the date, and goes on doing so.
+    pub fn is_right(&self) -> bool {
+        let error_ms = self.wall().0.abs_diff(interpose::date_ms(interpose::now() / 1_000_000));
+        let reading = self.lock();
+        error_ms <= 1 && reading.drift_ppm == 0 && reading.strobe.is_none() && !reading.is_frozen
+    }
+
     /// All is right again.
     pub fn heal(&self) {
         let mut reading = self.lock();

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, rc::Rc, sync::Arc, time::Durati
 use rand::{
     Rng,
     rngs::SmallRng,
-    seq::{IndexedRandom, IteratorRandom, SliceRandom},
+    seq::{IteratorRandom, SliceRandom},
 };
 use semel_storage::disk::{
     Call,
@@ -46,6 +46,8 @@ pub(super) enum Undo {
     Clock(u64),
     /// A node goes on that has stood still since then.
     Resume(u64, u64),
+    /// The same, and its wall clock is set at once.
+    Thaw(u64, u64),
     /// Clients go on.
     ResumeClients,
     /// A host's tasks get enough time.
@@ -108,6 +110,8 @@ pub struct Faults {
     pub members: Members,
     pub(super) wounds: Wounds,
     pub(super) restores: Restores,
+    pub(super) log: Log,
+    pub(super) keeps_right_clocks: bool,
 }
 
 impl Faults {
@@ -133,7 +137,9 @@ impl Faults {
             asked: Vec::new(),
             members: Members::new(u64::from(options.nodes), slots.len() as u64 - u64::from(options.nodes)),
             wounds: Wounds::new(options),
-            restores: Restores::new(options, shelf, log),
+            restores: Restores::new(options, shelf, log.clone()),
+            log,
+            keeps_right_clocks: options.keeps_right_clocks(),
         }
     }
 
@@ -295,6 +301,7 @@ impl Faults {
             }
             FaultKind::ClockJump | FaultKind::ClockDrift | FaultKind::ClockStrobe => self.clock(now, kind),
             FaultKind::NodePause => self.pause(sim, now),
+            FaultKind::Freeze => self.freeze(sim, now),
             FaultKind::ClientPause => {
                 // What its clients say is held, and what they would hear.
                 for node in self.members.ids() {
@@ -392,15 +399,12 @@ impl Faults {
             Undo::Disk(node) => self.slot(node).log_delay.set(Duration::ZERO),
             Undo::Clock(node) => self.slot(node).clock.heal(),
             Undo::Resume(node, since) => {
-                let slot = self.slot(node);
-                slot.go_on(Duration::from_millis(now - since));
-                slot.clock.freeze(false);
-                slot.log_delay.set(Duration::ZERO);
-                for other in self.hosts() {
-                    if other != name(node) {
-                        sim.release(name(node), other);
-                    }
-                }
+                self.resume(sim, node, now - since);
+                self.later(now, 0..=5_000, Undo::Clock(node));
+            }
+            Undo::Thaw(node, since) => {
+                self.resume(sim, node, now - since);
+                self.slot(node).clock.heal();
             }
             Undo::ResumeClients => {
                 for slot in &self.slots {
@@ -456,38 +460,6 @@ impl Faults {
     ) -> bool {
         self.slot(node).log_delay.set(Duration::from_millis(self.rng.random_range(by)));
         self.later(now, during, Undo::Disk(node));
-        true
-    }
-
-    fn clock(&mut self, now: u64, kind: FaultKind) -> bool {
-        let node = self.node();
-        let clock = Arc::clone(&self.slot(node).clock);
-        let scale = *[50, 2_000, 60_000, 3_600_000, 86_400_000].choose(&mut self.rng).expect("not empty");
-        let by = self.rng.random_range(-scale..=scale);
-        match kind {
-            FaultKind::ClockJump => clock.jump(by),
-            FaultKind::ClockDrift => clock.drift(self.rng.random_range(-50_000..=50_000)),
-            _ => clock.strobe(Some((self.rng.random_range(20..=500), by))),
-        }
-        self.later(now, 2_000..=20_000, Undo::Clock(node));
-        true
-    }
-
-    /// A node that stands still: what it would say is held, what it would hear waits, and its clocks know of nothing.
-    fn pause(&mut self, sim: &mut Sim<'_>, now: u64) -> bool {
-        let node = self.node();
-        if self.down.contains(&node) {
-            return false;
-        }
-        let slot = self.slot(node);
-        slot.clock.freeze(true);
-        slot.log_delay.set(Duration::from_millis(500));
-        for other in self.hosts() {
-            if other != name(node) {
-                sim.hold(name(node), other);
-            }
-        }
-        self.later(now, 200..=6_000, Undo::Resume(node, now));
         true
     }
 
@@ -559,7 +531,7 @@ impl Faults {
         Rc::clone(&self.slots[node as usize - 1])
     }
 
-    fn hosts(&self) -> Vec<String> {
+    pub(super) fn hosts(&self) -> Vec<String> {
         self.slots
             .iter()
             .map(|slot| name(slot.id))

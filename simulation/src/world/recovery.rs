@@ -1,11 +1,13 @@
 //! The recovery workload: orders whose handlers often fail, under every `on_failure` method.
 //!
 //! It uses the HTTP API, so that only the store stands between a retry and a second effect. `caller` claims an order,
-//! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`].
+//! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`]. Beside
+//! them, `users` sends the same keys for several principals.
 
 mod attempt;
 mod caller;
 mod resolver;
+mod users;
 
 use std::{
     cell::{Cell, RefCell, RefMut},
@@ -33,14 +35,17 @@ use super::{
 use crate::{
     fault::FaultKind,
     history::Name,
-    orders::{ATTEMPTS_MAX, CLOCK_SLACK_MS, KEY_LIFE_MS, LOOKUP_LAG_MS, Order, Orders, TENANT, new_name, old_name},
+    orders::{
+        self, ATTEMPTS_MAX, CLOCK_SLACK_MS, KEY_LIFE_MS, LONG_KEY_LIFE_MS, LOOKUP_LAG_MS, Order, Orders, TENANT,
+        new_name, old_name,
+    },
     workload::Setting,
 };
 
 /// The first also owns the records that name no service.
 const SERVICES: [&str; 2] = ["checkout", "payouts"];
 /// Time between two new orders, ms.
-const ORDER_INTERVAL_MS: Range<u64> = 500..3_000;
+const ORDER_INTERVAL_MS: Range<u64> = 400..2_400;
 /// How often a call is sent before its caller gives up.
 const TRIES_MAX: u32 = 3;
 
@@ -49,15 +54,24 @@ struct Operation {
     name: &'static str,
     lease_ms: u64,
     effect_ms_max: u64,
+    /// A new release knows it under another name.
+    is_renamed: bool,
 }
 
 /// Its claims declare their method.
-const PAY: Operation = Operation { name: "pay", lease_ms: 1_000, effect_ms_max: 2_000 };
-/// Its policy declares the method, which changes during the run. Its new name has no policy, so records keep the old.
-const REFUND: Operation = Operation { name: "refund", ..PAY };
+const PAY: Operation = Operation { name: "pay", lease_ms: 1_000, effect_ms_max: 2_000, is_renamed: false };
+/// Like [`PAY`], but it is being renamed.
+const DEPOSIT: Operation = Operation { name: "deposit", is_renamed: true, ..PAY };
+/// Its policy declares the method and the resend window, which change during the run. Its new name has no policy, so
+/// records keep the old.
+const REFUND: Operation = Operation { name: "refund", ..DEPOSIT };
+/// Its old handler may repeat and has the policy `retry`. Its new one may not, and has `hold`.
+const INVITE: Operation = Operation { name: "invite", ..DEPOSIT };
+/// Like [`PAY`], but the user clicks twice, which sends two keys within a duplicate window.
+const CLICK: Operation = Operation { name: orders::CLICK, ..PAY };
 /// Jobs under `retry` that run long enough to outlast a restore.
-const EXPORT: Operation = Operation { name: "export", lease_ms: 6_000, effect_ms_max: 10_000 };
-const OPERATIONS: [Operation; 3] = [PAY, REFUND, EXPORT];
+const EXPORT: Operation = Operation { name: "export", lease_ms: 6_000, effect_ms_max: 10_000, ..PAY };
+const OPERATIONS: [Operation; 6] = [PAY, DEPOSIT, REFUND, INVITE, CLICK, EXPORT];
 
 impl Operation {
     /// The longest that a request may take, so that a lookup shows it within `effect_ms_max`.
@@ -95,23 +109,41 @@ impl Shop {
     pub async fn run(self: Rc<Self>, shelf: Rc<Shelf>) {
         spawn_local(Rc::clone(&self).maintain_policies(shelf));
         spawn_local(resolver::run(Rc::clone(&self)));
+        let mut operations = vec![PAY, PAY, DEPOSIT, DEPOSIT, REFUND, REFUND, CLICK, CLICK];
+        if self.starts_upgraded() {
+            operations.push(INVITE);
+            spawn_local(users::run(Rc::clone(&self)));
+        }
         let mut export = spawn_local(caller::place_order(Rc::clone(&self), EXPORT));
         while self.goes_on() {
             if export.is_finished() {
                 export = spawn_local(caller::place_order(Rc::clone(&self), EXPORT));
             }
-            spawn_local(caller::place_order(Rc::clone(&self), self.choose(&[PAY, PAY, PAY, REFUND])));
+            spawn_local(caller::place_order(Rc::clone(&self), self.choose(&operations)));
             pause(self.draw(ORDER_INTERVAL_MS)).await;
         }
     }
 
-    /// Sets the policies that every backup must hold.
+    /// Sets the policies and starts the renamings, which every backup must hold.
     pub async fn prepare(&self) {
-        let renamed = (new_name(&PAY.record(String::new())).operation, PAY);
-        let all = OPERATIONS.into_iter().map(|one| (one.name.to_owned(), one)).chain([renamed]);
-        join_all(all.map(async |(name, one)| {
-            let policy = json!({"effect_ms_max": one.effect_ms_max, "lease_ms_default": one.lease_ms});
-            self.set_policy(Some(&name), policy).await;
+        join_all(OPERATIONS.map(async |one| {
+            let old = one.record("first".to_owned());
+            let new = new_name(&old);
+            let mut policy = json!({"effect_ms_max": one.effect_ms_max, "lease_ms_default": one.lease_ms});
+            if [DEPOSIT, INVITE].contains(&one) {
+                self.set_policy(Some(&new.operation), policy.clone()).await;
+            }
+            if one == INVITE && self.starts_upgraded() {
+                policy["on_failure"] = "retry".into();
+            }
+            self.set_policy(Some(one.name), policy).await;
+            if one.is_renamed && self.starts_upgraded() {
+                let (formerly, fingerprints) =
+                    (json!([{"operation": old.operation, "key": old.key}]), fingerprints(0, 1));
+                let claim =
+                    json!({"record": id(&new), "fingerprints": fingerprints, "formerly": formerly, "staged": true});
+                self.insist("claim", claim).await;
+            }
         }))
         .await;
     }
@@ -123,17 +155,20 @@ impl Shop {
             self.set_policy(None, json!({"attempts_max": ATTEMPTS_MAX})).await;
             while self.goes_on() && shelf.losses.get() == losses {
                 let method = self.choose(&["hold", "resend", "retry"]);
-                let policy = json!({"on_failure": method, "resend_for_s": KEY_LIFE_MS / 1_000});
+                let policy = json!({"on_failure": method, "resend_for_s": self.choose(&[KEY_LIFE_MS, LONG_KEY_LIFE_MS]) / 1_000});
                 self.post("policy/set", json!({"tenant": TENANT, "operation": REFUND.name, "policy": policy})).await;
                 pause(self.draw(2_000..10_000)).await;
             }
         }
     }
 
-    /// Repeats the call until it succeeds, which may take until the end of an upgrade.
     async fn set_policy(&self, operation: Option<&str>, policy: Value) {
-        let body = json!({"tenant": TENANT, "operation": operation, "policy": policy});
-        while self.goes_on() && self.post("policy/set", body.clone()).await.is_none() {
+        self.insist("policy/set", json!({"tenant": TENANT, "operation": operation, "policy": policy})).await;
+    }
+
+    /// Repeats a call until it succeeds, which may take until the end of an upgrade.
+    async fn insist(&self, method: &str, body: Value) {
+        while self.goes_on() && self.post(method, body.clone()).await.is_none() {
             pause(1_000).await;
         }
     }
@@ -142,7 +177,7 @@ impl Shop {
         if body.get("outcome").is_some() {
             self.order(name).reported_at.get_or_insert(self.now());
         }
-        body["record"] = json!({"tenant": name.tenant, "operation": name.operation, "key": name.key});
+        body["record"] = id(name);
         self.post(method, body).await
     }
 
@@ -172,6 +207,19 @@ impl Shop {
         })
     }
 
+    fn starts_upgraded(&self) -> bool {
+        !self.setting.options.has(FaultKind::Upgrade)
+    }
+
+    /// Semel assumes that a backup knows of a renaming, which one of the older release can't.
+    fn may_rename(&self) -> bool {
+        self.starts_upgraded() || !self.setting.options.has(FaultKind::Restore)
+    }
+
+    fn attempt_id(&self) -> String {
+        format!("00000000-0000-4000-8000-{:012x}", self.draw(0..1 << 48))
+    }
+
     fn goes_on(&self) -> bool {
         (self.setting.goes_on)()
     }
@@ -195,6 +243,14 @@ impl Shop {
 
 async fn pause(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+fn id(name: &Name) -> Value {
+    json!({"tenant": name.tenant, "operation": name.operation, "key": name.key})
+}
+
+fn fingerprints(amount: u64, scheme: u32) -> Value {
+    json!([{"scheme": scheme, "digest": format!("{:064x}", orders::covered(amount, scheme))}])
 }
 
 /// The record that an answer names, if any.

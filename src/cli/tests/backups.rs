@@ -118,7 +118,8 @@ fn a_cluster_comes_back_from_its_backup_in_doubt_of_what_it_can_not_know() {
             assert_eq!(text(replay.member("outcome").unwrap(), "body"), "cmVjZWlwdA==");
             assert_eq!(text(&restored.claim(&format!("done-{key}"), 2), "answer"), "conflict");
         }
-        assert_eq!(restored.complete("busy", &fence), Err(1), "stale_fence");
+        let renewal = format!(r#"{{"record":{{"operation":"pay","key":"busy"}},"fence":"{fence}"}}"#);
+        assert_eq!(restored.post("/v1/renew", &renewal), Err(1), "stale_fence");
         for key in ["busy", "never-seen"] {
             let doubted = restored.claim(key, 1);
             assert_eq!((text(&doubted, "answer"), text(&doubted, "reason")), ("indeterminate", "restored"));
@@ -154,7 +155,7 @@ fn a_final_backup_moves_a_cluster_without_a_gap() {
     assert_eq!(text(&restored.claim("done-1", 1), "answer"), "completed");
     assert_eq!(text(&restored.claim("fresh", 1), "answer"), "new");
     assert_eq!(text(&restored.claim("busy", 1), "answer"), "in_progress");
-    assert_eq!(restored.complete("busy", &fence), Err(1), "stale_fence");
+    assert_eq!(text(&restored.complete("busy", &fence).unwrap(), "state"), "completed");
     restored.stop();
 }
 

@@ -99,6 +99,7 @@ pub(super) fn reason(record: &Record) -> Option<&str> {
         "lease_lapsed" | "abandoned" => "The lease expired before an outcome was recorded",
         "earlier_attempt" => "The last attempt had no effect, but an earlier one may have",
         "restored" => "The cluster was restored from a backup",
+        "other_name" => "The cluster was restored, and the request may have run under another downstream key",
         text => text,
     })
 }

@@ -193,7 +193,13 @@ messages! {
         name: |f| text(f, "name"),
         data: |f| bytes(f, "data"),
     }
-    CompleteRequest { record: record, fence: |f| f.opt_u64_text("fence"), outcome: outcome }
+    CompleteRequest {
+        record: record,
+        fence: |f| f.opt_u64_text("fence"),
+        outcome: outcome,
+        claim: |f| f.opt_object("claim")?.map(|claim| Message::read(claim).map(Box::new)).transpose(),
+        proof: |f| f.opt_string_or_empty("proof"),
+    }
     ReleaseRequest {
         record: record,
         fence: |f| f.opt_u64_text("fence"),

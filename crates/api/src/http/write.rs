@@ -148,6 +148,7 @@ impl ToJson for wire::ClaimAnswer {
             ("record", opt(self.record.as_ref())),
             ("nested", self.nested.into()),
             ("held", text(self.held.as_ref())),
+            ("proof", text(self.proof.as_ref())),
         ]));
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)

@@ -95,6 +95,7 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             record: claim.recovery.record.map(|id| (*id).into()),
             nested: claim.recovery.nested.then_some(true),
             held: claim.recovery.held.map(str::to_owned),
+            proof: claim.recovery.proof,
             ..wire::ClaimAnswer::default()
         };
         match claim.found {

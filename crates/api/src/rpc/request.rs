@@ -15,7 +15,11 @@ use semel_proto::wire;
 
 use crate::{
     admission::work::in_steps,
-    service::{former::Former, recovery::ClaimRecovery, request::*},
+    service::{
+        former::Former,
+        recovery::{ClaimRecovery, ProvenClaim},
+        request::*,
+    },
 };
 
 mod policy;
@@ -223,7 +227,7 @@ impl TryFrom<wire::BeginRequest> for OwnerRequest {
 
     fn try_from(m: wire::BeginRequest) -> Checked<Self> {
         let action = OwnerAction::Begin { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false })
+        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false, claim: None })
     }
 }
 
@@ -232,7 +236,7 @@ impl TryFrom<wire::RenewRequest> for OwnerRequest {
 
     fn try_from(m: wire::RenewRequest) -> Checked<Self> {
         let action = OwnerAction::Renew { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false })
+        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false, claim: None })
     }
 }
 
@@ -243,7 +247,7 @@ impl TryFrom<wire::CheckpointRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let name = CheckpointName::parse("name", m.name)?;
         let action = OwnerAction::Checkpoint(Checkpoint { name, data: Payload(m.data.unwrap_or_default()) });
-        Ok(OwnerRequest { record, fence, action, ended: false })
+        Ok(OwnerRequest { record, fence, action, ended: false, claim: None })
     }
 }
 
@@ -253,7 +257,12 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
     fn try_from(m: wire::CompleteRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let action = OwnerAction::Complete(outcome(m.outcome.ok_or_else(|| missing("outcome"))?)?);
-        Ok(OwnerRequest { record, fence, action, ended: false })
+        let claim = match (m.claim, m.proof) {
+            (Some(claim), Some(proof)) => Some(Box::new(ProvenClaim { request: (*claim).try_into()?, proof })),
+            (None, None) => None,
+            _ => return Err(Refusal::invalid("claim and proof go together; give both or neither")),
+        };
+        Ok(OwnerRequest { record, fence, action, ended: false, claim })
     }
 }
 
@@ -263,7 +272,7 @@ impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
     fn try_from(m: wire::ReleaseRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let evidence = m.evidence.map(evidence).transpose()?;
-        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence }, ended: false })
+        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence }, ended: false, claim: None })
     }
 }
 
@@ -275,7 +284,13 @@ impl TryFrom<wire::SuspendRequest> for OwnerRequest {
             return Err(Refusal::invalid("ended needs an in-flight suspend; set in_flight, or call SuspendInFlight"));
         }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        Ok(OwnerRequest { record, fence, action: OwnerAction::Suspend { reason: reason(m.reason)? }, ended: false })
+        Ok(OwnerRequest {
+            record,
+            fence,
+            action: OwnerAction::Suspend { reason: reason(m.reason)? },
+            ended: false,
+            claim: None,
+        })
     }
 }
 
@@ -298,6 +313,7 @@ impl TryFrom<Suspend> for OwnerRequest {
             fence,
             action: OwnerAction::SuspendInFlight { reason: reason(m.reason)? },
             ended: m.ended == Some(true),
+            claim: None,
         })
     }
 }

@@ -97,7 +97,7 @@ impl<'a, L: Log> Batch<'a, L> {
 
     async fn item(&mut self, item: Result<Command, Refusal>) -> Result<Step, Refusal> {
         let command = item?;
-        if matches!(command, Command::Get(_)) {
+        if matches!(&command, Command::Get(_)) || matches!(&command, Command::Owner(owner) if owner.claim.is_some()) {
             // It sees those before it: they are proposed and answered first.
             self.propose_items().await;
         }
@@ -108,6 +108,11 @@ impl<'a, L: Log> Batch<'a, L> {
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
             Command::Claim(claim) => self.claim_item(claim).await,
+            Command::Owner(owner) if owner.claim.is_some() => {
+                let answer = Box::pin(self.claims.complete_with_claim(self.caller, owner)).await;
+                self.passed = Passed::default();
+                Ok(Step::Answer(ItemAnswer::Owner(OwnerKind::Complete, answer?)))
+            }
             Command::Owner(owner) => self.owner_item(owner).await,
         }
     }
@@ -143,7 +148,7 @@ impl<'a, L: Log> Batch<'a, L> {
             let request = ClaimRequest { wait_ms: 0, ..request.clone() };
             return Box::pin(self.claims.follow(self.caller, &request, self.began)).await.map(ItemAnswer::Claim);
         }
-        self.claims.claim_answer(self.caller, request, target, attempt_id, decided).map(ItemAnswer::Claim)
+        self.claims.claim_answer(self.caller, request, target, attempt_id, decided).await.map(ItemAnswer::Claim)
     }
 
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.

@@ -12,7 +12,7 @@ use semel_core::{
         former::is_moved,
         policy::{Effective, LowEntropyKeys},
         record::{ReasonTag, Standing, StateWord},
-        recovery::{Recovery, held_because},
+        recovery::Recovery,
         state::State,
     },
     refusal::{Code, Refusal},
@@ -23,17 +23,17 @@ use super::{
     Log, Seen,
     answer::{ClaimAnswer, Found, New, Reason, Replay},
     draft::Draft,
-    former::is_other_caller,
     recovery::AnswerRecovery,
     replica::{Passed, Replica, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
+    users::User,
     view,
     waiters::{Waiter, Waiters},
 };
 use crate::{admission::rate::RateLimiter, auth::Caller};
 
 /// How often a claim follows its record to another identity before the caller is told to retry.
-const MOVES_MAX: u32 = 8;
+pub(super) const MOVES_MAX: u32 = 8;
 
 /// Which record a claim is sent to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,7 +126,8 @@ impl<L: Log> Claims<L> {
     ) -> Result<ClaimAnswer, Refusal> {
         let (target, claim) = self.prepare_claim(caller, request, to).await?;
         let attempt_id = claim.attempt_id();
-        self.claim_answer(caller, request, &target, attempt_id, self.claim_at_once(caller, &target, claim).await)
+        let decided = self.claim_at_once(caller, &target, claim).await;
+        self.claim_answer(caller, request, &target, attempt_id, decided).await
     }
 
     async fn do_waiting_claim(
@@ -148,7 +149,7 @@ impl<L: Log> Claims<L> {
         };
         let wait_ms_max = self.replica.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
         let decided = self.claim_waiting(caller, &target, &claim, until(wait_ms_max)).await;
-        self.claim_answer(caller, request, &target, claim.attempt_id(), decided)
+        self.claim_answer(caller, request, &target, claim.attempt_id(), decided).await
     }
 
     /// Judges a claim and drafts the command of it.
@@ -186,7 +187,7 @@ impl<L: Log> Claims<L> {
         Ok((target, claim))
     }
 
-    async fn address_to_holder<'a>(
+    pub(super) async fn address_to_holder<'a>(
         &self,
         caller: &Caller,
         named: Target,
@@ -276,15 +277,15 @@ impl<L: Log> Claims<L> {
         let _turn = self.replica.turn_to_read(claim.record()).await;
         let state = self.replica.records.read();
         let globals = state.globals();
-        match claim.decide(&*state) {
-            Ok(Decision::Answer(mut answer)) => {
-                let now = now.max(globals.time);
-                claim.refresh_retry_hint(&*state, &mut answer, now);
-                Ok(Look::Answer(Decided { index: globals.position, now, answer }))
-            }
-            Ok(Decision::Propose) => Ok(Look::Propose),
-            Err(refusal) => Err(at(globals.position, refusal)),
-        }
+        let now = now.max(globals.time);
+        let decision = match claim.decide(&*state).map_err(|refusal| at(globals.position, refusal))? {
+            Decision::Answer(answer) => claim.refresh(&*state, answer, now),
+            Decision::Propose => Decision::Propose,
+        };
+        Ok(match decision {
+            Decision::Answer(answer) => Look::Answer(Decided { index: globals.position, now, answer }),
+            Decision::Propose => Look::Propose,
+        })
     }
 
     /// Waits for another owner, until then at most. The waiter lives on this node, whoever leads: a change of leader ends
@@ -416,7 +417,7 @@ impl<L: Log> Claims<L> {
     }
 
     /// Opens an answer of the log for the caller.
-    pub(super) fn claim_answer(
+    pub(super) async fn claim_answer(
         &self,
         caller: &Caller,
         request: &ClaimRequest,
@@ -424,14 +425,30 @@ impl<L: Log> Claims<L> {
         attempt_id: Uuid,
         decided: Result<Decided, Refusal>,
     ) -> Result<ClaimAnswer, Refusal> {
-        let answer = decided.and_then(|Decided { index, now, answer }| {
-            let answer = match answer {
-                answer::ClaimAnswer::Completed(replay) if is_other_caller(request, &target.id) => {
-                    answer::ClaimAnswer::Conflict { state: StateWord::Completed, since: replay.completed_at }
+        let is_held = matches!(decided, Ok(Decided { answer: answer::ClaimAnswer::Indeterminate { .. }, .. }));
+        let held = if is_held { Box::pin(self.held_because(caller, request, target)).await } else { None };
+        let answer = decided.and_then(|Decided { index, now, mut answer }| {
+            let (named, id) = (&request.record, &target.id);
+            let is_moved = (&named.principal, &named.operation, &named.key) != (&id.principal, &id.operation, &id.key);
+            let is_other_user = is_moved && User::of(request).is_other(id.principal.as_str());
+            let record = (is_moved && !is_other_user && caller.allows(&id.operation)).then(|| Box::new(id.clone()));
+            let mut recovery = AnswerRecovery { record, ..AnswerRecovery::default() };
+            match &mut answer {
+                answer::ClaimAnswer::Completed(replay) if is_other_user => {
+                    answer = answer::ClaimAnswer::Conflict { state: StateWord::Completed, since: replay.completed_at };
                 }
-                answer => answer,
-            };
-            let recovery = self.recovery_of(caller, request, target, &answer);
+                answer::ClaimAnswer::Indeterminate { reason, .. } if is_other_user => reason.text = None,
+                answer::ClaimAnswer::Indeterminate { .. } if !is_moved || request.recovery.follows_answer() => {
+                    recovery.held = held;
+                }
+                answer::ClaimAnswer::New(new) => {
+                    recovery.nested = new.repeated && request.recovery.within == Some(new.attempt_id);
+                    recovery.on_failure = new.head.grant().and_then(|grant| Some(Recovery::of(grant)?.on_failure));
+                    recovery.recovering = new.head.grant().is_some_and(|grant| grant.begun_before);
+                    recovery.proof = (!recovery.nested).then(|| target.names.proof(request, new.fence));
+                }
+                _ => {}
+            }
             Ok(ClaimAnswer { attempt_id, index, recovery, found: self.found(caller, target, now, answer)? })
         });
         answer.map_err(|refusal| match refusal.code {
@@ -441,32 +458,12 @@ impl<L: Log> Claims<L> {
         })
     }
 
-    fn recovery_of(
-        &self,
-        caller: &Caller,
-        request: &ClaimRequest,
-        target: &Target,
-        answer: &answer::ClaimAnswer,
-    ) -> AnswerRecovery {
-        let (named, id) = (&request.record, &target.id);
-        let is_other = (&named.principal, &named.operation, &named.key) != (&id.principal, &id.operation, &id.key);
-        let record = (is_other && caller.allows(&id.operation)).then(|| Box::new(id.clone()));
-        let mut recovery = AnswerRecovery { record, ..AnswerRecovery::default() };
-        match answer {
-            answer::ClaimAnswer::New(new) => {
-                recovery.nested = new.repeated && request.recovery.within == Some(new.attempt_id);
-                recovery.on_failure = new.head.grant().and_then(|grant| Some(Recovery::of(grant)?.on_failure));
-                recovery.recovering = new.head.grant().is_some_and(|grant| grant.begun_before);
-            }
-            answer::ClaimAnswer::Indeterminate { .. }
-                if request.on_lapse.is_none() && (!is_other || request.recovery.follows_answer()) =>
-            {
-                recovery.held =
-                    held_because(&*self.replica.records.read(), &target.record, &request.recovery.options());
-            }
-            _ => {}
-        }
-        recovery
+    /// Why the claim's `on_failure` did not let it take the record over.
+    async fn held_because(&self, caller: &Caller, request: &ClaimRequest, holder: &Target) -> Option<&'static str> {
+        let (named, identities) = self.replica.identities(caller, request).await.ok()?;
+        let mut claim = Draft::of(&named, identities, request, None, None);
+        claim.address(caller, holder);
+        claim.held_because(&*self.replica.records.read()).filter(|_| request.on_lapse.is_none())
     }
 
     fn found(

@@ -5,23 +5,22 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Time, Uuid},
     records::{
-        Decision,
+        Decision, Request,
         answer::ClaimAnswer,
         bundle::reference,
         codec,
         command::{Claim, Fingerprints, RecordRef, Sealed},
-        decide,
-        former::{self, Identities, Identity},
+        former::{Identities, Identity},
+        late_report::LostReport,
         recovery::ClaimOptions,
         state::State,
-        would_change,
     },
     refusal::Refusal,
 };
 use semel_runtime::entropy;
 use semel_storage::seal::{Field, Subject, bundle};
 
-use super::{former::is_other_caller, replica::Target, request::ClaimRequest};
+use super::{replica::Target, request::ClaimRequest, users::User};
 use crate::auth::Caller;
 
 /// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].
@@ -58,7 +57,7 @@ impl<'a> Draft<'a> {
             staged: request.staged,
             on_lapse: request.on_lapse,
             first_sent_at: request.first_sent_at,
-            labels: options.clone().attach(None),
+            labels: None,
             replay_s: request.replay_s,
             evidence_s: request.evidence_s,
             not_after,
@@ -69,7 +68,21 @@ impl<'a> Draft<'a> {
 
     /// The record that the claim must be addressed to at `now`.
     pub(super) fn holder(&self, state: &impl State, now: Time) -> RecordRef {
-        former::holder(state, &self.claim, now)
+        self.decoded().holder(state, now)
+    }
+
+    fn decoded(&self) -> Request<'_> {
+        Request { claim: &self.claim, options: &self.options }
+    }
+
+    /// Makes it the report of a lost attempt, which asks for no grant.
+    pub(super) fn report(&mut self, report: LostReport) {
+        (self.options.report, self.options.identities.within) = (Some(Box::new(report)), None);
+    }
+
+    /// Why it may not take the addressed record over, as the answer words it.
+    pub(super) fn held_because(&self, state: &impl State) -> Option<&'static str> {
+        self.decoded().held_because(state, state.globals().time)?.word()
     }
 
     /// Addresses the claim to a record that one of its names led to.
@@ -78,10 +91,11 @@ impl<'a> Draft<'a> {
         if identities.all.is_empty() {
             identities.all.push(Identity::current(&self.claim.record));
         }
-        identities.read_only = !(self.request.recovery.follows_answer() && caller.allows(&holder.id.operation))
-            || is_other_caller(self.request, &holder.id);
+        // A lost report needs no further call, so older code may bring it too.
+        let can_report = self.request.recovery.follows_answer() || self.options.report.is_some();
+        identities.read_only = !(can_report && caller.allows(&holder.id.operation))
+            || User::of(self.request).is_other(holder.id.principal.as_str());
         self.claim.record = holder.record.clone();
-        self.claim.labels = self.options.clone().attach(None);
     }
 
     pub(crate) fn record(&self) -> &RecordRef {
@@ -94,25 +108,29 @@ impl<'a> Draft<'a> {
 
     /// What it would do to this state, at applied time.
     pub(crate) fn decide(&self, state: &impl State) -> Result<Decision, Refusal> {
-        decide(state, &self.claim, state.globals().time)
+        self.decoded().decide(state, state.globals().time)
     }
 
-    /// Recomputes an answer's retry hint for `now`. On an idle node, applied time is as old as the last write.
-    pub(super) fn refresh_retry_hint(&self, state: &impl State, answer: &mut ClaimAnswer, now: Time) {
+    /// Brings an answer up to `now`, because on an idle node applied time is as old as the last write. Its retry hint
+    /// shrinks, and a wait that has ended leaves the claim to the log.
+    pub(super) fn refresh(&self, state: &impl State, mut answer: ClaimAnswer, now: Time) -> Decision {
         use ClaimAnswer::{InProgress, Indeterminate};
-        let (InProgress { retry_after_ms: hint, .. } | Indeterminate { retry_after_ms: hint, .. }) = answer else {
-            return;
-        };
-        if let Ok(Decision::Answer(InProgress { retry_after_ms, .. } | Indeterminate { retry_after_ms, .. })) =
-            decide(state, &self.claim, now)
-        {
-            *hint = retry_after_ms.min(*hint);
+        let is_waiting = matches!(answer, InProgress { .. });
+        if let InProgress { retry_after_ms: hint, .. } | Indeterminate { retry_after_ms: hint, .. } = &mut answer {
+            match self.decoded().decide(state, now) {
+                Ok(Decision::Answer(InProgress { retry_after_ms, .. } | Indeterminate { retry_after_ms, .. })) => {
+                    *hint = retry_after_ms.min(*hint);
+                }
+                Ok(Decision::Propose) if is_waiting => return Decision::Propose,
+                _ => {}
+            }
         }
+        Decision::Answer(answer)
     }
 
     /// Whether that is to change it.
     pub(crate) fn would_change(&self, state: &impl State) -> bool {
-        would_change(state, &self.claim, state.globals().time)
+        self.decoded().would_change(state, state.globals().time)
     }
 
     /// The claim as it is proposed: under the data key of now, however long it has waited.
@@ -136,6 +154,7 @@ impl<'a> Draft<'a> {
         }
         let labels = (!labels.is_empty()).then(|| names.seal(Field::Labels, record, codec::encode(&labels)));
         let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
+        let kept = kept.filter(|_| options.report.is_none());
         claim.labels = ClaimOptions { request: kept, ..options }.attach(labels);
         claim
     }

@@ -3,20 +3,21 @@
 
 use semel_core::{
     fingerprint::Fingerprint,
-    id::{RecordId, hex},
+    id::RecordId,
     records::{
         former::{Identity, Reservation},
+        late_report::PROOF_LEVEL,
         recovery::OnFailure,
         state::State,
     },
     refusal::Refusal,
 };
-use sha2::{Digest, Sha256};
 
 use super::{
     Log,
     replica::{Replica, Target},
     request::{ClaimRequest, RecordName},
+    users::User,
 };
 use crate::auth::{Caller, Method};
 
@@ -33,10 +34,13 @@ pub struct Former {
 }
 
 impl Former {
-    /// Whether a new record may get this name. Another key, or a missing principal, could be shared with unrelated requests.
+    /// Whether a new record may get this name. Another key or another user could be shared with unrelated requests. An
+    /// optional name is one that an entry point derives, so its principal is the same user in an older spelling.
     fn may_replace(&self, current: &RecordName) -> bool {
-        let drops_principal = self.record.principal.as_str().is_empty() && !current.principal.as_str().is_empty();
-        self.reserve && self.window_s.is_none() && self.record.key == current.key && !drops_principal
+        let (own, former) = (current.principal.as_str(), self.record.principal.as_str());
+        let is_other_user =
+            || !own.is_empty() && (former.is_empty() || (!self.optional && User::named(own).is_foreign(former)));
+        self.reserve && self.window_s.is_none() && self.record.key == current.key && !is_other_user()
     }
 }
 
@@ -74,20 +78,24 @@ impl<L: Log> Replica<L> {
                 .on_failure
                 .is_some_and(|method| method != OnFailure::Hold)
         };
-        let mut all = vec![Identity::current(&first.record)];
+        let (user, own, has_level) = (User::of(request), first.record.clone(), self.knows_name_owners().await?);
+        let identity = |of: &Target| Identity {
+            owner: if has_level { user.owner(&of.names, of.id.principal.as_str()) } else { Default::default() },
+            ..Identity::current(&of.record)
+        };
+        let mut all = vec![identity(&first)];
         for (id, former) in allowed {
             // The proxy and the middleware repeat the current name to give its earlier fingerprints.
             let target = if id == first.id { first.clone() } else { Target::under(first.names.clone(), id) };
             let Former { reserve, shared, window_s, .. } = *former;
             let fingerprints = former.fingerprints.iter().map(|one| target.names.fingerprint(one)).collect();
-            let place = merge(
-                &mut all,
-                Identity { fingerprints, reserve, shared, window_s, ..Identity::current(&target.record) },
-            );
-            if former.may_replace(&request.record)
-                && target.id.operation != first.id.operation
+            let is_renamed = has_level && !former.optional && window_s.is_none() && target.record != own;
+            let listed = Identity { fingerprints, reserve, shared, window_s, is_renamed, ..identity(&target) };
+            let place = merge(&mut all, listed);
+            if target.id.operation != first.id.operation
                 && has_policy(&target)
                 && !has_policy(&first)
+                && former.may_replace(&request.record)
                 && !(shared && sets_method(&target))
             {
                 all.swap(0, place);
@@ -98,7 +106,21 @@ impl<L: Log> Replica<L> {
         Ok((first, all))
     }
 
-    /// The record that this name is reserved for, as far as this node knows, if there is one and the caller may use it.
+    /// Whether a claim may say whose its names are. A cluster that was restored from an older backup is about to allow
+    /// that, and its quarantine depends on it.
+    async fn knows_name_owners(&self) -> Result<bool, Refusal> {
+        {
+            let state = self.records.read();
+            let has_level = state.globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= PROOF_LEVEL);
+            if has_level || state.globals().doubt.is_none() {
+                return Ok(has_level);
+            }
+        }
+        Box::pin(self.reaches_level(PROOF_LEVEL)).await
+    }
+
+    /// The record that this name is reserved for, as far as this node knows, if there is one, it is the same user's, and
+    /// the caller may use it.
     pub(super) fn reserved_for(&self, caller: &Caller, target: &Target) -> Result<Option<Target>, Refusal> {
         let state = self.records.read();
         let Some(reservation) = state.head(&target.record).as_deref().and_then(Reservation::of) else {
@@ -108,26 +130,9 @@ impl<L: Log> Replica<L> {
         drop(state);
         let [(record, head)] = &holders[..] else { return Ok(None) };
         let id = target.names.opened_id(record, &head.id)?;
-        Ok(caller.allows(&id.operation).then(|| Target::under(target.names.clone(), id)))
+        let is_other_user = User::named(target.id.principal.as_str()).is_other(id.principal.as_str());
+        Ok((caller.allows(&id.operation) && !is_other_user).then(|| Target::under(target.names.clone(), id)))
     }
-}
-
-/// Whether a reservation led the claim to another user's record, which it may neither own nor replay. Fingerprints
-/// can't tell, because a user's covers no credentials.
-///
-/// The claim either has no principal, or its user id is the SHA-256 of the holder's. HTTP entry points list a user id
-/// together with its hash, which tells such an id from the holder's own hashed name.
-pub(super) fn is_other_caller(request: &ClaimRequest, holder: &RecordId) -> bool {
-    let names = request.recovery.formerly.iter().map(|former| &former.record).chain([&request.record]);
-    let mut principals = names.map(|name| name.principal.as_str());
-    let lists = |principal: &str| principals.clone().any(|own| own == principal);
-    let hash = |text: &str| hex(&Sha256::digest(text));
-    let user = holder.principal.as_str();
-    if user.is_empty() || lists(user) {
-        return false;
-    }
-    let hashed = hash(user);
-    (lists(&hashed) && lists(&hash(&hashed))) || principals.all(str::is_empty)
 }
 
 /// Adds a name and returns its place. A name that is listed twice gets the stricter of each setting.
@@ -140,6 +145,7 @@ fn merge(all: &mut Vec<Identity>, new: Identity) -> usize {
     known.fingerprints.extend(new.fingerprints);
     known.reserve |= new.reserve;
     known.shared &= new.shared;
+    known.is_renamed |= new.is_renamed;
     known.window_s = known.window_s.zip(new.window_s).map(|(a, b)| a.max(b));
     place
 }

@@ -20,6 +20,7 @@ mod late_reports;
 mod list;
 mod log;
 mod lookup;
+mod lost_report;
 mod mac;
 mod names;
 mod node;
@@ -38,6 +39,7 @@ mod tenants;
 mod tests;
 #[doc(hidden)]
 pub mod token;
+mod users;
 mod view;
 mod waiters;
 mod watch;

@@ -91,6 +91,26 @@ impl Names {
         self.digest(b"ac", &content)
     }
 
+    /// Keyed hash of a user's id, to tell users apart in a reservation.
+    pub(crate) fn user(&self, id: &str) -> [u8; 8] {
+        *self.digest(b"us", id.as_bytes()).first_chunk().expect("8 of 32 bytes")
+    }
+
+    /// Shows that this fence was granted to this claim, even to a cluster that has lost the grant.
+    pub(crate) fn proof(&self, claim: &request::ClaimRequest, fence: Fence) -> String {
+        let name = &claim.record;
+        let mut content = Vec::with_capacity(256);
+        for part in [self.tenant.as_str(), name.principal.as_str(), name.operation.as_str(), name.key.as_str()] {
+            id::join(&mut content, part.as_bytes());
+        }
+        for fingerprint in &claim.fingerprints {
+            content.extend_from_slice(&fingerprint.scheme().to_be_bytes());
+            content.extend_from_slice(fingerprint.digest());
+        }
+        // The input of a downstream key starts with a zero byte, so the two can't be confused.
+        base32(&self.downstream.digest(&[b"gr", &fence.0.to_be_bytes(), &content])[..15])
+    }
+
     /// What binds a cursor to this tenant and to a question.
     pub(crate) fn mark(&self, cursor: &[u8], question: &[u8]) -> KeyedDigest {
         let mut content = Vec::with_capacity(cursor.len() + question.len() + 8);

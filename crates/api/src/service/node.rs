@@ -162,6 +162,9 @@ impl<L: Log> Calls for Service<L> {
 
     async fn owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         self.throttle.owner(caller, &request).await;
+        if request.claim.is_some() {
+            return Box::pin(self.claims.complete_with_claim(caller, request)).await;
+        }
         owner::owner(&self.replica, caller, request).await
     }
 

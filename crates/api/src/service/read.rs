@@ -5,6 +5,7 @@ use semel_core::{
     planted,
     records::{
         history::{self, HistoryEvent as StoredEvent},
+        late_report,
         state::State,
     },
     refusal::Refusal,
@@ -85,7 +86,7 @@ pub(super) async fn history(
     };
     let state = replica.records.read();
     let (index, now) = (state.globals().position, state.globals().time);
-    let head = state.head(&target.record);
+    let head = late_report::read(&*state, &target.record, now);
     let rows = head.as_ref().map_or_else(Vec::new, |head| state.rows(&target.record, head));
     let events = history::history(head.as_deref(), &rows, now, state.globals());
     drop(state);

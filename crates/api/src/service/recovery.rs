@@ -5,7 +5,10 @@ use semel_core::{
     records::recovery::{ClaimOptions, OnFailure, Outlook},
 };
 
-use super::{former::Former, request::Payload};
+use super::{
+    former::Former,
+    request::{ClaimRequest, Payload},
+};
 
 /// What a claim says about recovery and about other attempts at its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +49,15 @@ impl ClaimRecovery {
     }
 }
 
+/// The claim of an attempt that reports its outcome, for a cluster that may have lost it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProvenClaim {
+    /// The claim.
+    pub request: ClaimRequest,
+    /// The proof from its answer.
+    pub proof: String,
+}
+
 /// What a claim's answer says about earlier and enclosing attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AnswerRecovery {
@@ -59,6 +71,8 @@ pub struct AnswerRecovery {
     pub on_failure: Option<OnFailure>,
     /// An earlier attempt may have acted.
     pub recovering: bool,
+    /// The proof of a grant of the claim's own.
+    pub proof: Option<String>,
 }
 
 /// What a record shows about recovery.

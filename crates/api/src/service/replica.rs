@@ -13,7 +13,7 @@ use semel_core::{
         bundle,
         closing::is_closed,
         command::{Command, RecordRef},
-        effective_of,
+        effective_of, late_report,
         policy::Effective,
         recovery::{self, RECOVERY_LEVEL},
         state::State,
@@ -183,7 +183,7 @@ impl<L: Log> Replica<L> {
     pub(super) fn next_change(&self, record: &RecordRef) -> Option<Time> {
         let state = self.records.read();
         let applied = state.globals().time;
-        recovery::next_change(&*state, record, state.head(record).as_deref(), applied)
+        recovery::next_change(&*state, record, late_report::read(&*state, record, applied).as_deref(), applied)
     }
 
     /// Whether the cluster has reached a feature level. `false` is linearizable.

@@ -17,7 +17,7 @@ use semel_core::{
     refusal::Refusal,
 };
 
-use super::recovery::ClaimRecovery;
+use super::recovery::{ClaimRecovery, ProvenClaim};
 use crate::auth::{Method, Permissions, TokenText, caller::Operations};
 
 /// Names a record as a request does: the tenant may be left to the credential.
@@ -368,6 +368,8 @@ pub struct OwnerRequest {
     pub action: OwnerAction,
     /// With an in-flight suspend: the handler is known to have stopped.
     pub ended: bool,
+    /// With a completion: the attempt's claim, in case a restore has lost it.
+    pub claim: Option<Box<ProvenClaim>>,
 }
 
 /// Reads a record.

@@ -9,7 +9,8 @@ use semel_core::{
         answer::Phase,
         codec::Blob,
         command::{RecordRef, Sealed},
-        extension,
+        extension, late_report,
+        quarantine::may_have_run_elsewhere,
         record::{self, BodyPlace, Head, Point, ReasonTag, Standing},
         recovery::{self, Ending, KEPT_REQUEST_FENCE, Outlook, Terms},
         state::{Globals, State},
@@ -29,11 +30,14 @@ use super::{
 pub(super) struct Loaded {
     head: Arc<Head>,
     outlook: Option<Outlook>,
+    has_other_name: bool,
 }
 
 impl Loaded {
     pub(super) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
-        Self { outlook: recovery::outlook(state, record, &head, now), head }
+        let head = late_report::settled(state.globals(), head, now);
+        let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
+        Self { outlook: recovery::outlook(state, record, &head, now), has_other_name, head }
     }
 
     /// The record at the applied time.
@@ -85,7 +89,7 @@ pub(super) fn outcome(
 pub(super) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook }: &Loaded,
+    Loaded { head, outlook, has_other_name }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
@@ -105,6 +109,7 @@ pub(super) fn record(
     let terms = Terms::of(grant);
     let was_released = terms.recovery.is_some_and(|recovery| recovery.ending == Ending::Released);
     let (doubt, why) = match standing {
+        Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
         Standing::Indeterminate { stored, .. } if was_released => (stored, Some(Reason("earlier_attempt".to_owned()))),
         Standing::Indeterminate { tag, stored, .. } => {
             let text = stored.and_then(|stored| stored.reason.as_ref());

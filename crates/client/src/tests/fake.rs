@@ -9,7 +9,7 @@ use std::{
 };
 
 use prost::Message;
-use semel_api::rpc::generated::records_server::{Records, RecordsServer};
+use semel_api::compat::generated::records_server::{Records, RecordsServer};
 use semel_core::refusal::Code;
 use semel_proto::{
     frames,

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use super::{
     answer::{Answer, Applied},
-    audit, claim, closing,
+    audit, claim, clocks, closing,
     command::{
         ByToken, CallerCommand, Command, Deed, DoubtEnded, Entry, Init, Noted, PolicySet, RecordRef, Restored,
         TOMBSTONE_LEVEL, TenantOpened, Token, WritesEnded,
     },
-    expiry, extension, owner,
+    expiry,
+    extension::{Extension, Slot},
+    owner,
     policy::Effective,
     quarantine, reconcile, recovery, rekey, reseal, sealing,
     state::{AuditKind, Ended, Event, Formed, State, TenantState},
@@ -61,7 +63,8 @@ fn apply_command(state: &mut impl State, command: &Command, at: Position, now: T
         let detail = "this cluster is read-only since its final backup; use the cluster restored from that backup";
         return Err(Refusal::new(Code::Unavailable, detail));
     }
-    rekey::admit_command(state, command)?;
+    let slot = &Slot::of(command);
+    rekey::admit_command(state, command, slot)?;
     match command {
         Command::Init(init) => form(state, init, at, now),
         // In a sealed cluster nothing is opened but with keys.
@@ -71,17 +74,17 @@ fn apply_command(state: &mut impl State, command: &Command, at: Position, now: T
         Command::TenantOpened(opened) => open(state, opened, at, now),
         Command::SealedInit(sealed) => sealing::form(state, sealed, at, now),
         Command::SealedTenantOpened(sealed) => sealing::open(state, sealed, at, now),
-        Command::PolicySet(set) => set_policy(state, set, at, now),
-        Command::Claim(claim) => claim::apply(state, claim, at, now),
-        Command::Owner(owner) => owner::apply(state, owner, at, now),
-        Command::Investigate(investigate) => reconcile::investigate(state, investigate, at, now),
-        Command::Resolve(resolve) => reconcile::resolve(state, resolve, at, now),
+        Command::PolicySet(set) => set_policy(state, set, slot, at, now),
+        Command::Claim(claim) => claim::apply(state, claim, slot, at, now),
+        Command::Owner(owner) => owner::apply(state, owner, slot, at, now),
+        Command::Investigate(investigate) => reconcile::investigate(state, investigate, slot, at, now),
+        Command::Resolve(resolve) => reconcile::resolve(state, resolve, slot, at, now),
         Command::Forget(forget) => reconcile::forget(state, forget, at, now),
         Command::TokenCreated(created) => token::create(state, created, at, now),
         Command::TokenRevoked(revoked) => token::revoke(state, revoked, at, now),
         Command::TokensDropped(dropped) => token::drop_ended(state, dropped, now),
-        Command::ByToken(by) => apply_by_token(state, by, at, now),
-        Command::Restored(restored) => restore(state, restored, at, now),
+        Command::ByToken(by) => apply_by_token(state, by, slot, at, now),
+        Command::Restored(restored) => restore(state, restored, slot, at, now),
         Command::DoubtEnded(ended) => end_doubt(state, ended, at, now),
         Command::NodeRetired(retired) => {
             state.globals_mut().retired.insert(retired.node_id);
@@ -100,7 +103,13 @@ fn apply_command(state: &mut impl State, command: &Command, at: Position, now: T
         Command::Resealed(resealed) => reseal::reseal(state, resealed, now),
         Command::DataKeyRemoved(removed) => rekey::remove(state, removed, at, now),
         Command::SealingEnabled(enabled) => rekey::enable(state, enabled, at, now),
-        Command::Noted(noted) => note(state, noted, at, now),
+        Command::Noted(noted) => match slot.extension() {
+            Some(Extension::Clocks(leads)) => {
+                clocks::note(state, *leads, now);
+                Ok(Answer::Done)
+            }
+            _ => note(state, noted, at, now),
+        },
     }
 }
 
@@ -112,14 +121,20 @@ fn raise_level(state: &mut impl State, level: u32, now: Time) {
     }
 }
 
-fn apply_by_token(state: &mut impl State, by: &ByToken, at: Position, now: Time) -> Result<Answer, Refusal> {
+fn apply_by_token(
+    state: &mut impl State,
+    by: &ByToken,
+    slot: &Slot,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
     token::judge(state, &by.token, now)?;
     match &by.command {
-        CallerCommand::PolicySet(set) => set_policy(state, set, at, now),
-        CallerCommand::Claim(claim) => claim::apply(state, claim, at, now),
-        CallerCommand::Owner(owner) => owner::apply(state, owner, at, now),
-        CallerCommand::Investigate(investigate) => reconcile::investigate(state, investigate, at, now),
-        CallerCommand::Resolve(resolve) => reconcile::resolve(state, resolve, at, now),
+        CallerCommand::PolicySet(set) => set_policy(state, set, slot, at, now),
+        CallerCommand::Claim(claim) => claim::apply(state, claim, slot, at, now),
+        CallerCommand::Owner(owner) => owner::apply(state, owner, slot, at, now),
+        CallerCommand::Investigate(investigate) => reconcile::investigate(state, investigate, slot, at, now),
+        CallerCommand::Resolve(resolve) => reconcile::resolve(state, resolve, slot, at, now),
         CallerCommand::Forget(forget) => reconcile::forget(state, forget, at, now),
         CallerCommand::TokenCreated(created) => token::create(state, created, at, now),
         CallerCommand::TokenRevoked(revoked) => token::revoke(state, revoked, at, now),
@@ -200,7 +215,13 @@ pub(super) fn open(state: &mut impl State, opened: &TenantOpened, at: Position, 
     Ok(Answer::Done)
 }
 
-fn set_policy(state: &mut impl State, set: &PolicySet, at: Position, now: Time) -> Result<Answer, Refusal> {
+fn set_policy(
+    state: &mut impl State,
+    set: &PolicySet,
+    slot: &Slot,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
     let tenant = open_tenant(state, &set.tenant)?;
     let known = state.policy(&set.tenant, set.operation);
     let before = effective_of(state, &set.tenant, set.operation);
@@ -223,7 +244,7 @@ fn set_policy(state: &mut impl State, set: &PolicySet, at: Position, now: Time) 
         let detail = "lease_ms_default would be longer than lease_ms_max; change both in the same call";
         return Err(Refusal::invalid(detail));
     }
-    recovery::set_policy(state, set, &after, &level)?;
+    recovery::set_policy(state, set, slot, &after, &level)?;
     level.remember(&before, &after, set.operation.is_some(), now);
     if set.operation.is_some() && known.is_none() {
         state.put_tenant(&set.tenant, TenantState { policies: tenant.policies + 1, ..(*tenant).clone() });
@@ -232,14 +253,20 @@ fn set_policy(state: &mut impl State, set: &PolicySet, at: Position, now: Time) 
     let note = audit::Note {
         kind: AuditKind::PolicySet,
         record: set.operation,
-        actor: Some(&extension::actor(&set.actor)),
+        actor: Some(&slot.actor(&set.actor)),
         detail: Some(&set.detail),
     };
     audit::append(state, Some(&set.tenant), at, now, note);
     Ok(Answer::Policy(Box::new(after)))
 }
 
-fn restore(state: &mut impl State, restored: &Restored, at: Position, now: Time) -> Result<Answer, Refusal> {
+fn restore(
+    state: &mut impl State,
+    restored: &Restored,
+    slot: &Slot,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
     let Some(formed) = state.globals().formed.clone() else { return Err(forbidden()) };
     let least = Position(at.0.saturating_add(formed.limits.restore_position_gap));
     if restored.first_position < least {
@@ -248,7 +275,7 @@ fn restore(state: &mut impl State, restored: &Restored, at: Position, now: Time)
         return Err(Refusal::new(Code::WrongState, detail));
     }
     let first_position = restored.first_position;
-    quarantine::begin(state, restored, now);
+    quarantine::begin(state, restored, slot, now);
     // A running cluster that quarantines itself keeps its retired node ids, and stays read-only if it was.
     let is_new_cluster = restored.cluster_id != formed.cluster_id || formed.feature_level < TOMBSTONE_LEVEL;
     let formed = Formed { cluster_id: restored.cluster_id, ..(*formed).clone() };
@@ -262,7 +289,7 @@ fn restore(state: &mut impl State, restored: &Restored, at: Position, now: Time)
     if is_new_cluster && state.ended().is_some() {
         state.put_ended(None);
     }
-    let actor = extension::actor(&restored.actor);
+    let actor = slot.actor(&restored.actor);
     let note = audit::Note { kind: AuditKind::Restored, record: None, actor: Some(&actor), detail: None };
     audit::append(state, None, first_position, now, note);
     Ok(Answer::Done)

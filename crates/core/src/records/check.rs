@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::{
     audit,
     change::{Indexed, indexed},
+    clocks::{META_CLOCKS, Reading},
     codec::{self, CodecError},
     command::{RecordRef, Sealed, TOMBSTONE_LEVEL},
     expiry,
@@ -113,6 +114,7 @@ impl Whole {
             StoreKey::Meta(name) if name == META_GLOBALS => self.globals = codec::decode(value)?,
             StoreKey::Meta(name) if name == META_ENDED => drop(codec::decode::<super::state::Ended>(value)?),
             StoreKey::Meta(name) if name == META_GAP_START => drop(codec::decode::<Time>(value)?),
+            StoreKey::Meta(name) if name == META_CLOCKS => drop(codec::decode::<Vec<Reading>>(value)?),
             StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
                 codec::decode::<RecoveryPolicy>(value)?;
                 self.policies.entry(RecoveryPolicy::level(&name)?.0).or_default();

@@ -8,22 +8,21 @@ use super::{
     apply::effective,
     bundle,
     change::{add_row, change},
-    command::{Claim, Fingerprints, LapseRule},
-    extension,
-    former::{self, Identities, Name, Relation},
-    policy::{Effective, ExpiredClaims, Quotas},
+    command::{Claim, Fingerprints, LapseRule, RecordRef, Sealed},
+    extension::{self, Extension, Slot},
+    former::{self, Name, Relation},
+    late_report::{self, LostReport, PROOF_LEVEL},
+    owner,
+    policy::{Effective, ExpiredClaims},
     quarantine::{self, Gap},
+    quota,
     reconcile::last_sent,
-    record::{
-        Completed, Grant, HEAD_BYTES, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing,
-        Stored, fingerprint_bytes,
-    },
-    recovery::{self, ClaimOptions, Declared, RECOVERY_LEVEL, Recovery, Terms},
+    record::{Completed, Grant, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing, Stored},
+    recovery::{ClaimOptions, Declared, Held, RECOVERY_LEVEL, Recovery, Sender, Terms},
     state::State,
-    sweep,
 };
 use crate::{
-    id::{KeyedHash, Position, Time},
+    id::{Position, Time},
     refusal::{Code, Refusal},
 };
 
@@ -52,38 +51,90 @@ enum Decided<'a> {
     Answer(ClaimAnswer),
     /// Its answer is made by whoever wants it ([`replay`]): the body may be large, and in the store.
     Replay(&'a Head, &'a Completed),
-    Change(Change),
+    /// With the method that the new attempt declares.
+    Change(Change, Option<Declared>),
     /// The claim's names are reserved for this record before it is answered.
     Link(&'a Grant),
 }
 
+/// A claim with its extension decoded.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// The claim. Its labels are not read.
+    pub claim: &'a Claim,
+    /// Its extension.
+    pub options: &'a ClaimOptions,
+}
+
+impl Request<'_> {
+    /// Calls `then` with a claim and the options in its slot.
+    fn with<T>(claim: &Claim, slot: &Slot, then: impl FnOnce(Request<'_>) -> T) -> T {
+        match slot.extension() {
+            Some(Extension::Claim(options)) => then(Request { claim, options }),
+            _ => then(Request { claim, options: &ClaimOptions::default() }),
+        }
+    }
+
+    /// Decides the claim at `now` without changing anything.
+    pub fn decide(self, state: &impl State, now: Time) -> Result<Decision, Refusal> {
+        let record = &self.claim.record;
+        super::apply::open_tenant(state, &record.tenant)?;
+        let head = late_report::read(state, record, now);
+        Ok(match decided(state, self, head.as_ref(), &effective(state, record), now, true)? {
+            Decided::Answer(answer) => Decision::Answer(answer),
+            Decided::Replay(head, done) => Decision::Answer(replay(state, self.claim, head, done)?),
+            Decided::Change(..) | Decided::Link(_) => Decision::Propose,
+        })
+    }
+
+    /// Whether [`Self::decide`] would leave it to the log. No outcome is read for that.
+    pub fn would_change(self, state: &impl State, now: Time) -> bool {
+        let record = &self.claim.record;
+        let (head, policy) = (late_report::read(state, record, now), effective(state, record));
+        matches!(decided(state, self, head.as_ref(), &policy, now, true), Ok(Decided::Change(..) | Decided::Link(_)))
+            && super::apply::open_tenant(state, &record.tenant).is_ok()
+    }
+
+    /// The record that the claim must be addressed to at `now`.
+    pub fn holder(self, state: &impl State, now: Time) -> RecordRef {
+        let own = late_report::read(state, &self.claim.record, now);
+        self.locate(state, own.as_ref(), now).0.within(&self.claim.record.tenant)
+    }
+
+    /// Why the claim may not take over the addressed record, whose attempt has failed.
+    pub fn held_because(self, state: &impl State, now: Time) -> Option<Held> {
+        let head = state.head(&self.claim.record)?;
+        let sender = Sender::of_claim(state, self, &effective(state, &self.claim.record)).ok()?;
+        sender.decide(state, &head, now).runs_at.err()
+    }
+
+    fn locate(self, state: &impl State, own: Option<&Arc<Head>>, now: Time) -> (Name, Relation) {
+        match self.options.report {
+            Some(_) => self.options.identities.without_windows().locate(state, self.claim, own, now),
+            None => self.options.identities.locate(state, self.claim, own, now),
+        }
+    }
+}
+
 /// Decides a claim at `now` without changing anything.
 pub fn decide(state: &impl State, claim: &Claim, now: Time) -> Result<Decision, Refusal> {
-    super::apply::open_tenant(state, &claim.record.tenant)?;
-    let head = state.head(&claim.record);
-    let policy = effective(state, &claim.record);
-    Ok(match decided(state, claim, head.as_ref(), &policy, now, true)? {
-        Decided::Answer(answer) => Decision::Answer(answer),
-        Decided::Replay(head, done) => Decision::Answer(replay(state, claim, head, done)?),
-        Decided::Change(_) | Decided::Link(_) => Decision::Propose,
-    })
+    Request::with(claim, &Slot::in_field(claim.labels.as_ref()), |request| request.decide(state, now))
 }
 
 /// Whether [`decide`] would leave it to the log. No outcome is read for that.
 pub fn would_change(state: &impl State, claim: &Claim, now: Time) -> bool {
-    let (head, policy) = (state.head(&claim.record), effective(state, &claim.record));
-    matches!(decided(state, claim, head.as_ref(), &policy, now, true), Ok(Decided::Change(_) | Decided::Link(_)))
-        && super::apply::open_tenant(state, &claim.record.tenant).is_ok()
+    Request::with(claim, &Slot::in_field(claim.labels.as_ref()), |request| request.would_change(state, now))
 }
 
 fn decided<'a>(
     state: &impl State,
-    claim: &Claim,
+    request: Request<'_>,
     head: Option<&'a Arc<Head>>,
     policy: &Effective,
     now: Time,
     may_link: bool,
 ) -> Result<Decided<'a>, Refusal> {
+    let Request { claim, options } = request;
     if claim.not_after.is_some_and(|not_after| now > not_after) {
         return Err(Refusal::new(
             Code::Unavailable,
@@ -91,8 +142,7 @@ fn decided<'a>(
         ));
     }
     let standing = Standing::of(head.map(|head| &**head), now, state.globals());
-    let options = ClaimOptions::of(claim);
-    let (holder, relation) = options.identities.locate(state, claim, head, now);
+    let (holder, relation) = request.locate(state, head, now);
     if holder != Name::of(&claim.record) {
         return Err(former::moved());
     }
@@ -110,18 +160,19 @@ fn decided<'a>(
         }
         _ => {}
     }
+    let declared = || Declared::of(state, request, claim.record.operation, policy);
     Ok(match standing {
         Standing::InProgress { head: owned, grant, lapsed: false } => {
             let floor = state.globals().fence_floor;
             if planted!(AttemptIdIgnored) && grant.attempt_id == claim.attempt_id {
-                return Ok(Decided::Change(Change::Takeover));
+                return Ok(Decided::Change(Change::Takeover, declared()?));
             }
             if grant.attempt_id == claim.attempt_id && grant.granted.position >= floor {
                 let head = head.cloned().unwrap_or_else(|| Arc::new(owned.clone()));
                 Decided::Answer(ClaimAnswer::New(Box::new(granted(&head, grant, true))))
             } else {
                 // Wrong settings are refused now, and not after the wait.
-                Declared::of(state, claim, policy)?;
+                declared()?;
                 let remaining = grant.deadline.since_ms(now).min(u64::from(grant.lease_ms));
                 in_progress(state, grant, remaining)
             }
@@ -129,26 +180,22 @@ fn decided<'a>(
         Standing::InProgress { grant, .. } if options.identities.read_only => {
             in_progress(state, grant, grant.lease_ms.into())
         }
-        Standing::InProgress { grant, .. } if options.never_retake && grant.ever_begun() => {
-            let reason = Reason { tag: ReasonTag::LeaseLapsed, text: None };
-            let retry_after_ms = indeterminate_retry_after_ms(state, None, now);
-            Decided::Answer(ClaimAnswer::Indeterminate { since: grant.deadline, reason, retry_after_ms })
-        }
-        Standing::InProgress { lapsed: true, .. } => Decided::Change(Change::Takeover),
-        Standing::Indeterminate { head, grant, since, tag, stored } => {
-            let may_own = !options.identities.read_only && !options.is_other_service(grant);
-            let declared = Declared::of(state, claim, policy)?.filter(|_| may_own);
-            if let Some(at) = declared.and_then(|declared| recovery::runs_at(state, &claim.record, head, declared, now))
-            {
-                return Ok(if now >= at {
-                    Decided::Change(Change::Recovery)
-                } else {
-                    in_progress(state, grant, at.since_ms(now))
-                });
+        Standing::InProgress { grant, .. } if !grant.ever_begun() => Decided::Change(Change::Takeover, declared()?),
+        Standing::InProgress { head, grant, .. } | Standing::Indeterminate { head, grant, .. } => {
+            let (change, since, tag, stored) = match standing {
+                Standing::Indeterminate { since, tag, stored, .. } => (Change::Recovery, since, tag, stored),
+                _ => (Change::Takeover, grant.deadline, ReasonTag::LeaseLapsed, None),
+            };
+            let sender = Sender::of_claim(state, request, policy)?;
+            match sender.decide(state, head, now).runs_at.ok().filter(|_| !options.identities.read_only) {
+                Some(at) if now >= at => Decided::Change(change, sender.declared),
+                Some(at) => in_progress(state, grant, at.since_ms(now)),
+                None => {
+                    let reason = Reason { tag, text: stored.and_then(|stored| stored.reason.clone()) };
+                    let retry_after_ms = indeterminate_retry_after_ms(state, stored, now);
+                    Decided::Answer(ClaimAnswer::Indeterminate { since, reason, retry_after_ms })
+                }
             }
-            let reason = Reason { tag, text: stored.and_then(|stored| stored.reason.clone()) };
-            let retry_after_ms = indeterminate_retry_after_ms(state, stored, now);
-            Decided::Answer(ClaimAnswer::Indeterminate { since, reason, retry_after_ms })
         }
         Standing::Completed { head, done, expired_since: None, .. } => Decided::Replay(head, done),
         Standing::Completed { done, expired_since: Some(_), .. } => {
@@ -165,11 +212,11 @@ fn decided<'a>(
             } else if is_too_old(claim, policy, now) {
                 too_old()
             } else {
-                Decided::Change(Change::Again)
+                Decided::Change(Change::Again, declared()?)
             }
         }
         Standing::Absent { .. } if is_too_old(claim, policy, now) => too_old(),
-        Standing::Absent { .. } => Decided::Change(Change::Fresh),
+        Standing::Absent { .. } => Decided::Change(Change::Fresh, declared()?),
     })
 }
 
@@ -225,78 +272,184 @@ fn granted(head: &Arc<Head>, grant: &Grant, repeated: bool) -> New {
 }
 
 /// Applies a claim.
-pub(super) fn apply(state: &mut impl State, claim: &Claim, at: Position, now: Time) -> Result<Answer, Refusal> {
+pub(super) fn apply(
+    state: &mut impl State,
+    claim: &Claim,
+    slot: &Slot,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
     super::apply::open_tenant(state, &claim.record.tenant)?;
+    let (labels, moment) = (slot.content(claim.labels.as_ref()), Moment { position: at, at: now });
     let policy = effective(state, &claim.record);
-    let head = state.head(&claim.record);
-    let (identities, moment) = (ClaimOptions::of(claim).identities, Moment { position: at, at: now });
-    let mut may_link = true;
-    let change = loop {
-        match decided(state, claim, head.as_ref(), &policy, now, may_link)? {
-            Decided::Answer(answer) => return Ok(Answer::Claim(answer)),
-            Decided::Replay(head, done) => return replay(state, claim, head, done).map(Answer::Claim),
-            Decided::Change(change) => break change,
-            Decided::Link(grant) => {
-                admit_link(state, claim, &identities, &policy, now)?;
-                identities.reserve(state, claim, head.as_ref(), grant, moment);
-            }
+    Request::with(claim, slot, |request| {
+        let step = Step { request, labels, policy, moment };
+        match &request.options.report {
+            Some(report) => step.report(state, report),
+            None => step.claim(state).map(Answer::Claim),
         }
-        may_link = false;
-    };
-    let declared = Declared::of(state, claim, &policy)?;
-    let gap = quarantine::gap_for(state, claim, head.as_deref(), now).filter(|_| !matches!(change, Change::Recovery));
-    let head = admit(state, claim, &identities, head, &policy, moment)?;
-    let old = head.as_ref();
-    let past =
-        old.filter(|head| !matches!(Standing::of(Some(head), now, state.globals()), Standing::Absent { trace: None }));
-    let mut new = Head {
-        id: claim.id.clone(),
-        version: at,
-        cleared: at,
-        rows: 0,
-        row_bytes: 0,
-        resolves: Vec::new(),
-        stored: Stored::Trace((now, None)),
-    };
-    match past {
-        Some(past) => {
-            (new.rows, new.row_bytes, new.resolves) = (past.rows, past.row_bytes, past.resolves.clone());
-            if let Some(row) = past_attempt(past, now) {
-                add_row(state, &claim.record, &mut new, row);
+    })
+}
+
+/// A claim that is being applied.
+struct Step<'a> {
+    request: Request<'a>,
+    labels: Option<&'a Sealed>,
+    policy: Effective,
+    moment: Moment,
+}
+
+impl Step<'_> {
+    fn claim(&self, state: &mut impl State) -> Result<ClaimAnswer, Refusal> {
+        let (Request { claim, options }, now) = (self.request, self.moment.at);
+        let head = late_report::write_down(state, &claim.record, now);
+        let mut may_link = true;
+        let (change, declared) = loop {
+            match decided(state, self.request, head.as_ref(), &self.policy, now, may_link)? {
+                Decided::Answer(answer) => return Ok(answer),
+                Decided::Replay(head, done) => return replay(state, claim, head, done),
+                Decided::Change(change, declared) => break (change, declared),
+                Decided::Link(grant) => {
+                    quota::admit_link(state, self.request, grant, &self.policy, now)?;
+                    options.identities.reserve(state, claim, head.as_ref(), grant, self.moment);
+                }
             }
-        }
-        None => remove_rows(state, claim, old),
-    }
-    let grant = grant(state, claim, declared, &policy, past.map(|head| &**head), &change, moment);
-    identities.reserve(state, claim, old, &grant, moment);
-    new.stored = if let Some(gap) = gap {
-        let grant = lost_attempt(state, grant, gap);
-        let doubt = Indeterminate {
-            since: now,
-            tag: ReasonTag::Restored,
-            reason: None,
-            check_again_at: None,
-            investigation: None,
+            may_link = false;
         };
-        new.cleared = past.map_or(Position(0), |head| head.cleared);
-        Stored::Indeterminate((grant, Box::new(doubt)))
-    } else {
-        Stored::InProgress(Arc::new(grant))
-    };
-    let stored = self::change(state, &claim.record, old, Some(new), now);
-    let Some(head) = stored else { return Err(Refusal::new(Code::Internal, "the claim was not recorded")) };
-    if gap.is_some() && declared.is_some() {
-        // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
-        return apply(state, claim, at, now);
+        let gap = quarantine::gap_for(state, self.request, head.as_deref(), now);
+        let gap = gap.filter(|_| !matches!(change, Change::Recovery));
+        let head = quota::admit(state, self.request, head, &self.policy, self.moment)?;
+        let head = self.store(state, head.as_ref(), declared, &change, gap)?;
+        match &head.stored {
+            Stored::InProgress(grant) => Ok(ClaimAnswer::New(Box::new(granted(&head, grant, false)))),
+            // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
+            _ if declared.is_some() => self.claim(state),
+            _ => Ok(ClaimAnswer::Indeterminate {
+                since: now,
+                reason: Reason { tag: ReasonTag::Restored, text: None },
+                retry_after_ms: indeterminate_retry_after_ms(state, None, now),
+            }),
+        }
     }
-    Ok(Answer::Claim(match &head.stored {
-        Stored::InProgress(grant) => ClaimAnswer::New(Box::new(granted(&head, grant, false))),
-        _ => ClaimAnswer::Indeterminate {
-            since: now,
-            reason: Reason { tag: ReasonTag::Restored, text: None },
-            retry_after_ms: indeterminate_retry_after_ms(state, None, now),
-        },
-    }))
+
+    /// R25: records the success of an attempt that a restore has lost, and its record if need be. Quotas don't apply,
+    /// because the effect has happened.
+    fn report(&self, state: &mut impl State, report: &LostReport) -> Result<Answer, Refusal> {
+        let (Request { claim, options }, now) = (self.request, self.moment.at);
+        let head = late_report::write_down(state, &claim.record, now);
+        let (holder, relation) = self.request.locate(state, head.as_ref(), now);
+        if holder != Name::of(&claim.record) {
+            return Err(former::moved());
+        }
+        let is_lost = report.fence.0 < state.globals().fence_floor.0;
+        let standing = Standing::of(head.as_deref(), now, state.globals());
+        // The lost cluster granted this name, so another request that had it before, or was only held since, had no effect.
+        let is_superseded = matches!(standing, Standing::Indeterminate { grant, .. }
+            if holder == options.identities.first(claim) && (grant.attempt == 0 || grant.fence() < report.fence));
+        let is_taken = relation == Relation::Conflict && !is_superseded;
+        if !is_lost || is_taken || options.identities.read_only || planted!(LostReportDropped) {
+            return Err(owner::stale());
+        }
+        let head = match (&head, standing.present().filter(|_| relation != Relation::Conflict)) {
+            (Some(head), Some((_, grant))) => {
+                options.identities.reserve(state, claim, Some(head), grant, self.moment);
+                head.clone()
+            }
+            _ => {
+                let gap = Gap { start: None, end: now, new_after: None };
+                self.store(state, head.as_ref(), None, &Change::Fresh, Some(gap))?
+            }
+        };
+        let head = late_report::accept(state, &claim.record, &head, (report.fence, &report.outcome), self.moment)?;
+        let head = head.ok_or_else(owner::stale)?;
+        Ok(Answer::Changed(owner::changed(Some(&head), now, state)))
+    }
+
+    /// Stores a new grant in the place of `old`, and reserves its other names. With a gap, it is a lost attempt's.
+    fn store(
+        &self,
+        state: &mut impl State,
+        old: Option<&Arc<Head>>,
+        declared: Option<Declared>,
+        change: &Change,
+        gap: Option<Gap>,
+    ) -> Result<Arc<Head>, Refusal> {
+        let (Request { claim, options }, Moment { position: at, at: now }) = (self.request, self.moment);
+        let past = old
+            .filter(|head| !matches!(Standing::of(Some(head), now, state.globals()), Standing::Absent { trace: None }));
+        let mut new = Head {
+            id: claim.id.clone(),
+            version: at,
+            cleared: at,
+            rows: 0,
+            row_bytes: 0,
+            resolves: Vec::new(),
+            stored: Stored::Trace((now, None)),
+        };
+        match past {
+            Some(past) => {
+                (new.rows, new.row_bytes, new.resolves) = (past.rows, past.row_bytes, past.resolves.clone());
+                if let Some(row) = past_attempt(past, now) {
+                    add_row(state, &claim.record, &mut new, row);
+                }
+            }
+            None => remove_rows(state, claim, old),
+        }
+        let grant = self.grant(state, declared, past.map(|head| &**head), change);
+        options.identities.reserve(state, claim, old, &grant, self.moment);
+        new.stored = if let Some(gap) = gap {
+            let grant = lost_attempt(state, grant, gap);
+            let (since, tag) = (now, ReasonTag::Restored);
+            let doubt = Indeterminate { since, tag, reason: None, check_again_at: None, investigation: None };
+            new.cleared = past.map_or(Position(0), |head| head.cleared);
+            Stored::Indeterminate((grant, Box::new(doubt)))
+        } else {
+            Stored::InProgress(Arc::new(grant))
+        };
+        let stored = self::change(state, &claim.record, old, Some(new), now);
+        stored.ok_or_else(|| Refusal::new(Code::Internal, "the claim was not recorded"))
+    }
+
+    fn grant(&self, state: &impl State, declared: Option<Declared>, past: Option<&Head>, change: &Change) -> Grant {
+        let (Request { claim, options }, policy, moment) = (self.request, &self.policy, self.moment);
+        let limits = state.globals().formed.as_ref().map(|formed| formed.limits.clone()).unwrap_or_default();
+        let lease_ms = declared.map_or_else(|| policy.lease_ms(claim.lease_ms, &limits), |declared| declared.lease_ms);
+        let before = past.and_then(Head::grant).filter(|_| matches!(change, Change::Takeover | Change::Recovery));
+        let acted = before.filter(|grant| grant.ever_begun() || matches!(change, Change::Recovery));
+        let earlier = acted.zip(past).map(|(grant, head)| (&**grant, last_sent(state, head, moment.at)));
+        let terms = Terms::granted(state.globals(), self.request, declared, earlier, moment.at);
+        // R16: a further attempt is never staged, because a staged claim frees its key when its lease lapses.
+        let recovered = acted.filter(|_| declared.is_some());
+        let labels = self.labels.cloned().or_else(|| extension::content(recovered?.labels.as_ref()));
+        let (replay_s, evidence_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
+        let (promised_replay_s, promised_evidence_s) =
+            recovered.map_or((0, 0), |grant| (grant.replay_s, grant.evidence_s));
+        let holds = declared.is_some() || options.never_retake;
+        // R28: reservations know the record by its fingerprints, so a retry that matched a former one doesn't replace them.
+        let matched_former = |grant: &&Arc<Grant>| {
+            state.globals().has_level(PROOF_LEVEL) && !grant.fingerprints.matches(&claim.fingerprints)
+        };
+        let first = recovered.or(acted.filter(matched_former));
+        let Fingerprints { keyed, sealed } = first.map_or(&claim.fingerprints, |grant| &grant.fingerprints);
+        Grant {
+            granted: before.filter(|_| planted!(FenceReused)).map_or(moment, |grant| grant.granted),
+            attempt: before.map_or(1, |grant| grant.attempt.saturating_add(1)),
+            attempt_id: claim.attempt_id,
+            fingerprints: Fingerprints { keyed: keyed.clone(), sealed: bundle::resolve(sealed, &claim.id).clone() },
+            labels: terms.attach(labels),
+            lease_ms,
+            deadline: moment.at.plus_ms(u64::from(lease_ms)),
+            on_lapse: if holds { LapseRule::Hold } else { claim.on_lapse.unwrap_or(policy.policy.on_lapse) },
+            replay_s_wanted: claim.replay_s,
+            evidence_s_wanted: claim.evidence_s,
+            replay_s: replay_s.max(promised_replay_s),
+            evidence_s: evidence_s.max(promised_evidence_s),
+            begun: (!claim.staged || recovered.is_some()).then_some(moment),
+            begun_before: acted.is_some(),
+            checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
+            actor: bundle::resolve(&claim.actor, &claim.id).clone(),
+        }
+    }
 }
 
 /// R21: the grant of an attempt that the gap may hide. It began as early, and kept its lease as long, as it could have.
@@ -305,144 +458,6 @@ fn lost_attempt(state: &impl State, grant: Grant, gap: Gap) -> Arc<Grant> {
     let deadline = if counts_from_gap { gap.end.plus_ms(u64::from(grant.lease_ms)) } else { grant.deadline };
     let first_at = if planted!(ResendWindowRestarted) { grant.granted.at } else { gap.start.unwrap_or(Time(0)) };
     Recovery::update(&Arc::new(Grant { attempt: 0, deadline, ..grant }), |lost| lost.first_at = first_at)
-}
-
-/// Judges the quotas of a claim that would create a record; a sweep makes room first where it can. Returns the head as
-/// it is after that sweep.
-fn admit(
-    state: &mut impl State,
-    claim: &Claim,
-    identities: &Identities,
-    head: Option<Arc<Head>>,
-    policy: &Effective,
-    moment: Moment,
-) -> Result<Option<Arc<Head>>, Refusal> {
-    let absent = matches!(Standing::of(head.as_deref(), moment.at, state.globals()), Standing::Absent { .. });
-    if !absent {
-        return Ok(head);
-    }
-    let mut head = head;
-    let levels = [(policy.tenant, None), (policy.operation, Some(claim.record.operation))];
-    if is_over_records(state, claim, head.as_deref(), &levels) {
-        sweep::sweep(state, moment.position, moment.at);
-        head = state.head(&claim.record);
-        if is_over_records(state, claim, head.as_deref(), &levels) {
-            return Err(over_quota("records_max"));
-        }
-    }
-    for (quotas, level) in levels {
-        if quotas.indeterminate_max.is_none() && quotas.bytes_max.is_none() {
-            continue;
-        }
-        let counters = state.counters(&claim.record.tenant, level);
-        if quotas.indeterminate_max.is_some_and(|max| counters.indeterminate >= max) {
-            return Err(over_quota("indeterminate_max"));
-        }
-        let own = head.as_ref().map_or(0, |head| head.bytes());
-        let bytes = || {
-            claim_bytes(claim, head.as_deref(), moment.at, state)
-                + identities.bytes_to_reserve(state, claim, level, moment.at)
-        };
-        if quotas.bytes_max.is_some_and(|max| (counters.bytes - own).saturating_add(bytes()) > max) {
-            return Err(over_quota("bytes_max"));
-        }
-    }
-    Ok(head)
-}
-
-/// Checks `bytes_max` for a claim that only reserves names. It gets no answer without them: its retry could run.
-fn admit_link(
-    state: &impl State,
-    claim: &Claim,
-    identities: &Identities,
-    policy: &Effective,
-    now: Time,
-) -> Result<(), Refusal> {
-    for (quotas, level) in [(policy.tenant, None), (policy.operation, Some(claim.record.operation))] {
-        let Some(max) = quotas.bytes_max else { continue };
-        let free = max.saturating_sub(state.counters(&claim.record.tenant, level).bytes);
-        if identities.bytes_to_reserve(state, claim, level, now) > free {
-            return Err(over_quota("bytes_max"));
-        }
-    }
-    Ok(())
-}
-
-/// Whether a record more would be one too many, at either level. The record's own head, where it is past its evidence
-/// and not swept yet, makes room for itself.
-fn is_over_records(
-    state: &impl State,
-    claim: &Claim,
-    head: Option<&Head>,
-    levels: &[(Quotas, Option<KeyedHash>)],
-) -> bool {
-    let own = u64::from(head.is_some_and(|head| !matches!(head.stored, Stored::Trace(_))));
-    levels.iter().any(|(quotas, level)| {
-        quotas.records_max.is_some_and(|max| state.counters(&claim.record.tenant, *level).records - own >= max)
-    })
-}
-
-/// Bytes that the record will count for, with what a trace hands on.
-fn claim_bytes(claim: &Claim, head: Option<&Head>, now: Time, state: &impl State) -> u64 {
-    let labels = claim.labels.as_ref().map_or(0, super::command::Sealed::len);
-    let own = claim.id.len() + fingerprint_bytes(&claim.fingerprints) + claim.actor.len() + labels;
-    let carried = match Standing::of(head, now, state.globals()) {
-        Standing::Absent { trace: Some(trace) } => trace.carried_bytes(),
-        _ => 0,
-    };
-    (HEAD_BYTES + own + carried) as u64
-}
-
-/// `quota_exceeded`, naming the quota.
-pub(super) fn over_quota(quota: &'static str) -> Refusal {
-    let detail =
-        format!("{quota} of the tenant or operation is used up; raise it in the policy, or wait until records expire");
-    Refusal::new(Code::QuotaExceeded, detail).retry_after_ms(QUOTA_RETRY_AFTER_MS)
-}
-
-/// A quota frees up as records expire: no sooner than a client would look again.
-const QUOTA_RETRY_AFTER_MS: u64 = 10_000;
-
-fn grant(
-    state: &impl State,
-    claim: &Claim,
-    declared: Option<Declared>,
-    policy: &Effective,
-    past: Option<&Head>,
-    change: &Change,
-    moment: Moment,
-) -> Grant {
-    let limits = state.globals().formed.as_ref().map(|formed| formed.limits.clone()).unwrap_or_default();
-    let lease_ms = declared.map_or_else(|| policy.lease_ms(claim.lease_ms, &limits), |declared| declared.lease_ms);
-    let before = past.and_then(Head::grant).filter(|_| matches!(change, Change::Takeover | Change::Recovery));
-    let acted = before.filter(|grant| grant.ever_begun() || matches!(change, Change::Recovery));
-    let earlier = acted.zip(past).map(|(grant, head)| (&**grant, last_sent(state.globals(), head, moment.at)));
-    let terms = Terms::granted(claim, declared, earlier, moment.at);
-    // R16: a further attempt is never staged, because a staged claim frees its key when its lease lapses.
-    let recovered = acted.filter(|_| declared.is_some());
-    let labels = extension::content(claim.labels.as_ref()).or_else(|| extension::content(recovered?.labels.as_ref()));
-    let (replay_s, evidence_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
-    let (promised_replay_s, promised_evidence_s) = recovered.map_or((0, 0), |grant| (grant.replay_s, grant.evidence_s));
-    let holds = declared.is_some() || ClaimOptions::of(claim).never_retake;
-    let Fingerprints { keyed, sealed } = recovered.map_or(&claim.fingerprints, |grant| &grant.fingerprints);
-    Grant {
-        granted: before.filter(|_| planted!(FenceReused)).map_or(moment, |grant| grant.granted),
-        attempt: before.map_or(1, |grant| grant.attempt.saturating_add(1)),
-        attempt_id: claim.attempt_id,
-        fingerprints: Fingerprints { keyed: keyed.clone(), sealed: bundle::resolve(sealed, &claim.id).clone() },
-        labels: terms.attach(labels),
-        lease_ms,
-        deadline: moment.at.plus_ms(u64::from(lease_ms)),
-        on_lapse: if holds { LapseRule::Hold } else { claim.on_lapse.unwrap_or(policy.policy.on_lapse) },
-        replay_s_wanted: claim.replay_s,
-        evidence_s_wanted: claim.evidence_s,
-        replay_s: replay_s.max(promised_replay_s),
-        evidence_s: evidence_s.max(promised_evidence_s),
-        begun: (!claim.staged || recovered.is_some()).then_some(moment),
-        begun_before: acted.is_some(),
-        checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
-        actor: bundle::resolve(&claim.actor, &claim.id).clone(),
-    }
 }
 
 /// The row that keeps what a head tells of a grant that ends: by a takeover, a release or a verdict, or a new life.

@@ -15,6 +15,8 @@ use crate::id::{ClusterId, DiskId, Fence, KeyedHash, LineageId, Operation, Posit
 pub const FORMAT_VERSION: u8 = 1;
 /// The same encoding under a number that release 0.2.0 refuses to read.
 pub(super) const EXTENDED_VERSION: u8 = 2;
+/// The same for release 0.3.0.
+pub(super) const LATEST_VERSION: u8 = 3;
 
 /// Room that is made for an encoding whose length nobody guesses, bytes.
 const ENCODED_BYTES_USUAL: usize = 64;
@@ -33,7 +35,7 @@ const SMALL_CONFIG: Config<SMALL_DECODED_BYTES_MAX> = config::standard().with_li
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// Another format version: written by a newer release, or damaged.
-    #[error("unsupported format version {found}; this release reads up to version {EXTENDED_VERSION}")]
+    #[error("unsupported format version {found}; this release reads up to version {LATEST_VERSION}")]
     Version {
         /// The version byte found.
         found: u8,
@@ -97,7 +99,7 @@ impl Writer for Growing<'_> {
 /// [`CodecError`] for another version, malformed or left-over bytes.
 pub fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, CodecError> {
     let (&version, rest) = bytes.split_first().ok_or(CodecError::Empty)?;
-    if !matches!(version, FORMAT_VERSION | EXTENDED_VERSION) {
+    if !matches!(version, FORMAT_VERSION..=LATEST_VERSION) {
         return Err(CodecError::Version { found: version });
     }
     // Room for a list is made at the length that it claims: of a few bytes that lie, little is believed.
@@ -247,25 +249,25 @@ macro_rules! tagged_words {
 }
 pub(super) use tagged_words;
 
-/// An enum whose variants each hold one value, with explicit one-byte tags. With `prefix TAG if TEST`, values that pass
-/// the test get one more tag in front.
+/// An enum whose variants each hold one value, with explicit one-byte tags. With `prefix TAGS in CHOOSE`, a value gets
+/// the tag that `CHOOSE` returns for it in front of its own.
 macro_rules! tagged_values {
     ($(#[$doc:meta])* $Name:ident { $($(#[$vdoc:meta])* $Variant:ident($Value:ty) = $tag:literal,)* }
-     $(prefix $prefix:literal if $test:path)?) => {
+     $(prefix $prefixes:pat in $choose:path)?) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum $Name { $($(#[$vdoc])* $Variant($Value),)* }
 
         impl Encode for $Name {
             fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-                $(if $test(self) { ($prefix as u8).encode(encoder)?; })?
+                $(if let Some(prefix) = $choose(self) { prefix.encode(encoder)?; })?
                 match self { $(Self::$Variant(value) => { ($tag as u8).encode(encoder)?; value.encode(encoder) })* }
             }
         }
         impl<C> Decode<C> for $Name {
             fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
                 let tag = u8::decode(decoder)?;
-                $(let tag = if tag == $prefix { u8::decode(decoder)? } else { tag };)?
+                $(let tag = if matches!(tag, $prefixes) { u8::decode(decoder)? } else { tag };)?
                 match tag {
                     $($tag => Ok(Self::$Variant(<$Value as Decode<C>>::decode(decoder)?)),)*
                     _ => Err(DecodeError::Other(concat!("unknown tag of ", stringify!($Name)))),

@@ -19,7 +19,6 @@ use super::{
     codec::{Blob, tagged_values, tagged_words},
     extension,
     policy::{Limits, Policy, PolicyPatch},
-    recovery::RECOVERY_LEVEL,
     rekey::{DataKeyAdded, DataKeyRemoved, KeyRotated, RootsRewrapped, SealingEnabled},
     reseal::Resealed,
     sealing::{SealedInit, SealedTenantOpened},
@@ -465,7 +464,7 @@ impl Command {
 
 /// The highest feature level that this release understands. Raised with every command, or field of one, that an older release
 /// can't read.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 /// The feature level that adds in-flight suspends and verdicts on abandoned records.
 pub const IN_FLIGHT_LEVEL: u32 = 3;
 /// The feature level that adds tombstones and a stricter post-restore quarantine.
@@ -476,8 +475,10 @@ impl Command {
     /// The feature level that the cluster must have reached before this may be proposed.
     pub fn feature_level(&self) -> u32 {
         let is_in_flight = |owner: &OwnerCommand| matches!(owner.action, OwnerAction::SuspendInFlight(_));
+        if let Some(level) = extension::level(self) {
+            return level;
+        }
         match self {
-            _ if extension::is_used_by(self) => RECOVERY_LEVEL,
             Command::Owner(owner) if is_in_flight(owner) => IN_FLIGHT_LEVEL,
             Command::ByToken(by) if matches!(&by.command, CallerCommand::Owner(owner) if is_in_flight(owner)) => {
                 IN_FLIGHT_LEVEL
@@ -578,7 +579,7 @@ tagged_values! {
         SealingEnabled(Box<SealingEnabled>) = 28,
     }
     // An older release must stop at an extended command, not apply it without its extension.
-    prefix 29 if extension::is_used_by
+    prefix 29 | 30 in extension::prefix
 }
 
 /// What one log entry holds: the leader's time and the commands of many callers. Without commands it is a tick.

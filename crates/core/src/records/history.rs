@@ -110,7 +110,8 @@ fn current(events: &mut Vec<HistoryEvent>, head: &Head, grant: &Grant, standing:
     if let Stored::Completed(both) = &head.stored {
         let done = &both.1;
         let by = actor.filter(|_| !done.by_verdict);
-        events.push(event("completed", done.completed.at, done.completed.position, fence, by));
+        let reported = done.outcome.as_ref().map(|outcome| outcome.fence).or(fence);
+        events.push(event("completed", done.completed.at, done.completed.position, reported, by));
         if matches!(standing, Standing::Completed { expired_since: Some(_), .. }) && !done.was_forgotten_early() {
             events.push(event("expired", done.replay_until, done.completed.position, fence, None));
         }

@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    clocks::{META_CLOCKS, Reading},
     codec::{self, CodecError},
     command::{RecordRef, Sealed, Token},
     extension::encode_globals,
@@ -31,6 +32,7 @@ pub struct MemoryState {
     globals: Globals,
     ended: Option<Ended>,
     gap_start: Option<Time>,
+    clocks: Vec<Reading>,
     tenants: BTreeMap<Tenant, Arc<TenantState>>,
     policies: BTreeMap<Level, Arc<PolicyLevel>>,
     recovery: BTreeMap<Level, RecoveryPolicy>,
@@ -65,6 +67,9 @@ impl MemoryState {
         }
         if let Some(start) = &self.gap_start {
             add(StoreKey::Meta(META_GAP_START.into()), codec::encode(start));
+        }
+        if !self.clocks.is_empty() {
+            add(StoreKey::Meta(META_CLOCKS.into()), codec::encode(&self.clocks));
         }
         for (tenant, state) in &self.tenants {
             add(StoreKey::Tenant(tenant.clone()), codec::encode(&**state));
@@ -140,6 +145,7 @@ impl MemoryState {
             StoreKey::Meta(name) if name == META_GLOBALS => self.globals = codec::decode(value)?,
             StoreKey::Meta(name) if name == META_ENDED => self.ended = Some(codec::decode(value)?),
             StoreKey::Meta(name) if name == META_GAP_START => self.gap_start = Some(codec::decode(value)?),
+            StoreKey::Meta(name) if name == META_CLOCKS => self.clocks = codec::decode(value)?,
             StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
                 self.recovery.insert(RecoveryPolicy::level(&name)?, codec::decode(value)?);
             }
@@ -176,6 +182,12 @@ impl State for MemoryState {
     }
     fn put_gap_start(&mut self, start: Option<Time>) {
         self.gap_start = start;
+    }
+    fn clock_readings(&self) -> &[Reading] {
+        &self.clocks
+    }
+    fn put_clock_readings(&mut self, readings: Vec<Reading>) {
+        self.clocks = readings;
     }
     fn tenant(&self, tenant: &Tenant) -> Option<Arc<TenantState>> {
         self.tenants.get(tenant).cloned()

@@ -9,7 +9,8 @@
 //! In reading order: [`command`] what is proposed · [`record`] what is stored, and how it reads · [`answer`] what is
 //! answered · `apply` the driver · `claim`, `owner`, `reconcile` the transitions · `change` heads with their indexes
 //! and counters · `sweep` what is due · `compact`, `expiry` tombstones · [`quarantine`] lost writes ·
-//! [`recovery`] what follows a failed attempt · [`former`] renamed records ·
+//! [`recovery`] what follows a failed attempt · [`late_report`] successes of earlier attempts · [`clocks`] bounds on
+//! the real time · [`former`] renamed records ·
 //! [`extension`] fields added since feature level 5 · [`bundle`] fields that share a ciphertext ·
 //! [`token`] credentials · [`sealing`], [`rekey`], [`reseal`], [`closing`] the keys of a sealed
 //! cluster from their first day to their last · [`policy`] windows, limits, quotas · `audit` the chains · [`history`] the
@@ -23,7 +24,7 @@
 //! - R1 at most one owner (one live fence) per record; under `hold` at most one effect is permitted between two
 //!   statements that none happened (`no_effect`, release)
 //! - R2 an acknowledged command is never lost
-//! - R3 a fence other than the current one changes nothing
+//! - R3 a fence other than the current one changes nothing, except by R25
 //! - R4 a completed outcome never changes
 //! - R5 within the evidence window, expired never becomes new, unless the policy in force at the claim says `run_as_new`
 //! - R6 an indeterminate record becomes claimable only by a `no_effect` verdict (or the owner's own release), or by R15
@@ -57,6 +58,15 @@
 //! - R22 a claim starts a new record only if none of its names has or points to one
 //! - R23 a reserved name answers for its record as long as that exists, and blocks nothing afterwards
 //! - R24 a former fingerprint never matches a record that has a higher scheme
+//!
+//! From feature level 6:
+//!
+//! - R25 the success of an earlier attempt at a record's request completes the record, at once or when the running
+//!   attempt fails, also across a restore; a fence that was never granted for it reports nothing
+//! - R26 a request is sent again only if the record's settings, the sender's and the policies of both names allow it
+//! - R27 a window that must not be exceeded counts the most real time that may have passed, and a wait counts the least
+//! - R28 a name answers only for the user and the request that it was taken for
+//! - R29 if a lost attempt may have had another downstream key, nothing that goes by this one repeats or frees the request
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -68,19 +78,25 @@ pub mod bundle;
 mod change;
 pub mod check;
 mod claim;
+pub mod clocks;
 pub mod closing;
 pub mod codec;
 pub mod command;
 mod compact;
+mod completion;
 mod expiry;
 pub mod extension;
 pub mod former;
 pub mod history;
 pub mod keys;
+pub mod late_report;
 pub mod memory;
+#[cfg(any(test, feature = "model"))]
+pub mod model;
 mod owner;
 pub mod policy;
 pub mod quarantine;
+mod quota;
 mod reconcile;
 pub mod record;
 pub mod recovery;
@@ -94,5 +110,5 @@ mod sweep;
 pub mod token;
 
 pub use apply::{apply, effective, effective_of};
-pub use claim::{Decision, decide, would_change};
+pub use claim::{Decision, Request, decide, would_change};
 pub use reconcile::{erase_outcome, owner_may_act_ms};

@@ -7,16 +7,15 @@ use super::{
     apply::{effective, open_tenant},
     audit,
     change::{add_row, change},
-    claim::{over_quota, past_attempt},
-    command::{OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, RecordRef, Sealed, TOMBSTONE_LEVEL},
-    compact,
-    extension::{self, Extension},
-    policy::{Effective, Oversize},
-    record::{
-        BodyPlace, Completed, Grant, Head, Indeterminate, Moment, Outcome, Point, ReasonTag, Row, RowKind, Standing,
-        StateWord, Stored,
-    },
-    recovery::{self, Ending, Recovery, Terms},
+    claim::past_attempt,
+    command::{OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
+    completion::Completion,
+    extension::{Extension, Slot},
+    late_report::{self, PROOF_LEVEL},
+    policy::Effective,
+    quota::over_quota,
+    record::{Grant, Head, Indeterminate, Moment, Point, ReasonTag, Row, RowKind, Standing, StateWord, Stored},
+    recovery::{self, Ending, Recovery},
     state::{AuditKind, State},
 };
 use crate::{
@@ -28,15 +27,18 @@ use crate::{
 pub(super) fn apply(
     state: &mut impl State,
     command: &OwnerCommand,
+    slot: &Slot,
     at: Position,
     now: Time,
 ) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
-    let (command, ending) = match extension::split(&command.actor) {
-        Some((Extension::Ended(()), Some(actor))) => (&OwnerCommand { actor, ..command.clone() }, Ending::Ended),
+    let (command, ending) = match slot.extension() {
+        Some(Extension::Ended(())) => {
+            (&OwnerCommand { actor: slot.actor(&command.actor), ..command.clone() }, Ending::Ended)
+        }
         _ => (command, Ending::Unknown),
     };
-    let stored = state.head(&command.record);
+    let stored = late_report::write_down(state, &command.record, now);
     let standing = Standing::of(stored.as_deref(), now, state.globals());
     let stale = command.fence.0 < state.globals().fence_floor.0;
     let is_its = |grant: &Grant| grant.fence() == command.fence || planted!(StaleFenceAccepted);
@@ -53,11 +55,24 @@ pub(super) fn apply(
         let traced = trace.is_some();
         return Err(stale_fence(state, command, stored.filter(|_| traced), at, now));
     }
-    let Some(stored) = stored.clone().filter(|_| current && !stale) else {
-        return Err(stale_fence(state, command, stored, at, now));
-    };
     let moment = Moment { position: at, at: now };
+    let Some(stored) = stored.clone().filter(|_| current && !stale) else {
+        if let (OwnerAction::Complete(outcome), Some(head)) = (&command.action, &stored)
+            && state.globals().has_level(PROOF_LEVEL)
+            && late_report::was_granted(head, command.fence)
+            && let Some(head) = late_report::accept(state, &command.record, head, (command.fence, outcome), moment)?
+        {
+            return Ok(Answer::Changed(changed(Some(&head), now, state)));
+        }
+        // A report that now waits has changed the head.
+        return Err(stale_fence(state, command, state.head(&command.record), at, now));
+    };
     let step = Step { command, stored, moment };
+    let fails =
+        matches!(command.action, OwnerAction::Release(_) | OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_));
+    if fails && let Some(completed) = late_report::completed_by_waiting(state.globals(), &step.stored, moment) {
+        return Ok(step.put(state, completed));
+    }
     match &command.action {
         OwnerAction::Begin(lease_ms) => step.begin(state, *lease_ms),
         OwnerAction::Renew(lease_ms) => step.renew(state, *lease_ms),
@@ -208,8 +223,9 @@ impl Step<'_> {
             self.running(state)?;
         }
         let Some(grant) = self.stored.grant() else { return Err(wrong_state(StateWord::Absent)) };
-        let policy = effective(state, self.record());
-        let head = completed(state, self.record(), &self.stored, grant, outcome, &policy, self.moment, false)?;
+        let (record, head, moment) = (self.record(), &*self.stored, self.moment);
+        let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
+        let head = completion.store(state)?;
         Ok(self.put(state, head))
     }
 
@@ -304,58 +320,6 @@ impl Step<'_> {
     }
 }
 
-/// A head as completed now: by its owner or by a verdict. Both windows are fixed anew, never shorter.
-#[expect(clippy::too_many_arguments, reason = "one completion, two callers; a struct for it would only rename them")]
-pub(super) fn completed(
-    state: &mut impl State,
-    record: &RecordRef,
-    stored: &Head,
-    grant: &Arc<Grant>,
-    outcome: &ProposedOutcome,
-    policy: &Effective,
-    moment: Moment,
-    by_verdict: bool,
-) -> Result<Head, Refusal> {
-    let too_large = outcome.body_bytes > policy.policy.outcome_bytes_max;
-    if too_large && policy.policy.oversize == Oversize::Reject {
-        let detail = format!(
-            "the outcome's body is {} bytes; the policy allows {} (outcome_bytes_max)",
-            outcome.body_bytes, policy.policy.outcome_bytes_max
-        );
-        return Err(Refusal::new(Code::OutcomeTooLarge, detail));
-    }
-    let inline_max = state.globals().formed.as_ref().map_or(0, |formed| formed.limits.inline_body_bytes_max);
-    let body = if too_large {
-        BodyPlace::NotStored(())
-    } else if outcome.body.len() <= inline_max as usize {
-        BodyPlace::Inline(outcome.body.clone())
-    } else {
-        state.put_body(record, Some(outcome.body.clone()));
-        BodyPlace::Separate(u32::try_from(outcome.body.len()).expect("a body fits a request, which limits bound"))
-    };
-    let (replay_s, evidence_s) = policy.windows_s(grant.replay_s_wanted, grant.evidence_s_wanted);
-    let kept = if planted!(WindowShortened) { (0, 0) } else { (grant.replay_s, grant.evidence_s) };
-    let (replay_s, evidence_s) = (replay_s.max(kept.0), evidence_s.max(kept.1));
-    let evidence_s = if planted!(EvidenceDroppedEarly) { replay_s } else { evidence_s };
-    let done = Completed {
-        completed: moment,
-        lapsed_at: stored.lapsed_at(moment.at),
-        by_verdict,
-        outcome: Some(Outcome { meta: outcome.meta.clone(), body, fence: grant.fence() }),
-        digest: outcome.digest,
-        body_bytes: outcome.body_bytes,
-        replay_until: moment.at.plus_s(replay_s),
-        evidence_until: moment.at.plus_s(evidence_s),
-        forgotten: None,
-    };
-    let completed = if state.globals().has_level(TOMBSTONE_LEVEL) {
-        compact::stored(&Terms::update(grant, |terms| (terms.recovery, terms.request) = (None, None)), done)
-    } else {
-        Stored::Completed((grant.clone(), Box::new(done)))
-    };
-    Ok(stored.moved_to(moment.position, completed))
-}
-
 /// A head as absent from now on, with the trace that its history leaves.
 pub(super) fn trace(
     state: &mut impl State,
@@ -384,9 +348,7 @@ fn stale_fence(
     at: Position,
     now: Time,
 ) -> Refusal {
-    let detail = "the fence is stale: the record was taken over, resolved or released; stop this \
-         attempt and claim again";
-    let refusal = Refusal::new(Code::StaleFence, detail);
+    let refusal = stale();
     let Some(stored) = stored else { return refusal };
     let record = &command.record;
     let moment = Moment { position: at, at: now };
@@ -420,6 +382,12 @@ fn stale_fence(
     };
     audit::append(state, Some(&record.tenant), at, now, note);
     refusal
+}
+
+pub(super) fn stale() -> Refusal {
+    let detail = "the fence is stale: the record was taken over, resolved or released; stop this \
+         attempt and claim again";
+    Refusal::new(Code::StaleFence, detail)
 }
 
 /// `wrong_state`, naming the state.

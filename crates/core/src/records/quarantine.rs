@@ -3,10 +3,15 @@
 
 use super::{
     change::rewrite,
-    command::{Claim, Restored, Sealed},
-    extension::{self, Extension},
+    claim::Request,
+    clocks::Clocks,
+    command::{RecordRef, Restored, Sealed},
+    extension::{Extension, Slot},
+    former,
+    late_report::{self, PROOF_LEVEL},
+    reconcile::restored_at,
     record::{Head, Indeterminate, ReasonTag, Standing, Stored},
-    recovery::{ClaimOptions, RECOVERY_LEVEL},
+    recovery::{RECOVERY_LEVEL, Terms},
     state::{Doubt, Globals, State},
 };
 use crate::{
@@ -42,7 +47,9 @@ impl Gap {
         let end = doubt.gap_end.unwrap_or(doubt.since);
         let skew_ms = globals.formed.as_ref().map_or(0, |formed| u64::from(formed.limits.gap_skew_ms));
         let takes_proof = doubt.gap_end.is_some() || globals.has_level(RECOVERY_LEVEL);
-        Some(Self { start: state.gap_start(), end, new_after: takes_proof.then_some(end.plus_ms(skew_ms)) })
+        // R27: requests are dated by real clocks, and the gap's end may have been dated by a late one.
+        let new_after = end.plus_ms(skew_ms).plus_ms(Clocks::of(state).possible_lag_ms(doubt.since));
+        Some(Self { start: state.gap_start(), end, new_after: takes_proof.then_some(new_after) })
     }
 }
 
@@ -56,11 +63,11 @@ pub fn restored_actor(globals: &Globals, actor: Sealed, kept_until: Option<Time>
 }
 
 /// Starts a quarantine. From feature level 5, its gap includes that of a quarantine that is still on.
-pub(super) fn begin(state: &mut impl State, restored: &Restored, now: Time) {
+pub(super) fn begin(state: &mut impl State, restored: &Restored, slot: &Slot, now: Time) {
     let mut gap_end = restored.gap_end;
     if state.globals().has_level(RECOVERY_LEVEL) {
-        let mut start = match extension::split(&restored.actor) {
-            Some((Extension::GapStart(time), _)) => Some(time.min(now)),
+        let mut start = match slot.extension() {
+            Some(Extension::GapStart(time)) => Some(now.min(*time)),
             _ => None,
         };
         if let Some(earlier) = Gap::of(state) {
@@ -73,17 +80,39 @@ pub(super) fn begin(state: &mut impl State, restored: &Restored, now: Time) {
 }
 
 /// The gap, if it may hide an attempt at this claim's request.
-pub(super) fn gap_for(state: &impl State, claim: &Claim, head: Option<&Head>, now: Time) -> Option<Gap> {
+pub(super) fn gap_for(state: &impl State, request: Request<'_>, head: Option<&Head>, now: Time) -> Option<Gap> {
     let (globals, gap) = (state.globals(), Gap::of(state)?);
     let cleared = match Standing::of(head, now, globals) {
         Standing::Absent { trace } => trace.map(|head| head.cleared),
         standing => standing.present().map(|(head, _)| head.cleared),
     };
     let is_known = cleared >= Some(globals.doubt?.first_position);
-    let created_at = claim.first_sent_at.into_iter().chain(ClaimOptions::of(claim).created_at).min();
-    let latest = if globals.has_level(RECOVERY_LEVEL) { now.plus_ms(AHEAD_MS_MAX) } else { now };
-    let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after < at && at <= latest);
+    let created_at = request.claim.first_sent_at.into_iter().chain(request.options.created_at).min();
+    let ahead_ms = if globals.has_level(RECOVERY_LEVEL) { AHEAD_MS_MAX } else { 0 };
+    let latest = now.plus_ms(ahead_ms).plus_ms(Clocks::of(state).certain_lag_ms());
+    // R29: within its duplicate window, a new request may still repeat a lost one.
+    let windows = request.options.identities.all.iter().filter_map(|identity| identity.window_s);
+    let window_s = windows.max().filter(|_| globals.has_level(PROOF_LEVEL)).unwrap_or(0);
+    let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after.plus_s(window_s) < at && at <= latest);
     (!is_known && !is_new).then_some(gap)
+}
+
+/// R29: whether a lost attempt may have run this record's request under another downstream key. Then neither a resend
+/// nor a look-up by the record's own key proves anything. `has_other_names` is what a retry says of the request.
+pub fn may_have_run_elsewhere(
+    state: &impl State,
+    record: &RecordRef,
+    head: &Head,
+    has_other_names: bool,
+    now: Time,
+) -> bool {
+    let globals = state.globals();
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
+    let may_be_lost = grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, head).is_some();
+    may_be_lost
+        && globals.has_level(PROOF_LEVEL)
+        && (has_other_names || Terms::of(grant).has_other_names || former::is_renamed(state, record, now))
+        && !planted!(OtherNameIgnored)
 }
 
 /// Stores as indeterminate the backup's records that would otherwise return to `in_progress`. They already read as
@@ -95,7 +124,7 @@ pub(super) fn keep_indeterminate(state: &mut impl State, doubt: Doubt, now: Time
     let afterwards = Globals { doubt: None, ..state.globals().clone() };
     let records = state.in_progress_until(doubt.since, RECORDS_MAX);
     for record in &records {
-        let Some(head) = state.head(record) else { continue };
+        let Some(head) = late_report::write_down(state, record, now) else { continue };
         if let Standing::InProgress { grant, .. } = Standing::of(Some(&head), now, &afterwards)
             && grant.granted.position < doubt.first_position
         {

@@ -7,8 +7,13 @@ use super::{
     apply::{effective, open_tenant},
     audit,
     change::{add_row, change, merge_row},
+    clocks::Clocks,
     command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Sealed, TOMBSTONE_LEVEL, Verdict},
-    owner::{absent, changed, completed, trace, wrong_state},
+    completion::Completion,
+    extension::Slot,
+    late_report,
+    owner::{absent, changed, trace, wrong_state},
+    quarantine,
     record::{
         Completed, Grant, Head, Indeterminate, Investigation, Moment, ReasonTag, Resolved, Row, RowKind, Standing,
         StateWord, Stored, VerdictWord,
@@ -43,8 +48,8 @@ impl Found {
     }
 }
 
-fn unsettled(state: &impl State, record: &RecordRef, by: &KeyedDigest, now: Time) -> Result<Found, Refusal> {
-    let stored = state.head(record).ok_or_else(not_found)?;
+fn unsettled(state: &mut impl State, record: &RecordRef, by: &KeyedDigest, now: Time) -> Result<Found, Refusal> {
+    let stored = late_report::write_down(state, record, now).ok_or_else(not_found)?;
     let standing = Standing::of(Some(&stored), now, state.globals());
     let is_abandoned = standing.is_abandoned(state.globals());
     let derived = |since, tag| Indeterminate { since, tag, reason: None, check_again_at: None, investigation: None };
@@ -78,12 +83,13 @@ fn same_version(found: &Head, wanted: Position) -> Result<(), Refusal> {
 pub(super) fn investigate(
     state: &mut impl State,
     command: &Investigate,
+    slot: &Slot,
     at: Position,
     now: Time,
 ) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
     let mut found = unsettled(state, &command.record, &command.by.digest, now)?;
-    let (options, by) = ResolverOptions::split(&command.by);
+    let (options, by) = ResolverOptions::split(slot, &command.by);
     options.check_service(&found.grant)?;
     if let Some(version) = command.version {
         same_version(&found.stored, version)?;
@@ -118,16 +124,21 @@ fn add_question(state: &mut impl State, record: &RecordRef, head: &mut Head, row
 }
 
 /// Applies a verdict.
-pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, now: Time) -> Result<Answer, Refusal> {
+pub(super) fn resolve(
+    state: &mut impl State,
+    command: &Resolve,
+    slot: &Slot,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
     if let Some(first) = known_request(state, command, now) {
         return Ok(Answer::Changed(first));
     }
     let found = unsettled(state, &command.record, &command.by.digest, now)?;
-    let (options, by) = ResolverOptions::split(&command.by);
+    let (options, by) = ResolverOptions::split(slot, &command.by);
     options.check_service(&found.grant)?;
     same_version(&found.stored, command.version)?;
-    let policy = effective(state, &command.record);
     let moment = Moment { position: at, at: now };
     let word = match &command.verdict {
         Verdict::Completed(_) => VerdictWord::Completed,
@@ -140,11 +151,19 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
     };
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
-            let grant = &found.grant;
-            let head = completed(state, &command.record, &found.stored, grant, outcome, &policy, moment, true)?;
-            Head { cleared: at, ..head }
+            let (record, head, grant) = (&command.record, &*found.stored, &found.grant);
+            let completion =
+                Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
+            Head { cleared: at, ..completion.store(state)? }
         }
         Verdict::NoEffect(()) => {
+            if (options.is_automatic() || options.basis.is_some())
+                && quarantine::may_have_run_elsewhere(state, &command.record, &found.stored, false, now)
+            {
+                let detail = "before the restore, this request may have run under another name or key, which a look-up \
+                     by its downstream key would miss; search by the request's content, and resolve the record by hand";
+                return Err(Refusal::new(Code::WrongState, detail));
+            }
             if !options.has_fenced_owners(&found.grant)? {
                 owner_is_out(owner_may_act_ms(state, &command.record, &found.stored, now))?;
             }
@@ -182,7 +201,7 @@ pub(super) fn resolve(state: &mut impl State, command: &Resolve, at: Position, n
 
 /// The first answer of a request that is known, also where its verdict left the record absent.
 fn known_request(state: &impl State, command: &Resolve, now: Time) -> Option<Changed> {
-    let head = state.head(&command.record)?;
+    let head = late_report::read(state, &command.record, now)?;
     if matches!(Standing::of(Some(&head), now, state.globals()), Standing::Absent { trace: None }) {
         return None;
     }
@@ -195,9 +214,9 @@ fn known_request(state: &impl State, command: &Resolve, now: Time) -> Option<Cha
 /// How long the owner of this head may still cause an effect. `no_effect` is accepted only at 0.
 pub fn owner_may_act_ms(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> u64 {
     // R19: earlier attempts and a resolver's resend count too.
-    let by_others = head.grant().and_then(|grant| Recovery::of(grant)?.sent_until);
+    let by_others = head.grant().and_then(|grant| Some(at_the_latest(state, grant, Recovery::of(grant)?.sent_until?)));
     let effect_ms = u64::from(effective(state, record).policy.effect_ms_max);
-    last_sent(state.globals(), head, now).max(by_others).map_or(0, |at| at.plus_ms(effect_ms).since_ms(now))
+    last_sent(state, head, now).max(by_others).map_or(0, |at| at.plus_ms(effect_ms).since_ms(now))
 }
 
 /// During a quarantine: the time of the restore, if this head comes from the backup.
@@ -217,7 +236,8 @@ fn lost_lease_end(globals: &Globals, head: &Head) -> Option<Time> {
 }
 
 /// The last time at which the owner of this head may have sent something. None: nothing of it is in flight.
-pub(super) fn last_sent(globals: &Globals, head: &Head, now: Time) -> Option<Time> {
+pub(super) fn last_sent(state: &impl State, head: &Head, now: Time) -> Option<Time> {
+    let globals = state.globals();
     // Whatever the backup says of a record, the lost cluster may have freed it and run it again.
     let restored_at = restored_at(globals, head);
     let last_sent = match Standing::of(Some(head), now, globals) {
@@ -233,7 +253,13 @@ pub(super) fn last_sent(globals: &Globals, head: &Head, now: Time) -> Option<Tim
             ReasonTag::Restored => grant.deadline.max(globals.doubt.map_or(since, |doubt| doubt.since)),
         },
     };
-    Some(last_sent).max(restored_at).max(lost_lease_end(globals, head))
+    let last_sent = Some(last_sent).max(restored_at).max(lost_lease_end(globals, head))?;
+    Some(at_the_latest(state, head.grant()?, last_sent))
+}
+
+/// R27: the end of a lease, or a time within it, moved by what cluster time may have gained since the lease began.
+fn at_the_latest(state: &impl State, grant: &Grant, sent: Time) -> Time {
+    sent.plus_ms(Clocks::of(state).overcounted_ms(Time(sent.0.saturating_sub(grant.lease_ms.into()))))
 }
 
 /// Rejects `no_effect` while the owner may still act.
@@ -249,7 +275,7 @@ fn owner_is_out(wait_ms: u64) -> Result<(), Refusal> {
 /// Applies a forget.
 pub(super) fn forget(state: &mut impl State, command: &Forget, at: Position, now: Time) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
-    let stored = state.head(&command.record).ok_or_else(not_found)?;
+    let stored = late_report::write_down(state, &command.record, now).ok_or_else(not_found)?;
     let (grant, done) = match Standing::of(Some(&stored), now, state.globals()) {
         Standing::Absent { .. } => return Err(not_found()),
         // The first forget of an expired record is audited too, whether or not the sweep has deleted its outcome.
@@ -284,7 +310,9 @@ pub(super) fn forget(state: &mut impl State, command: &Forget, at: Position, now
 /// no keys, because it writes no history or audit row.
 pub fn erase_outcome(state: &mut impl State, record: &RecordRef) -> bool {
     let (now, Some(old)) = (state.globals().time, state.head(record)) else { return false };
-    let Stored::Completed((grant, done)) = &old.stored else { return false };
+    // The erased outcome may be one that still waits in this state.
+    let waited = late_report::completed_by_waiting(state.globals(), &old, Moment { position: old.version, at: now });
+    let Stored::Completed((grant, done)) = &waited.as_ref().unwrap_or(&old).stored else { return false };
     if done.outcome.is_none() {
         return false;
     }

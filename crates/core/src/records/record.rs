@@ -184,7 +184,7 @@ pub struct Completed {
     pub completed: Moment,
     /// When the lease ran out, if it did before.
     pub lapsed_at: Option<Time>,
-    /// Whether a verdict completed it, not the owner.
+    /// Whether a verdict or an earlier attempt completed it, not the owner.
     pub by_verdict: bool,
     /// What is replayed; none once forgotten, or swept after the replay window.
     pub outcome: Option<Outcome>,

@@ -13,7 +13,7 @@ use super::{
         CallerCommand, Claim, Command, Forget, Investigate, OwnerAction, OwnerCommand, PolicySet, ProposedOutcome,
         Resolve, Sealed, Verdict, Wrapped,
     },
-    extension,
+    extension::Slot,
     sealing::{DataKey, DataKeys, Enabled, KeyRow, OuterKey, RingEntry, RingState, Sealing},
     state::{AuditKind, Event, Formed, State},
     token::{TokenCreated, TokenRevoked},
@@ -233,7 +233,7 @@ pub(super) fn admit<'a>(
     }
     let is_open = || of.is_none_or(|tenant| state.tenant(tenant).is_some_and(|opened| !opened.closed));
     match state.key_table().data.get(&of.cloned()) {
-        Some(keys) if fields.into_iter().all(|field| extension::is_sealed_by(field, keys.current)) => Ok(()),
+        Some(keys) if fields.into_iter().all(|field| field.key_id == keys.current) => Ok(()),
         _ if !is_open() => Ok(()),
         // Also where it was opened before the cluster was sealed, and has no keys yet.
         _ => Err(replaced()),
@@ -285,17 +285,19 @@ impl<'a> Brought<'a> {
 }
 
 /// Judges the fields that a caller's command brings.
-pub(super) fn admit_command(state: &impl State, command: &Command) -> Result<(), Refusal> {
+pub(super) fn admit_command(state: &impl State, command: &Command, slot: &Slot) -> Result<(), Refusal> {
     // Nearly always: asked before anything is looked at.
     if state.key_table().sealing.is_none() {
         return Ok(());
     }
     match Brought::of(command) {
         None => Ok(()),
-        Some(Brought::PolicySet(set)) => admit(state, Some(&set.tenant), [&set.actor, &set.detail]),
+        Some(Brought::PolicySet(set)) => {
+            admit(state, Some(&set.tenant), slot.encrypted(Some(&set.actor)).chain([&set.detail]))
+        }
         Some(Brought::Claim(claim)) => {
             let own = [&claim.id, &claim.fingerprints.sealed, &claim.actor];
-            admit(state, Some(&claim.record.tenant), own.into_iter().chain(&claim.labels))
+            admit(state, Some(&claim.record.tenant), own.into_iter().chain(slot.encrypted(claim.labels.as_ref())))
         }
         Some(Brought::Owner(owner)) => {
             let [one, two] = match &owner.action {
@@ -306,16 +308,18 @@ pub(super) fn admit_command(state: &impl State, command: &Command) -> Result<(),
                     [text.as_ref(), None]
                 }
             };
-            admit(state, Some(&owner.record.tenant), [Some(&owner.actor), one, two].into_iter().flatten())
+            admit(state, Some(&owner.record.tenant), slot.encrypted(Some(&owner.actor)).chain(one).chain(two))
         }
-        Some(Brought::Investigate(asked)) => admit(state, Some(&asked.record.tenant), [&asked.by.actor]),
+        Some(Brought::Investigate(asked)) => {
+            admit(state, Some(&asked.record.tenant), slot.encrypted(Some(&asked.by.actor)))
+        }
         Some(Brought::Resolve(resolve)) => {
             let [one, two] = match &resolve.verdict {
                 Verdict::Completed(outcome) => of_outcome(outcome),
                 Verdict::NoEffect(()) | Verdict::Unknown(_) => [None, None],
             };
-            let own = [Some(&resolve.by.actor), Some(&resolve.evidence), one, two];
-            admit(state, Some(&resolve.record.tenant), own.into_iter().flatten())
+            let own = slot.encrypted(Some(&resolve.by.actor)).chain([&resolve.evidence]);
+            admit(state, Some(&resolve.record.tenant), own.chain(one).chain(two))
         }
         Some(Brought::Forget(forget)) => {
             admit(state, Some(&forget.record.tenant), [&forget.actor].into_iter().chain(&forget.reason))

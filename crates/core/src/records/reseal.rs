@@ -14,8 +14,8 @@ use super::{
     change::rewrite,
     codec::{Blob, tagged_values},
     command::{RecordRef, Sealed, Token},
-    extension,
-    record::{BodyPlace, Head, Row, Stored},
+    extension, late_report,
+    record::{BodyPlace, Completed, Head, Outcome, Row, Stored},
     recovery::{KEPT_REQUEST, Terms},
     rekey,
     state::State,
@@ -161,6 +161,9 @@ impl Parts {
     fn replace(&mut self, state: &impl State, record: &RecordRef, one: &Replacement) -> Result<(), Refusal> {
         match one.place {
             Place::Labels(()) | KEPT_REQUEST => return self.replace_in_labels(one),
+            Place::OutcomeMeta(()) | Place::OutcomeBody(()) if matches!(self.head.stored, Stored::InProgress(_)) => {
+                return self.replace_in_labels(one);
+            }
             Place::RowActor(slot) | Place::RowDetail(slot) => return self.replace_in_row(state, record, slot, one),
             Place::OutcomeBody(()) if self.head.has_body() => return self.replace_body(state, record, one),
             _ => {}
@@ -170,12 +173,16 @@ impl Parts {
         Ok(())
     }
 
-    /// The labels and the kept request share one extended field.
+    /// The labels, the kept request and a waiting report share one extended field.
     fn replace_in_labels(&mut self, one: &Replacement) -> Result<(), Refusal> {
         let grant = self.head.stored.grant_mut().ok_or_else(changed)?;
         let (mut terms, mut labels) = (Terms::of(grant), extension::content(grant.labels.as_ref()));
-        let field = if one.place == KEPT_REQUEST { &mut terms.request } else { &mut labels };
-        *field.as_mut().filter(|field| one.replaces(field)).ok_or_else(changed)? = one.field.clone();
+        let field = match one.place {
+            Place::Labels(()) => labels.as_mut(),
+            KEPT_REQUEST => terms.request.as_mut(),
+            _ => terms.waiting.as_mut().and_then(|done| outcome_field(done, &one.place)),
+        };
+        *field.filter(|field| one.replaces(field)).ok_or_else(changed)? = one.field.clone();
         grant.labels = terms.attach(labels);
         Ok(())
     }
@@ -231,18 +238,19 @@ fn field_of<'a>(head: &'a mut Head, place: &Place) -> Option<&'a mut Sealed> {
             Stored::Indeterminate(both) => Some(&mut both.1.investigation.as_mut()?.by.actor),
             _ => None,
         },
-        Place::OutcomeMeta(()) => match &mut head.stored {
-            Stored::Completed(both) => Some(&mut both.1.outcome.as_mut()?.meta),
-            _ => None,
-        },
-        Place::OutcomeBody(()) => match &mut head.stored {
-            Stored::Completed(both) => match &mut both.1.outcome.as_mut()?.body {
-                BodyPlace::Inline(body) => Some(body),
-                BodyPlace::Separate(_) | BodyPlace::NotStored(()) => None,
-            },
+        Place::OutcomeMeta(()) | Place::OutcomeBody(()) => match &mut head.stored {
+            Stored::Completed(both) => outcome_field(&mut both.1, place),
             _ => None,
         },
         Place::Labels(()) | Place::RowActor(_) | Place::RowDetail(_) => None,
+    }
+}
+
+fn outcome_field<'a>(done: &'a mut Completed, place: &Place) -> Option<&'a mut Sealed> {
+    match (place, done.outcome.as_mut()?) {
+        (Place::OutcomeMeta(()), Outcome { meta, .. }) => Some(meta),
+        (_, Outcome { body: BodyPlace::Inline(body), .. }) => Some(body),
+        _ => None,
     }
 }
 
@@ -256,24 +264,19 @@ pub fn fields(state: &impl State, record: &RecordRef, head: &Head) -> Vec<(Place
         found.push((Place::Claimer(()), grant.actor.clone()));
         found.extend(grant.checkpoint.as_ref().map(|point| (Place::Checkpoint(()), point.sealed.clone())));
     }
-    match &head.stored {
-        Stored::Indeterminate(both) => {
-            found.extend(both.1.reason.clone().map(|reason| (Place::Reason(()), reason)));
-            let by = both.1.investigation.as_ref().map(|running| running.by.actor.clone());
-            found.extend(by.map(|actor| (Place::Investigator(()), actor)));
-        }
-        Stored::Completed(both) => {
-            if let Some(outcome) = &both.1.outcome {
-                found.push((Place::OutcomeMeta(()), outcome.meta.clone()));
-                let body = match &outcome.body {
-                    BodyPlace::Inline(body) => Some(body.clone()),
-                    BodyPlace::Separate(_) => state.body(record),
-                    BodyPlace::NotStored(()) => None,
-                };
-                found.extend(body.map(|body| (Place::OutcomeBody(()), body)));
-            }
-        }
-        Stored::InProgress(_) | Stored::Trace(_) => {}
+    if let Stored::Indeterminate(both) = &head.stored {
+        found.extend(both.1.reason.clone().map(|reason| (Place::Reason(()), reason)));
+        let by = both.1.investigation.as_ref().map(|running| running.by.actor.clone());
+        found.extend(by.map(|actor| (Place::Investigator(()), actor)));
+    }
+    if let Some(outcome) = late_report::stored_outcome(head) {
+        found.push((Place::OutcomeMeta(()), outcome.meta));
+        let body = match outcome.body {
+            BodyPlace::Inline(body) => Some(body),
+            BodyPlace::Separate(_) => state.body(record),
+            BodyPlace::NotStored(()) => None,
+        };
+        found.extend(body.map(|body| (Place::OutcomeBody(()), body)));
     }
     for slot in 0..head.rows {
         if let Some(row) = state.row(record, slot) {

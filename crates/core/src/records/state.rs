@@ -10,6 +10,7 @@ use bincode::{
 };
 
 use super::{
+    clocks::Reading,
     codec::tagged_words,
     command::{RecordRef, Sealed, Token, Wrapped},
     policy::{Limits, Policy, PolicyLevel},
@@ -322,6 +323,16 @@ pub trait State {
     }
     /// Writes or removes it.
     fn put_gap_start(&mut self, _start: Option<Time>) {}
+    /// What the members' clocks have shown, oldest first.
+    ///
+    /// A state at feature level 6 must implement this. The default only keeps older implementations compiling.
+    #[doc(hidden)]
+    fn clock_readings(&self) -> &[Reading] {
+        &[]
+    }
+    /// Writes them.
+    #[doc(hidden)]
+    fn put_clock_readings(&mut self, _readings: Vec<Reading>) {}
     /// A tenant.
     fn tenant(&self, tenant: &Tenant) -> Option<Arc<TenantState>>;
     /// Writes a tenant.

@@ -1,6 +1,8 @@
 //! The sweep: writes down what is due, oldest first, from the deadline index. It changes nothing that can be seen.
-//! It reads a head to delete its outcome or a trace, but not to delete a whole record.
+//! It reads a head to note a lapse and to delete its outcome or a trace, but not to delete a whole record.
 //! Of audit chains it removes rows past their time, and reads the row behind the last one that goes.
+
+use std::sync::Arc;
 
 use super::{
     audit,
@@ -9,7 +11,8 @@ use super::{
     command::RecordRef,
     expiry,
     former::Reservation,
-    record::StateWord,
+    late_report,
+    record::{Head, StateWord, Stored},
     state::{Counters, Deadline, DeadlineKind, Event, SinceList, State},
 };
 use crate::id::{Position, Time};
@@ -46,6 +49,14 @@ fn write_down(state: &mut impl State, record: &RecordRef, due: Time, deadline: D
         since: Some((SinceList::InProgress, deadline.since)),
         counts: Counters { in_progress: 1, ..counts },
     };
+    let is_lease = matches!(
+        deadline.kind,
+        DeadlineKind::LeaseHold | DeadlineKind::LeaseRetake | DeadlineKind::LeaseStaged | DeadlineKind::StagedEvidence
+    );
+    let is_completed = |head: Arc<Head>| matches!(head.stored, Stored::Completed(_));
+    if is_lease && late_report::write_down(state, record, now).is_some_and(is_completed) {
+        return;
+    }
     match deadline.kind {
         DeadlineKind::LeaseHold => {
             let since = Some((SinceList::Indeterminate, due));

@@ -181,7 +181,7 @@ impl Shared {
                     self.peers.book.understands(node, hello.peer_version);
                     // Its clock was read somewhere between question and answer.
                     let at = self.options.clock.monotonic().saturating_sub(round_trip / 2);
-                    self.peers.roster.note_round_trip(node, round_trip);
+                    self.peers.roster.note_answer(node, round_trip, hello.wall);
                     if hello.cluster_time != Time::default() {
                         running.leadership.hear(hello.cluster_time);
                     }

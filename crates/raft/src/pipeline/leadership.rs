@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{NodeId, Time},
     limits, planted,
+    records::clocks::Leads,
     refusal::Refusal,
 };
 use semel_runtime::{
@@ -125,6 +126,15 @@ impl Leadership {
         }
     }
 
+    /// While this node leads and keeps the time: how far the members' wall clocks are ahead of it (R27).
+    pub(crate) fn leads(&self) -> Option<Leads> {
+        let leader = self.role().leading?;
+        let (at, wall) = (self.clock.monotonic(), self.clock.wall());
+        let now = self.term.lock().as_ref().filter(|term| term.leader == leader)?.time.now(at);
+        let (slowest, fastest) = self.peers.roster.wall_bounds(wall);
+        Some(Leads { least_ms: ahead_ms(slowest, now), most_ms: ahead_ms(fastest, now) })
+    }
+
     /// Notes who leads now.
     pub(crate) fn set_role(&self, role: Role) {
         if role.leading != self.role().leading {
@@ -218,9 +228,7 @@ impl Leadership {
 
     /// How far a wall clock is ahead of the records' time, ms.
     pub(crate) fn offset_ms(&self, wall: Time) -> i64 {
-        let now = self.estimated_now();
-        let ms = |span: u64| i64::try_from(span).unwrap_or(i64::MAX);
-        ms(wall.since_ms(now)) - ms(now.since_ms(wall))
+        ahead_ms(wall, self.estimated_now())
     }
 
     /// The term in which this node leads, and the time for its next entry.
@@ -320,4 +328,9 @@ impl Leadership {
         };
         membership.membership().get_joint_config().iter().map(|set| set.iter().map(clock).collect()).collect()
     }
+}
+
+fn ahead_ms(wall: Time, of: Time) -> i64 {
+    let ms = |span: u64| i64::try_from(span).unwrap_or(i64::MAX);
+    ms(wall.since_ms(of)) - ms(of.since_ms(wall))
 }

@@ -192,7 +192,7 @@ impl Proposer {
             true => self.leadership.stamp(&self.raft).await,
             false => Err(unavailable("the disk is full, so the log cannot be written")),
         };
-        let (leader, time) = match stamp {
+        let (leader, mut time) = match stamp {
             Ok(stamp) => stamp,
             Err(_) if self.route() == Route::Forward => return self.send(batch),
             Err(refusal) => {
@@ -201,10 +201,19 @@ impl Proposer {
             }
         };
         let Batch { commands, ticks, in_flight } = batch;
-        let (commands, encoded, replies): (Vec<_>, Vec<_>, Vec<_>) =
+        let (mut commands, mut encoded, replies): (Vec<_>, Vec<_>, Vec<_>) =
             commands.into_iter().map(|queued| (queued.command, queued.bytes, queued.reply)).collect();
         self.metrics.proposals.inc();
         self.metrics.proposed_commands.inc_by(commands.len() as u64);
+        let reading = self.leadership.leads().and_then(|leads| leads.command(&*self.room.records.read()));
+        let own = usize::from(reading.is_some());
+        if let Some(reading) = reading {
+            // R27: it comes before the grants that depend on it, and at a later time than those that don't. Commands
+            // in an entry have no version byte.
+            encoded.insert(0, codec::encode(&reading).slice(1..));
+            commands.insert(0, Arc::new(reading));
+            time = time.plus_ms(1);
+        }
         let (proposal, began, metrics) =
             (proposal(commands, &encoded, time), Instant::now(), Arc::clone(&self.metrics));
         let done = OnDone(Box::new(move |outcome: ClientWriteResult<Types>| {
@@ -212,8 +221,8 @@ impl Proposer {
             metrics.proposal_seconds.observe(began.elapsed().as_secs_f64());
             let refusal = match outcome {
                 Ok(response) => {
-                    assert_eq!(response.data.0.len(), replies.len(), "apply answers every command of an entry");
-                    reply(replies, response.data.0.into_iter().map(Ok));
+                    assert_eq!(response.data.0.len(), own + replies.len(), "apply answers every command of an entry");
+                    reply(replies, response.data.0.into_iter().skip(own).map(Ok));
                     return reply(ticks, repeat(Ok(())));
                 }
                 // The only error that is raised before anything is appended.

@@ -175,7 +175,8 @@ pub(super) async fn tick(records: Arc<Records>, leadership: Arc<Leadership>, que
             return;
         }
         let is_due = || records.due_by(leadership.now()).is_some();
-        let is_wanted = || leadership.wants_entry() || is_due() || records.has_rows_to_delete();
+        let has_reading = || leadership.leads().and_then(|leads| leads.command(&*records.read())).is_some();
+        let is_wanted = || leadership.wants_entry() || is_due() || has_reading() || records.has_rows_to_delete();
         while leadership.role().leading.is_some() && is_wanted() {
             if queue.tick(at_most).await.is_err() {
                 break;

@@ -142,6 +142,8 @@ struct Known {
     missed_polls: BTreeMap<NodeId, u32>,
     /// How long the last answered polls took, newest first.
     round_trips: BTreeMap<NodeId, VecDeque<Duration>>,
+    /// The wall clock in each member's last answer to a poll, when that answer arrived, and how long the poll took.
+    polled: BTreeMap<NodeId, (Time, Monotonic, Duration)>,
     /// What each has acknowledged, with which disk, and whether that is in the log.
     marks: BTreeMap<NodeId, (DiskId, Acknowledged, bool)>,
     /// The newest membership that any node of the cluster has told of.
@@ -215,9 +217,10 @@ impl Roster {
         *missed = if has_answered { 0 } else { missed.saturating_add(1) };
     }
 
-    /// Notes how long a member took to answer a status poll.
-    pub(crate) fn note_round_trip(&self, node: NodeId, round_trip: Duration) {
+    /// Notes how long a member took to answer a status poll just now, and what its wall clock showed.
+    pub(crate) fn note_answer(&self, node: NodeId, round_trip: Duration, wall: Time) {
         let mut known = self.known.lock();
+        known.polled.insert(node, (wall, self.clock.monotonic(), round_trip));
         let samples = known.round_trips.entry(node).or_default();
         samples.push_front(round_trip);
         samples.truncate(ROUND_TRIP_SAMPLES);
@@ -271,6 +274,18 @@ impl Roster {
         is_fresh.then(|| heard.hello.wall.plus_ms(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
     }
 
+    /// The slowest and the fastest of this node's wall clock and those of the members that answered lately. A member
+    /// counts only beyond the error of its reading, so that a slow poll doesn't make a right clock look wrong.
+    pub(crate) fn wall_bounds(&self, own: Time) -> (Time, Time) {
+        let (now, ms) = (self.clock.monotonic(), |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
+        let known = self.known.lock();
+        let readings = known.polled.values().map(|(wall, at, took)| (*wall, ms(now.saturating_sub(*at)), ms(*took)));
+        let fresh = readings.filter(|(_, age_ms, _)| *age_ms <= limits::HELLO_FRESH_MS);
+        fresh.fold((own, own), |(slowest, fastest), (wall, age_ms, took_ms)| {
+            (slowest.min(wall.plus_ms(age_ms).plus_ms(took_ms)), fastest.max(wall.plus_ms(age_ms)))
+        })
+    }
+
     /// Whether the newest membership that was told of has this node with this disk, and is newer than what is known here.
     pub(crate) fn is_told_of(&self, node: End, known: Option<LogId>) -> bool {
         let newest = &self.known.lock().newest;
@@ -284,6 +299,7 @@ impl Roster {
         known.heard.retain(|node, _| is_member(*node));
         known.missed_polls.retain(|node, _| is_member(*node));
         known.round_trips.retain(|node, _| is_member(*node));
+        known.polled.retain(|node, _| is_member(*node));
         known.strangers.retain(|node, _| is_member(*node));
     }
 

@@ -5,7 +5,8 @@ use semel_core::{
     records::{
         bundle::{is_supported, reference},
         command::{RecordRef, Sealed, Token},
-        record::{Head, Row, RowKind, Stored},
+        late_report::stored_outcome,
+        record::{Head, Row, RowKind},
         recovery::{KEPT_REQUEST, KEPT_REQUEST_FENCE},
         reseal::{self, Place, Replacement, ResealedRecord, ResealedToken},
         state::State,
@@ -28,10 +29,7 @@ fn renewed(
 
 /// As what the field at this place is sealed, and under which fence.
 fn sealed_as(place: &Place, head: &Head, row: impl Fn(u8) -> Option<std::sync::Arc<Row>>) -> (Field, Option<Fence>) {
-    let outcome = || match &head.stored {
-        Stored::Completed(both) => both.1.outcome.as_ref().map(|outcome| outcome.fence),
-        _ => None,
-    };
+    let outcome = || stored_outcome(head).map(|outcome| outcome.fence);
     let point = || head.grant().and_then(|grant| grant.checkpoint.as_ref()).map(|point| point.fence);
     match place {
         Place::Id(()) => (Field::Id, None),

@@ -8,10 +8,12 @@ use std::fmt::{Display, Write};
 use semel_core::{
     id::{KeyedHash, Position, Time, hex},
     records::{
+        clocks::{META_CLOCKS, Reading},
         closing::Closing,
         codec::{self, CodecError},
         command::{RecordRef, Sealed, Token},
         extension,
+        former::NameOwner,
         keys::{META_ENABLED, META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
         policy::{Overrides, PolicyLevel, Raised},
         quarantine::META_GAP_START,
@@ -162,6 +164,11 @@ fn value_words(key: &StoreKey, value: &[u8], words: Words) -> Result<Words, Code
             words.word("position", position).ms("at", at)
         }
         StoreKey::Meta(name) if name == META_GAP_START => words.ms("at", codec::decode(value)?),
+        StoreKey::Meta(name) if name == META_CLOCKS => {
+            let readings: Vec<Reading> = codec::decode(value)?;
+            let shown = |one: &Reading| format!("{}:{}:{}", one.since.0, one.leads.least_ms, one.leads.most_ms);
+            words.word("readings", readings.iter().map(shown).collect::<Vec<_>>().join(","))
+        }
         StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
             let RecoveryPolicy { on_failure, resend_for_s, attempts_max, key_time } = codec::decode(value)?;
             let words = words.opt("on_failure", on_failure).opt("resend_for_s", resend_for_s);
@@ -246,6 +253,11 @@ fn grant(words: Words, grant: &Grant) -> Words {
 fn recovery_terms(words: Words, terms: &Terms) -> Words {
     let words = words.opt("service", terms.service.as_deref().map(str::escape_default));
     let words = words.sealed("kept_request", terms.request.as_ref());
+    let fences = terms.earlier_fences.iter().map(ToString::to_string).reduce(|all, fence| format!("{all},{fence}"));
+    let words = words.opt("earlier_fences", fences).opt("has_other_names", terms.has_other_names.then_some(true));
+    let words = words.opt("is_readable_id", (terms.owner == NameOwner::Readable).then_some(true));
+    let words = words.opt("has_own_window", terms.has_own_window.then_some(true));
+    let words = terms.waiting.iter().fold(words, |words, done| completed(words.word("report", "waiting"), done));
     let Some(recovery) = terms.recovery else { return words };
     let words = words.word("on_failure", recovery.on_failure).ms("first_at", recovery.first_at);
     let words = words.word("resend_for_s", recovery.resend_for_s).word("earlier_failures", recovery.earlier_failures);

@@ -15,6 +15,7 @@ use semel_core::{
     planted,
     records::{
         answer::Applied,
+        clocks::{META_CLOCKS, Reading},
         codec::{self, CodecError},
         command::{Entry, RecordRef, Sealed, Token},
         extension::encode_globals,
@@ -44,6 +45,7 @@ pub struct Overlay {
     globals: Globals,
     ended: Option<Ended>,
     gap_start: Option<Time>,
+    clocks: Vec<Reading>,
     // Small and read by every command: held whole, bounded by tenants_max, policies_per_tenant_max and the
     // number of tokens.
     tenants: BTreeMap<Tenant, Arc<TenantState>>,
@@ -116,6 +118,8 @@ impl Overlay {
         let ended = ended.map(|bytes| codec::decode(&bytes)).transpose()?;
         let gap_start = engine.get(&StoreKey::Meta(META_GAP_START.into()).encode())?;
         let gap_start = gap_start.map(|bytes| codec::decode(&bytes)).transpose()?;
+        let clocks = engine.get(&StoreKey::Meta(META_CLOCKS.into()).encode())?;
+        let clocks = clocks.map(|bytes| codec::decode(&bytes)).transpose()?.unwrap_or_default();
         let (mut tenants, mut policies, mut tokens) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for row in engine.scan(&KeyRange::prefix(vec![keys::TENANTS]))? {
             let (key, value) = row?;
@@ -156,6 +160,7 @@ impl Overlay {
             globals,
             ended,
             gap_start,
+            clocks,
             tenants,
             policies,
             recovery,
@@ -266,6 +271,16 @@ impl State for Overlay {
         self.active.keys.insert(StoreKey::Meta(META_GAP_START.into()).encode(), start.as_ref().map(codec::encode));
         self.active.bytes += ENTRY_BYTES;
         self.gap_start = start;
+    }
+
+    fn clock_readings(&self) -> &[Reading] {
+        &self.clocks
+    }
+
+    fn put_clock_readings(&mut self, readings: Vec<Reading>) {
+        self.active.keys.insert(StoreKey::Meta(META_CLOCKS.into()).encode(), Some(codec::encode(&readings)));
+        self.active.bytes += ENTRY_BYTES;
+        self.clocks = readings;
     }
 
     fn tenant(&self, tenant: &Tenant) -> Option<Arc<TenantState>> {

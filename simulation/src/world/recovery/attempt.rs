@@ -5,17 +5,22 @@ use std::rc::Rc;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
-use super::{EXPORT, Operation, Shop, number, pause, resolver, text};
+use super::{EXPORT, Operation, Shop, id, number, pause, resolver, text};
 use crate::{
     fault::FaultKind,
     history::Name,
-    orders::{Kind, Request},
+    orders::{FORGED_FENCE, Kind, Request},
 };
+
+/// How often an outcome is sent again in the background.
+const REPORTS_MAX: u32 = 4;
 
 /// How an attempt ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Success,
+    /// A success that is reported only after the lease has lapsed.
+    Slow,
     /// The handler returns an error. A charge or a commit may still be on its way.
     Error,
     /// The caller stops waiting for a handler that is still running.
@@ -29,13 +34,13 @@ enum Ending {
 }
 
 fn draw_ending(shop: &Shop, operation: Operation, always_fails: bool) -> Ending {
-    use Ending::{Error, Silence, Stalled, Success, Timeout, Unsent};
+    use Ending::{Error, Silence, Slow, Stalled, Success, Timeout, Unsent};
     if operation == EXPORT {
         shop.choose(&[Silence, Silence, Timeout])
     } else if always_fails {
         Error
     } else if shop.draw(0..1_000) < u64::from(shop.setting.options.rate(FaultKind::HandlerFailure)) {
-        shop.choose(&[Error, Error, Timeout, Silence, Unsent, Unsent, Stalled])
+        shop.choose(&[Error, Error, Timeout, Silence, Unsent, Unsent, Stalled, Slow, Slow])
     } else {
         Success
     }
@@ -48,6 +53,8 @@ pub struct Attempt<'a> {
     pub claim: Value,
     pub answer: Value,
     pub amount: u64,
+    /// Its code is not safe to repeat, whatever the record's method is.
+    pub must_not_repeat: bool,
 }
 
 impl Attempt<'_> {
@@ -65,6 +72,9 @@ impl Attempt<'_> {
                 return None;
             }
             shop.call("begin", name, json!({"fence": fence})).await?;
+        }
+        if shop.one_in(8) {
+            self.claim_again_within().await;
         }
         if ending == Ending::Silence && operation != EXPORT {
             for _ in 0..shop.draw(0..4) {
@@ -91,11 +101,57 @@ impl Attempt<'_> {
             return None;
         }
         let is_done = shop.order(name).effects().iter().any(|effect| effect.ends <= shop.now());
+        if ending == Ending::Slow && is_done {
+            self.report_later(operation.lease_ms + shop.choose(&[0, 500, 1_500, 7_000]));
+            return None;
+        }
         if ending == Ending::Success && is_done {
-            return shop.call("complete", name, json!({"fence": fence, "outcome": {"status": 201}})).await;
+            let answer = shop.call("complete", name, self.report()).await;
+            if answer.is_none() {
+                self.report_later(0);
+            }
+            return answer;
+        }
+        if shop.one_in(8) {
+            self.forge_report().await;
         }
         let ended = ending != Ending::Timeout && self.answer["on_failure"].is_string();
         shop.call("suspend", name, json!({"fence": fence, "in_flight": true, "ended": ended.then_some(true)})).await
+    }
+
+    fn report(&self) -> Value {
+        let Self { answer, claim, .. } = self;
+        json!({"fence": answer["fence"], "outcome": {"status": 201}, "claim": claim, "proof": answer["proof"]})
+    }
+
+    /// Keeps the outcome until it is recorded, as a client library does.
+    fn report_later(&self, after_ms: u64) {
+        let (shop, name, report) = (Rc::clone(self.shop), self.name.clone(), self.report());
+        spawn_local(async move {
+            pause(after_ms).await;
+            for _ in 0..REPORTS_MAX {
+                if shop.call("complete", &name, report.clone()).await.is_some() {
+                    return;
+                }
+                pause(2_000).await;
+            }
+        });
+    }
+
+    /// Somebody who never owned the key reports on it, with the proof of another fence.
+    async fn forge_report(&self) {
+        let mut report = self.report();
+        (report["record"], report["fence"]) = (id(self.name), FORGED_FENCE.to_string().into());
+        let answer = self.shop.post("complete", report).await;
+        assert!(answer.is_none(), "R25: a fence that was never granted has completed {}", self.name);
+    }
+
+    /// An inner layer claims the same key. If the lease has lapsed meanwhile, it may get a grant that nobody uses.
+    async fn claim_again_within(&self) {
+        let mut claim = self.claim.clone();
+        (claim["within"], claim["attempt_id"]) = (self.claim["attempt_id"].clone(), self.shop.attempt_id().into());
+        claim["wait_ms"] = 0.into();
+        self.shop.post("claim", claim).await;
     }
 
     /// The `begin` is lost on its way. The owner can't know that, and suspends the record after its lease has lapsed.
@@ -112,6 +168,7 @@ impl Attempt<'_> {
     async fn act(&self, ending: Ending, lease_end: u64) {
         let shop = self.shop;
         let kind = match self.claim["on_failure"].as_str().or(self.answer["on_failure"].as_str()) {
+            _ if self.must_not_repeat => Kind::Charge,
             Some("resend") => Kind::KeyedCharge,
             Some("retry") => Kind::Job,
             Some("receipt") => Kind::Transaction,
@@ -119,11 +176,11 @@ impl Attempt<'_> {
         };
         let (sent, waits_ms, longest_ms) = (shop.now(), shop.draw(20..100), self.operation.request_ms_max());
         let ends = match (ending, kind) {
-            (Ending::Success, _) | (Ending::Error, Kind::Job) => sent + waits_ms / 2,
+            (Ending::Success | Ending::Slow, _) | (Ending::Error, Kind::Job) => sent + waits_ms / 2,
             (Ending::Silence, _) => lease_end + longest_ms,
             _ => sent + shop.choose(&[waits_ms / 2, longest_ms / 2, longest_ms]),
         };
-        let fails = ending != Ending::Success && shop.one_in(3);
+        let fails = !matches!(ending, Ending::Success | Ending::Slow) && shop.one_in(3);
         let (downstream_key, position) = (text(&self.answer["downstream_key"]), number(&self.answer["fence"]));
         let request = Request { kind, downstream_key, amount: self.amount, position, sent, ends, fails };
         shop.order(self.name).requests.push(request);

@@ -2,32 +2,43 @@
 
 use std::rc::Rc;
 
+use semel_core::id::Time;
+use semel_storage::backup::manifest::time_text;
 use serde_json::{Value, json};
 
-use super::{EXPORT, Operation, REFUND, SERVICES, Shop, attempt::Attempt, number, pause, record_in, resolver};
+use super::{
+    CLICK, EXPORT, INVITE, Operation, REFUND, SERVICES, Shop, attempt::Attempt, fingerprints, id, number, pause,
+    record_in, resolver,
+};
 use crate::{
     fault::FaultKind,
     history::Name,
     orders::{ATTEMPTS_MAX, EVIDENCE_MS, NEW_SCHEME, OLD_SCHEME, Order, covered, new_name},
+    world::interpose,
 };
 
 /// Enough to pass `attempts_max`.
 const CLAIMS_MAX: usize = 2 * ATTEMPTS_MAX;
+/// A duplicate window that outlasts every run, s.
+const WINDOW_S: u64 = 600;
 
-/// Sends a new order to the old release, or to both: in either sequence, or at once.
+/// Sends a new order under its first name, or under both: in either sequence, or at once.
 pub async fn place_order(shop: Rc<Shop>, operation: Operation) {
     let name = operation.record(format!("order-{}", shop.orders.borrow().len()));
     let service = shop.choose(&SERVICES);
     let resolve_from = shop.now() + shop.choose(&[0, 0, 5_000, 12_000]);
-    let is_renamed = operation != EXPORT && shop.one_in(2);
-    shop.orders.borrow_mut().insert(name.clone(), Order { service, resolve_from, is_renamed, ..Order::default() });
-    shop.order(&name).has_long_key_life = shop.setting.options.has(FaultKind::Restore) && service == SERVICES[0];
+    let is_renamed = operation.is_renamed && shop.may_rename() && !shop.one_in(4);
+    let (effect_ms_max, created_at) = (operation.effect_ms_max, shop.one_in(2).then(|| interpose::date_ms(shop.now())));
+    let order = Order { service, resolve_from, is_renamed, effect_ms_max, created_at, ..Order::default() };
+    shop.orders.borrow_mut().insert(name.clone(), order);
+    shop.order(&name).has_long_key_life =
+        operation == REFUND || (shop.setting.options.has(FaultKind::Restore) && service == SERVICES[0]);
     let method = draw_method(&shop, operation);
-    let old = Caller { shop: &shop, operation, name: &name, service, method, is_new_release: false };
-    if !is_renamed {
+    let old = Caller { shop: &shop, operation, name: &name, service, method, is_second: false };
+    if !is_renamed && operation != CLICK {
         return old.retry(0).await;
     }
-    let new = Caller { is_new_release: true, ..old };
+    let new = Caller { is_second: true, ..old };
     let (first, second) = shop.choose(&[(old, new), (new, old)]);
     tokio::join!(first.retry(0), second.retry(shop.choose(&[0, 1_000, 2 * EVIDENCE_MS])));
 }
@@ -36,13 +47,9 @@ pub async fn place_order(shop: Rc<Shop>, operation: Operation) {
 fn draw_method(shop: &Shop, operation: Operation) -> Option<&'static str> {
     match operation {
         EXPORT => Some("retry"),
-        REFUND => None,
+        REFUND | INVITE => None,
         _ => shop.choose(&[None, Some("hold"), Some("resend"), Some("resend"), Some("retry"), Some("receipt")]),
     }
-}
-
-fn fingerprints(amount: u64, scheme: u32) -> Value {
-    json!([{"scheme": scheme, "digest": format!("{:064x}", covered(amount, scheme))}])
 }
 
 #[derive(Clone, Copy)]
@@ -53,15 +60,24 @@ struct Caller<'a> {
     name: &'a Name,
     service: &'static str,
     method: Option<&'static str>,
-    is_new_release: bool,
+    /// It uses the order's other name.
+    is_second: bool,
 }
 
 impl Caller<'_> {
+    fn is_new_release(&self) -> bool {
+        self.is_second && self.operation.is_renamed
+    }
+
+    fn named(&self) -> Name {
+        if self.is_second { new_name(self.name) } else { self.name.clone() }
+    }
+
     /// Claims the key until it completes or the caller gives up.
     async fn retry(mut self, after_ms: u64) {
         let Self { shop, operation, .. } = self;
         pause(after_ms).await;
-        let named = if self.is_new_release { new_name(self.name) } else { self.name.clone() };
+        let named = self.named();
         let (redeploys, always_fails) = (shop.one_in(3), shop.one_in(3));
         let retry_ms = shop.choose(&[50, 1_500]);
         let claims = if operation != EXPORT && shop.one_in(6) { 1 } else { CLAIMS_MAX };
@@ -69,15 +85,19 @@ impl Caller<'_> {
             if self.may_be_forgotten() {
                 return;
             }
-            let amount = if shop.one_in(12) { 200 } else { 100 + u64::from(self.is_new_release && shop.one_in(5)) };
+            let cents = u64::from(self.is_new_release() && shop.one_in(5));
+            let amount = if operation != CLICK && shop.one_in(12) { 200 } else { 100 + cents };
+            shop.order(self.name).is_reused |= amount != 100;
             let lease_end = shop.now() + operation.lease_ms;
             let claim = self.claim(amount);
             let answer = shop.call("claim", &named, claim.clone()).await.unwrap_or_default();
             match answer["answer"].as_str() {
                 Some("new") => {
                     let name = record_in(&answer).unwrap_or_else(|| named.clone());
-                    assert!(self.is_new_release || name == named, "R23: old code can't report on {name}, but owns it");
-                    let attempt = Attempt { shop, operation, name: &name, claim, answer, amount };
+                    let may_follow = self.is_second || operation == CLICK;
+                    assert!(may_follow || name == named, "R23: old code can't report on {name}, but owns it");
+                    let must_not_repeat = operation == INVITE && self.is_second;
+                    let attempt = Attempt { shop, operation, name: &name, claim, answer, amount, must_not_repeat };
                     if attempt.run(always_fails, lease_end).await.is_some_and(|record| record["state"] == "completed") {
                         return;
                     }
@@ -106,7 +126,9 @@ impl Caller<'_> {
 
     async fn after_failure(&self) {
         let Self { shop, operation, name, .. } = *self;
-        if shop.one_in(3) {
+        if operation == CLICK && shop.one_in(3) {
+            self.reuse_key().await;
+        } else if shop.one_in(3) {
             // As a proxy does when the retry arrives. The old name may be a reservation.
             resolver::settle(shop, operation, name).await;
         } else if self.service == SERVICES[1] && operation != EXPORT && shop.one_in(4) {
@@ -114,20 +136,37 @@ impl Caller<'_> {
         }
     }
 
+    /// Another request takes the key for a while, if it is free. The other click must not be led to it.
+    async fn reuse_key(&self) {
+        let Self { shop, operation, .. } = *self;
+        shop.order(self.name).is_reused = true;
+        shop.order(self.name).is_redeployed = true;
+        let claim =
+            json!({"fingerprints": fingerprints(200, OLD_SCHEME), "staged": true, "attempt_id": shop.attempt_id()});
+        if let Some(answer) = shop.call("claim", &self.named(), claim).await.filter(|answer| answer["answer"] == "new")
+        {
+            pause(operation.lease_ms / 2).await;
+            shop.call("release", &self.named(), json!({"fence": answer["fence"]})).await;
+        }
+    }
+
     /// A third service uses the same key. It has another provider, so it must not continue this order's attempts.
     async fn claim_as_stranger(&self) {
         let Self { shop, name, .. } = *self;
-        let claim = Caller { service: "billing", is_new_release: false, ..*self }.claim(100);
+        let claim = Caller { service: "billing", is_second: false, ..*self }.claim(100);
         if let Some(answer) = shop.call("claim", name, claim).await.filter(|answer| answer["answer"] == "new") {
             shop.order(name).foreign_fences.push(number(&answer["fence"]));
+            let name = &record_in(&answer).unwrap_or_else(|| name.clone());
             shop.call("release", name, json!({"fence": answer["fence"], "evidence": "nothing was sent"})).await;
         }
     }
 
     fn claim(&self, amount: u64) -> Value {
-        let Self { shop, operation, name, service, method, is_new_release } = *self;
+        let Self { shop, operation, name, service, method, .. } = *self;
+        let is_new_release = self.is_new_release();
         // Such a claim uses nothing of feature level 5, so it is granted during an upgrade too.
-        let is_old_client = method.is_none() && service == SERVICES[0] && !is_new_release;
+        let is_old_client = method.is_none() && service == SERVICES[0] && !is_new_release && operation != CLICK;
+        let created_at = shop.order(name).created_at.filter(|_| !is_old_client);
         let window_s = shop.order(name).is_renamed.then_some(EVIDENCE_MS / 1_000);
         let key_life_s = shop.order(name).key_life_ms() / 1_000;
         let former = json!({
@@ -137,12 +176,15 @@ impl Caller<'_> {
             "keep_fingerprints": covered(amount, OLD_SCHEME) == amount,
             "shared": shop.one_in(2),
         });
+        let content = json!({"operation": name.operation, "key": format!("same-{}", name.key), "window_s": WINDOW_S});
         json!({
+            "record": id(&self.named()),
+            "created_at": created_at.map(|at| time_text(Time(at))),
             "fingerprints": fingerprints(amount, if is_new_release { NEW_SCHEME } else { OLD_SCHEME }),
-            "formerly": is_new_release.then_some([former]),
+            "formerly": if operation == CLICK { Some([content]) } else { is_new_release.then_some([former]) },
             "replay_s": window_s,
             "evidence_s": window_s,
-            "attempt_id": format!("00000000-0000-4000-8000-{:012x}", shop.draw(0..1 << 48)),
+            "attempt_id": shop.attempt_id(),
             "lease_ms": operation.lease_ms,
             "wait_ms": operation.lease_ms / 3,
             "staged": shop.one_in(5),

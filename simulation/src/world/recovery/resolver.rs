@@ -17,6 +17,9 @@ pub async fn run(shop: Rc<Shop>) {
         pause(shop.draw(1_000..4_000)).await;
         let page = shop.post("list", json!({"tenant": TENANT, "state": "indeterminate"})).await.unwrap_or_default();
         for name in page["records"].as_array().into_iter().flatten().filter_map(record_in) {
+            if !shop.orders.borrow().contains_key(&old_name(&name)) {
+                continue;
+            }
             let operation = OPERATIONS.into_iter().find(|one| old_name(&name).operation == one.name);
             settle(&shop, operation.expect("the shop made it"), &name).await;
         }

@@ -241,7 +241,12 @@ async fn every_form_of_an_outcome() {
         valid_until: Some(Timestamp { seconds: 1, nanos: 500_000_000 }),
         not_stored: false,
     };
-    let complete = |body| wire::CompleteRequest { record: id("k"), fence: Some(0), outcome: Some(outcome(body)) };
+    let complete = |body| wire::CompleteRequest {
+        record: id("k"),
+        fence: Some(0),
+        outcome: Some(outcome(body)),
+        ..Default::default()
+    };
     let bodies: [(&str, Option<&'static [u8]>); 5] = [
         ("", None),
         (r#","body":null"#, None),
@@ -537,7 +542,7 @@ async fn what_is_wrong_in_shape() {
 #[tokio::test]
 async fn what_is_wrong_with_an_outcome_or_a_verdict() {
     let server = Server::start().await;
-    let complete = |outcome| wire::CompleteRequest { record: id("k"), fence: Some(1), outcome };
+    let complete = |outcome| wire::CompleteRequest { record: id("k"), fence: Some(1), outcome, ..Default::default() };
     let headers = |list: &[(&str, &str)]| {
         let headers = list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Some(wire::Outcome { status: Some(1), headers, ..Default::default() })

@@ -37,7 +37,7 @@ fn renew(key: &str) -> Command {
 
 fn complete(key: &str) -> Command {
     let outcome = Some(wire::Outcome { status: Some(200), ..Default::default() });
-    Command::Complete(wire::CompleteRequest { record: id(key), fence: Some(1), outcome })
+    Command::Complete(wire::CompleteRequest { record: id(key), fence: Some(1), outcome, ..Default::default() })
 }
 
 async fn open(server: &Server) -> (mpsc::Sender<wire::SessionRequest>, Streaming<wire::SessionAnswer>) {

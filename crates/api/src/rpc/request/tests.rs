@@ -38,7 +38,7 @@ fn complete() -> wire::CompleteRequest {
         valid_until: None,
         not_stored: false,
     };
-    wire::CompleteRequest { record: record_id(), fence: Some(7), outcome: Some(outcome) }
+    wire::CompleteRequest { record: record_id(), fence: Some(7), outcome: Some(outcome), ..Default::default() }
 }
 
 fn items() -> Vec<wire::Item> {
@@ -182,7 +182,12 @@ fn what_a_caller_says_is_shown_by_no_request() {
         format!("{:?}", ClaimRequest::try_from(planted(claim())).expect("a claim")),
         format!(
             "{:?}",
-            OwnerRequest::try_from(wire::CompleteRequest { record, fence: Some(7), outcome: Some(outcome) })
+            OwnerRequest::try_from(wire::CompleteRequest {
+                record,
+                fence: Some(7),
+                outcome: Some(outcome),
+                ..Default::default()
+            })
         ),
         format!("{:?}", OwnerRequest::try_from(checkpoint)),
         format!("{:?}", OwnerRequest::try_from(suspend)),

@@ -1,22 +1,26 @@
-//! Former identities (feature level 5): invariants R22 to R24.
+//! Former identities (feature level 5): invariants R22 to R24, and R28.
 //!
 //! One request can be known under several names, for example before and after its operation was renamed. A claim lists
 //! them all, and `locate` finds the one record that answers. A claim's fields are encrypted for one record, so a claim
-//! that was addressed to another is refused as [moved](is_moved), and the service sends it again to the [`holder`].
+//! that was addressed to another is refused as [moved](is_moved), and the service sends it again to the
+//! [holder](super::Request::holder).
 
+mod renamed;
 mod reservation;
 
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-pub use reservation::Reservation;
+pub(super) use renamed::is_renamed;
+pub use reservation::{Holder, Reservation};
 
 use super::{
     apply::effective,
     command::{Claim, KeyedDigest, RecordRef},
+    late_report,
     policy::ExpiredClaims,
     record::{Grant, Head, Moment, Standing},
-    recovery::ClaimOptions,
+    recovery::Terms,
     state::State,
 };
 use crate::{
@@ -29,7 +33,7 @@ const MOVED: &str = "the key's record moved to another of its identities; retry 
 /// A record's place within its tenant. It is hashed, because a former principal may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Name {
-    operation: KeyedHash,
+    pub(super) operation: KeyedHash,
     record: KeyedHash,
 }
 
@@ -45,6 +49,19 @@ impl Name {
     }
 }
 
+/// R28: whose name it is. Only the service sees principals, so it tells. A record or a reservation keeps the value of
+/// the name that made it. The order of the variants is part of the format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum NameOwner {
+    /// The principal in the name is the caller.
+    #[default]
+    Named,
+    /// The same, but that principal is a readable id which looks like a hash, so it may be another user's hashed id too.
+    Readable,
+    /// The name has another principal or none, so other users may list it too. This is a keyed hash of the caller.
+    User([u8; 8]),
+}
+
 /// One name of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Identity {
@@ -58,12 +75,27 @@ pub struct Identity {
     pub shared: bool,
     /// How long after its completion a record is still found by this name, s. None: while it exists.
     pub window_s: Option<u32>,
+    /// Whose name it is. Needs level 6.
+    pub owner: NameOwner,
+    /// The application says that it used to run the request under this name. Needs level 6.
+    pub is_renamed: bool,
 }
 
 impl Identity {
     /// A claim's current name.
     pub fn current(record: &RecordRef) -> Self {
-        Self { name: Name::of(record), fingerprints: Vec::new(), reserve: true, shared: false, window_s: None }
+        Self::named(Name::of(record))
+    }
+
+    pub(super) fn named(name: Name) -> Self {
+        let owner = NameOwner::Named;
+        Self { name, fingerprints: Vec::new(), reserve: true, shared: false, window_s: None, owner, is_renamed: false }
+    }
+
+    /// Whether a reservation of this name counts for the caller.
+    fn follows(&self, holder: &Holder) -> bool {
+        let is_other_user = matches!((self.owner, holder.owner), (NameOwner::User(a), NameOwner::User(b)) if a != b);
+        !self.shared && (!is_other_user || planted!(ReservationShared))
     }
 
     /// The grant of a record, if this name still finds it.
@@ -104,6 +136,34 @@ pub(super) enum Relation {
 }
 
 impl Identities {
+    /// The name that a new record gets.
+    pub(super) fn first(&self, claim: &Claim) -> Name {
+        self.all.first().map_or(Name::of(&claim.record), |identity| identity.name)
+    }
+
+    /// Whose the name of a record is, as the claim lists it.
+    pub(super) fn owner_of(&self, name: Name) -> NameOwner {
+        self.all.iter().find(|identity| identity.name == name).map_or(NameOwner::Named, |identity| identity.owner)
+    }
+
+    /// R29: whether the request has a duplicate window or a former name, so that it may run under another downstream key.
+    pub(super) fn has_other_names(&self) -> bool {
+        self.all.iter().any(|identity| identity.is_renamed || identity.window_s.is_some())
+    }
+
+    /// The same, or another operation that it lists has records, as during an upgrade that changes derived names.
+    pub(super) fn may_run_elsewhere(&self, state: &impl State, record: &RecordRef) -> bool {
+        let has_records = |operation| state.counters(&record.tenant, Some(operation)).records > 0;
+        let is_used =
+            |one: &Identity| one.reserve && one.name.operation != record.operation && has_records(one.name.operation);
+        self.has_other_names() || (state.globals().doubt.is_some() && self.all.iter().any(is_used))
+    }
+
+    /// The same names, of which those with a window find nothing: an outcome belongs to the key that ran.
+    pub(super) fn without_windows(&self) -> Self {
+        Self { all: self.all.iter().filter(|one| one.window_s.is_none()).cloned().collect(), ..self.clone() }
+    }
+
     /// R22: the record that answers a claim. `own` is the head of the addressed record.
     pub(super) fn locate(
         &self,
@@ -112,8 +172,7 @@ impl Identities {
         own: Option<&Arc<Head>>,
         now: Time,
     ) -> (Name, Relation) {
-        let first = self.all.first().map_or(Name::of(&claim.record), |identity| identity.name);
-        let mut best = (first, Relation::Vacant);
+        let mut best = (self.first(claim), Relation::Vacant);
         self.visit(state, claim, own, now, |name, relation| {
             if relation < best.1 {
                 best = (name, relation);
@@ -140,17 +199,21 @@ impl Identities {
     ) {
         let (only, tenant) = ([Identity::current(&claim.record)], &claim.record.tenant);
         let all = if self.all.is_empty() || planted!(FormerIgnored) { &only[..] } else { &self.all };
-        let read = |name: Name| if name == only[0].name { own.cloned() } else { state.head(&name.within(tenant)) };
         for identity in all {
-            let Some(head) = read(identity.name) else { continue };
-            let reserved_for = Reservation::of(&head).filter(|_| !identity.shared).unwrap_or_default().holders;
-            let holders = reserved_for.into_iter().filter_map(|name| Some((name, read(name)?)));
-            for (name, head) in holders.chain([(identity.name, head)]) {
+            let record = identity.name.within(tenant);
+            let head = if record == claim.record { own.cloned() } else { late_report::read(state, &record, now) };
+            let Some(head) = head else { continue };
+            let reserved_for = Reservation::of(&head).unwrap_or_default().holders;
+            let holders = reserved_for.iter().filter(|holder| identity.follows(holder));
+            let holders = holders.filter_map(|one| Some((one.name, Some(one.owner), one.head(state, &record, now)?)));
+            for (name, owner, head) in holders.chain([(identity.name, None, head)]) {
                 let standing = Standing::of(Some(&head), now, state.globals());
                 let Some(grant) = identity.finds(standing, now) else { continue };
                 let is_running =
                     matches!(standing, Standing::InProgress { lapsed: false, .. }) && grant.begun.is_some();
-                let relation = match (self.is_same_request(claim, identity, name, grant), identity.window_s) {
+                let is_same = self.is_same_request(claim, identity, name, grant)
+                    && self.is_same_user(claim, identity, owner.unwrap_or_else(|| Terms::of(grant).owner), grant);
+                let relation = match (is_same, identity.window_s) {
                     _ if is_running && self.within == Some(grant.attempt_id) => Relation::Enclosing,
                     (false, None) => Relation::Conflict,
                     (false, Some(_)) => continue,
@@ -178,22 +241,39 @@ impl Identities {
         current.chain(former).any(|fingerprint| grant.is_for(fingerprint)) || planted!(FingerprintIgnored)
     }
 
-    /// The most bytes that [`Self::reserve`] adds to the tenant, or to one of its operations.
+    /// R28: a readable id and a hashed one are different users, even if they are the same text. `owner` made the name.
+    fn is_same_user(&self, claim: &Claim, via: &Identity, owner: NameOwner, grant: &Grant) -> bool {
+        // Code from before hashed ids used other fingerprint schemes.
+        let is_older = || {
+            let mut schemes = grant.fingerprints.keyed.iter().map(|(scheme, _)| scheme);
+            let is_current = |scheme| claim.fingerprints.keyed.iter().any(|(own, _)| own == scheme);
+            schemes.all(|scheme| self.kept_schemes.contains(scheme) || !is_current(scheme))
+        };
+        match (via.owner == NameOwner::Readable, owner == NameOwner::Readable) {
+            _ if planted!(HashedIdShared) => true,
+            (true, false) => is_older(),
+            (caller, maker) => caller == maker,
+        }
+    }
+
+    /// The most bytes that [`Self::reserve`] adds to the tenant, or to one of its operations, for a record with these
+    /// fingerprints.
     pub(super) fn bytes_to_reserve(
         &self,
         state: &impl State,
-        claim: &Claim,
+        record: &RecordRef,
+        request: &[(u32, KeyedDigest)],
         operation: Option<KeyedHash>,
         now: Time,
     ) -> u64 {
-        let holder = Name::of(&claim.record);
+        let holder = Name::of(record);
         let counts = |name: Name| name != holder && operation.is_none_or(|operation| operation == name.operation);
         self.all
             .iter()
             .filter(|one| one.reserve && counts(one.name))
-            .map(|one| state.head(&one.name.within(&claim.record.tenant)))
-            .filter(|old| Standing::of(old.as_deref(), now, state.globals()).present().is_none())
-            .map(|old| Reservation::growth(old.as_deref(), holder) as u64)
+            .map(|one| (one.owner, late_report::read(state, &one.name.within(&record.tenant), now)))
+            .filter(|(_, old)| Standing::of(old.as_deref(), now, state.globals()).present().is_none())
+            .map(|(owner, old)| Reservation::growth(old.as_deref(), Holder::new(state, holder, request, owner)) as u64)
             .sum()
     }
 
@@ -206,28 +286,39 @@ impl Identities {
         grant: &Grant,
         moment: Moment,
     ) {
-        let (holder, tenant, now) = (Name::of(&claim.record), &claim.record.tenant, moment.at);
+        let (name, tenant, now) = (Name::of(&claim.record), &claim.record.tenant, moment.at);
+        let (request, until) = (&grant.fingerprints.keyed, grant.staged_evidence_end());
         // A vacant record must go, or a late report or a restore could make it a second open record of this request.
         let mut vacant = Vec::new();
-        self.visit(state, claim, own, now, |name, relation| {
-            vacant.extend((relation == Relation::Vacant && name != holder).then_some(name));
+        self.visit(state, claim, own, now, |other, relation| {
+            vacant.extend((relation == Relation::Vacant && other != name).then_some(other));
         });
-        for record in vacant.iter().map(|name| name.within(tenant)) {
-            let old = state.head(&record);
-            Reservation::default().add(state, &record, old.as_ref(), holder, grant, moment);
+        for other in vacant {
+            let holders = vec![Holder::new(state, name, request, self.owner_of(other))];
+            let record = other.within(tenant);
+            let old = late_report::write_down(state, &record, now);
+            Reservation { holders }.store(state, &record, old.as_ref(), until, moment);
         }
-        for identity in self.all.iter().filter(|one| one.reserve && one.name != holder && !planted!(NameNotReserved)) {
+        for identity in self.all.iter().filter(|one| one.reserve && !planted!(NameNotReserved)) {
             let record = identity.name.within(tenant);
-            let old = state.head(&record);
+            if identity.is_renamed {
+                renamed::mark(state, &record, moment);
+            }
+            if identity.name == name {
+                continue;
+            }
+            let old = late_report::write_down(state, &record, now);
             if Standing::of(old.as_deref(), now, state.globals()).present().is_some() {
                 continue;
             }
             let mut reservation = old.as_deref().and_then(Reservation::of).unwrap_or_default();
-            reservation.holders.retain(|name| {
-                let head = state.head(&name.within(tenant));
-                *name != holder && identity.finds(Standing::of(head.as_deref(), now, state.globals()), now).is_some()
+            reservation.holders.retain(|holder| {
+                let head = holder.head(state, &record, now);
+                holder.name != name
+                    && identity.finds(Standing::of(head.as_deref(), now, state.globals()), now).is_some()
             });
-            reservation.add(state, &record, old.as_ref(), holder, grant, moment);
+            reservation.holders.push(Holder::new(state, name, request, identity.owner));
+            reservation.store(state, &record, old.as_ref(), until, moment);
         }
     }
 }
@@ -243,17 +334,11 @@ fn is_vacant(state: &impl State, record: &RecordRef, standing: Standing<'_>, now
     }
 }
 
-/// The record that a claim must be addressed to at `now`.
-pub fn holder(state: &impl State, claim: &Claim, now: Time) -> RecordRef {
-    let own = state.head(&claim.record);
-    ClaimOptions::of(claim).identities.locate(state, claim, own.as_ref(), now).0.within(&claim.record.tenant)
-}
-
 pub(super) fn moved() -> Refusal {
     Refusal::new(Code::Unavailable, MOVED)
 }
 
-/// Whether a claim was refused, without any change, because it was not addressed to its [`holder`].
+/// Whether a claim was refused, without any change, because it was not addressed to its holder.
 pub fn is_moved(refusal: &Refusal) -> bool {
     refusal.code == Code::Unavailable && refusal.detail == MOVED
 }

@@ -4,19 +4,19 @@
 //! method only decides whether the next claim may take that record over. A record that declares no method follows its
 //! `on_lapse` rule instead.
 //!
-//! `settings` reads the method from the claim and the policy, `terms` is what a record stores of it, `takeover`
-//! decides the next claim, and `resolver` limits what a resolver may settle.
+//! `settings` reads the method from the claim and the policy, `terms` is what a record stores of it, `repeat`
+//! decides whether the request may be sent again, and `resolver` limits what a resolver may settle.
 
+mod repeat;
 mod resolver;
 mod settings;
-mod takeover;
 mod terms;
 
+pub use repeat::{Held, Outlook, next_change, outlook};
+pub(super) use repeat::{Sender, check_window};
 pub use resolver::{Basis, ResolverOptions};
 pub use settings::{ClaimOptions, OnFailure, POLICY_PREFIX, RecoveryPatch, RecoveryPolicy};
 pub(super) use settings::{Declared, set_policy};
-pub use takeover::{Outlook, held_because, next_change, outlook};
-pub(super) use takeover::{check_window, runs_at};
 pub use terms::{Ending, KEPT_REQUEST, KEPT_REQUEST_FENCE, Recovery, Terms};
 
 pub use crate::{
@@ -37,6 +37,8 @@ pub const RESEND_FOR_S_MAX: u32 = 90 * 24 * 3600;
 const SHORT_LEASE_MS: u32 = 5_000;
 /// Failures after which the next attempt still runs without a delay.
 const FAILURES_WITHOUT_BACKOFF: u32 = 3;
+/// How many earlier attempts can still report a success.
+const EARLIER_FENCES_MAX: usize = 64;
 /// The first delay between the starts of two attempts, ms. It doubles with each failure.
 const BACKOFF_MS: u64 = 250;
 /// The longest such delay, ms.

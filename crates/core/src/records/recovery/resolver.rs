@@ -12,7 +12,7 @@ use crate::{
     records::{
         codec::tagged_words,
         command::{Reconciler, Sealed},
-        extension::{self, Extension},
+        extension::{Extension, Slot},
         record::Grant,
     },
     refusal::{Code, Refusal},
@@ -47,11 +47,12 @@ impl ResolverOptions {
     }
 
     /// Separates a command's options from its author.
-    pub(in crate::records) fn split(by: &Reconciler) -> (Self, Reconciler) {
-        match extension::split(&by.actor) {
-            Some((Extension::Resolver(options), Some(actor))) => (options, Reconciler { actor, digest: by.digest }),
-            _ => (Self::default(), by.clone()),
-        }
+    pub(in crate::records) fn split(slot: &Slot, by: &Reconciler) -> (Self, Reconciler) {
+        let options = match slot.extension() {
+            Some(Extension::Resolver(options)) => options.clone(),
+            _ => Self::default(),
+        };
+        (options, Reconciler { actor: slot.actor(&by.actor), digest: by.digest })
     }
 
     pub(in crate::records) fn is_automatic(&self) -> bool {

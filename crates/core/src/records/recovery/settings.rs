@@ -11,17 +11,18 @@ use super::{RESEND_FOR_S_MAX, SHORT_LEASE_MS, Terms};
 use crate::{
     id::{KeyedHash, Tenant, Time, hex},
     records::{
+        claim::Request,
         codec::{CodecError, tagged_words},
-        command::{Claim, PolicySet, Sealed},
-        extension::{self, Extension},
-        former::Identities,
+        command::{PolicySet, Sealed},
+        extension::{Extension, Slot},
+        former::{Identities, NameOwner},
         keys::StoreKey,
+        late_report::LostReport,
         policy::{Effective, Patch, PolicyLevel},
         record::Grant,
         state::State,
     },
     refusal::Refusal,
-    services,
 };
 
 /// What the names of the meta rows that hold a [`RecoveryPolicy`] start with.
@@ -58,19 +59,13 @@ pub struct ClaimOptions {
     pub identities: Identities,
     /// When the request was created. Only a quarantine reads it.
     pub created_at: Option<Time>,
+    /// With a report, the claim asks for no grant: it only says which request the outcome belongs to. Needs level 6.
+    pub report: Option<Box<LostReport>>,
 }
 
 impl ClaimOptions {
-    pub(in crate::records) fn of(claim: &Claim) -> Self {
-        match claim.labels.as_ref().and_then(extension::split) {
-            Some((Extension::Claim(options), _)) => options,
-            _ => Self::default(),
-        }
-    }
-
-    /// R17: another service may call another provider, which doesn't know the downstream key.
-    pub(in crate::records) fn is_other_service(&self, grant: &Grant) -> bool {
-        services::differ(self.service.as_deref(), Terms::of(grant).service.as_deref())
+    pub(in crate::records) fn needs_proof_level(&self) -> bool {
+        self.report.is_some() || self.identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named)
     }
 
     /// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
@@ -176,12 +171,13 @@ impl RecoveryPatch {
 pub(in crate::records) fn set_policy(
     state: &mut impl State,
     set: &PolicySet,
+    slot: &Slot,
     after: &Effective,
     level: &PolicyLevel,
 ) -> Result<(), Refusal> {
     let before = state.recovery_policy(&set.tenant, set.operation);
-    let own = match extension::split(&set.actor) {
-        Some((Extension::Policy(patch), _)) => RecoveryPolicy {
+    let own = match slot.extension() {
+        Some(Extension::Policy(patch)) => RecoveryPolicy {
             on_failure: patch.on_failure.on(before.on_failure),
             resend_for_s: patch.resend_for_s.on(before.resend_for_s),
             attempts_max: patch.attempts_max.on(before.attempts_max),
@@ -216,20 +212,22 @@ pub(in crate::records) struct Declared {
     /// The lease to grant, ms.
     pub lease_ms: u32,
     pub from_policy: bool,
+    /// Whether the claim set `resend_for_s`, which then doesn't follow the policy.
+    pub has_own_window: bool,
 }
 
 impl Declared {
-    /// None if neither the claim nor the policy declares a method.
+    /// None if neither the claim nor the operation's policy declares a method.
     pub(in crate::records) fn of(
         state: &impl State,
-        claim: &Claim,
+        Request { claim, options }: Request<'_>,
+        operation: KeyedHash,
         policy: &Effective,
     ) -> Result<Option<Self>, Refusal> {
-        let options = ClaimOptions::of(claim);
         if options.on_failure.is_some() && claim.on_lapse.is_some() {
             return Err(Refusal::invalid("on_failure replaces on_lapse; remove on_lapse"));
         }
-        let defaults = RecoveryPolicy::effective(state, &claim.record.tenant, Some(claim.record.operation));
+        let defaults = RecoveryPolicy::effective(state, &claim.record.tenant, Some(operation));
         let on_failure = options.on_failure.or(defaults.on_failure.filter(|_| claim.on_lapse.is_none()));
         if options.resend_for_s.is_some() && on_failure != Some(OnFailure::Resend) {
             return Err(Refusal::invalid("resend_for_s needs on_failure=resend; set both, or remove resend_for_s"));
@@ -241,7 +239,16 @@ impl Declared {
             OnFailure::Resend => resend_window_s(options.resend_for_s.or(defaults.resend_for_s), policy, lease_ms)?,
             _ => 0,
         };
-        Ok(Some(Self { on_failure, resend_for_s, lease_ms, from_policy: options.on_failure.is_none() }))
+        let (from_policy, has_own_window) = (options.on_failure.is_none(), options.resend_for_s.is_some());
+        Ok(Some(Self { on_failure, resend_for_s, lease_ms, from_policy, has_own_window }))
+    }
+
+    /// What both this and another operation's method allow.
+    pub(super) fn stricter(self, other: Option<Self>) -> Self {
+        match other.filter(|other| other.on_failure == self.on_failure) {
+            Some(other) => Self { resend_for_s: self.resend_for_s.min(other.resend_for_s), ..self },
+            None => Self { on_failure: OnFailure::Hold, resend_for_s: 0, ..self },
+        }
     }
 }
 

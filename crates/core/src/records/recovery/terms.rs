@@ -9,15 +9,19 @@ use bincode::{
     error::{DecodeError, EncodeError},
 };
 
-use super::{ClaimOptions, Declared, OnFailure};
+use super::{Declared, EARLIER_FENCES_MAX, OnFailure};
 use crate::{
     id::{Fence, Time},
     records::{
+        claim::Request,
         codec::tagged_words,
-        command::{Claim, Sealed},
+        command::Sealed,
         extension::{self, Extension},
-        record::Grant,
+        former::{Name, NameOwner},
+        late_report::PROOF_LEVEL,
+        record::{Completed, Grant},
         reseal::Place,
+        state::Globals,
     },
 };
 
@@ -35,6 +39,16 @@ pub struct Terms {
     pub recovery: Option<Recovery>,
     /// The kept request, until completion.
     pub request: Option<Sealed>,
+    /// R28: whose name the record has. This field and those below it need level 6.
+    pub owner: NameOwner,
+    /// R29: whether an attempt's request had a former name or a duplicate window.
+    pub has_other_names: bool,
+    /// R26: whether every attempt set its own resend window. Otherwise the policy can shorten it.
+    pub has_own_window: bool,
+    /// R25: the earlier attempts that may have acted, oldest first.
+    pub earlier_fences: Vec<Fence>,
+    /// R25: the success of one of them, which counts once the running attempt fails.
+    pub waiting: Option<Box<Completed>>,
 }
 
 impl Terms {
@@ -49,20 +63,63 @@ impl Terms {
     /// The terms of an attempt that starts at `now`. `earlier` is the grant that it takes over, if that may have acted,
     /// with the last time at which it may have sent something.
     pub(in crate::records) fn granted(
-        claim: &Claim,
+        globals: &Globals,
+        Request { claim, options }: Request<'_>,
         declared: Option<Declared>,
         earlier: Option<(&Grant, Option<Time>)>,
         now: Time,
     ) -> Self {
-        let ClaimOptions { service, request, .. } = ClaimOptions::of(claim);
-        let first = declared.map(|declared| Recovery::first(declared, now));
-        let Some((grant, last_sent)) = earlier else { return Self { service, recovery: first, request } };
+        let has_level = globals.has_level(PROOF_LEVEL);
+        let first = Self {
+            service: options.service.clone(),
+            recovery: declared.map(|declared| Recovery::first(declared, now)),
+            request: options.request.clone(),
+            owner: options.identities.owner_of(Name::of(&claim.record)),
+            has_other_names: has_level && options.identities.has_other_names(),
+            has_own_window: has_level && declared.is_some_and(|declared| declared.has_own_window),
+            ..Self::default()
+        };
+        let Some((grant, last_sent)) = earlier else { return first };
         let before = Self::of(grant);
         let recovery = declared.map(|declared| {
             before.recovery.unwrap_or(Recovery::first(declared, grant.granted.at)).next(declared, last_sent)
         });
-        let recovery = if planted!(ResendWindowRestarted) { first } else { recovery };
-        Self { service: before.service, recovery, request: before.request.or(request) }
+        let mut earlier_fences = before.earlier_fences;
+        earlier_fences.extend((has_level && grant.attempt > 0).then(|| grant.fence()));
+        earlier_fences.drain(..earlier_fences.len().saturating_sub(EARLIER_FENCES_MAX));
+        Self {
+            service: before.service,
+            recovery: if planted!(ResendWindowRestarted) { first.recovery } else { recovery },
+            request: before.request.or(first.request),
+            owner: before.owner,
+            has_other_names: before.has_other_names || first.has_other_names,
+            has_own_window: first.has_own_window && (before.has_own_window || before.recovery.is_none()),
+            earlier_fences,
+            waiting: None,
+        }
+    }
+
+    /// Drops what only an open record needs.
+    pub(in crate::records) fn complete(&mut self) {
+        *self = Self { service: self.service.take(), owner: self.owner, ..Self::default() };
+    }
+
+    pub(in crate::records) fn needs_proof_level(&self) -> bool {
+        let Self {
+            service: _,
+            recovery: _,
+            request: _,
+            owner,
+            has_other_names,
+            has_own_window,
+            earlier_fences,
+            waiting,
+        } = self;
+        *owner != NameOwner::Named
+            || *has_other_names
+            || *has_own_window
+            || !earlier_fences.is_empty()
+            || waiting.is_some()
     }
 
     /// The `labels` of a grant with these terms.
@@ -122,7 +179,7 @@ impl Recovery {
         Terms::update(grant, |terms| terms.recovery.iter_mut().for_each(change))
     }
 
-    fn first(Declared { on_failure, resend_for_s, from_policy, .. }: Declared, first_at: Time) -> Self {
+    pub(super) fn first(Declared { on_failure, resend_for_s, from_policy, .. }: Declared, first_at: Time) -> Self {
         Self {
             on_failure,
             first_at,
@@ -148,11 +205,5 @@ impl Recovery {
     /// Attempts that may have acted, including the current one.
     pub(super) fn failures(&self) -> u32 {
         self.earlier_failures.saturating_add(u32::from(self.ending != Ending::Released))
-    }
-
-    /// Under `resend`: when the provider may forget the key, less a margin.
-    pub(super) fn resend_until(&self, margin_ms: u64) -> Option<Time> {
-        let forgotten_at = self.first_at.plus_s(self.resend_for_s);
-        (self.on_failure == OnFailure::Resend).then_some(Time(forgotten_at.0.saturating_sub(margin_ms)))
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     records::{
         answer::{Answer, Applied, Changed, ClaimAnswer, New, Reason},
         command::{RecordRef, Sealed},
-        extension, history,
+        extension, history, late_report,
         policy::Effective,
         record::{BodyPlace, Completed, Head, Indeterminate, Point, Standing, StateWord},
         recovery::{self, Terms},
@@ -163,7 +163,8 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
         let _ = write!(words, " labels={}", text(labels));
     }
     let terms = Terms::of(grant);
-    if terms != Terms::default() {
+    // The sweep drops the service of an expired record.
+    if terms != Terms::default() && !matches!(standing, Standing::Completed { expired_since: Some(_), .. }) {
         let kept = terms.request.as_ref().map_or("none".to_owned(), text);
         let _ = write!(words, " service={} kept={kept}", terms.service.as_deref().unwrap_or("none"));
     }
@@ -221,7 +222,7 @@ fn done(world: &World, words: &mut String, done: &Completed, expired_since: Opti
 
 /// A record's timeline: `kind/fence:verdict@time`, and how often where it is more than once.
 pub(crate) fn history(world: &World, record: &RecordRef, now: Time) -> String {
-    let head = world.state.head(record);
+    let head = late_report::read(&world.state, record, now);
     let rows: Vec<_> =
         head.iter().flat_map(|head| (0..head.rows).filter_map(|slot| world.state.row(record, slot))).collect();
     let events = history::history(head.as_deref(), &rows, now, world.state.globals());

@@ -1,19 +1,20 @@
-//! Random lines, the core against the model. Every answer is compared in full, then the record as it reads and its whole
-//! timeline; where everything due is swept, the counters too. The same lines then run never swept, and many in an entry
-//! with one record swept each, from a dump that was read back half way: the answers are the same.
+//! Random lines, which the world compares with the model: every answer, then each record and its history, and where
+//! everything due is swept, the counters too. The same lines then run never swept, and many in an entry with one record
+//! swept each, from a dump that was read back half way: the answers are the same.
 //!
 //! What fails prints its lines in the language of scenarios: it belongs into `testscripts/`, with its story.
+
+use std::panic;
 
 use proptest::{prelude::*, test_runner::TestCaseError};
 
 use super::{
     line::Line,
-    model::Model,
     world::{Sweeps, World, is_command},
 };
 
 /// Cases in a normal run; `PROPTEST_CASES` asks for more.
-const CASES: u32 = 48;
+const CASES: u32 = 96;
 
 /// What a generated line is made from.
 type Seed = (u8, u8, [u8; 8], u8);
@@ -25,12 +26,46 @@ fn pick<'a>(seed: u8, of: &[&'a str]) -> &'a str {
 /// Steps of time that meet the deadlines of the lengths below exactly, one before and one after.
 const STEPS_MS: [i64; 16] = [0, 0, 0, 0, 0, 1, 1, 998, 999, 1000, 1000, 2000, 3000, 4999, 5000, 10_000];
 
+const METHODS: [&str; 9] = [
+    " on_failure=resend resend_for=30s",
+    " on_failure=resend resend_for=30s service=pay",
+    " on_failure=resend resend_for=12s staged",
+    " on_failure=resend",
+    " on_failure=retry",
+    " on_failure=retry service=ship",
+    " on_failure=receipt",
+    " on_failure=hold",
+    " never_retake",
+];
+
+/// The first nine need level 5, and the others level 6.
+const NAMES: [&str; 14] = [
+    "",
+    "",
+    " names=KEY,b",
+    " names=a,KEY",
+    " names=KEY,content window=3s",
+    " names=b,content window=3s within=x",
+    " names=KEY,c shared former_fp=2:z",
+    " names=refund/KEY,charge/KEY",
+    " names=a,KEY read_only",
+    " names=KEY,refund/KEY renamed",
+    " names=KEY,content user=ann",
+    " names=KEY,content user=bob",
+    " names=a,c readable=a",
+    " names=KEY,c readable=c",
+];
+
 struct Writer {
     now: i64,
     commands: u64,
     quotas: bool,
     restores: bool,
     raised: bool,
+    /// The feature level so far.
+    level: u32,
+    /// Whether claims have several names.
+    names: bool,
     lines: Vec<Line>,
 }
 
@@ -49,6 +84,7 @@ impl Writer {
         match seed % 10 {
             0 => "fence=other".into(),
             1 if self.commands > 6 => format!("fence={}", 1 + u64::from(seed) % (self.commands - 5)),
+            2 | 3 if self.level >= 5 => "fence=before".into(),
             _ => "fence=own".into(),
         }
     }
@@ -65,6 +101,10 @@ impl Writer {
         let fence = self.fence(more[0]);
         let version = self.version(more[0]);
         let lease = pick(more[1], &["", " lease=1s", " lease=2s", " lease=5s", " lease=0s"]);
+        let recovers = |options: &[&'static str]| if self.level >= 5 { pick(more[4], options) } else { "" };
+        let resolver =
+            recovers(&["", "", " services=*", " services=pay resend", " services=* resend", " basis=receipt"]);
+        let in_flight = recovers(&["", " in_flight", " in_flight ended"]);
         match verb % 32 {
             0..=10 => self.claim(key, more),
             11 | 12 => format!("begin {key} {fence}{lease}"),
@@ -72,10 +112,10 @@ impl Writer {
             14 => format!("checkpoint {key} {fence} point={}", pick(more[1], &["p", "q"])),
             15..=17 => format!("complete {key} {fence} body={}", pick(more[1], &["x", "x", "y", "*60", "*2000"])),
             18 => format!("release {key} {fence}{}", pick(more[1], &[" evidence=log", " evidence=log", ""])),
-            19 | 20 => format!("suspend {key} {fence}{}", pick(more[1], &["", " reason=lost"])),
+            19 | 20 => format!("suspend {key} {fence}{in_flight}{}", pick(more[1], &["", " reason=lost"])),
             21 | 22 => {
                 let version = pick(more[2], &["", "", &version]).to_owned();
-                format!("investigate {key}{lease} by={} {version}", pick(more[3], &["ana", "bob"]))
+                format!("investigate {key}{lease}{resolver} by={} {version}", pick(more[3], &["ana", "bob"]))
             }
             23..=25 => {
                 let verdict = pick(
@@ -83,7 +123,10 @@ impl Writer {
                     &["completed body=x", "no_effect", "no_effect", "unknown check_at=9s", "completed body=*60"],
                 );
                 let request = pick(more[2], &["", "", " request=r1", " request=r2"]);
-                format!("resolve {key} {version} by={} verdict={verdict}{request}", pick(more[3], &["ana", "bob"]))
+                format!(
+                    "resolve {key} {version} by={} verdict={verdict}{request}{resolver}",
+                    pick(more[3], &["ana", "bob"])
+                )
             }
             26 => format!("forget {key}"),
             27 => "tick".into(),
@@ -91,8 +134,18 @@ impl Writer {
             29 if self.restores => match more[0] % 4 {
                 0 => "end-doubt".into(),
                 1 => format!("restored gap_end={}ms", self.now - 30_000),
+                2 => format!("restored kept={}ms", self.now - 1_000),
                 _ => "restored".into(),
             },
+            30 if self.level >= 6 => {
+                format!(
+                    "clocks {}",
+                    pick(more[0], &["least=0s most=0s", "least=3s most=3s", "least=-2s most=0s", "least=0s most=9s"])
+                )
+            }
+            31 if self.level >= 6 => {
+                format!("{} report={}", self.claim(key, more), pick(more[0], &["own", "before", "1"]))
+            }
             _ => self.claim(key, more),
         }
     }
@@ -105,12 +158,18 @@ impl Writer {
             3 => format!(" first_sent={}ms", self.now + 1),
             _ => String::new(),
         };
+        let rule = match self.level {
+            5.. if more[3] > 80 => pick(more[3], &METHODS),
+            _ => pick(more[3], &["", "", " staged", " on_lapse=retake", " on_lapse=retake staged", " on_lapse=hold"]),
+        };
+        let names =
+            if self.names { pick(more[5] / 12, &NAMES[..if self.level >= 6 { NAMES.len() } else { 9 }]) } else { "" };
         [
-            format!("claim {key}"),
+            format!("claim {key}{}", names.replace("KEY", key)),
             pick(more[0], &["", "", "", "", " fp=b", " fp=1:a,2:z", " fp=2:z"]).into(),
             pick(more[1], &["", "", " id=x", " id=y"]).into(),
             pick(more[2], &[" lease=1s", " lease=2s", " lease=5s", ""]).into(),
-            pick(more[3], &["", "", " staged", " on_lapse=retake", " on_lapse=retake staged", " on_lapse=hold"]).into(),
+            rule.into(),
             pick(more[4], &["", "", " replay=5s evidence=10s", " evidence=10s", " labels=l"]).into(),
             first_sent,
             pick(more[6], &["", "", "", "", "", "", "", " not_after=8s"]).into(),
@@ -135,6 +194,16 @@ impl Writer {
         if !self.raised {
             fields.extend(["evidence_s=20s", "evidence_s=9s", "evidence_s=5s"]);
         }
+        if self.level >= 5 {
+            fields.extend([
+                "on_failure=resend resend_for_s=20s",
+                "resend_for_s=9s",
+                "on_failure=none",
+                "attempts_max=2",
+                "op=refund on_failure=retry",
+                "op=refund on_failure=hold",
+            ]);
+        }
         if self.quotas {
             fields.extend(["records_max=2", "records_max=none", "op=refund records_max=1", "indeterminate_max=1"]);
         }
@@ -145,59 +214,67 @@ impl Writer {
     }
 }
 
-fn lines() -> impl Strategy<Value = (bool, bool, Vec<Line>)> {
+/// Lines, and whether their answers depend on the sweep: what is due still counts for a quota, and a reservation that
+/// has not been swept applies again if its record comes back.
+fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
     let seed = (any::<u8>(), any::<u8>(), any::<[u8; 8]>(), any::<u8>());
-    (any::<bool>(), any::<bool>(), prop::collection::vec(seed, 1..60), 0..40_usize).prop_map(
-        |(quotas, restores, seeds, upgrade)| {
-            let mut writer = Writer { now: 0, commands: 0, quotas, restores, raised: false, lines: Vec::new() };
-            writer.lines.push(Line::parse("policy replay_s=5s evidence_s=10s indeterminate_max=99"));
-            writer.lines.push(Line::parse("policy replay_s=5s evidence_s=10s indeterminate_max=99 tenant=globex"));
-            seeds.iter().for_each(|seed| writer.line(seed));
+    let levels = prop::sample::select(vec![(1, 4), (5, 6), (6, 6), (6, 6)]);
+    (any::<[bool; 3]>(), levels, prop::collection::vec(seed, 1..60), 0..40_usize).prop_map(
+        |([quotas, restores, names], (level, upgraded), seeds, upgrade)| {
+            let names = names && level >= 5;
+            let effect = if level >= 5 { " effect_ms_max=3s" } else { "" };
+            let policy = format!("policy replay_s=5s evidence_s=10s indeterminate_max=99{effect}");
+            let lines = [format!("raise level={level}"), format!("{policy} tenant=globex"), policy];
+            let lines = lines.iter().map(|line| Line::parse(line)).collect();
+            let mut writer = Writer { now: 0, commands: 0, quotas, restores, raised: false, level, names, lines };
             // The cluster is upgraded at the start, on the way, or never.
-            if upgrade < writer.lines.len() {
-                writer.lines.insert(upgrade, Line::parse("raise level=4"));
+            for (index, seed) in seeds.iter().enumerate() {
+                if index == upgrade {
+                    writer.level = upgraded;
+                    writer.lines.push(Line::parse(&format!("raise level={upgraded}")));
+                }
+                writer.line(seed);
             }
-            (quotas, restores, writer.lines)
+            (quotas || names, writer.lines)
         },
     )
 }
 
-fn same(got: &str, wanted: &str, line: &Line, mode: &str, told: &[Line]) -> Result<(), TestCaseError> {
-    // The model says no more of a policy than that it holds.
-    let got = if wanted == "ok" { got.split(' ').next().unwrap_or(got) } else { got };
-    if got == wanted {
-        return Ok(());
-    }
+fn failed(mode: &str, told: &[Line], problem: &str) -> TestCaseError {
     let story: Vec<_> = told.iter().map(Line::to_string).collect();
-    Err(TestCaseError::fail(format!("{mode}\n{}\n{line}\n    contract {wanted}\n    core     {got}", story.join("\n"))))
+    TestCaseError::fail(format!("{mode}\n{}\n{problem}", story.join("\n")))
 }
 
-/// One line after the other, everything read after each.
-fn told_in_full(lines: &[Line], sweeps: Sweeps, counted: bool) -> Result<Vec<String>, TestCaseError> {
-    let (mut world, mut model) = (World::new(sweeps, None), Model::default());
+fn same(got: &str, wanted: &str, mode: &str, told: &[Line]) -> Result<(), TestCaseError> {
+    if got == wanted { Ok(()) } else { Err(failed(mode, told, &format!("    swept {wanted}\n    here  {got}"))) }
+}
+
+/// One line after the other. Returns each answer, and then its record with its history.
+fn told_in_full(lines: &[Line], sweeps: Sweeps) -> Result<Vec<[String; 2]>, TestCaseError> {
+    let mut world = World::new(sweeps, None);
     let mut answers = Vec::new();
     for (index, line) in lines.iter().enumerate() {
-        let wanted = model.run(line);
-        let mode = format!("{sweeps:?}");
-        same(&world.run(line), &wanted, line, &mode, &lines[..index])?;
-        answers.push(wanted);
-        let of = format!("tenant={} op={}", line.tenant(), line.operation());
-        let mut reads = vec![format!("counters tenant={}", line.tenant()), format!("counters {of}")];
-        reads.retain(|_| counted);
-        if line.is_record_command() {
-            reads.extend([format!("get {} {of}", line.key()), format!("history {} {of}", line.key())]);
-        }
-        for read in reads {
-            let read = Line::parse(&read);
-            same(&world.run(&read), &model.run(&read), &read, &mode, &lines[..=index])?;
-        }
+        let run = panic::AssertUnwindSafe(|| {
+            let answer = world.run(line);
+            let of =
+                |verb| Line::parse(&format!("{verb} {} tenant={} op={}", line.key(), line.tenant(), line.operation()));
+            let reads = ["get", "history"].into_iter().filter(|_| line.is_record_command());
+            [answer, reads.map(|verb| world.run(&of(verb))).collect()]
+        });
+        answers.push(panic::catch_unwind(run).map_err(|problem| {
+            failed(
+                &format!("{sweeps:?}"),
+                &lines[..=index],
+                problem.downcast_ref::<String>().map_or("", String::as_str),
+            )
+        })?);
     }
     world.end();
     Ok(answers)
 }
 
 /// Commands of one moment on different records share an entry; the state is read back from its dump half way.
-fn told_in_entries(lines: &[Line], wanted: &[String]) -> Result<(), TestCaseError> {
+fn told_in_entries(lines: &[Line], wanted: &[[String; 2]]) -> Result<(), TestCaseError> {
     let limits = Line::parse("limits swept_per_entry_max=1");
     let mut world = World::new(Sweeps::AsTold, Some(&limits));
     let mut from = 0;
@@ -211,7 +288,7 @@ fn told_in_entries(lines: &[Line], wanted: &[String]) -> Result<(), TestCaseErro
         }
         let got = world.run_entry(&lines[from..to]);
         for (offset, got) in got.iter().enumerate() {
-            same(got, &wanted[from + offset], &lines[from + offset], "in entries", &lines[..from + offset])?;
+            same(got, &wanted[from + offset][0], "in entries", &lines[..=from + offset])?;
         }
         from = to;
     }
@@ -237,11 +314,12 @@ proptest! {
     })]
 
     #[test]
-    fn the_core_answers_as_the_contract_does((quotas, _, lines) in lines()) {
-        let wanted = told_in_full(&lines, Sweeps::Eagerly, true)?;
-        // What is due and not swept still counts: with quotas the answers depend on it.
-        if !quotas {
-            told_in_full(&lines, Sweeps::Never, false)?;
+    fn the_core_answers_as_the_contract_does((depends_on_sweep, lines) in lines()) {
+        let wanted = told_in_full(&lines, Sweeps::Eagerly)?;
+        if !depends_on_sweep {
+            for (index, (got, wanted)) in told_in_full(&lines, Sweeps::Never)?.iter().zip(&wanted).enumerate() {
+                same(&got.join(" "), &wanted.join(" "), "never swept", &lines[..=index])?;
+            }
             told_in_entries(&lines, &wanted)?;
         }
     }

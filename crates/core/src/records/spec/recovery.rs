@@ -1,4 +1,4 @@
-//! What feature level 5 stores. The `recovery-…` scenarios check its answers.
+//! What feature levels 5 and 6 store. The scenarios check their answers.
 
 use super::{
     bytes::is_golden,
@@ -11,6 +11,7 @@ use crate::{
         codec::{self, Blob},
         command::{Entry, Sealed},
         extension,
+        late_report::PROOF_LEVEL,
         recovery::{RECOVERY_LEVEL, RecoveryPolicy},
         state::State,
     },
@@ -35,6 +36,52 @@ fn story() -> World {
         world.run(&Line::parse(line));
     }
     world
+}
+
+/// Commands that write every value of level 6. Those from the seventh on have its extensions.
+const PROVEN: [&str; 11] = [
+    "raise level=6",
+    "claim a on_failure=resend resend_for=1h",
+    "claim a on_failure=resend resend_for=1h lease=1m at=5s",
+    "complete a fence=before body=waits",
+    "claim one names=one,content window=9s",
+    "restored kept=5s at=6s",
+    "clocks least=-1s most=2s",
+    "claim new op=pay names=pay/new,charge/old renamed",
+    "claim hex names=hex,hashed readable=hex",
+    "claim ann names=ann,anonymous user=ann",
+    "claim lost report=1 body=proven",
+];
+
+fn story_of_level_6() -> World {
+    let mut world = World::new(Sweeps::AsTold, None);
+    PROVEN.iter().for_each(|line| drop(world.run(&Line::parse(line))));
+    world
+}
+
+#[test]
+fn level_6_keeps_its_bytes_and_stops_older_releases() {
+    let mut world = story_of_level_6();
+    world.restart_from_dump();
+    let rows = world.state.dump().into_iter().map(|(key, value)| format!("{} {}", hex(&key), hex(&value)));
+    is_golden("proof.hex", &world.log.iter().map(|entry| hex(entry)).chain(rows).collect::<Vec<_>>());
+    let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
+    let unknown: Vec<_> = commands.filter(|command| codec::encode(command)[1] == 30).collect();
+    let levels: Vec<_> = unknown.iter().map(|command| command.feature_level()).collect();
+    assert_eq!(levels, [&[1][..], &[PROOF_LEVEL; 5]].concat(), "the raise, and the commands that need it");
+    assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 3, "a version that 0.3.0 rejects");
+}
+
+#[test]
+fn an_erasure_that_a_restore_repeats_reaches_a_waiting_report() {
+    let mut world = World::new(Sweeps::AsTold, None);
+    PROVEN[..4].iter().for_each(|line| drop(world.run(&Line::parse(line))));
+    let is_stored =
+        |world: &World| world.state.dump().values().any(|value| value.windows(5).any(|text| text == b"waits"));
+    assert!(is_stored(&world));
+    assert!(crate::records::erase_outcome(&mut world.state, &super::world::reference(&Line::parse("get a"), "a")));
+    assert!(!is_stored(&world));
+    crate::records::check::check(world.state.dump()).unwrap();
 }
 
 #[test]
@@ -87,7 +134,11 @@ fn fuzz_extensions() {
     let heads = story().state.heads_after(None, usize::MAX);
     let field = heads.iter().find_map(|(_, head)| head.grant()?.labels.clone()).unwrap();
     let reserved = heads.iter().find(|(_, head)| extension::is_extended(&head.id)).unwrap().1.id.bytes.0.to_vec();
-    let good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
+    let mut good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
+    for (_, head) in story_of_level_6().state.heads_after(None, usize::MAX) {
+        let slot = head.grant().map_or(Some(&head.id), |grant| grant.labels.as_ref());
+        good.extend(slot.map(|field| field.bytes.0.to_vec()));
+    }
     semel_fuzz::Target { name: "extensions", good, words: &[], cases: 4000 }.run(
         |_| {},
         |bytes| {

@@ -12,6 +12,19 @@ use super::{
 /// Files are a contract too: one that is lost is noticed.
 const FILES_MIN: usize = 140;
 
+/// Scenarios of older levels that level 6 answers differently.
+const CORRECTED_BY_LEVEL_6: &[&str] = &[
+    // A late success counts (R25).
+    "end-doubt-keeps-what-is-marked.txt",
+    "every-command-on-restored.txt",
+    "fences-increase-over-a-restore.txt",
+    "recovery-resend-within-the-window.txt",
+    "restore-keeps-what-was-done.txt",
+    "restore-puts-owned-records-in-doubt.txt",
+    // A reservation is larger (R28).
+    "former-names-count-toward-bytes-max.txt",
+];
+
 #[test]
 fn scenarios_hold() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/records/testscripts");
@@ -32,19 +45,28 @@ fn scenarios_hold() {
             assert_eq!(before, after, "{name}: tombstones change an answer");
             assert_eq!(after, newest, "{name}: feature level 5 changes an answer");
         }
-        for sweeps in modes {
-            let run = || run(&name, &text, *sweeps, None);
-            match panic::catch_unwind(panic::AssertUnwindSafe(run)) {
-                Ok(differing) => failures.extend(differing),
-                Err(_) => failures.push(format!("{name} ({sweeps:?}) broke an invariant: see above")),
+        // Level 6 gives the same answers too, except where it corrects them.
+        if !as_told_only && !text.contains("level=6") {
+            let [before, after] = [5, 6].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
+            if (before != after) != CORRECTED_BY_LEVEL_6.contains(&name.as_str()) {
+                failures.push(format!("{name} at feature level 6: {after:#?}"));
             }
+        }
+        for sweeps in modes {
+            failures.extend(run(&name, &text, *sweeps, None));
         }
     }
     assert!(failures.is_empty(), "{} answers differ:\n{}", failures.len(), failures.join("\n"));
 }
 
-/// Runs one file; lines that begin with `&` share the entry of the line before. Returns what differs.
+/// Runs one file, and returns what differs.
 fn run(name: &str, text: &str, sweeps: Sweeps, level: Option<u32>) -> Vec<String> {
+    panic::catch_unwind(|| run_lines(name, text, sweeps, level))
+        .unwrap_or_else(|_| vec![format!("{name} ({sweeps:?}, level {level:?}) broke an invariant: see above")])
+}
+
+/// Lines that begin with `&` share the entry of the line before.
+fn run_lines(name: &str, text: &str, sweeps: Sweeps, level: Option<u32>) -> Vec<String> {
     let lines =
         text.lines().enumerate().map(|(number, line)| (number + 1, line.split('#').next().unwrap_or("").trim()));
     let mut lines = lines.filter(|(_, line)| !line.is_empty()).peekable();

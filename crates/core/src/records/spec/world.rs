@@ -1,16 +1,19 @@
 //! Runs lines on the pure core. After every line: the codec gave the entry back, a replica that applied the decoded bytes
-//! holds the same (R10), the whole state passes its check (R8, R12), and neither time nor position ran back (R11).
+//! holds the same (R10), the whole state passes its check (R8, R12), neither time nor position ran back (R11), and the
+//! model agrees.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use sha2::{Digest, Sha256};
 
-use super::{answer, line::Line};
+use super::{answer, compare, line::Line};
 use crate::{
     id::{Fence, KeyedHash, Position, Tenant, Time, Uuid},
     records::{
         answer::{Answer, Applied, ClaimAnswer},
-        apply, check, codec,
+        apply, check,
+        clocks::Leads,
+        codec,
         command::{
             Claim, Command, Deed, DoubtEnded, Entry, FeatureRaised, Fingerprints, Forget, Init, Investigate,
             KeyedDigest, LapseRule, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, ProposedOutcome,
@@ -18,8 +21,10 @@ use crate::{
             WritesEnded,
         },
         extension::Extension,
-        former::{Identities, Identity},
+        former::{Identities, Identity, NameOwner},
+        late_report::{self, LostReport},
         memory::MemoryState,
+        model::Model,
         policy::{ExpiredClaims, Limits, LowEntropyKeys, Oversize, Patch, Policy, PolicyPatch},
         quarantine::restored_actor,
         recovery::{Basis, ClaimOptions, OnFailure, RecoveryPatch, ResolverOptions},
@@ -45,11 +50,13 @@ pub(crate) enum Sweeps {
 pub(crate) struct World {
     pub state: MemoryState,
     replica: MemoryState,
+    /// None once its answers may differ: it takes reservations to be swept in time.
+    model: Option<Model>,
     sweeps: Sweeps,
     /// Positions of the record commands, in order: what a scenario counts by.
     commands: Vec<Position>,
-    /// Position of the last grant of each record.
-    own: BTreeMap<RecordRef, Position>,
+    /// Positions of the grants of each record.
+    own: BTreeMap<RecordRef, Vec<Position>>,
     pub names: Names,
     /// The encoded entries.
     pub log: Vec<bytes::Bytes>,
@@ -67,9 +74,12 @@ impl World {
     /// A formed cluster; `limits` changes some of the numbers that apply uses.
     pub(crate) fn new(sweeps: Sweeps, limits: Option<&Line>) -> Self {
         let (state, replica) = (MemoryState::default(), MemoryState::default());
+        let mut model = Model::default();
+        model.is_always_swept = sweeps == Sweeps::Eagerly;
         let mut world = Self {
             state,
             replica,
+            model: Some(model),
             sweeps,
             commands: Vec::new(),
             own: BTreeMap::new(),
@@ -112,10 +122,13 @@ impl World {
         }
     }
 
-    /// A fence or version: a number, `own` (the last grant of this key), `now` (the record's version) or `other` (neither).
+    /// A fence or version: a number, `own` (the last grant of this key), `before` (the one before that), `now` (the
+    /// record's version) or `other` (none of these).
     fn position(&self, line: &Line, name: &str) -> Option<Position> {
+        let grant = |back| self.own.get(&reference(line, line.key()))?.iter().rev().nth(back).copied();
         match line.value(name)? {
-            "own" => return Some(self.own.get(&reference(line, line.key())).copied().unwrap_or(Position(1))),
+            "own" => return Some(grant(0).unwrap_or(Position(1))),
+            "before" => return Some(grant(1).unwrap_or(Position(1))),
             "now" => {
                 let head = self.state.head(&reference(line, line.key()));
                 return Some(head.map_or(Position(1), |head| head.version));
@@ -137,6 +150,12 @@ impl World {
     /// Runs lines that share one entry, each after those before it.
     pub(crate) fn run_entry(&mut self, lines: &[Line]) -> Vec<String> {
         let at = lines[0].ms("at").map_or(self.state.globals().time, |ms| self.time(ms));
+        let swept_max = self.state.globals().formed.as_ref().map(|formed| formed.limits.swept_per_entry_max);
+        if swept_max < Some(Limits::default().swept_per_entry_max)
+            && lines.iter().any(|line| line.value("names").is_some())
+        {
+            self.model = None;
+        }
         self.sweep_eagerly(at);
         lines.iter().for_each(|line| self.open(line));
         if !is_command(&lines[0]) {
@@ -153,7 +172,8 @@ impl World {
                 self.commands.push(applied.index);
             }
             if let Ok(Answer::Claim(ClaimAnswer::New(new))) = &applied.answer {
-                self.own.insert(reference(line, line.key()), Position(new.fence.0));
+                let grants = self.own.entry(reference(line, line.key())).or_default();
+                grants.extend(Some(Position(new.fence.0)).filter(|fence| grants.last() != Some(fence)));
             }
         }
         applied.iter().map(|applied| answer::of(self, applied)).collect()
@@ -167,6 +187,7 @@ impl World {
         while !self.state.due(self.state.globals().time, 1).is_empty() {
             self.entry(at, Vec::new());
         }
+        self.model.iter().for_each(|model| compare::counters(model, &self.state));
     }
 
     /// A tenant is opened by the first line that names it.
@@ -190,6 +211,7 @@ impl World {
         let after = (self.state.globals().time, self.state.globals().position);
         assert!(after.0 >= before.0 && after.1 > before.1, "R11: {before:?} then {after:?}");
         assert!(self.state == self.replica, "R10: replicas hold the same");
+        self.model.iter_mut().for_each(|model| compare::entry(model, &self.state, &entry, &applied));
         applied
     }
 
@@ -223,7 +245,7 @@ impl World {
         let record = || reference(line, line.key());
         match line.verb.as_str() {
             "tick" => "ok".to_owned(),
-            "get" => answer::view(self, self.state.head(&record()).as_deref(), &record(), now),
+            "get" => answer::view(self, late_report::read(&self.state, &record(), now).as_deref(), &record(), now),
             "history" => answer::history(self, &record(), now),
             "counters" => {
                 let operation = line.value("op").map(|_| operation(line));
@@ -284,6 +306,12 @@ impl World {
                 actor: actor(line),
                 detail: sealed("{}"),
             }),
+            "clocks" => {
+                let leads =
+                    Leads { least_ms: line.ms("least").expect("a lead"), most_ms: line.ms("most").expect("a lead") };
+                let actor = Extension::Clocks(leads).attach(None);
+                Command::Noted(Noted { deed: Deed::LeaderTransferred, actor, detail: Sealed::default() })
+            }
             "end-writes" => Command::WritesEnded(WritesEnded { actor: actor(line) }),
             "open" => Command::TenantOpened(TenantOpened { tenant: tenant(line.tenant()), index_key: wrapped() }),
             _ => Command::Owner(Box::new(OwnerCommand {
@@ -312,6 +340,8 @@ impl World {
             never_retake: line.flag("never_retake"),
             identities: identities(line),
             created_at: line.ms("created").map(|ms| self.time(ms)),
+            report: (self.position(line, "report"))
+                .map(|fence| Box::new(LostReport { fence: Fence(fence.0), outcome: outcome(line) })),
         };
         Claim {
             record: self.record(line),
@@ -426,7 +456,8 @@ fn token() -> Token {
 
 /// Whether a line is proposed, not read.
 pub(crate) fn is_command(line: &Line) -> bool {
-    const VERBS: [&str; 8] = ["policy", "restored", "end-doubt", "end-writes", "open", "retire", "raise", "note"];
+    const VERBS: [&str; 9] =
+        ["clocks", "policy", "restored", "end-doubt", "end-writes", "open", "retire", "raise", "note"];
     line.is_record_command() || VERBS.contains(&line.verb.as_str())
 }
 
@@ -505,7 +536,8 @@ fn fingerprints(text: &str) -> Fingerprints {
     Fingerprints { keyed, sealed: sealed(text) }
 }
 
-/// `names=new,old` lists keys. The other settings apply to all but the first, and `former_fp` to the last.
+/// `names=new,old` lists keys, each of the line's operation or as `OPERATION/KEY`. The other settings apply to all but the
+/// first, `former_fp` to the last, and `readable` to the key that it names.
 fn identities(line: &Line) -> Identities {
     let identity = |(place, key): (usize, &str)| Identity {
         fingerprints: line
@@ -515,6 +547,12 @@ fn identities(line: &Line) -> Identities {
         reserve: place == 0 || !line.flag("unreserved"),
         shared: place > 0 && line.flag("shared"),
         window_s: line.length_s("window").filter(|_| place > 0),
+        owner: match line.value("user").filter(|_| place > 0) {
+            _ if line.value("readable") == Some(key) => NameOwner::Readable,
+            Some(user) => NameOwner::User(*hash(user).0.first_chunk().expect("8 of 16 bytes")),
+            None => NameOwner::Named,
+        },
+        is_renamed: place > 0 && line.flag("renamed"),
         ..Identity::current(&reference(line, key))
     };
     Identities {
@@ -548,8 +586,9 @@ fn operation(line: &Line) -> KeyedHash {
 
 /// The record of a line.
 pub(crate) fn reference(line: &Line, key: &str) -> RecordRef {
-    let whole = format!("{} {} {key}", line.tenant(), line.operation());
-    RecordRef { tenant: tenant(line.tenant()), operation: operation(line), record: hash(&whole) }
+    let (operation, key) = key.split_once('/').unwrap_or((line.operation(), key));
+    let whole = format!("{} {operation} {key}", line.tenant());
+    RecordRef { tenant: tenant(line.tenant()), operation: hash(operation), record: hash(&whole) }
 }
 
 fn wrapped() -> Wrapped {

@@ -1,24 +1,28 @@
-//! R15 to R24: whatever the store allows after a failure or a renaming, an order takes effect at most once, its jobs
-//! never overlap, and its key is freed only if it had no effect. Effects come from the books in [`crate::orders`]. The
-//! log only says when and how a key was granted or freed.
+//! R15 to R29: whatever the store allows after a failure or a renaming, an order takes effect at most once, its jobs
+//! never overlap, its key is freed only if it had no effect, and its reported outcome is kept. Effects come from the
+//! books in [`crate::orders`]. The log only says when and how a key was granted, freed or reported on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::{
-    answer::{Answer, Applied},
-    command::{Command, RecordRef},
-    record::StateWord,
-    recovery::{OnFailure, Recovery},
+use semel_core::{
+    records::{
+        answer::{Answer, Applied, ClaimAnswer},
+        command::{Command, OwnerAction, RecordRef},
+        extension::{Extension, Slot},
+        policy::Patch,
+        record::StateWord,
+        recovery::{OnFailure, Recovery},
+    },
+    refusal::Code,
 };
 
-use super::{Broken, Checked, Evidence, Names, changed, granted};
+use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
 use crate::{
     log::Step,
     orders::{
-        ATTEMPTS_MAX, CLOCK_SLACK_MS, EVIDENCE_MS, Kind, NEW_SCHEME, OLD_SCHEME, Order, Request, TENANT, covered,
-        new_name,
+        ATTEMPTS_MAX, CLOCK_SLACK_MS, EVIDENCE_MS, FORGED_FENCE, Kind, NEW_SCHEME, OLD_SCHEME, Order, Request, TENANT,
+        covered, new_name,
     },
-    spec::record_of,
 };
 
 /// After this many failed attempts, the next starts at least [`BACKOFF_MS`] after the last.
@@ -36,12 +40,13 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     for entry @ (command, applied, _) in evidence.commands() {
         let is_relevant = match command {
             Command::Restored(_) | Command::DoubtEnded(_) => true,
-            Command::PolicySet(set) => set.tenant.as_str() == TENANT && set.operation.is_none(),
+            Command::PolicySet(set) => set.tenant.as_str() == TENANT,
             // A repeated release gets the same answer, but frees nothing.
             Command::Owner(owner) if frees(applied) => is_recovery(command) && released.insert(owner.fence.0),
             _ => is_recovery(command),
         };
-        if is_relevant && applied.answer.is_ok() {
+        let is_stale = applied.answer.as_ref().is_err_and(|refusal| refusal.code == Code::StaleFence);
+        if is_relevant && (applied.answer.is_ok() || (is_stale && is_report(command))) {
             by_record.entry(record_of(command)).or_default().push(entry);
         }
     }
@@ -52,16 +57,17 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         timeline.extend(by_record.remove(&renamed).unwrap_or_default());
         timeline.extend(&shared);
         timeline.sort_by_key(|(_, applied, _)| applied.index);
-        let end = restore_voids_at(evidence, order, &timeline).min(clocks_void_at(evidence, &timeline));
-        let end = end.min(forgotten_at(order, &timeline));
+        let end = restore_voids_at(evidence, order, &timeline).min(forgotten_at(order, &timeline));
         timeline.retain(|(_, applied, _)| applied.index.0 < end);
         let mut order = order.clone();
         order.requests.retain(|request| request.position < end);
-        freed_without_effect(&order, &timeline)
+        freed_without_effect(evidence, &order, &timeline)
+            .and_then(|()| outcome_kept(evidence, &order, &timeline))
             .and_then(|()| one_record(evidence, &order, &timeline, renamed))
             .and_then(|()| one_effect(&order))
             .and_then(|()| no_overlap(&order, evidence))
             .and_then(|()| lost_window(evidence, &order, &timeline))
+            .and_then(|()| policy_window(&order, &timeline, names.record(name)))
             .and_then(|()| attempts(&order, &timeline))
             .map_err(|(what, detail)| Broken::of(what, Some(name), detail))?;
     }
@@ -73,47 +79,33 @@ pub fn is_recovery(command: &Command) -> bool {
     record_of(command).is_some_and(|record| record.tenant.as_str() == TENANT)
 }
 
-/// Lost attempts are covered until the quarantine is ended, and only if they had the same method and request. A
-/// receipt or a keyed charge is found by its downstream key, so it must have had the same name too.
+/// Lost attempts are covered only if they had the same method and request, and until an operator ends the quarantine
+/// without knowing their outcome.
 fn restore_voids_at(evidence: &Evidence, order: &Order, timeline: &Timeline) -> u64 {
     let lost = order.requests.iter().map(|request| request.position).filter(|position| evidence.is_lost(*position));
     let Some((&restored, _)) = lost.min().and_then(|lost| evidence.restores.range(lost..).next()) else {
         return u64::MAX;
     };
     let differ = |pair: &[Request]| (pair[0].kind, pair[0].amount) != (pair[1].kind, pair[1].amount);
-    let is_key_changed = order.requests.iter().any(|request| {
-        let later = timeline.iter().filter(|(_, applied, _)| applied.index.0 > restored);
-        let mut records = later.filter_map(|(command, ..)| record_of(command));
-        matches!(request.kind, Kind::Transaction | Kind::KeyedCharge)
-            && evidence.is_lost(request.position)
-            && records.any(|record| Some(record) != record_under(request, timeline))
-    });
-    if order.is_redeployed || is_key_changed || order.requests.windows(2).any(differ) {
+    if order.is_redeployed || order.requests.windows(2).any(differ) {
         return restored;
     }
-    let ends = timeline.iter().filter(|(command, ..)| matches!(command, Command::DoubtEnded(_)));
-    ends.map(|(_, applied, _)| applied.index.0).find(|position| *position > restored).unwrap_or(u64::MAX)
-}
-
-/// Under clock faults, an order is covered for as long as cluster time keeps pace with the provider's.
-fn clocks_void_at(evidence: &Evidence, timeline: &Timeline) -> u64 {
-    let (mut least, mut most) = (i128::MAX, i128::MIN);
-    for (_, applied, step) in timeline.iter().skip_while(|(command, ..)| !is_recovery(command)) {
-        let offset = i128::from(applied.now.0) - i128::from(step.seen / 1_000);
-        (least, most) = (least.min(offset), most.max(offset));
-        if evidence.has_clock_faults && most - least > i128::from(CLOCK_SLACK_MS / 2) {
-            return applied.index.0;
+    let mut is_known = false;
+    for (command, applied, _) in timeline.iter().filter(|(_, applied, _)| applied.index.0 > restored) {
+        match command {
+            Command::DoubtEnded(_) if !is_known => return applied.index.0,
+            Command::Restored(_) => is_known = false,
+            _ => is_known |= changed(applied).is_some_and(|left| left.state == StateWord::Completed),
         }
     }
     u64::MAX
 }
 
-/// The first position after the order's evidence window, which a delayed claim may reach.
+/// The first position after the order's evidence window, by the provider's clock. A delayed claim may reach it.
 fn forgotten_at(order: &Order, timeline: &Timeline) -> u64 {
-    let mut answers = timeline.iter().map(|(_, applied, _)| applied);
-    let completed = answers.find(|applied| changed(applied).is_some_and(|left| left.state == StateWord::Completed));
-    let Some(completed) = completed.filter(|_| order.is_renamed) else { return u64::MAX };
-    answers.find(|applied| applied.now.0 >= completed.now.0 + EVIDENCE_MS).map_or(u64::MAX, |applied| applied.index.0)
+    let Some(reported_at) = order.reported_at.filter(|_| order.is_renamed) else { return u64::MAX };
+    let after = timeline.iter().find(|(.., step)| step.seen / 1_000 + CLOCK_SLACK_MS >= reported_at + EVIDENCE_MS);
+    after.map_or(u64::MAX, |(_, applied, _)| applied.index.0)
 }
 
 fn record_under<'a>(request: &Request, timeline: &Timeline<'a>) -> Option<&'a RecordRef> {
@@ -146,19 +138,83 @@ fn frees(applied: &Applied) -> bool {
     changed(applied).is_some_and(|left| left.state == StateWord::Absent)
 }
 
-fn freed_without_effect(order: &Order, timeline: &Timeline) -> Judged {
+fn freed_without_effect(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judged {
     let Some(effect) = order.effects().into_iter().min_by_key(|effect| effect.position) else { return Ok(()) };
-    let freed = timeline.iter().find(|(_, applied, _)| applied.index.0 > effect.position && frees(applied));
+    // While a record is kept, the order's other key may be another request's.
+    let is_its = |command| evidence.is_lost(effect.position) || record_of(command) == record_under(effect, timeline);
+    let mut later = timeline.iter().filter(|(_, applied, _)| applied.index.0 > effect.position);
+    let freed = later.find(|(command, applied, _)| frees(applied) && is_its(command));
     let Some((command, applied, _)) = freed else { return Ok(()) };
     let (what, by) = match command {
         Command::Resolve(resolve) => match order.inquiries.get(&resolve.version.0) {
             Some(inquiry) if inquiry.service != order.service => ("R18", "another service's resolver"),
             Some(inquiry) if inquiry.is_by_receipt => ("R17", "a missing receipt"),
+            _ if record_of(command) != record_under(effect, timeline) => ("R29", "a lookup by another downstream key"),
             _ => ("R19", "an early lookup"),
         },
         _ => ("R16", "a release"),
     };
     Err((what, format!("{by} freed the key at position {}, but this took effect: {effect:?}", applied.index.0)))
+}
+
+/// Whether a command brings an attempt's true success.
+fn is_report(command: &Command) -> bool {
+    match command {
+        Command::Owner(owner) => matches!(owner.action, OwnerAction::Complete(_)) && owner.fence.0 != FORGED_FENCE,
+        _ => matches!(Slot::of(command).extension(), Some(Extension::Claim(options)) if options.report.is_some()),
+    }
+}
+
+/// Once a success is in the log, whatever it was answered, its record is never granted or indeterminate again.
+fn outcome_kept(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judged {
+    let mut reported = BTreeMap::new();
+    for (command, applied, _) in timeline {
+        let is_open = granted(applied).is_some()
+            || changed(applied).is_some_and(|left| [StateWord::Absent, StateWord::Indeterminate].contains(&left.state))
+            || matches!(applied.answer, Ok(Answer::Investigated(_) | Answer::Claim(ClaimAnswer::Indeterminate { .. })));
+        let is_repeat = changed(applied).is_some_and(|left| left.version != Some(applied.index));
+        if let Some(at) = reported.get(&record_of(command)).filter(|_| is_open && !is_repeat) {
+            return Err((
+                "R25",
+                format!("open at position {}, although a success was reported at {at}", applied.index.0),
+            ));
+        }
+        // After a restore, another request may have the key.
+        let may_be_taken = order.is_reused && matches!(command, Command::Claim(_)) && applied.answer.is_err();
+        if let Command::Restored(_) = command {
+            reported.retain(|_, at| !evidence.is_lost(*at));
+        } else if is_report(command) && !may_be_taken {
+            reported.entry(record_of(command)).or_insert(applied.index.0);
+        }
+    }
+    Ok(())
+}
+
+/// A request is resent only within the window that the policy gives at that moment.
+fn policy_window(order: &Order, timeline: &Timeline, record: Option<&RecordRef>) -> Judged {
+    let (mut window_ms, mut first_sent) = (None, None);
+    for (command, applied, _) in timeline {
+        match (command, Slot::of(command).extension()) {
+            (Command::PolicySet(set), Some(Extension::Policy(patch))) => {
+                if let (Patch::Set(window_s), true) =
+                    (&patch.resend_for_s, set.operation == record.map(|one| one.operation))
+                {
+                    window_ms = Some(u64::from(*window_s) * 1_000);
+                }
+            }
+            (Command::Restored(_), _) => (window_ms, first_sent) = (None, None),
+            _ if frees(applied) => first_sent = None,
+            _ => {}
+        }
+        let is_keyed = |request: &&Request| request.position == applied.index.0 && request.kind == Kind::KeyedCharge;
+        let Some(request) = order.requests.iter().find(is_keyed) else { continue };
+        let arrives_by = request.sent + order.effect_ms_max - CLOCK_SLACK_MS;
+        if first_sent.zip(window_ms).is_some_and(|(first, window_ms)| arrives_by > first + window_ms) {
+            return Err(("R26", format!("resent after the policy's window of {window_ms:?} ms: {request:?}")));
+        }
+        first_sent.get_or_insert(request.sent);
+    }
+    Ok(())
 }
 
 fn one_effect(order: &Order) -> Judged {
@@ -186,6 +242,7 @@ fn lost_window(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judge
             continue;
         }
         let kept = evidence.steps.iter().filter(|step| step.position <= *backup).map(|step| step.time).max();
+        let kept = kept.max(order.created_at);
         if kept.is_some_and(|kept| new.lease_deadline.0 >= kept + order.key_life_ms()) {
             return Err((
                 "R21",
@@ -201,7 +258,7 @@ fn attempts(order: &Order, timeline: &Timeline) -> Judged {
     let (mut starts, mut amount, mut is_limited) = (Vec::new(), None, false);
     for (command, applied, _) in timeline {
         match command {
-            Command::PolicySet(_) => is_limited = true,
+            Command::PolicySet(set) => is_limited |= set.operation.is_none(),
             Command::Restored(_) => (starts, amount, is_limited) = (Vec::new(), None, false),
             _ if frees(applied) => (starts, amount) = (Vec::new(), None),
             _ => {}

@@ -1,0 +1,83 @@
+//! Records an outcome whose claim a restore has lost (R25).
+//!
+//! The restored cluster has no trace of the grant, so the report brings the claim again, with the proof that the lost
+//! cluster gave for it. A proof is keyed with the secret behind downstream keys, which every restore keeps.
+
+use semel_core::{
+    id::Fence,
+    records::{
+        command::Command,
+        former::is_moved,
+        late_report::{LostReport, PROOF_LEVEL},
+        state::State,
+    },
+    refusal::{Code, Refusal},
+};
+use subtle::ConstantTimeEq;
+
+use super::{
+    Log,
+    answer::OwnerAnswer,
+    claim::{Claims, MOVES_MAX},
+    draft::Draft,
+    owner::{self, changed},
+    recovery::ProvenClaim,
+    request::{Outcome, OwnerAction, OwnerRequest},
+};
+use crate::auth::{Caller, Method};
+
+impl<L: Log> Claims<L> {
+    /// Runs a `complete` that brings its claim. Unless its fence is from before a restore, the claim is not needed.
+    pub(super) async fn complete_with_claim(
+        &self,
+        caller: &Caller,
+        request: Box<OwnerRequest>,
+    ) -> Result<OwnerAnswer, Refusal> {
+        if let (Some(proven), OwnerAction::Complete(outcome)) = (&request.claim, &request.action)
+            && self.is_lost(caller, request.fence, proven).await?
+        {
+            return self.report(caller, request.fence, proven, outcome).await;
+        }
+        owner::owner(&self.replica, caller, request).await
+    }
+
+    /// Whether the proof holds, and a restore has come since the grant.
+    async fn is_lost(&self, caller: &Caller, fence: Fence, proven: &ProvenClaim) -> Result<bool, Refusal> {
+        caller.permit(Method::Complete)?;
+        let tenant = caller.tenant(proven.request.record.tenant.as_ref())?;
+        self.replica.log.barrier().await?;
+        if fence.0 >= self.replica.records.read().globals().fence_floor.0 {
+            return Ok(false);
+        }
+        // The tenant may be newer than the backup.
+        let expected = self.replica.names_or_open(&tenant).await?.proof(&proven.request, fence);
+        Ok(expected.as_bytes().ct_eq(proven.proof.as_bytes()).into())
+    }
+
+    async fn report(
+        &self,
+        caller: &Caller,
+        fence: Fence,
+        ProvenClaim { request, .. }: &ProvenClaim,
+        outcome: &Outcome,
+    ) -> Result<OwnerAnswer, Refusal> {
+        if !self.replica.reaches_level(PROOF_LEVEL).await? {
+            let detail = "the restored cluster can't record this outcome until every node runs 0.4.0 or later; retry";
+            return Err(Refusal::new(Code::Unavailable, detail));
+        }
+        let mut moves = 0;
+        loop {
+            let (named, identities) = self.replica.identities(caller, request).await?;
+            let mut claim = Draft::of(&named, identities, request, None, None);
+            claim.report(LostReport { fence, outcome: named.names.outcome(&named.record, fence, outcome) });
+            let (target, mut claim) = self.address_to_holder(caller, named, claim).await?;
+            // The outcome is encrypted for the record that gets it.
+            claim.report(LostReport { fence, outcome: target.names.outcome(&target.record, fence, outcome) });
+            let claim = claim.sealed(caller, &target, self.replica.may_bundle(&target));
+            match changed(self.replica.propose_by(caller, Command::Claim(claim)).await?) {
+                Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
+                answer => return answer,
+            }
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Claims, in the order of precedence of their answers.
+
+use super::{
+    Grant, Model, Record, Said, State, Word, at_least_zero,
+    names::{Found, names},
+    policy::Declared,
+    record::{Doubtful, Method},
+};
+use crate::{
+    id::Uuid,
+    records::{
+        answer::ExpiredReason,
+        command::{Claim, LapseRule, RecordRef},
+        former::NameOwner,
+        late_report::LostReport,
+        record::ReasonTag,
+        recovery::{ClaimOptions, Ending, OnFailure},
+    },
+    refusal::Code,
+};
+
+const TOO_OLD: Said = Said::Expired { reason: ExpiredReason::TooOld, at: None, until: None };
+const OVER_QUOTA: Said = Said::Refused(Code::QuotaExceeded);
+const EARLIER_FENCES_MAX: usize = 64;
+
+impl Model {
+    pub(super) fn claim(&mut self, claim: &Claim, options: &ClaimOptions, actual: &Said) -> Said {
+        let (holder, found) = self.holder(claim, options);
+        let of = &claim.record;
+        if options.report.is_none() && claim.not_after.is_some_and(|not_after| self.now > not_after.0) {
+            return Said::Refused(Code::Unavailable);
+        }
+        if holder != *of {
+            return Said::Moved;
+        }
+        if let Some(report) = &options.report {
+            return self.lost_report(claim, options, found, report);
+        }
+        let has_window = options.identities.all.iter().any(|name| name.window_s.is_some());
+        if has_window && matches!(found, Found::Duplicate | Found::Enclosing) {
+            if *actual == OVER_QUOTA && self.policy(of).bytes_max.is_some() {
+                return OVER_QUOTA;
+            }
+            self.reserve_for_record(claim, options);
+        }
+        self.answer(claim, options, found, actual).unwrap_or_else(|refused| refused)
+    }
+
+    fn answer(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, actual: &Said) -> Result<Said, Said> {
+        let of = &claim.record;
+        let declared = self.declared(claim, options, of.operation);
+        let Some((word, record)) = self.read(of) else {
+            if self.is_too_old(claim, *actual == TOO_OLD) {
+                return Ok(TOO_OLD);
+            }
+            let declared = declared?;
+            if self.is_over_quota(of, *actual == OVER_QUOTA) {
+                return Err(OVER_QUOTA);
+            }
+            return self.start(claim, options, declared, actual);
+        };
+        let grant = &record.grant;
+        match (found, &word) {
+            (Found::Enclosing, _) => {
+                let outer = grant.method.map_or(OnFailure::Hold, |method| method.on_failure);
+                let is_ruled_out = outer != OnFailure::Hold && options.on_failure.is_some_and(|own| own != outer);
+                Ok(if is_ruled_out { Said::Refused(Code::InvalidArgument) } else { granted(record, true) })
+            }
+            (Found::Conflict, _) => Ok(Said::Conflict { state: word.state(), since: record.since(&word) }),
+            (_, Word::Owned { lapsed: false }) => match self.found(of, claim.attempt_id) {
+                waits @ Said::InProgress { .. } => declared.map(|_| waits),
+                repeated => Ok(repeated),
+            },
+            (_, Word::Owned { .. }) if options.identities.read_only => Ok(self.wait(grant, grant.lease_ms.into())),
+            (_, Word::Owned { .. }) if !grant.ever_begun() => {
+                Ok(self.grant(claim, options, declared?, Start::Takeover))
+            }
+            (_, Word::Owned { .. } | Word::Doubtful(_)) => {
+                let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
+                Ok(match (runs_at.filter(|_| !options.identities.read_only), &word) {
+                    (Some(at), _) if at <= self.now => self.grant(claim, options, declared, Start::Repeat),
+                    (Some(at), _) => self.wait(grant, at - self.now),
+                    (None, Word::Doubtful(doubtful)) => self.in_doubt(doubtful),
+                    (None, _) => self.in_doubt(&Doubtful::new(grant.deadline, ReasonTag::LeaseLapsed)),
+                })
+            }
+            (_, Word::Expired { .. }) if self.may_start_afresh(of) => {
+                if self.is_too_old(claim, *actual == TOO_OLD) {
+                    return Ok(TOO_OLD);
+                }
+                self.start(claim, options, declared?, actual)
+            }
+            _ => Ok(self.found(of, claim.attempt_id)),
+        }
+    }
+
+    /// What a claim of the same request finds if it may take nothing over. `Done` if it would be granted.
+    pub fn found(&self, of: &RecordRef, attempt_id: Uuid) -> Said {
+        let Some((word, record)) = self.read(of) else { return Said::Done };
+        let grant = &record.grant;
+        match (&word, &record.state) {
+            (Word::Owned { lapsed: false }, _) if grant.attempt_id == attempt_id && grant.fence >= self.floor => {
+                granted(record, true)
+            }
+            (Word::Owned { lapsed: false }, _) => {
+                self.wait(grant, (grant.deadline - self.now).min(grant.lease_ms.into()))
+            }
+            (Word::Doubtful(doubtful), _) => self.in_doubt(doubtful),
+            (Word::Completed, State::Done(done)) => {
+                let body = done.is_stored.then(|| done.outcome.body.clone());
+                Said::Completed { at: done.at, meta: done.outcome.meta.clone(), body }
+            }
+            (Word::Expired { .. }, State::Done(done)) => {
+                let reason =
+                    if done.forgotten.is_some() { ExpiredReason::Forgotten } else { ExpiredReason::ReplayOver };
+                Said::Expired { reason, at: Some(done.at), until: Some(done.evidence_until) }
+            }
+            _ => Said::Done,
+        }
+    }
+
+    fn wait(&self, grant: &Grant, for_ms: u64) -> Said {
+        Said::InProgress { retry_after_ms: for_ms.max(self.limits.retry_after_ms_min.into()), since: grant.since }
+    }
+
+    fn in_doubt(&self, doubtful: &Doubtful) -> Said {
+        let (least, most) = (self.limits.retry_after_ms_min.into(), self.limits.retry_after_ms_max.into());
+        let retry_after_ms = match doubtful.check_at {
+            Some(at) => at.saturating_sub(self.now).clamp(least, most),
+            None => self.limits.retry_after_ms_indeterminate.into(),
+        };
+        Said::Indeterminate { since: doubtful.since, tag: doubtful.tag, retry_after_ms }
+    }
+
+    /// A request of which no attempt is known. In a quarantine, one may have been lost (R21).
+    fn start(
+        &mut self,
+        claim: &Claim,
+        options: &ClaimOptions,
+        declared: Option<Declared>,
+        actual: &Said,
+    ) -> Result<Said, Said> {
+        let cleared = self.records.get(&claim.record).map_or(0, |old| old.cleared);
+        let may_be_lost = self.doubt.is_some_and(|doubt| {
+            let created = claim.first_sent_at.into_iter().chain(options.created_at).min();
+            let is_new = created.zip(doubt.gap_end.or(self.gap_end())).is_some_and(|(created, gap_end)| {
+                let skew_ms = u64::from(self.limits.gap_skew_ms) + at_least_zero(self.leads_since(doubt.since).most_ms);
+                let ahead_ms = if self.level >= 5 { 5_000 } else { 0 } + at_least_zero(self.leads_now().1.least_ms);
+                let windows =
+                    options.identities.all.iter().filter_map(|name| name.window_s).filter(|_| self.level >= 6);
+                created.0 > gap_end + skew_ms + u64::from(windows.max().unwrap_or(0)) * 1_000
+                    && created.0 <= self.now + ahead_ms
+            });
+            cleared < doubt.first && !is_new
+        });
+        if !may_be_lost {
+            return Ok(self.grant(claim, options, declared, Start::First));
+        }
+        let held = self.grant(claim, options, declared, Start::Lost);
+        if declared.is_some() { self.answer(claim, options, Found::Same, actual) } else { Ok(held) }
+    }
+
+    /// R25: the outcome of an attempt that a restore has lost.
+    fn lost_report(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, report: &LostReport) -> Said {
+        let (of, stale) = (&claim.record, Said::Refused(Code::StaleFence));
+        let is_own_name = names(claim, options)[0].name.within(&of.tenant) == *of;
+        let gives_way = self.read(of).is_some_and(|(word, Record { grant, .. })| {
+            is_own_name && matches!(word, Word::Doubtful(_)) && (grant.attempt == 0 || grant.fence < report.fence.0)
+        });
+        if report.fence.0 >= self.floor || (found == Found::Conflict && !gives_way) || options.identities.read_only {
+            return stale;
+        }
+        if self.read(of).is_some() && found != Found::Conflict {
+            self.reserve_for_record(claim, options);
+        } else {
+            self.grant(claim, options, None, Start::Reported);
+        }
+        self.late_report(of, report.fence.0, &report.outcome).unwrap_or(stale)
+    }
+
+    fn reserve_for_record(&mut self, claim: &Claim, options: &ClaimOptions) {
+        let Record { grant, state, .. } = self.records[&claim.record].clone();
+        let until = if matches!(state, State::Done(_)) { 0 } else { grant.deadline + grant.evidence_ms };
+        self.reserve(claim, options, &grant.prints, until);
+    }
+
+    /// Starts an attempt, or records one that may have been lost.
+    fn grant(&mut self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>, start: Start) -> Said {
+        let of = &claim.record;
+        let old = self.records.get(of).cloned();
+        let mut grant = self.first_grant(claim, options, declared);
+        if let Some(before) = old.as_ref().filter(|_| matches!(start, Start::Takeover | Start::Repeat)) {
+            (grant.attempt, grant.point) = (before.grant.attempt + 1, before.grant.point);
+            if start == Start::Repeat {
+                self.continue_attempts(&mut grant, before);
+            }
+        }
+        self.reserve(claim, options, &grant.prints, grant.deadline + grant.evidence_ms);
+        self.unreserve(of);
+        let mut record = Record {
+            version: self.position,
+            cleared: self.position,
+            grant,
+            state: State::Owned(None),
+            verdicts: Vec::new(),
+            events: Vec::new(),
+        };
+        let cleared = old.as_ref().map_or(0, |old| old.cleared);
+        if let Some(mut old) = old {
+            old.end_attempt(self.now);
+            (record.verdicts, record.events) = (old.verdicts, old.events);
+        }
+        let mut said = granted(&record, false);
+        if matches!(start, Start::Lost | Start::Reported) {
+            let (grant, doubtful) = (&mut record.grant, Doubtful::new(self.now, ReasonTag::Restored));
+            let gap_end = self.gap_end().filter(|_| start == Start::Lost);
+            (grant.attempt, grant.deadline) = (0, gap_end.unwrap_or(self.now) + u64::from(grant.lease_ms));
+            let gap_start = self.doubt.and_then(|doubt| doubt.gap_start).unwrap_or(0);
+            grant.method = grant.method.map(|method| Method { first_at: gap_start, ..method });
+            said = self.in_doubt(&doubtful);
+            (record.cleared, record.state) = (cleared, State::Doubtful(doubtful));
+        }
+        self.records.insert(of.clone(), record);
+        said
+    }
+
+    fn first_grant(&self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>) -> Grant {
+        let (of, names) = (&claim.record, names(claim, options));
+        let policy = self.policy(of);
+        let lease_ms = declared.map_or(self.lease_ms(&policy, claim.lease_ms), |(_, lease_ms)| lease_ms);
+        let (replay_ms, evidence_ms) = self.windows_ms(of, claim.replay_s, claim.evidence_s);
+        let own = names.iter().find(|name| name.name.within(&of.tenant) == *of);
+        Grant {
+            fence: self.position,
+            since: self.now,
+            attempt: 1,
+            attempt_id: claim.attempt_id,
+            prints: claim.fingerprints.keyed.clone(),
+            lease_ms,
+            deadline: self.now + u64::from(lease_ms),
+            hold: declared.is_some()
+                || options.never_retake
+                || claim.on_lapse.unwrap_or(policy.on_lapse) == LapseRule::Hold,
+            begun_at: (!claim.staged).then_some(self.now),
+            begun_before: false,
+            replay_asked: claim.replay_s,
+            evidence_asked: claim.evidence_s,
+            replay_ms,
+            evidence_ms,
+            point: None,
+            service: options.service.clone(),
+            method: declared.map(|(method, _)| method),
+            owner: own.map_or(NameOwner::Named, |name| name.owner),
+            has_other_names: self.level >= 6 && names.iter().any(|name| name.is_renamed || name.window_s.is_some()),
+            earlier: Vec::new(),
+        }
+    }
+
+    /// What a further attempt keeps of the ones that may have acted.
+    fn continue_attempts(&self, grant: &mut Grant, before: &Record) {
+        let old = &before.grant;
+        (grant.begun_before, grant.owner, grant.service) = (true, old.owner, old.service.clone());
+        grant.has_other_names |= old.has_other_names;
+        grant.earlier.extend(old.earlier.iter().chain((self.level >= 6 && old.attempt > 0).then_some(&old.fence)));
+        grant.earlier.drain(..grant.earlier.len().saturating_sub(EARLIER_FENCES_MAX));
+        if grant.method.is_some() || (self.level >= 6 && !grant.prints.iter().any(|one| old.prints.contains(one))) {
+            grant.prints.clone_from(&old.prints);
+        }
+        let Some(new) = grant.method else { return };
+        let so_far = old.method.unwrap_or(Method { first_at: old.since, ..new });
+        grant.method = Some(Method {
+            window_ms: new.window_ms.min(so_far.window_ms),
+            has_own_window: new.has_own_window && so_far.has_own_window,
+            first_at: so_far.first_at,
+            failures: so_far.failures + u32::from(so_far.ending != Ending::Released),
+            others_sent_until: so_far.others_sent_until.max(self.last_sent(before)),
+            ..new
+        });
+        grant.begun_at = Some(self.now);
+        (grant.replay_ms, grant.evidence_ms) =
+            (grant.replay_ms.max(old.replay_ms), grant.evidence_ms.max(old.evidence_ms));
+    }
+}
+
+/// What a new grant follows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    First,
+    /// An attempt that never began.
+    Takeover,
+    /// An attempt that may have acted.
+    Repeat,
+    /// It stands for an attempt that a restore may have lost.
+    Lost,
+    /// It stands for one that has reported its outcome.
+    Reported,
+}
+
+fn granted(record: &Record, repeated: bool) -> Said {
+    let grant = &record.grant;
+    Said::New {
+        fence: grant.fence,
+        attempt: grant.attempt,
+        begun: grant.begun_at.is_some(),
+        version: record.version,
+        repeated,
+        lease_ms: grant.lease_ms,
+        deadline: grant.deadline,
+        point: grant.point,
+    }
+}

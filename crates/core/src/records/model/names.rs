@@ -1,0 +1,194 @@
+//! Which record answers for a claim's names, and their reservations.
+
+use super::{Model, Record, State, Word};
+use crate::records::{
+    command::{Claim, KeyedDigest, RecordRef},
+    former::{Identity, NameOwner},
+    policy::ExpiredClaims,
+    recovery::ClaimOptions,
+};
+
+const HOLDERS_MAX: usize = 16;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// The records that a name points to. It is dropped at `until` unless one of them exists then.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reservation {
+    links: Vec<Link>,
+    until: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Link {
+    to: RecordRef,
+    /// None below level 6, where a link is to whatever record has the name.
+    request: Option<Vec<(u32, KeyedDigest)>>,
+    owner: NameOwner,
+}
+
+/// What a record is to a claim, the most decisive first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Found {
+    Same,
+    Conflict,
+    Duplicate,
+    Enclosing,
+    Vacant,
+}
+
+/// A claim's names.
+pub(super) fn names(claim: &Claim, options: &ClaimOptions) -> Vec<Identity> {
+    let all = &options.identities.all;
+    if all.is_empty() { vec![Identity::current(&claim.record)] } else { all.clone() }
+}
+
+impl Model {
+    /// The record that answers a claim, and what it is to the claim.
+    pub(super) fn holder(&self, claim: &Claim, options: &ClaimOptions) -> (RecordRef, Found) {
+        let mut names = names(claim, options);
+        let first = (names[0].name.within(&claim.record.tenant), Found::Vacant);
+        names.retain(|name| name.window_s.is_none() || options.report.is_none());
+        let found = self.candidates(claim, options, &names).into_iter();
+        [first].into_iter().chain(found).min_by_key(|(_, found)| *found).expect("there is a first name")
+    }
+
+    fn candidates(&self, claim: &Claim, options: &ClaimOptions, names: &[Identity]) -> Vec<(RecordRef, Found)> {
+        let mut all = Vec::new();
+        for name in names {
+            let of = name.name.within(&claim.record.tenant);
+            let links = self.links(&of).filter(|link| match (name.owner, link.owner) {
+                (NameOwner::User(caller), NameOwner::User(maker)) if caller != maker => false,
+                _ => !name.shared,
+            });
+            let direct = self.read(&of).map(|(_, record)| (of.clone(), record.grant.owner));
+            for (to, maker) in links.map(|link| (link.to.clone(), link.owner)).chain(direct) {
+                let Some((word, record)) = self.read(&to).filter(|(_, record)| self.is_in_window(name, record)) else {
+                    continue;
+                };
+                let is_running = matches!(word, Word::Owned { lapsed: false }) && record.grant.begun_at.is_some();
+                let is_same = is_same_request(claim, options, name, &to, record)
+                    && is_same_user(claim, options, name.owner, maker, record);
+                let found = if is_running && options.identities.within == Some(record.grant.attempt_id) {
+                    Found::Enclosing
+                } else if !is_same && name.window_s.is_some() {
+                    continue;
+                } else if !is_same {
+                    Found::Conflict
+                } else if self.may_start_afresh(&to) {
+                    Found::Vacant
+                } else if name.window_s.is_some() {
+                    Found::Duplicate
+                } else {
+                    Found::Same
+                };
+                all.push((to, found));
+            }
+        }
+        all
+    }
+
+    /// The links of a name whose records still exist for the same request.
+    fn links(&self, of: &RecordRef) -> impl Iterator<Item = &Link> {
+        self.reservations.get(of).into_iter().flat_map(|reservation| &reservation.links).filter(|link| {
+            let Some((_, record)) = self.read(&link.to) else { return false };
+            link.request.as_ref().is_none_or(|request| request.iter().any(|one| record.grant.prints.contains(one)))
+        })
+    }
+
+    fn is_in_window(&self, name: &Identity, record: &Record) -> bool {
+        match (&record.state, name.window_s) {
+            (State::Done(done), Some(window_s)) => self.now < done.at + u64::from(window_s) * 1_000,
+            _ => true,
+        }
+    }
+
+    /// Whether the record never began and has lapsed, or has expired and may run again.
+    pub(super) fn may_start_afresh(&self, of: &RecordRef) -> bool {
+        match self.read(of) {
+            Some((Word::Owned { lapsed }, record)) => lapsed && !record.grant.ever_begun(),
+            Some((_, Record { state: State::Done(done), .. })) => {
+                self.now >= done.replay_until && self.policy(of).expired_claims == ExpiredClaims::RunAsNew
+            }
+            _ => false,
+        }
+    }
+
+    /// Points the claim's other names to the addressed record, which has these fingerprints, at least until then.
+    pub(super) fn reserve(&mut self, claim: &Claim, options: &ClaimOptions, prints: &[(u32, KeyedDigest)], until: u64) {
+        let (names, tenant) = (names(claim, options), &claim.record.tenant);
+        let request = (self.level >= 6).then(|| prints.to_vec());
+        let link = |owner| Link { to: claim.record.clone(), request: request.clone(), owner };
+        for (of, found) in self.candidates(claim, options, &names) {
+            if found == Found::Vacant && of != claim.record {
+                let listed = names.iter().find(|name| name.name.within(tenant) == of);
+                self.point(&of, vec![link(listed.map_or(NameOwner::Named, |name| name.owner))], until);
+            }
+        }
+        for name in names.iter().filter(|name| name.reserve) {
+            let of = name.name.within(tenant);
+            if name.is_renamed {
+                let marked = self.renamed.entry((tenant.clone(), of.operation)).or_default();
+                *marked = if *marked > self.now + 30 * DAY_MS { *marked } else { self.now + 31 * DAY_MS };
+            }
+            if of != claim.record && self.read(&of).is_none() {
+                let is_kept = |old: &&Link| old.to != claim.record && self.is_in_window(name, &self.records[&old.to]);
+                let links = self.links(&of).filter(is_kept).cloned().chain([link(name.owner)]).collect();
+                self.point(&of, links, until);
+            }
+        }
+    }
+
+    fn point(&mut self, of: &RecordRef, mut links: Vec<Link>, until: u64) {
+        let until = until.max(self.now + 1);
+        links.drain(..links.len().saturating_sub(HOLDERS_MAX));
+        self.reservations.insert(of.clone(), Reservation { links, until });
+        if let Some(record) = self.records.remove(of).filter(|record| !record.is_over(self.now)) {
+            self.records.insert(of.clone(), Record { state: State::Gone { until, released: None }, ..record });
+        }
+    }
+
+    /// A record takes the place of its name's reservation.
+    pub(super) fn unreserve(&mut self, of: &RecordRef) {
+        self.reservations.entry(of.clone()).and_modify(|reservation| reservation.links.clear());
+    }
+
+    pub(super) fn expire_reservations(&mut self) {
+        let is_due = |(_, one): &(_, &Reservation)| one.until <= self.now && !one.links.is_empty();
+        let due: Vec<_> = self.reservations.iter().filter(is_due).map(|(of, _)| of.clone()).collect();
+        for of in due {
+            let ends = self.links(&of).map(|link| match &self.records[&link.to].state {
+                State::Done(done) => done.evidence_until,
+                _ => self.now + HOUR_MS,
+            });
+            match ends.max() {
+                Some(until) => self.reservations.entry(of).or_default().until = until,
+                None => self.unreserve(&of),
+            }
+        }
+    }
+}
+
+/// R24: former fingerprints count only in the record's highest scheme.
+fn is_same_request(claim: &Claim, options: &ClaimOptions, via: &Identity, to: &RecordRef, record: &Record) -> bool {
+    let stored = &record.grant.prints;
+    let highest = stored.iter().map(|(scheme, _)| *scheme).max();
+    let by_own = claim.fingerprints.keyed.iter().any(|print @ (scheme, _)| {
+        let is_replaced = via.shared && via.fingerprints.iter().any(|(former, _)| former == scheme);
+        !is_replaced && !options.identities.kept_schemes.contains(scheme) && stored.contains(print)
+    });
+    let listed = options.identities.all.iter().filter(|one| one.name == via.name || one.name.within(&to.tenant) == *to);
+    by_own || listed.flat_map(|one| &one.fingerprints).any(|print| Some(print.0) == highest && stored.contains(print))
+}
+
+/// R28: a readable id that looks like a hash matches only itself, and records from before there were hashed ids.
+fn is_same_user(claim: &Claim, options: &ClaimOptions, caller: NameOwner, maker: NameOwner, record: &Record) -> bool {
+    let compared =
+        claim.fingerprints.keyed.iter().filter(|(scheme, _)| !options.identities.kept_schemes.contains(scheme));
+    let is_recent = compared.into_iter().any(|(own, _)| record.grant.prints.iter().any(|(scheme, _)| scheme == own));
+    if maker == NameOwner::Readable {
+        caller == NameOwner::Readable
+    } else {
+        caller != NameOwner::Readable || !is_recent
+    }
+}

@@ -1,0 +1,141 @@
+//! Investigate, resolve and forget.
+
+use super::{
+    Model, Record, Said, State, Word,
+    record::{Doubtful, Method},
+};
+use crate::{
+    records::{
+        command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Verdict},
+        record::{ReasonTag, StateWord},
+        recovery::{Basis, OnFailure, ResolverOptions},
+    },
+    refusal::Code,
+    services::selects,
+};
+
+impl Model {
+    /// The record, if it is unsettled, nobody else investigates it, and it is of the resolver's service.
+    fn doubtful(
+        &self,
+        of: &RecordRef,
+        by: &KeyedDigest,
+        resolver: &ResolverOptions,
+    ) -> Result<(Record, Doubtful), Code> {
+        let (word, record) = self.read(of).ok_or(Code::NotFound)?;
+        let doubtful = match word {
+            Word::Doubtful(doubtful) => doubtful,
+            Word::Owned { lapsed: true } if record.grant.ever_begun() && self.level >= 3 => {
+                Doubtful::new(record.grant.deadline, ReasonTag::LeaseLapsed)
+            }
+            _ => return Err(Code::WrongState),
+        };
+        let is_taken = doubtful.looking.is_some_and(|(other, until)| other != *by && self.now < until);
+        if is_taken || !selects(&resolver.services, record.grant.service.as_deref()) {
+            return Err(Code::WrongState);
+        }
+        Ok((record.clone(), doubtful))
+    }
+
+    pub(super) fn investigate(&mut self, command: &Investigate, resolver: &ResolverOptions) -> Said {
+        let of = &command.record;
+        let (mut record, mut doubtful) = match self.doubtful(of, &command.by.digest, resolver) {
+            Ok(found) => found,
+            Err(code) => return Said::Refused(code),
+        };
+        if command.version.is_some_and(|version| version.0 != record.version) {
+            return Said::Refused(Code::VersionChanged);
+        }
+        let until = self.now + u64::from(self.lease_ms(&self.policy(of), command.lease_ms));
+        let until = doubtful.looking.map_or(until, |(_, running)| running.max(until));
+        doubtful.looking = Some((command.by.digest, until));
+        if resolver.resend && self.may_resend(of, &record.grant) {
+            let sent =
+                |method: Method| Method { others_sent_until: method.others_sent_until.max(Some(until)), ..method };
+            record.grant.method = record.grant.method.map(sent);
+        }
+        record.note(self.now, "investigated", merged(resolver));
+        self.leave_unsettled(of, record, doubtful);
+        Said::Investigated { version: self.position }
+    }
+
+    pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions) -> Said {
+        let of = &command.record;
+        if let Some(record) = self.records.get(of)
+            && let Some((_, state, version)) = record.verdicts.iter().find(|(id, ..)| *id == command.request_id)
+        {
+            let version = (*state != StateWord::Absent).then_some(*version);
+            return Said::Changed { state: *state, begun: None, lease_ms: None, deadline: None, version };
+        }
+        let (mut record, doubtful) = match self.doubtful(of, &command.by.digest, resolver) {
+            Ok(found) => found,
+            Err(code) => return Said::Refused(code),
+        };
+        if command.version.0 != record.version {
+            return Said::Refused(Code::VersionChanged);
+        }
+        let is_question = matches!(command.verdict, Verdict::Unknown(_));
+        record.note(self.now, "resolved", merged(resolver).filter(|_| is_question));
+        let said = match &command.verdict {
+            Verdict::Completed(outcome) => {
+                let fence = record.grant.fence;
+                self.complete(of, Record { cleared: self.position, ..record }, fence, outcome)
+            }
+            Verdict::NoEffect(()) => {
+                self.objection(of, &record, resolver).unwrap_or_else(|| self.free(of, record, None))
+            }
+            Verdict::Unknown(check_at) => {
+                self.leave_unsettled(of, record, Doubtful { check_at: Some(check_at.0), looking: None, ..doubtful })
+            }
+        };
+        let Said::Changed { state, .. } = said else { return said };
+        let verdicts = &mut self.records.get_mut(of).expect("it was just stored").verdicts;
+        verdicts.push((command.request_id, state, self.position));
+        verdicts.drain(..verdicts.len().saturating_sub(self.limits.resolves_kept.max(1).into()));
+        said
+    }
+
+    /// Why `no_effect` proves nothing, or nothing yet.
+    fn objection(&self, of: &RecordRef, record: &Record, resolver: &ResolverOptions) -> Option<Said> {
+        let (method, refused) = (record.grant.method, Some(Said::Refused(Code::WrongState)));
+        let goes_by_key = !resolver.services.is_empty() || resolver.basis.is_some();
+        if goes_by_key && self.may_have_run_elsewhere(of, false) {
+            return refused;
+        }
+        match (resolver.basis, method.map(|method| method.on_failure)) {
+            (Some(_), Some(OnFailure::Receipt)) => return None,
+            (Some(Basis::Receipt), None) | (Some(_), Some(_)) => return refused,
+            _ => {}
+        }
+        let by_others =
+            method.and_then(|method| method.others_sent_until).map(|at| self.at_the_latest(&record.grant, at));
+        let until = self.last_sent(record).max(by_others)? + self.effect_ms(of, &[of.operation]);
+        (self.now < until).then(|| Said::OwnerMayAct { retry_after_ms: until - self.now })
+    }
+
+    /// Gives the record a new version. An abandoned one stays open to retries.
+    fn leave_unsettled(&mut self, of: &RecordRef, record: Record, doubtful: Doubtful) -> Said {
+        let is_abandoned = matches!(record.word(self.now, self.doubt), Some(Word::Owned { .. }));
+        self.put(of, if is_abandoned { record } else { Record { state: State::Doubtful(doubtful), ..record } })
+    }
+
+    pub(super) fn forget(&mut self, command: &Forget) -> Said {
+        let of = &command.record;
+        let Some((word, record)) = self.read(of) else { return Said::Refused(Code::NotFound) };
+        let mut record = record.clone();
+        match (word, &mut record.state) {
+            (Word::Completed, State::Done(done)) => {
+                done.forgotten = Some(self.now);
+                record.note(self.now, "forgotten", None);
+                self.put(of, record)
+            }
+            (Word::Expired { .. }, _) => self.changed(&record),
+            _ => Said::Refused(Code::WrongState),
+        }
+    }
+}
+
+/// An automatic resolver's questions are counted in one event.
+fn merged(resolver: &ResolverOptions) -> Option<u64> {
+    (!resolver.services.is_empty()).then_some(0)
+}

@@ -1,0 +1,149 @@
+//! When a request may be sent again, and how long what was sent may still take effect.
+
+use super::{Grant, Model, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method};
+use crate::{
+    id::KeyedHash,
+    records::{
+        command::{Claim, LapseRule, RecordRef},
+        record::ReasonTag,
+        recovery::{ClaimOptions, Ending, OnFailure},
+    },
+    services,
+};
+
+const ATTEMPTS_MAX_DEFAULT: u32 = 50;
+
+impl Model {
+    /// The method of a claim on a record whose attempt has failed, and from when it may run. None: it is held.
+    pub(super) fn takeover(
+        &self,
+        claim: &Claim,
+        options: &ClaimOptions,
+        word: &Word,
+        record: &Record,
+    ) -> Result<(Option<Declared>, Option<u64>), Said> {
+        let (of, grant, names) = (&claim.record, &record.grant, names(claim, options));
+        let (mut declared, mut operations) = (self.declared(claim, options, of.operation)?, vec![of.operation]);
+        let mut may_retake = matches!(word, Word::Owned { .. }) && !options.never_retake;
+        let called = names[0].name.within(&of.tenant);
+        if self.level >= 6 && called.operation != of.operation {
+            // R26: the policy of the claim's own name must allow the repeat too.
+            let own = self.declared(claim, options, called.operation)?.map(|(method, _)| method);
+            let retakes = claim.on_lapse.unwrap_or(self.policy(&called).on_lapse) == LapseRule::Retake;
+            may_retake &= own.map_or(retakes, |own| own.on_failure != OnFailure::Hold);
+            if let Some((method, _)) = &mut declared {
+                let Some(own) = own.filter(|own| own.on_failure == method.on_failure) else { return Ok((None, None)) };
+                method.window_ms = method.window_ms.min(own.window_ms);
+            }
+            operations.push(called.operation);
+        }
+        if may_retake && (declared.is_none() || self.level < 6) {
+            return Ok((declared, Some(0)));
+        }
+        let Some((new, lease_ms)) = declared else { return Ok((None, None)) };
+        let adopted = may_retake.then_some(Method { first_at: grant.since, has_own_window: true, ..new });
+        let Some(old) = grant.method.or(adopted) else { return Ok((None, None)) };
+
+        let is_used = |operation| operation != of.operation && self.counters(&of.tenant, Some(operation))[0] > 0;
+        let has_other_names = names.iter().any(|name| {
+            let is_upgraded = self.doubt.is_some() && name.reserve && is_used(name.name.within(&of.tenant).operation);
+            name.is_renamed || name.window_s.is_some() || is_upgraded
+        });
+        let failures = old.failures + u32::from(old.ending != Ending::Released);
+        let limit =
+            |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
+        if new.on_failure != old.on_failure
+            || new.on_failure == OnFailure::Hold
+            || services::differ(options.service.as_deref(), grant.service.as_deref())
+            || (new.on_failure != OnFailure::Retry && self.may_have_run_elsewhere(of, has_other_names))
+            || operations.iter().any(|operation| failures >= limit(*operation))
+        {
+            return Ok((None, None));
+        }
+
+        let (mut at, is_restored) = match word {
+            Word::Doubtful(doubtful) => (doubtful.since, doubtful.tag == ReasonTag::Restored),
+            _ => (grant.deadline, false),
+        };
+        let may_be_running = old.ending == Ending::Unknown || is_restored || self.restored_at(grant).is_some();
+        if new.on_failure == OnFailure::Retry && may_be_running {
+            at = self.last_sent(record).map_or(at, |sent| sent + self.effect_ms(of, &operations));
+        }
+        if failures > 3 && old.ending != Ending::Released {
+            at = at.max(grant.since + (250 << (failures - 4).min(8)).min(60_000));
+        }
+        let closes = self.window_closes(of, &operations, Method { window_ms: old.window_ms.min(new.window_ms), ..old });
+        let fits = closes.is_none_or(|closes| at.max(self.now) + u64::from(lease_ms) < closes);
+        Ok((declared, fits.then_some(at)))
+    }
+
+    /// Whether a resolver may send the request again now.
+    pub(super) fn may_resend(&self, of: &RecordRef, grant: &Grant) -> bool {
+        let Some(method) = grant.method else { return false };
+        let inherited = self.recovery_of(&of.tenant, Some(of.operation)).on_failure;
+        let closes = self.window_closes(of, &[of.operation], method);
+        closes.is_some_and(|closes| self.now + u64::from(grant.lease_ms) < closes)
+            && (!method.from_policy || inherited == Some(OnFailure::Resend))
+            && !self.may_have_run_elsewhere(of, false)
+    }
+
+    /// Under `resend`: the time from which a request might arrive after the provider has forgotten its key.
+    pub(super) fn window_closes(&self, of: &RecordRef, operations: &[KeyedHash], method: Method) -> Option<u64> {
+        if method.on_failure != OnFailure::Resend {
+            return None;
+        }
+        let follows_policy = self.level >= 6 && !method.has_own_window;
+        let set = operations.iter().filter_map(|one| self.recovery_of(&of.tenant, Some(*one)).resend_for_s);
+        let window_ms = set.filter(|_| follows_policy).fold(method.window_ms, |ms, s| ms.min(u64::from(s) * 1_000));
+        // R27: the fastest clock now, or what all clocks have shown, against the slowest since the first attempt.
+        let agreed =
+            self.readings.iter().filter(|(since, _)| *since > method.first_at).map(|(_, leads)| leads.least_ms);
+        let latest_ms = agreed.chain([self.leads_now().1.most_ms]).max().unwrap_or(0);
+        let uncounted_ms = at_least_zero(latest_ms - self.leads_since(method.first_at).least_ms);
+        Some((method.first_at + window_ms).saturating_sub(uncounted_ms + self.effect_ms(of, operations)))
+    }
+
+    pub(super) fn effect_ms(&self, of: &RecordRef, operations: &[KeyedHash]) -> u64 {
+        operations.iter().map(|one| self.policy_of(&of.tenant, Some(*one)).effect_ms_max.into()).max().unwrap_or(0)
+    }
+
+    /// R29: whether a lost attempt may have had another downstream key.
+    pub(super) fn may_have_run_elsewhere(&self, of: &RecordRef, has_other_names: bool) -> bool {
+        let Some((Word::Doubtful(doubtful), Record { grant, .. })) = self.read(of) else { return false };
+        let is_renamed = self.renamed.get(&(of.tenant.clone(), of.operation)).is_some_and(|until| self.now < *until);
+        self.level >= 6
+            && (grant.attempt == 0 || doubtful.tag == ReasonTag::Restored || self.restored_at(grant).is_some())
+            && (has_other_names || grant.has_other_names || is_renamed)
+    }
+
+    /// From level 4: the time of the restore, if the grant is from its backup. The lost cluster may have run it again.
+    fn restored_at(&self, grant: &Grant) -> Option<u64> {
+        self.doubt.filter(|doubt| self.level >= 4 && grant.fence < doubt.first).map(|doubt| doubt.since)
+    }
+
+    /// The last time at which the record's owner may have sent something. None if it has said that nothing is in flight.
+    pub(super) fn last_sent(&self, record: &Record) -> Option<u64> {
+        let (grant, restored_at) = (&record.grant, self.restored_at(&record.grant));
+        let last = match record.word(self.now, self.doubt)? {
+            Word::Doubtful(doubtful) => match doubtful.tag {
+                ReasonTag::Owner if restored_at.is_none() => return None,
+                ReasonTag::Owner | ReasonTag::InFlight => doubtful.since,
+                ReasonTag::LeaseLapsed => grant.deadline,
+                ReasonTag::Restored if grant.attempt == 0 && self.level >= 5 => grant.deadline,
+                ReasonTag::Restored if grant.attempt == 0 => doubtful.since,
+                ReasonTag::Restored => grant.deadline.max(self.doubt.map_or(doubtful.since, |doubt| doubt.since)),
+            },
+            _ => grant.deadline,
+        };
+        // From level 5, a lost owner may have renewed its lease until the gap's end.
+        let renewed = self.gap_end().filter(|_| restored_at.is_some() || grant.attempt == 0);
+        let last = last.max(renewed.map_or(0, |at| at + u64::from(grant.lease_ms))).max(restored_at.unwrap_or(0));
+        Some(self.at_the_latest(grant, last))
+    }
+
+    /// R27: a time within a lease, plus what cluster time may have gained on the real time since that lease began.
+    pub(super) fn at_the_latest(&self, grant: &Grant, time: u64) -> u64 {
+        let (began, (changed, now)) = (time.saturating_sub(grant.lease_ms.into()), self.leads_now());
+        time + at_least_zero(self.leads_since(began).most_ms - now.least_ms).min(changed.saturating_sub(began))
+    }
+}

@@ -1,0 +1,274 @@
+//! Whether a request may be sent again (R26). Claims, resolvers and every view of a record ask [`Sender::decide`].
+
+use super::{
+    ATTEMPTS_MAX_DEFAULT, BACKOFF_MS, BACKOFF_MS_MAX, Declared, Ending, FAILURES_WITHOUT_BACKOFF, OnFailure, Recovery,
+    RecoveryPolicy, Terms,
+};
+use crate::{
+    id::{KeyedHash, Time},
+    records::{
+        apply::effective_of,
+        claim::Request,
+        clocks::Clocks,
+        command::{LapseRule, RecordRef},
+        late_report::PROOF_LEVEL,
+        policy::Effective,
+        quarantine,
+        reconcile::{last_sent, restored_at},
+        record::{Grant, Head, ReasonTag, Standing},
+        state::State,
+    },
+    refusal::{Code, Refusal},
+    services,
+};
+
+/// Why a request may not be sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Held {
+    /// That is what `hold` does, or nobody declared a method.
+    Hold,
+    /// R17.
+    MethodChanged,
+    /// R17.
+    OtherService,
+    /// R29.
+    OtherName,
+    /// R20.
+    AttemptsMax,
+    /// R15.
+    ResendWindow,
+}
+
+impl Held {
+    /// The word in a claim's answer.
+    pub fn word(self) -> Option<&'static str> {
+        match self {
+            Held::Hold => None,
+            Held::MethodChanged => Some("method_changed"),
+            Held::OtherService => Some("other_service"),
+            Held::OtherName => Some("other_name"),
+            Held::AttemptsMax => Some("attempts_max"),
+            Held::ResendWindow => Some("resend_window"),
+        }
+    }
+}
+
+/// What a sender may do once the record's attempt has failed.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::records) struct Repeat {
+    /// From when it may take the record over, which may be in the past.
+    pub runs_at: Result<Time, Held>,
+    /// Under `resend`: until when the request may be sent. A resolver may do so also after `attempts_max`.
+    pub resend_until: Option<Time>,
+}
+
+impl From<Held> for Repeat {
+    fn from(held: Held) -> Self {
+        Self { runs_at: Err(held), resend_until: None }
+    }
+}
+
+/// The settings of somebody who would send a record's request again.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::records) struct Sender<'a> {
+    record: &'a RecordRef,
+    /// The strictest method that applies.
+    pub declared: Option<Declared>,
+    /// Whether it accepts the record's `on_lapse = retake`.
+    may_retake: bool,
+    service: Option<&'a str>,
+    /// The operation that it calls the request by, if that is not the record's. Both policies apply.
+    operation: Option<KeyedHash>,
+    has_other_names: bool,
+}
+
+impl<'a> Sender<'a> {
+    /// The sender of a claim. `policy` is that of the addressed record.
+    pub(in crate::records) fn of_claim(
+        state: &impl State,
+        request: Request<'a>,
+        policy: &Effective,
+    ) -> Result<Self, Refusal> {
+        let Request { claim, options } = request;
+        let mut sender = Self {
+            record: &claim.record,
+            declared: Declared::of(state, request, claim.record.operation, policy)?,
+            may_retake: !options.never_retake,
+            service: options.service.as_deref(),
+            operation: None,
+            has_other_names: options.identities.may_run_elsewhere(state, &claim.record),
+        };
+        let own = options.identities.first(claim).operation;
+        if own != claim.record.operation && state.globals().has_level(PROOF_LEVEL) && !planted!(OldPolicyRepeats) {
+            let policy = effective_of(state, &claim.record.tenant, Some(own));
+            let declared = Declared::of(state, request, own, &policy)?;
+            sender.may_retake &= match declared {
+                Some(declared) => declared.on_failure != OnFailure::Hold,
+                None => claim.on_lapse.unwrap_or(policy.policy.on_lapse) == LapseRule::Retake,
+            };
+            sender.declared = sender.declared.map(|recorded| recorded.stricter(declared));
+            sender.operation = Some(own);
+        }
+        Ok(sender)
+    }
+
+    /// A sender with the settings of the record's last attempt, such as a resolver.
+    fn like(record: &'a RecordRef, grant: &Grant, terms: &Terms) -> Option<Self> {
+        let Recovery { on_failure, resend_for_s, from_policy, .. } = terms.recovery?;
+        let (lease_ms, has_own_window) = (grant.lease_ms, terms.has_own_window);
+        let declared = Some(Declared { on_failure, resend_for_s, lease_ms, from_policy, has_own_window });
+        Some(Self { record, declared, may_retake: false, service: None, operation: None, has_other_names: false })
+    }
+
+    /// Decides by the strictest of the sender's settings, the record's and today's policies.
+    pub(in crate::records) fn decide(&self, state: &impl State, head: &Head, now: Time) -> Repeat {
+        let standing = Standing::of(Some(head), now, state.globals());
+        let Some((_, grant)) = standing.present() else { return Held::Hold.into() };
+        let mut terms = Terms::of(grant);
+        let (since, tag) = match standing {
+            Standing::Indeterminate { since, tag, .. } => (since, tag),
+            _ => (grant.deadline, ReasonTag::LeaseLapsed),
+        };
+        if matches!(standing, Standing::InProgress { .. }) && terms.recovery.is_none() && self.may_retake {
+            // Its attempts allow any repeat, so only the sender's own method can forbid one.
+            let declared = self.declared.filter(|_| state.globals().has_level(PROOF_LEVEL));
+            let Some(declared) = declared else { return Repeat { runs_at: Ok(since), resend_until: None } };
+            (terms.recovery, terms.has_own_window) = (Some(Recovery::first(declared, grant.granted.at)), true);
+        }
+
+        // R17. A repeat is safe only if both attempts keep the same promise, such as sending the downstream key.
+        let method = self.declared.map_or(OnFailure::Hold, |declared| declared.on_failure);
+        if method != terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure) && !planted!(MethodLoosened)
+        {
+            return Held::MethodChanged.into();
+        }
+        let Some((declared, recovery)) = self.declared.zip(terms.recovery).filter(|_| method != OnFailure::Hold) else {
+            return Held::Hold.into();
+        };
+        if services::differ(self.service, terms.service.as_deref()) {
+            return Held::OtherService.into();
+        }
+        // R29. The provider and the receipts table know a request only by its downstream key.
+        if method != OnFailure::Retry
+            && quarantine::may_have_run_elsewhere(state, self.record, head, self.has_other_names, now)
+        {
+            return Held::OtherName.into();
+        }
+
+        // R15. The whole attempt must fit into the time for which the provider remembers the key.
+        let arrives_until = self.arrives_until(state, &terms);
+        let resend_until = arrives_until.map(|until| Time(until.0.saturating_sub(declared.lease_ms.into())));
+        let running = (method == OnFailure::Retry).then(|| may_run_until(state, head, tag, recovery.ending, now));
+        let safe_at = running.flatten().map_or(since, |at| at.plus_ms(self.effect_ms(state)));
+        let runs_at = match self.backoff_ms(state, &recovery).map(|ms| safe_at.max(grant.granted.at.plus_ms(ms))) {
+            None => Err(Held::AttemptsMax),
+            Some(at) if resend_until.is_some_and(|until| at.max(now) >= until) => Err(Held::ResendWindow),
+            Some(at) => Ok(at),
+        };
+        Repeat { runs_at, resend_until }
+    }
+
+    /// Under `resend`: the last time at which a request may leave and still arrive while the provider knows its key.
+    fn arrives_until(&self, state: &impl State, terms: &Terms) -> Option<Time> {
+        let recovery = terms.recovery.filter(|recovery| recovery.on_failure == OnFailure::Resend)?;
+        let mut window_s = recovery.resend_for_s.min(self.declared?.resend_for_s);
+        if !terms.has_own_window && state.globals().has_level(PROOF_LEVEL) && !planted!(OldWindowOffered) {
+            window_s = self.policies(state).filter_map(|policy| policy.resend_for_s).fold(window_s, u32::min);
+        }
+        // R27. The provider forgets by its own clock.
+        let margin_ms = self.effect_ms(state).saturating_add(Clocks::of(state).uncounted_ms(recovery.first_at));
+        Some(Time(recovery.first_at.plus_s(window_s).0.saturating_sub(margin_ms)))
+    }
+
+    /// R20: the delay between the start of the last attempt and the next. None once the limit is reached.
+    fn backoff_ms(&self, state: &impl State, recovery: &Recovery) -> Option<u64> {
+        let failures = if planted!(AttemptsNotCounted) { 0 } else { recovery.failures() };
+        if self.policies(state).any(|policy| failures >= policy.attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT)) {
+            return None;
+        }
+        // An attempt without effect has already waited for its turn.
+        let doublings =
+            failures.checked_sub(FAILURES_WITHOUT_BACKOFF + 1).filter(|_| recovery.ending != Ending::Released);
+        let delay = |doublings| BACKOFF_MS.saturating_mul(2_u64.saturating_pow(doublings)).min(BACKOFF_MS_MAX);
+        Some(doublings.map_or(0, delay))
+    }
+
+    fn operations(&self) -> impl Iterator<Item = KeyedHash> + use<> {
+        [self.record.operation].into_iter().chain(self.operation)
+    }
+
+    fn policies(&self, state: &impl State) -> impl Iterator<Item = RecoveryPolicy> {
+        self.operations().map(|operation| RecoveryPolicy::effective(state, &self.record.tenant, Some(operation)))
+    }
+
+    fn effect_ms(&self, state: &impl State) -> u64 {
+        let of = |operation| effective_of(state, &self.record.tenant, Some(operation)).policy.effect_ms_max;
+        self.operations().map(of).max().map_or(0, u64::from)
+    }
+}
+
+/// The time from which `effect_ms_max` counts for a handler that may still be running. None: it has ended.
+fn may_run_until(state: &impl State, head: &Head, tag: ReasonTag, ending: Ending, now: Time) -> Option<Time> {
+    if tag != ReasonTag::Restored && restored_at(state.globals(), head).is_none() {
+        return last_sent(state, head, now).filter(|_| ending == Ending::Unknown && !planted!(RetryOverlaps));
+    }
+    // R21. The lost cluster may have started an attempt of which the backup knows nothing.
+    last_sent(state, head, now).filter(|_| !planted!(LostOwnersIgnored))
+}
+
+/// R15: refuses a further attempt a lease under which its request could arrive after the provider's window.
+pub(in crate::records) fn check_window(state: &impl State, record: &RecordRef, grant: &Grant) -> Result<(), Refusal> {
+    let arrives_until = || {
+        let terms = Terms::of(grant);
+        Sender::like(record, grant, &terms)?.arrives_until(state, &terms)
+    };
+    if grant.begun_before && arrives_until().is_some_and(|until| grant.deadline >= until) {
+        let detail =
+            "the resend window has closed; send nothing more, and complete, release or suspend with this fence";
+        return Err(Refusal::new(Code::LeaseLapsed, detail));
+    }
+    Ok(())
+}
+
+/// What will happen to an open record that declared a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outlook {
+    /// The method.
+    pub on_failure: OnFailure,
+    /// From when the next claim runs, which may be in the past. None while an owner holds the record, and if it has to
+    /// be resolved.
+    pub runs_at: Option<Time>,
+    /// Under `resend`: the time from which the request must not be sent again.
+    pub resend_until: Option<Time>,
+}
+
+/// The outlook for a resolver, and for a claim with the same settings as the last one.
+pub fn outlook(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Outlook> {
+    let (recovery, outlook) = outlook_for_same_method(state, record, head, now)?;
+    // Changing the policy stops the retries that inherited their method, so it stops a resolver's resends too.
+    let inherited = || RecoveryPolicy::effective(state, &record.tenant, Some(record.operation)).on_failure;
+    let is_withdrawn = recovery.from_policy && inherited() != Some(recovery.on_failure);
+    Some(if is_withdrawn { Outlook { runs_at: None, resend_until: None, ..outlook } } else { outlook })
+}
+
+fn outlook_for_same_method(
+    state: &impl State,
+    record: &RecordRef,
+    head: &Head,
+    now: Time,
+) -> Option<(Recovery, Outlook)> {
+    let grant = head.grant()?;
+    let terms = Terms::of(grant);
+    let (recovery, repeat) = (terms.recovery?, Sender::like(record, grant, &terms)?.decide(state, head, now));
+    let has_failed = matches!(Standing::of(Some(head), now, state.globals()), Standing::Indeterminate { .. });
+    let runs_at = repeat.runs_at.ok().filter(|_| has_failed);
+    let resend_until = repeat.resend_until.filter(|_| recovery.first_at > Time(0));
+    Some((recovery, Outlook { on_failure: recovery.on_failure, runs_at, resend_until }))
+}
+
+/// The next time after `now` at which a record reads differently, or answers a claim differently, without a command.
+pub fn next_change(state: &impl State, record: &RecordRef, head: Option<&Head>, now: Time) -> Option<Time> {
+    let outlook = head.and_then(|head| outlook_for_same_method(state, record, head, now));
+    let times = outlook.into_iter().flat_map(|(_, outlook)| [outlook.runs_at, outlook.resend_until]).flatten();
+    times.filter(|time| *time > now).chain(Standing::of(head, now, state.globals()).next_change(now)).min()
+}
