@@ -262,6 +262,22 @@ def middleware_outside_authentication():
     return middleware(authenticated(route(mail_handler)), principal=claimed_user)
 
 
+def session_checked_inside(**settings):
+    """The middleware sees a request before its session cookie is checked."""
+
+    def check(environ, start_response):
+        if environ.get("HTTP_COOKIE") == "session=a.signature":
+            return route(mail_handler)(environ, start_response)
+        start_response("302 Found", [("Location", "/login")])
+        return [b""]
+
+    return middleware(check, **settings)
+
+
+def unverified_cookie_as_principal():
+    return session_checked_inside(principal=lambda environ: environ.get("HTTP_COOKIE", "").split(".")[0])
+
+
 def constant_principal():
     return protected(mail_handler, principal=lambda _: "customer")
 

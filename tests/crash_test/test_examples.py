@@ -62,9 +62,9 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     config = APPS / language / "crash-test.toml"
     report = read_report(shop.command("crash-test", "--config", config, f"--seed={seed}", "--wait=2m", "--json"))
     assert (report["status"], report["passed"]) == (0, True)
-    # Only the Rust shop has an effect that can be held, its mail, and only the Java shop has no token to forge.
+    # Only the Rust shop has an effect that can be held, its mail.
     others = {name: verdict for name, verdict in report["verdicts"].items() if verdict != "once"}
     if language == "rust":
         assert set(others.values()) == {"held"}
     else:
-        assert others == ({"forged-credentials": "untested"} if language == "java" else {})
+        assert others == {}

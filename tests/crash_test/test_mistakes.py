@@ -56,6 +56,20 @@ def test_a_whole_run_finds_a_mistake(shop, mistake):
 
 
 @pytest.mark.slow
+def test_a_session_cookie_is_forged_too(shop):
+    options = ["--request", "curl -X POST localhost/orders", "--login=Cookie: session=a.signature"]
+    report = shop.report("unverified_cookie_as_principal", "mails", *options, "--only=forged-credentials")
+    check(report, "forged-credentials", "leaked", "inside authentication")
+
+
+@pytest.mark.slow
+def test_an_expired_pasted_cookie_is_replaced_by_the_login(shop):
+    options = ["--request", "curl -X POST localhost/orders -b session=expired", "--login=Cookie: session=a.signature"]
+    report = shop.report("session_checked_inside", "mails", *options, "--only=lost-response")
+    assert (report["status"], report["verdicts"]["lost-response"]) == (0, "once")
+
+
+@pytest.mark.slow
 def test_the_proxy_does_not_know_an_unusual_identity_header(shop):
     request = ["--request", "curl localhost/orders -H 'X-Shopper: a' -d item=tea", "--other-user=X-Shopper: b"]
     check(shop.report("unprotected", "mails", "--proxy", *request), "other-user", "leaked", "credential_headers")

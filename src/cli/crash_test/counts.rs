@@ -56,7 +56,10 @@ impl Counter<'_> {
     pub(super) async fn read(&self) -> Result<Counts> {
         let readings = self.settings.effects.iter().map(async |Effect { name, command }| {
             let output = self.shell.output(command).await;
-            output.and_then(|output| parse(&output)).with_context(|| format!("can't count {name} with `{command}`"))
+            let is_grep = output.is_err() && command.contains("grep -c");
+            let hint = if is_grep { " (grep fails when it counts 0, so add `|| true`)" } else { "" };
+            let counted = output.and_then(|output| parse(&output));
+            counted.with_context(|| format!("can't count {name} with `{command}`{hint}"))
         });
         futures_util::future::try_join_all(readings).await.map(Counts)
     }

@@ -159,7 +159,8 @@ impl Report {
 
     fn explain_failures(&self) {
         // One mistake usually fails many scenarios. The first of each cause stands for them.
-        let failed: Vec<_> = self.outcomes.iter().filter(|outcome| outcome.verdict.fails_the_run()).collect();
+        let needs_action = |outcome: &&Outcome| outcome.verdict.fails_the_run() || outcome.cause.is_some();
+        let failed: Vec<_> = self.outcomes.iter().filter(needs_action).collect();
         for (at, outcome) in failed.iter().enumerate() {
             let is_alike = |other: &&&Outcome| other.cause == outcome.cause;
             if !failed[..at].iter().any(|other| is_alike(&other)) {

@@ -203,7 +203,9 @@ impl Settings {
             "--effect is missing: name each effect and a command that counts it, such as --effect mails='wc -l < outbox'"
         );
         ensure!(!options.without_semel || options.proxy.is_none(), "--without-semel can't be combined with --proxy");
-        let names: BTreeSet<_> = options.effect.iter().map(|(name, _)| name).filter(|name| !name.is_empty()).collect();
+        // A quote shows that the `=` belongs to the command.
+        let is_name = |name: &&String| !name.is_empty() && !name.contains(['\'', '"']);
+        let names: BTreeSet<_> = options.effect.iter().map(|(name, _)| name).filter(is_name).collect();
         ensure!(names.len() == options.effect.len(), "each --effect needs a name of its own: NAME=COMMAND");
         let wait = options.wait.map_or(WAIT_DEFAULT, |ms| Duration::from_millis(ms.into()));
         ensure!(wait >= WAIT_MIN, "--wait must be at least 1s");

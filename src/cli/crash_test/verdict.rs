@@ -86,10 +86,14 @@ pub(super) fn judge(Evidence { runs, ending, unsettled, has_other_records }: &Ev
         return repeated(runs, counter);
     }
     let missing = counter.names(runs.iter().map(|runs| *runs < 1.0));
-    let state = if missing.is_empty() { "after every effect".to_owned() } else { format!("without {missing}") };
+    let state = if missing.is_empty() {
+        "after every effect has happened".to_owned()
+    } else {
+        format!("and {missing} did not happen")
+    };
     let held = unsettled.iter().find(|record| record.is_held);
     let blocked =
-        |open: &Unsettled| Finding::new(Verdict::Held, format!("{} is blocked {state}", open.record.operation));
+        |open: &Unsettled| Finding::new(Verdict::Held, format!("{} is blocked, {state}", open.record.operation));
     let (Ending::Final(reply) | Ending::GaveUp(reply, _)) = ending;
     let summary = reply.summary();
     match (ending, held) {
@@ -147,6 +151,13 @@ pub(super) fn likely_cause(
              response, or a key that is saved first. Finish the effect first, or write it to an outbox in the same \
              transaction. If it is only slow, raise --wait."
         }
+        (Verdict::Held, _)
+            if calls.iter().any(|call| call.got("conflict")) && calls.iter().any(|call| call.name == "complete") =>
+        {
+            "Nobody can settle this key: a response without the effect, such as a redirect to the login page, was \
+             recorded, and the retry counts as another request. Authenticate before the key is claimed, and set \
+             `principal` to the user's id."
+        }
         (Verdict::Twice, _) => cause_of_repeat(scenario, calls, settings),
         _ => return None,
     })
@@ -164,7 +175,7 @@ fn cause_of_repeat(scenario: &Scenario, calls: &[Call], settings: &Settings) -> 
         Scenario::NoCredentials => {
             "A retry whose login has expired runs again as a guest's request. Answer 401 before the key is claimed."
         }
-        Scenario::ChangedBody if calls.iter().all(|call| !call.got("conflict")) => {
+        Scenario::ChangedBody if !calls.is_empty() && calls.iter().all(|call| !call.got("conflict")) => {
             "The body is part of the key, so one key ran two requests. Put the body into the fingerprint instead."
         }
         Scenario::StoreDown => "The application runs without protection while the store is down. Answer 503 instead.",
@@ -173,11 +184,11 @@ fn cause_of_repeat(scenario: &Scenario, calls: &[Call], settings: &Settings) -> 
              retries off; for Caddy and Traefik, set `upstream_key_header` in the proxy's configuration."
         }
         Scenario::Concurrent | Scenario::Overlap if calls.is_empty() => {
-            "Two copies both found the key unused. Take the key atomically, in a place that all instances share."
+            "Two copies both ran: the key is ignored, or both found it unused. Take the key atomically, in a place that all instances share."
         }
         _ if calls.is_empty() => {
-            "Nothing remembers that the effect has happened: the key is saved after it, or its lock has expired. \
-             Commit the key and the effect in one transaction, or use Semel."
+            "Nothing remembers that the effect has happened: the application ignores the key, saves it after the \
+             effect, or lets its lock expire. Commit the key and the effect in one transaction, or use Semel."
         }
         _ if calls.iter().any(|call| call.name == "release") => {
             "The key was freed after the effect. A 401, 403, 429 or 307, a Should-Retry header and NoEffect all say \

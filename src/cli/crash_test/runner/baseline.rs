@@ -82,7 +82,7 @@ impl Runner<'_> {
     /// Runs the request once. Returns a finding if even that repeats an effect.
     async fn sample(&mut self, is_first: bool) -> Result<Option<Finding>> {
         let mut request = self.begin().await?;
-        let mut first_change = None;
+        let (mut first_change, has_own_credentials) = (None, self.signed_in(&request) == request);
         for tries in 1..=TRIES_MAX {
             let reply = self.measure(&request).await?;
             let (answered_at, was) = (Instant::now(), self.latest.clone());
@@ -110,6 +110,10 @@ impl Runner<'_> {
                 self.baseline.has_late_calls |= last_call.is_some();
                 self.baseline.tries = tries;
                 return Ok(None);
+            }
+            if has_own_credentials && self.signed_in(&request) != request {
+                // The pasted credentials had expired, and the answer to them may have used the key up.
+                return Box::pin(self.sample(is_first)).await;
             }
             if let (307 | 308, Some(location)) = (reply.status(), reply.header("location")) {
                 // Only the path is followed: nothing is sent to another host.

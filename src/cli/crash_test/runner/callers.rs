@@ -90,7 +90,7 @@ impl Runner<'_> {
         Ok(reply.is_success().then_some(change))
     }
 
-    fn signed_in(&self, request: &Request) -> Request {
+    pub(super) fn signed_in(&self, request: &Request) -> Request {
         self.client.signed_in(request, &self.first.entrance())
     }
 
@@ -192,14 +192,22 @@ impl Runner<'_> {
     }
 
     pub(super) async fn forged_credentials(&mut self, request: &Request) -> Result<Finding> {
-        if self.signed_in(request).header("authorization").is_none_or(str::is_empty) {
-            return Ok(Finding::new(Verdict::Untested, "it needs an Authorization header"));
+        let has = |name: &str| self.signed_in(request).header(name).is_some_and(|value| !value.is_empty());
+        let has_token = has("authorization");
+        // Other cookies need not be credentials.
+        let names_cookie = self.settings.other_user.iter().chain(&self.settings.login).any(|own| own.name == COOKIE);
+        if !(has_token || names_cookie && has("cookie")) {
+            return Ok(Finding::new(Verdict::Untested, "it needs Authorization, or a Cookie that --other-user names"));
         }
         let first = complete!(self, request);
-        let own = self.signed_in(request).without_headers(|name| name == COOKIE);
-        let forged = Header { name: AUTHORIZATION, value: forge(own.header("authorization").unwrap_or_default()) };
-        let second =
-            self.send_second("a retry with a forged token", &own.with_headers(&[forged]), &first, true).await?;
+        let own = self.signed_in(request);
+        let forged = if has_token {
+            Header { name: AUTHORIZATION, value: forge(own.header("authorization").unwrap_or_default()) }
+        } else {
+            Header { name: COOKIE, value: forge_cookies(own.header("cookie").unwrap_or_default()) }
+        };
+        let forged = own.without_headers(|name| name == COOKIE).with_headers(&[forged]);
+        let second = self.send_second("a retry with a forged token", &forged, &first, true).await?;
         Ok(match second {
             _ if second.has_run() => {
                 Finding::new(Verdict::Untested, "the application takes the forged token for another user")
@@ -236,6 +244,14 @@ impl Runner<'_> {
 
 fn has_all(request: &Request, headers: &[Header]) -> bool {
     headers.iter().all(|header| request.headers.contains(header))
+}
+
+fn forge_cookies(cookies: &str) -> String {
+    let forged = cookies.split(';').map(|cookie| match cookie.trim().split_once('=') {
+        Some((name, value)) => format!("{name}={}", forge(value)),
+        None => cookie.trim().to_owned(),
+    });
+    forged.collect::<Vec<_>>().join("; ")
 }
 
 /// Changes one character near the end, where a signature is. The very last one of base64 may be partly padding.
