@@ -15,7 +15,7 @@ from semel.wsgi import IdempotencyMiddleware
 from werkzeug.test import Client as WsgiClient
 
 from .support import ClientTest, raising
-from .test_outages import Store, unrecorded
+from .test_outages import Store
 
 TRACE = {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01", "tracestate": "shop=1"}
 
@@ -68,7 +68,7 @@ class Telemetry(ClientTest):
         client = semel.Client(store.endpoint, trace_context=lambda: None)
         instrument(client, tracer_provider=tracing, meter_provider=MeterProvider([reader]))
         with client, tracing.get_tracer("test").start_as_current_span("request") as parent:
-            unrecorded(client)
+            self.assertRaises(semel.Unrecorded, client.run, "op", "k", lambda _: "secret", request=1)
             store.recover()
         own = [span for span in spans.get_finished_spans() if span.name != "request"]
         self.assertEqual({span.name for span in own}, {"semel.claim", "semel.begin", "semel.complete", "semel.run"})

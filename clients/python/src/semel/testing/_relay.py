@@ -45,7 +45,7 @@ class Scene:
     def loses(self, reports: list[Any]) -> bool:
         """A crash ends every claim that is held, such as a route's along with that of a step inside it."""
         if self.take("crash"):
-            self.crashed |= self.granted
+            self.crashed |= self.granted | {report.get("fence") for report in reports}
             return True
         return all(report.get("fence") in self.crashed for report in reports)
 

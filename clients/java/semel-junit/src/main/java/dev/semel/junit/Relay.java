@@ -107,7 +107,7 @@ final class Relay {
                     commands.stream().filter(one -> one.getKey().equals("complete")).map(Map.Entry::getValue).toList();
             if (test.outages.get() > 0) {
                 reply(exchange, 503, problem("unavailable", "storeDown()").put("retry_after_ms", DOWN_RETRY_MILLIS));
-            } else if (!completions.isEmpty() && test.crashes(completions.get(0).path("fence").asLong())) {
+            } else if (!completions.isEmpty() && test.crashes(lastFence(completions))) {
                 crash(exchange, body, completions);
             } else {
                 HttpResponse<String> answer = forward(call, body);
@@ -116,6 +116,10 @@ final class Relay {
                 }
             }
         }
+    }
+
+    private static long lastFence(List<JsonNode> completions) {
+        return completions.stream().mapToLong(one -> one.path("fence").asLong()).max().orElseThrow();
     }
 
     private static void moveToTenant(TestState test, String call, JsonNode command) {
