@@ -99,9 +99,9 @@ pub struct Order {
     pub effect_ms_max: u64,
     /// The creation time that its claims give, as a date.
     pub created_at: Option<u64>,
-    /// Its caller changed to another method, or gave a key to another order.
+    /// Its caller changed to another method.
     pub is_redeployed: bool,
-    /// One of its keys was claimed for another request.
+    /// Its key was claimed for another request.
     pub is_reused: bool,
     /// Callers of both releases handle it.
     pub is_renamed: bool,

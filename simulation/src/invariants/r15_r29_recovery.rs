@@ -61,7 +61,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         timeline.retain(|(_, applied, _)| applied.index.0 < end);
         let mut order = order.clone();
         order.requests.retain(|request| request.position < end);
-        freed_without_effect(evidence, &order, &timeline)
+        freed_without_effect(&order, &timeline)
             .and_then(|()| outcome_kept(evidence, &order, &timeline))
             .and_then(|()| one_record(evidence, &order, &timeline, renamed))
             .and_then(|()| one_effect(&order))
@@ -138,12 +138,10 @@ fn frees(applied: &Applied) -> bool {
     changed(applied).is_some_and(|left| left.state == StateWord::Absent)
 }
 
-fn freed_without_effect(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judged {
+fn freed_without_effect(order: &Order, timeline: &Timeline) -> Judged {
     let Some(effect) = order.effects().into_iter().min_by_key(|effect| effect.position) else { return Ok(()) };
-    // While a record is kept, the order's other key may be another request's.
-    let is_its = |command| evidence.is_lost(effect.position) || record_of(command) == record_under(effect, timeline);
     let mut later = timeline.iter().filter(|(_, applied, _)| applied.index.0 > effect.position);
-    let freed = later.find(|(command, applied, _)| frees(applied) && is_its(command));
+    let freed = later.find(|(_, applied, _)| frees(applied));
     let Some((command, applied, _)) = freed else { return Ok(()) };
     let (what, by) = match command {
         Command::Resolve(resolve) => match order.inquiries.get(&resolve.version.0) {

@@ -109,14 +109,15 @@ impl<L: Log> Replica<L> {
     /// Whether a claim may say whose its names are. A cluster that was restored from an older backup is about to allow
     /// that, and its quarantine depends on it.
     async fn knows_name_owners(&self) -> Result<bool, Refusal> {
-        {
-            let state = self.records.read();
-            let has_level = state.globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= PROOF_LEVEL);
-            if has_level || state.globals().doubt.is_none() {
-                return Ok(has_level);
-            }
+        let has_level =
+            || self.records.read().globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= PROOF_LEVEL);
+        if has_level() {
+            return Ok(true);
         }
-        Box::pin(self.reaches_level(PROOF_LEVEL)).await
+        // A node that has just started may not have applied the level yet.
+        Box::pin(self.log.barrier()).await?;
+        let is_restored = self.records.read().globals().doubt.is_some();
+        if is_restored { Box::pin(self.reaches_level(PROOF_LEVEL)).await } else { Ok(has_level()) }
     }
 
     /// The record that this name is reserved for, as far as this node knows, if there is one, it is the same user's, and

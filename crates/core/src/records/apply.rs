@@ -119,6 +119,7 @@ fn raise_level(state: &mut impl State, level: u32, now: Time) {
     if known.feature_level < TOMBSTONE_LEVEL && level >= TOMBSTONE_LEVEL {
         expiry::migrate(state, None, now);
     }
+    clocks::start(state, now);
 }
 
 fn apply_by_token(
@@ -185,6 +186,7 @@ pub(super) fn form(state: &mut impl State, init: &Init, at: Position, now: Time)
     };
     debug_assert_eq!(state.globals().position, at);
     state.globals_mut().formed = Some(Arc::new(formed));
+    clocks::start(state, now);
     if let Some(token) = &init.first_token {
         // What init was told of time is as good as nothing: cluster time begins with it.
         state.put_token(Token { created_at: now, created: at, ..token.clone() });

@@ -58,6 +58,13 @@ pub struct Reading {
     pub leads: Leads,
 }
 
+/// Stores the first reading once the cluster has reached the level. Its time tells which grants are older.
+pub(super) fn start(state: &mut impl State, now: Time) {
+    if state.globals().has_level(PROOF_LEVEL) && state.clock_readings().is_empty() {
+        state.put_clock_readings(vec![Reading { since: now, leads: Leads::default() }]);
+    }
+}
+
 /// Stores a new reading.
 pub(super) fn note(state: &mut impl State, leads: Leads, now: Time) {
     if !leads.is_new(state) {
@@ -83,6 +90,11 @@ pub(super) struct Clocks<'a>(&'a [Reading]);
 impl<'a> Clocks<'a> {
     pub(super) fn of(state: &'a impl State) -> Self {
         Self(state.clock_readings())
+    }
+
+    /// Whether the cluster was below feature level 6 at that time.
+    pub(super) fn started_after(self, then: Time) -> bool {
+        self.0.first().is_none_or(|first| then < first.since)
     }
 
     /// How much more real time than cluster time may have passed since `then`, ms. A time that all clocks have shown

@@ -126,27 +126,11 @@ impl Caller<'_> {
 
     async fn after_failure(&self) {
         let Self { shop, operation, name, .. } = *self;
-        if operation == CLICK && shop.one_in(3) {
-            self.reuse_key().await;
-        } else if shop.one_in(3) {
+        if shop.one_in(3) {
             // As a proxy does when the retry arrives. The old name may be a reservation.
             resolver::settle(shop, operation, name).await;
         } else if self.service == SERVICES[1] && operation != EXPORT && shop.one_in(4) {
             self.claim_as_stranger().await;
-        }
-    }
-
-    /// Another request takes the key for a while, if it is free. The other click must not be led to it.
-    async fn reuse_key(&self) {
-        let Self { shop, operation, .. } = *self;
-        shop.order(self.name).is_reused = true;
-        shop.order(self.name).is_redeployed = true;
-        let claim =
-            json!({"fingerprints": fingerprints(200, OLD_SCHEME), "staged": true, "attempt_id": shop.attempt_id()});
-        if let Some(answer) = shop.call("claim", &self.named(), claim).await.filter(|answer| answer["answer"] == "new")
-        {
-            pause(operation.lease_ms / 2).await;
-            shop.call("release", &self.named(), json!({"fence": answer["fence"]})).await;
         }
     }
 

@@ -1,4 +1,5 @@
 //! Pairs of users who send the same key and the same body under names that overlap. Neither may get the other's outcome.
+//! Nor may a duplicate be led to the request that has since taken its first key.
 
 use std::rc::Rc;
 
@@ -34,8 +35,28 @@ pub async fn run(shop: Rc<Shop>) {
             let record = shop.post("get", json!({"record": id("", &key), "with_outcome": true})).await;
             assert!(record.is_none(), "R28: a call without a principal was shown {record:?}");
         }
+        reuse_first_key(&shop, &key).await;
         pause(shop.draw(3_000..9_000)).await;
     }
+}
+
+/// A second key duplicates a first, which is then released and used for another request.
+async fn reuse_first_key(shop: &Shop, key: &str) -> Option<()> {
+    let record = |click: u32| id("", &format!("{key}-click-{click}"));
+    let claim = |click, amount| {
+        let content = json!({"operation": OPERATION, "key": format!("{key}-of-{amount}"), "window_s": 600});
+        let fingerprints = fingerprints(amount, OLD_SCHEME);
+        let claim =
+            json!({"record": record(click), "fingerprints": fingerprints, "formerly": [content], "staged": true});
+        shop.post("claim", claim)
+    };
+    let first = claim(1, 100).await.filter(|answer| answer["answer"] == "new")?;
+    claim(2, 100).await?;
+    shop.post("release", json!({"record": record(1), "fence": first["fence"]})).await?;
+    claim(1, 200).await?;
+    let second = claim(2, 100).await?;
+    assert!(second["answer"] != "conflict", "R28: a duplicate was led to another request: {second}");
+    Some(())
 }
 
 async fn request(shop: &Shop, change: Change, key: &str, user: &str, status: u64) {

@@ -16,6 +16,7 @@ pub use reservation::{Holder, Reservation};
 
 use super::{
     apply::effective,
+    clocks::Clocks,
     command::{Claim, KeyedDigest, RecordRef},
     late_report,
     policy::ExpiredClaims,
@@ -212,7 +213,13 @@ impl Identities {
                 let is_running =
                     matches!(standing, Standing::InProgress { lapsed: false, .. }) && grant.begun.is_some();
                 let is_same = self.is_same_request(claim, identity, name, grant)
-                    && self.is_same_user(claim, identity, owner.unwrap_or_else(|| Terms::of(grant).owner), grant);
+                    && self.is_same_user(
+                        state,
+                        claim,
+                        identity,
+                        owner.unwrap_or_else(|| Terms::of(grant).owner),
+                        grant,
+                    );
                 let relation = match (is_same, identity.window_s) {
                     _ if is_running && self.within == Some(grant.attempt_id) => Relation::Enclosing,
                     (false, None) => Relation::Conflict,
@@ -242,7 +249,7 @@ impl Identities {
     }
 
     /// R28: a readable id and a hashed one are different users, even if they are the same text. `owner` made the name.
-    fn is_same_user(&self, claim: &Claim, via: &Identity, owner: NameOwner, grant: &Grant) -> bool {
+    fn is_same_user(&self, state: &impl State, claim: &Claim, via: &Identity, owner: NameOwner, grant: &Grant) -> bool {
         // Code from before hashed ids used other fingerprint schemes.
         let is_older = || {
             let mut schemes = grant.fingerprints.keyed.iter().map(|(scheme, _)| scheme);
@@ -251,7 +258,8 @@ impl Identities {
         };
         match (via.owner == NameOwner::Readable, owner == NameOwner::Readable) {
             _ if planted!(HashedIdShared) => true,
-            (true, false) => is_older(),
+            // A record of an older release doesn't say whose it is, and must keep answering its retries.
+            (true, false) => is_older() || Clocks::of(state).started_after(grant.granted.at),
             (caller, maker) => caller == maker,
         }
     }

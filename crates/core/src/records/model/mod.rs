@@ -173,6 +173,9 @@ impl Model {
             // Keys and tokens change no record.
             _ => return actual.clone(),
         }
+        if self.level >= 6 && self.readings.is_empty() {
+            self.readings.push((self.now, Leads::default()));
+        }
         Said::Done
     }
 

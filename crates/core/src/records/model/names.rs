@@ -68,7 +68,9 @@ impl Model {
                 };
                 let is_running = matches!(word, Word::Owned { lapsed: false }) && record.grant.begun_at.is_some();
                 let is_same = is_same_request(claim, options, name, &to, record)
-                    && is_same_user(claim, options, name.owner, maker, record);
+                    && (is_same_user(claim, options, name.owner, maker, record)
+                        || (maker != NameOwner::Readable
+                            && self.readings.first().is_none_or(|(at, _)| record.grant.since < *at)));
                 let found = if is_running && options.identities.within == Some(record.grant.attempt_id) {
                     Found::Enclosing
                 } else if !is_same && name.window_s.is_some() {
