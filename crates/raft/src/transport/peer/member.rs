@@ -210,7 +210,12 @@ impl MemberClient {
             let mut client = self.client(traffic).await?;
             client.append(frames).await.map_err(|status| self.failed(&status))
         });
-        Ok(opened.await.map_err(|_| self.silent())??.into_inner())
+        let opened = opened.await;
+        if opened.is_err() && traffic == Traffic::Append {
+            // The connection may be dead, and after large messages its pings take half a minute to show that.
+            self.links.append.reconnect();
+        }
+        Ok(opened.map_err(|_| self.silent())??.into_inner())
     }
 
     /// Asks where the transfer of a snapshot continues. None from release 0.2.0, which lacks the call.
