@@ -2,7 +2,7 @@
 //!
 //! The tenant throttle, the admission queue, the grace period after an outage and the wait for a feature level can each
 //! delay a call for seconds, while the lease of another call is running. So they announce a delay before it starts, and
-//! whoever runs several calls together decides what happens:
+//! the code that runs several calls together decides what happens:
 //!
 //! | Calls | A delayed one |
 //! | --- | --- |

@@ -1,7 +1,7 @@
 //! Whose names a request lists (R28). The state machine sees only hashes, so principals are compared here.
 //!
 //! HTTP entry points store a user's id either readable or as its hex SHA-256, and list both where they know both. A
-//! readable id that looks like a hash can therefore be the hashed id of somebody else.
+//! readable id that looks like a hash can therefore be another user's hashed id.
 
 use semel_core::{id::hex, records::former::NameOwner};
 use sha2::{Digest, Sha256};

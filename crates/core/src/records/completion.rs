@@ -27,7 +27,7 @@ pub(super) struct Completion<'a> {
     /// The fence that the outcome is encrypted with.
     pub fence: Fence,
     pub moment: Moment,
-    /// Whether somebody other than the grant's owner brings it.
+    /// Whether it comes from an earlier attempt or a verdict, not from the grant's owner.
     pub is_by_other: bool,
 }
 
