@@ -238,6 +238,7 @@ const HeldMethodChanged = "its first attempt had another on_failure setting"
 const HeldAttemptsMax = "it has failed as often as the policy's attempts_max allows"
 const HeldResendWindow = "its resend_for window has closed"
 const HeldOtherService = "it belongs to another service"
+const HeldOtherName = "the store was restored, and it may have run under another downstream key"
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 
@@ -359,6 +360,10 @@ var ProblemInProgress = ProblemText{
 var ProblemIndeterminate = ProblemText{
 	"outcome_indeterminate", 409, "unknown",
 	"the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+}
+var ProblemReceiptMissing = ProblemText{
+	"outcome_indeterminate", 409, "unknown",
+	"the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
 }
 var ProblemInterrupted = ProblemText{
 	"outcome_indeterminate", 502, "unknown", "the request was interrupted and may have taken effect",

@@ -43,6 +43,7 @@ _HELD = {
     "attempts_max": rules.HELD_ATTEMPTS_MAX,
     "resend_window": rules.HELD_RESEND_WINDOW,
     "other_service": rules.HELD_OTHER_SERVICE,
+    "other_name": rules.HELD_OTHER_NAME,
 }
 
 
@@ -248,7 +249,7 @@ class Indeterminate(NotOwned):
     def __init__(self, answer: Mapping[str, Any]) -> None:
         #: The owner's words, `lease_lapsed` or `restored`.
         self.reason = str(answer.get("reason"))
-        #: Why `on_failure` did not let it run: `method_changed`, `attempts_max`, `resend_window` or `other_service`.
+        #: Why `on_failure` did not let it run: `method_changed`, `attempts_max`, `resend_window`, `other_service` or `other_name`.
         self.held: Optional[str] = answer.get("held")
         advice = "the key is blocked until `semel reconcile` or `semel resolve` settles it"
         if self.held:

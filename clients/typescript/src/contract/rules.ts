@@ -212,6 +212,7 @@ export const HELD_METHOD_CHANGED: string = "its first attempt had another on_fai
 export const HELD_ATTEMPTS_MAX: string = "it has failed as often as the policy's attempts_max allows";
 export const HELD_RESEND_WINDOW: string = "its resend_for window has closed";
 export const HELD_OTHER_SERVICE: string = "it belongs to another service";
+export const HELD_OTHER_NAME: string = "the store was restored, and it may have run under another downstream key";
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 export const STRIPE_KEY_REUSED_STATUS: number = 400;
@@ -342,6 +343,10 @@ export const PROBLEM_IN_PROGRESS: ProblemText = {
 export const PROBLEM_INDETERMINATE: ProblemText = {
   code: "outcome_indeterminate", status: 409, effect: "unknown",
   detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+};
+export const PROBLEM_RECEIPT_MISSING: ProblemText = {
+  code: "outcome_indeterminate", status: 409, effect: "unknown",
+  detail: "the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
 };
 export const PROBLEM_INTERRUPTED: ProblemText = {
   code: "outcome_indeterminate", status: 502, effect: "unknown",

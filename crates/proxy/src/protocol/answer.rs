@@ -29,6 +29,7 @@ pub(crate) fn indeterminate(rules: &Rules, held: Option<&str>, age: Duration, re
         Some("attempts_max") => problem.advising(rules::HELD_ATTEMPTS_MAX),
         Some("resend_window") => problem.advising(rules::HELD_RESEND_WINDOW),
         Some("other_service") => problem.advising(rules::HELD_OTHER_SERVICE),
+        Some("other_name") => problem.advising(rules::HELD_OTHER_NAME),
         _ => problem,
     };
     if rules.resolver.is_some() {

@@ -235,6 +235,8 @@ pub(crate) const HELD_METHOD_CHANGED: &str = "its first attempt had another on_f
 pub(crate) const HELD_ATTEMPTS_MAX: &str = "it has failed as often as the policy's attempts_max allows";
 pub(crate) const HELD_RESEND_WINDOW: &str = "its resend_for window has closed";
 pub(crate) const HELD_OTHER_SERVICE: &str = "it belongs to another service";
+#[rustfmt::skip]
+pub(crate) const HELD_OTHER_NAME: &str = "the store was restored, and it may have run under another downstream key";
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 pub(crate) const STRIPE_KEY_REUSED_STATUS: u16 = 400;
@@ -383,6 +385,11 @@ pub(crate) const PROBLEM_IN_PROGRESS: ProblemText = ProblemText {
 pub(crate) const PROBLEM_INDETERMINATE: ProblemText = ProblemText {
     code: "outcome_indeterminate", status: 409, effect: "unknown",
     detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+};
+#[rustfmt::skip]
+pub(crate) const PROBLEM_RECEIPT_MISSING: ProblemText = ProblemText {
+    code: "outcome_indeterminate", status: 409, effect: "unknown",
+    detail: "the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
 };
 #[rustfmt::skip]
 pub(crate) const PROBLEM_INTERRUPTED: ProblemText = ProblemText {

@@ -217,6 +217,7 @@ HELD_METHOD_CHANGED: Final[str] = "its first attempt had another on_failure sett
 HELD_ATTEMPTS_MAX: Final[str] = "it has failed as often as the policy's attempts_max allows"
 HELD_RESEND_WINDOW: Final[str] = "its resend_for window has closed"
 HELD_OTHER_SERVICE: Final[str] = "it belongs to another service"
+HELD_OTHER_NAME: Final[str] = "the store was restored, and it may have run under another downstream key"
 
 # Stripe's SDKs raise their IdempotencyError only for this status.
 STRIPE_KEY_REUSED_STATUS: Final[int] = 400
@@ -335,6 +336,10 @@ PROBLEM_IN_PROGRESS: Final[ProblemText] = ProblemText(
 PROBLEM_INDETERMINATE: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 409, "unknown",
     "the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+)
+PROBLEM_RECEIPT_MISSING: Final[ProblemText] = ProblemText(
+    "outcome_indeterminate", 409, "unknown",
+    "the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
 )
 PROBLEM_INTERRUPTED: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 502, "unknown", "the request was interrupted and may have taken effect",

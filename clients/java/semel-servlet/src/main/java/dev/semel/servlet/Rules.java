@@ -196,6 +196,8 @@ final class Rules {
     static final String HELD_ATTEMPTS_MAX = "it has failed as often as the policy's attempts_max allows";
     static final String HELD_RESEND_WINDOW = "its resend_for window has closed";
     static final String HELD_OTHER_SERVICE = "it belongs to another service";
+    static final String HELD_OTHER_NAME = "the store was restored, and it may have run under another downstream "
+        + "key";
 
     // Stripe's SDKs raise their IdempotencyError only for this status.
     static final int STRIPE_KEY_REUSED_STATUS = 400;
@@ -291,6 +293,10 @@ final class Rules {
         "outcome_indeterminate", 409, "unknown",
         "the first request with this key may have taken effect; it is not sent "
             + "again until its outcome is resolved");
+    static final ProblemText PROBLEM_RECEIPT_MISSING = new ProblemText(
+        "outcome_indeterminate", 409, "unknown",
+        "the first request with this key may have taken effect; it is not run "
+            + "again, because its route declares a receipt but writes without one");
     static final ProblemText PROBLEM_INTERRUPTED = new ProblemText(
         "outcome_indeterminate", 502, "unknown", "the request was interrupted and may have taken effect");
     static final ProblemText PROBLEM_NOT_RECORDED = new ProblemText(
