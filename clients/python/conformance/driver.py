@@ -171,7 +171,7 @@ def serve(client: semel.Client) -> None:
         else:
             inboxes[command["id"]].put(command)
 
-    emit("ready", cancel=False, connect=True, report_bytes_max=True)
+    emit("ready", cancel=False, connect=True, report_bytes_max=True, fails_fast=True)
     for command in map(json.loads, sys.stdin.buffer):
         dispatch(command)
 
@@ -232,7 +232,7 @@ async def serve_async(client: semel.AsyncClient) -> None:
         else:
             inboxes[command["id"]].put_nowait(command)
 
-    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True)
+    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True, fails_fast=True)
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):
         if (command := json.loads(line))["op"] == "together":
             await together(command["commands"])

@@ -1,22 +1,26 @@
-"""Scenarios for "Late reports", "Unanswered claims" and "Restores" in the README."""
+"""Scenarios for "Late reports", "A store that is down", "Unanswered claims" and "Restores" in the README."""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import socket
+import time
 from typing import Any
 
 import kit
 
 from .driver import DEADLINE_MS
 from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal
-from .session import Scenarios, Session, about
+from .session import Scenarios, Session, about, until
 from .steps import expect
 
 #: The delay is beyond every deadline, so a call gives up at once.
 BUSY = refusal(429, "rate_limited", retryable=True, retry_after_ms=600_000)
 LOST = refusal(500, "internal", "unknown")
+NO_LEADER = refusal(503, "unavailable", retryable=True)
+#: The longest time limit with which a client counts the store as down after 4 s.
+USUAL_DEADLINE_MS = 15_000
 #: How a handler ends, and the state that its report leads to.
 ENDINGS = {"return": "completed", "no_effect": "absent", "throw": "indeterminate"}
 #: How long a staged claim stays in the report queue.
@@ -193,6 +197,80 @@ async def a_client_fails_closed_without_a_node_and_over_to_one_that_works(s: Ses
                 await s.connect({"SEMEL_ENDPOINT": f" {closed}, {broken.url}/, {s.gateway.url},"})
                 await s.perform_run(str(response and response.status), result="ran")
                 expect(f"the tries that got {response}", len(broken.requests), 1)
+
+
+def claims(gateway: Gateway) -> list[str]:
+    return [key for request in gateway.take() if request.verb == "claim" for key in request.keys]
+
+
+async def find_the_store_down(s: Session) -> None:
+    started = time.monotonic()
+    for run in [s.send(s.run(f"waiting-{number}")) for number in range(3)]:
+        await s.done(run, "unavailable")
+    # They end after 4 to 6 s. Without the rule they take at least 13.
+    expect("whether waiting claims ended well before their deadline", time.monotonic() - started < 12, True)
+
+
+@scenarios.add("fails_fast", timing=True)
+async def while_the_store_is_down_one_claim_probes_and_the_others_fail_unsent(s: Session) -> None:
+    await connect(s, deadline_ms=USUAL_DEADLINE_MS, report_ms=DEADLINE_MS)
+    owner = await s.entered(s.send(s.run("owner")))
+    s.gateway.default = always(NO_LEADER)
+    s.send(about(owner, "return", value=7))
+    await find_the_store_down(s)
+    s.gateway.take()
+    await s.done(s.send(s.run("lone")), "unavailable", effect="none")
+    expect("the tries of a probe", claims(s.gateway), ["lone"])
+
+    is_back = asyncio.Event()
+
+    async def answer_later(request: Request) -> Response:
+        await is_back.wait()
+        return await s.gateway.forward(request)
+
+    s.gateway.routes["claim"] = answer_later
+    probe = s.send(s.run("probe"))
+    await until("the probe", lambda: claims(s.gateway))
+    for run in [s.send(s.run(f"refused-{number}")) for number in range(20)]:
+        await s.done(run, "unavailable", effect="none")
+    expect("the claims beside the probe", claims(s.gateway), [])
+    s.gateway.default = s.gateway.forward
+    is_back.set()
+    await s.end(await s.entered(probe), result="ran")
+    await s.done(owner, "ran")
+
+    # The outage is forgotten, so an election is ridden out.
+    s.gateway.default = s.gateway.routes["claim"] = always(NO_LEADER)
+    runs = [s.send(s.run(f"election-{number}")) for number in range(5)]
+    await asyncio.sleep(1)
+    s.gateway.default = s.gateway.routes["claim"] = s.gateway.forward
+    for run in runs:
+        await s.end(await s.entered(run), result="ran")
+
+
+@scenarios.add("fails_fast", timing=True, slow=True)
+async def a_probe_finds_the_one_node_that_is_back_and_an_old_outage_is_forgotten(s: Session) -> None:
+    async with Gateway(0) as second, Gateway(0) as third:
+        await s.connect(
+            {"SEMEL_ENDPOINT": f"{s.gateway.url},{second.url},{third.url}"},
+            deadline_ms=USUAL_DEADLINE_MS,
+            share_requests=False,
+        )
+        s.gateway.default = second.default = third.default = always(NO_LEADER)
+        await find_the_store_down(s)
+        for gateway in (s.gateway, second, third):
+            gateway.take()
+        await s.done(s.send(s.run("lone")), "unavailable", effect="none")
+        expect("the tries of a probe", [claims(one) for one in (s.gateway, second, third)], [["lone"]] * 3)
+        s.gateway.default = s.gateway.forward
+        await s.perform_run("first", result="ran")
+
+        s.gateway.default = always(NO_LEADER)
+        await find_the_store_down(s)
+        await asyncio.sleep(10.5)
+        s.gateway.routes["claim"] = in_turn(always(NO_LEADER), s.gateway.forward)
+        s.gateway.default = s.gateway.forward
+        await s.perform_run("later", result="ran")
 
 
 def cluster(name: str, lineage: str, is_up: bool = True) -> Handler:

@@ -26,6 +26,7 @@ from ._transport.blocking import Transport
 from ._transport.bridge import resolved, run_blocking
 from ._transport.cluster import Cluster
 from ._transport.nodes import Nodes
+from ._transport.outage import Outage
 from ._transport.reports import ReportQueue, name_of
 from ._transport.retry import Budget
 from ._transport.settings import endpoints_and_tls, flag
@@ -116,6 +117,7 @@ class Client:
         nodes = Nodes(list(endpoints), plaintext_anywhere, tls)
         share_requests = flag("share_requests", share_requests, default=True)
         self.transport = Transport(nodes, self._cluster, token, tls, self._telemetry.trace, share_requests)
+        self._outage = Outage(nodes, lambda: self.deadline_s)
         self.records = Records(self)
         self._closed = False
 
@@ -138,7 +140,8 @@ class Client:
         return time.monotonic() + self.deadline_s
 
     def _post_once(self, path: str, body: Mapping[str, Any]) -> Answer:
-        return self.transport.post(path, body, time.monotonic() + self.attempt_s)
+        with self._outage.observing():
+            return self.transport.post(path, body, time.monotonic() + self.attempt_s)
 
     @property
     def cluster_id(self) -> Optional[str]:

@@ -86,17 +86,39 @@ class Commands(Generic[R]):
         self, path: str, body: Mapping[str, Any], *, owner: bool = False, give_up: Optional[float] = None
     ) -> R:
         """Any call of the API that is safe to repeat as it stands: `path` like `/v1/get`."""
+        return self._call(path, body, owner, give_up, for_claim=False)
+
+    def _call_for_claim(self, path: str, body: Mapping[str, Any]) -> R:
+        """A call that a claim makes first. Like the claim, it fails at once while the store is down."""
+        return self._call(path, body, False, None, for_claim=True)
+
+    def _call(self, path: str, body: Mapping[str, Any], owner: bool, give_up: Optional[float], *, for_claim: bool) -> R:
         client = self._client
         until = client.give_up() if give_up is None else give_up
 
         def attempt() -> Any:
             return self._post(path, body, min(time.monotonic() + client.attempt_s, until), until)
 
-        return self._run(self._repeat(path, body, owner, until, attempt))
+        return self._run(self._repeat(path, body, owner, until, attempt, for_claim=for_claim))
 
-    async def _repeat(self, path: str, body: Mapping[str, Any], owner: bool, give_up: float, attempt: Callable[[], Any]) -> Answer:
+    async def _repeat(
+        self, path: str, body: Mapping[str, Any], owner: bool, give_up: float, attempt: Callable[[], Any], *, for_claim: bool
+    ) -> Answer:
+        budget, outage = self._client.budget, self._client._outage
+
+        async def observed() -> Answer:
+            with outage.observing():
+                return await resolved(attempt())
+
         with self._client._telemetry.call(path, body):
-            answer = await repeat(self._client.budget, owner, give_up, attempt, self._sleep)
+            probe = await outage.admit(give_up, self._sleep) if for_claim else None
+            try:
+                answer = await repeat(
+                    budget, owner, give_up, observed, self._sleep, outage=outage if for_claim else None, is_probe=bool(probe)
+                )
+            finally:
+                if probe:
+                    outage.end_probe(probe)
         self._client._reports.wake()
         return answer
 
@@ -165,7 +187,7 @@ class Commands(Generic[R]):
 
     async def _claim(self, body: Dict[str, Any], wait_ms: int, withdraws: bool) -> Answer:
         client, tries = self._client, Tries()
-        await client._reports.before_claim(body["record"], self.call)
+        await client._reports.before_claim(body["record"], self._call_for_claim)
         try:
             answer = await self._await_answer(body, wait_ms, tries)
             return Granted(answer, body) if "proof" in answer else answer
@@ -181,7 +203,7 @@ class Commands(Generic[R]):
         def attempt() -> Any:
             return tries.make(self._post, "/v1/claim", body, min(time.monotonic() + client.attempt_s, give_up), give_up)
 
-        answer = await self._repeat("/v1/claim", body, False, give_up, attempt)
+        answer = await self._repeat("/v1/claim", body, False, give_up, attempt, for_claim=True)
         until = time.monotonic() + wait_ms / 1000
         while answer.get("answer") == "in_progress" and time.monotonic() < until:
             asked_at = time.monotonic()
@@ -205,7 +227,7 @@ class Commands(Generic[R]):
             waiting.pop("ttl_ms", None)
             return tries.make(self._post, "/v1/claim", waiting, min(now + client.attempt_s + left, give_up), give_up)
 
-        return await self._repeat("/v1/claim", body, False, give_up, attempt)
+        return await self._repeat("/v1/claim", body, False, give_up, attempt, for_claim=True)
 
     def begin(self, record: Mapping[str, Any], fence: str, *, lease_ms: Optional[int] = None, **kw: Any) -> R:
         """An effect is about to start."""

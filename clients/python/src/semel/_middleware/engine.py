@@ -189,8 +189,9 @@ class Engine:
             return False
         principal = hashlib.sha256(incoming.outer_principal).hexdigest()
         name = record_id(incoming.decoded.operation, key, principal, scope.tenant or None)
+        body = {"record": self.client.blocking.named(name)}
         try:
-            record: Answer = await resolved(self._records.get(name))
+            record: Answer = await resolved(self._records._call_for_claim("/v1/get", body))
         except SemelError as error:
             if error.code != "not_found":
                 raise

@@ -93,6 +93,9 @@ class Nodes:
             raise ConfigurationError(f"endpoint: {text!r} must start with http:// or https://")
         return Node(parts.scheme, host, port or (443 if parts.scheme == "https" else 80), told)
 
+    def __len__(self) -> int:
+        return len(self._nodes)
+
     def current(self) -> Node:
         with self._lock:
             return self._nodes[self._current]

@@ -13,6 +13,7 @@ from typing import Any, Awaitable, Callable, Optional, TypeVar, Union
 
 from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError
 from .bridge import resolved
+from .outage import Outage, is_failure
 
 RETRIES_MAX = 1000
 #: Kept back for owners' reports.
@@ -68,13 +69,16 @@ def _repeats_by_itself(error: SemelError) -> bool:
 
 
 async def repeat(
-    budget: Budget, owner: bool, give_up: float, attempt: Callable[[], Union[Awaitable[T], T]], sleep: Callable[[float], Any]
+    budget: Budget, owner: bool, give_up: float, attempt: Callable[[], Union[Awaitable[T], T]], sleep: Callable[[float], Any],
+    *, outage: Optional[Outage] = None, is_probe: bool = False,
 ) -> T:
     """Repeats an attempt until it succeeds, can't, or may not any more. Every attempt must be one and the same command,
-    with the same attempt id, fence or request id: only so is it safe to repeat what may have been applied."""
+    with the same attempt id, fence or request id: only so is it safe to repeat what may have been applied.
+
+    A claim passes the client's `Outage`, and stops early while the store is down."""
     backoff = Backoff()
     doubt: Optional[SemelError] = None
-    redirects = 0
+    redirects = failures = 0
     while True:
         try:
             answer = await resolved(attempt())
@@ -93,9 +97,14 @@ async def repeat(
             # Nothing was proposed, and who leads is known now: no retry of a service in trouble.
             redirects += 1
             continue
-        pause = backoff.pause_s(error.retry_after_ms)
+        failures += is_failure(error)
+        is_down = outage is not None and outage.is_down
+        is_over = outage is not None and outage.ends_claim(failures)
+        pause = 0.0 if is_probe and is_down and is_failure(error) else backoff.pause_s(error.retry_after_ms)
         # An attempt that has no time left could only blur what the last one learnt.
-        goes_on = time.monotonic() + pause + TRY_S_MIN < give_up and budget.withdraw(owner)
+        goes_on = not is_over and time.monotonic() + pause + TRY_S_MIN < give_up
+        # A probe's few tries are free: the outage may have emptied the budget.
+        goes_on = goes_on and (pause == 0 or budget.withdraw(owner))
         if goes_on:
             await resolved(sleep(pause))
             goes_on = time.monotonic() + TRY_S_MIN < give_up

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from .._telemetry import Telemetry
 from .blocking import Transport
+from .outage import Outage
 from .reports import ReportQueue
 from .retry import Budget
 
@@ -18,6 +19,7 @@ class Session(Protocol):
     watch_idle_s: float
     budget: Budget
     transport: Transport
+    _outage: Outage
     _reports: ReportQueue
     _telemetry: Telemetry
 
