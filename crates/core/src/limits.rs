@@ -303,6 +303,8 @@ pub const PEER_PAUSE_MS_MAX: u64 = 400;
 pub const PEER_PING_MS: u64 = 500;
 /// How long the sign of life may take, ms. Then the connection is given up, and with it whatever hung on it.
 pub const PEER_PING_TIMEOUT_MS: u64 = 1500;
+/// How long a member may take to answer an append that has had time to reach it, ms. Then the leader connects again.
+pub const PEER_APPEND_ANSWER_MS: u64 = 10_000;
 /// Unacknowledged bytes of one stream between nodes.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// Bytes of entries that a node has taken off such a stream and not answered: what comes faster than its log takes it waits in

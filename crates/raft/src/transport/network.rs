@@ -5,6 +5,7 @@
 //! busy member would never meet, but it also accepts later responses.
 
 pub(crate) mod commits;
+mod deadlines;
 mod heartbeats;
 
 use std::{sync::Arc, time::Duration};
@@ -23,6 +24,7 @@ use semel_core::{id::NodeId, limits, planted};
 use semel_storage::wal::Identity;
 use tonic::Streaming;
 
+use self::deadlines::Deadlines;
 use crate::{
     base::{
         codec::message::{
@@ -146,6 +148,9 @@ impl NetworkClient {
         let first = encode_append(&first);
         let at_most = self.election_max + send_time_max(first.len());
         let bodies = stream::once(std::future::ready(first)).chain(rest.map(|append| encode_append(&append)));
+        let deadlines = Arc::new(Deadlines::default());
+        let noted = Arc::clone(&deadlines);
+        let bodies = bodies.inspect(move |body| noted.sent(body.len()));
         let answers = self.client.append(self.traffic, bodies, at_most).await;
         if planted!(AnswerBeforeQuorum) && answers.is_err() {
             // Without a pause the core would call again at once, and simulated time would stand still.
@@ -153,11 +158,15 @@ impl NetworkClient {
             return Ok(stream::once(std::future::ready(Ok(Ok(last)))).boxed());
         }
         let answers = answers.map_err(|error| unreachable(&error))?;
-        Ok(stream::unfold(Some(answers), move |answers| this.next_answer(answers, vote)).boxed())
+        let answers = stream::unfold((Some(answers), deadlines), move |(answers, deadlines)| async move {
+            let overdue = || Some((Err(unreachable(&this.client.give_up(this.traffic))), None));
+            let (answer, answers) = deadlines.wait(this.next_answer(answers, vote)).await.unwrap_or_else(overdue)?;
+            Some((answer, (answers, deadlines)))
+        });
+        Ok(answers.boxed())
     }
 
-    /// The next answer of a stream. It may be long in coming: an idle stream has nothing to say, and a dead connection is
-    /// noticed by its signs of life.
+    /// The next answer of a stream, which ends after an error.
     async fn next_answer(
         &self,
         answers: Option<Streaming<Frame>>,

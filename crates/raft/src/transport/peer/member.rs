@@ -210,12 +210,15 @@ impl MemberClient {
             let mut client = self.client(traffic).await?;
             client.append(frames).await.map_err(|status| self.failed(&status))
         });
-        let opened = opened.await;
-        if opened.is_err() && traffic == Traffic::Append {
-            // The connection may be dead, and after large messages its pings take half a minute to show that.
+        Ok(opened.await.map_err(|_| self.give_up(traffic))??.into_inner())
+    }
+
+    /// A stream has timed out. The next entries use a new connection, because this one may be dead.
+    pub(crate) fn give_up(&self, traffic: Traffic) -> LinkError {
+        if traffic == Traffic::Append {
             self.links.append.reconnect();
         }
-        Ok(opened.map_err(|_| self.silent())??.into_inner())
+        self.silent()
     }
 
     /// Asks where the transfer of a snapshot continues. None from release 0.2.0, which lacks the call.
