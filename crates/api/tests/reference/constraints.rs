@@ -105,7 +105,10 @@ pub(crate) fn message(name: &str) -> Value {
             json!({"required": ["record", "fence"]})
         }
         "CheckpointRequest" => json!({"required": ["record", "fence", "name"]}),
-        "CompleteRequest" => json!({"required": ["record", "fence", "outcome"]}),
+        "CompleteRequest" => json!({"required": ["record", "fence", "outcome"], "anyOf": [
+            {"properties": {"claim": unset, "proof": unset}},
+            {"required": ["claim", "proof"], "properties": {"claim": {"type": "object"}, "proof": {"type": "string"}}},
+        ]}),
         "GetRequest" | "InvestigateRequest" | "ForgetRequest" | "HistoryRequest" => json!({"required": ["record"]}),
         "ResolveRequest" => {
             let case = |verdict: &str, required: &str, outcome: &str, time: &str| {
