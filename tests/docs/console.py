@@ -55,6 +55,7 @@ KINDS = [
     (re.compile(r'("(?:position|bytes)":")\d+"'), r'\1<number>"'),
     (re.compile(r'(token id +|"token_id":"|token:)[a-z2-7]{16}\b'), r"\1<token id>"),
     (re.compile(r'("check":")[0-9a-f]{16}\b'), r"\1<check>"),
+    (re.compile(r'("proof":")[a-z2-7]{24}"'), r'\1<proof>"'),
     (re.compile(r"\bpid \d+"), "pid <pid>"),
     (re.compile(r"BaseHTTP/\S+ Python/\S+"), "<server>"),
     (re.compile(r'("retry_after_ms":|retry-after: )\d+', re.I), r"\1<wait>"),
