@@ -10,7 +10,7 @@ import zlib
 from dataclasses import dataclass, field
 from typing import Any
 
-from ._values.codec import contains, decode, encode, has_repeated_keys, is_same
+from ._values.codec import contains, decode, encode, encode_without_relationships, has_repeated_keys, is_same
 from ._values.models import is_named_tuple
 from .outcome import Outcome
 
@@ -89,12 +89,15 @@ def result_of(value: Any) -> Done:
         return Done(value, False)
     headers, original = {VALUE: "1"}, None
     if (body := _plain_json(value)) is None:
-        plain, shape = encode(value)
-        body, types = _dumps(plain, ensure_ascii=True), _dumps(shape, ensure_ascii=True)
-        original = _as_replayed(value, decode(json.loads(body), json.loads(types)))
-        headers[TYPES] = base64.b64encode(zlib.compress(types)).decode()
-        if len(types) > TYPES_BYTES_MAX or len(headers[TYPES]) > TYPES_HEADER_BYTES_MAX:
+        for encoder in (encode, encode_without_relationships):
+            plain, shape = encoder(value)
+            body, types = _dumps(plain, ensure_ascii=True), _dumps(shape, ensure_ascii=True)
+            headers[TYPES] = base64.b64encode(zlib.compress(types)).decode()
+            if len(types) <= TYPES_BYTES_MAX and len(headers[TYPES]) <= TYPES_HEADER_BYTES_MAX:
+                break
+        else:
             raise ValueError(f"describing the result's types takes over {TYPES_HEADER_BYTES_MAX} bytes")
+        original = _as_replayed(value, decode(json.loads(body), json.loads(types)))
     if len(body) > BODY_BYTES_MAX:
         raise ValueError(f"the result is larger than {BODY_BYTES_MAX} bytes")
     return Done(Outcome(200, body, "application/json", headers), False, original)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import collections
+import contextlib
 import dataclasses
 import datetime
 import decimal
@@ -19,9 +20,11 @@ import typing
 import uuid
 import weakref
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from . import rows
 from .models import field_names, fields_of, hidden_state, is_model, is_named_tuple, unset_fields
 
 
@@ -63,6 +66,11 @@ _EXACT: dict[str, tuple[Any, Any]] = {
         (pathlib.PureWindowsPath, str),
     )
 }
+
+#: How many levels of a row's loaded relationships are stored.
+RELATED_DEPTH_MAX = 3
+#: The rows whose relationships are being encoded. None while relationships are left out.
+_parents: ContextVar[tuple[Any, ...] | None] = ContextVar("semel.parent_rows", default=())
 
 # Finds classes that a module lookup cannot, such as those defined inside a function.
 _known: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
@@ -128,6 +136,39 @@ def encode(value: Any) -> tuple[Any, Any]:
     for tag, (kind, to_json, _) in SCALARS.items():
         if isinstance(value, kind):
             return to_json(value), tag
+    if not rows.is_saved(value):
+        return _object(value)
+    rows.load_columns(value)
+    plain, shape = _object(value)
+    return plain, [*shape[:3], *(shape[3:] or [encode({}), []]), _related(value)]
+
+
+def encode_without_relationships(value: Any) -> tuple[Any, Any]:
+    token = _parents.set(None)
+    try:
+        return encode(value)
+    finally:
+        _parents.reset(token)
+
+
+def _related(row: Any) -> dict[str, Any]:
+    """A row's loaded relationships, except those that lead back to it or can't be stored."""
+    parents, related = _parents.get(), {}
+    if parents is None or len(parents) == RELATED_DEPTH_MAX:
+        return {}
+    token = _parents.set((*parents, row))
+    try:
+        for name, target in rows.loaded_relationships(row).items():
+            target = list(target) if isinstance(target, (list, set)) else target
+            if not contains(target, lambda part: any(part is one for one in (*parents, row))):
+                with contextlib.suppress(Exception):  # Such as an expired row whose session has ended.
+                    related[name] = encode(target)
+    finally:
+        _parents.reset(token)
+    return related
+
+
+def _object(value: Any) -> tuple[Any, Any]:
     fields = fields_of(value)
     if fields is None:
         raise TypeError(f"{type(value).__name__} is not JSON-serializable")
@@ -171,6 +212,16 @@ def contains(value: Any, test: Callable[[Any], bool]) -> bool:
         elif isinstance(part, (list, tuple)):
             parts += part
     return False
+
+
+def saved_rows(value: Any) -> list[Any]:
+    """The database rows in a decoded value."""
+    if rows.is_saved(value):
+        return [value]
+    if isinstance(value, (list, tuple, collections.deque)):
+        return [row for part in value for row in saved_rows(part)]
+    parts = value if isinstance(value, Mapping) else fields_of(value)
+    return saved_rows(list(parts.values())) if parts else []
 
 
 def is_same(value: Any, copy: Any, *, in_type: bool) -> bool:
@@ -231,6 +282,10 @@ def decode(plain: Any, shape: Any) -> Any:
             (instance.__pydantic_private__ if is_model(kind) else vars(instance)).update(state)
         if shape[4]:
             instance.__pydantic_fields_set__.difference_update(shape[4])
+    if rows.is_row_class(kind):
+        rows.instrument(instance)
+        if len(shape) > 5:
+            rows.detach(instance, {name: decode(*pair) for name, pair in shape[5].items()})
     return instance
 
 
