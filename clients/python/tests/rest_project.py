@@ -84,6 +84,11 @@ class Orders(viewsets.GenericViewSet):
     def durable(self, request):
         return respond(receipts.commit(request, insert).value)
 
+    @action(["post"], detail=False)
+    @idempotent(on_failure="receipt")
+    def forgetful(self, request):
+        return respond(insert())
+
     @action(["post"], detail=True, permission_classes=[IsMember])
     def repeat(self, request, pk):
         return respond(insert(self.get_object()))
@@ -190,6 +195,10 @@ class Tests(unittest.TestCase):
     def test_a_receipt_that_is_rolled_back_quietly_is_no_success(self):
         faults.append(lambda: transaction.set_rollback(True))
         self.assertEqual(([self.post("/orders/durable") for _ in range(3)], Group.objects.count()), ([502, 1, 1], 1))
+
+    def test_a_view_that_writes_without_its_receipt_does_not_write_again(self):
+        self.store.crash_after_effect()
+        self.assertEqual(([self.post("/orders/forgetful") for _ in range(2)], Group.objects.count()), ([502, 409], 1))
 
     def test_create_table_says_how_to_run_in_a_migration(self):
         with transaction.atomic():

@@ -219,6 +219,16 @@ class SQLite(Cases, ClientTest):
         self.sql("UPDATE semel_receipts SET touched_at = '2001-01-01 00:00:00'")
         return self.shop.call("clean_up", 3600)
 
+    def test_a_write_after_the_transaction_has_ended_is_undone(self):
+        def handler(tx, _):
+            with contextlib.suppress(sqlite3.IntegrityError):
+                tx.execute("INSERT OR ROLLBACK INTO semel_receipts (id) VALUES (NULL)")
+            shop.insert(tx, self.operation)
+
+        shop = self.kind(self.client, lambda: sqlite3.connect(self.url, isolation_level=None))
+        self.assertRaises(semel.ConfigurationError, shop.call, "run", self.operation, "k", handler, request=1)
+        self.assertEqual((self.orders(), self.state()), (0, "absent"))
+
     def test_clean_up_refuses_a_negative_or_non_finite_age(self):
         for age in (-1, -0.5, float("nan"), float("inf"), float("-inf")):
             with self.subTest(age=age), self.assertRaisesRegex(semel.ConfigurationError, "older_than_s"):

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -9,9 +10,12 @@ import pytest
 import semel
 from django.db import DatabaseError, connections, transaction
 from semel import receipts
+from semel._claims.writes import is_write
+from semel._transport.bridge import run_blocking
 from semel.consumer import consume
 from semel.imports import import_rows
 from sqlalchemy import text
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from . import shops
@@ -31,6 +35,22 @@ def undone(block):
     with contextlib.suppress(Undo), block as value:
         yield value
         raise Undo
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        ("/* a\n */ -- b\n insert into t values (1)", True),
+        ("WITH a AS (DELETE FROM t RETURNING id) SELECT * FROM a", True),
+        ("with a as (select 1)\nupdate t set n = 1", True),
+        ("WITH a AS (SELECT ') update ' FROM t FOR UPDATE) SELECT * FROM a /* (delete it) */", False),
+        ("-- update\nSELECT 1", False),
+        ("/* update", False),
+        ("", False),
+    ],
+)
+def test_which_statements_are_writes(sql, expected):
+    assert is_write(sql) == expected
 
 
 class Joining(WithShop):
@@ -75,6 +95,74 @@ class Joining(WithShop):
     def test_a_write_beside_the_transaction_is_refused(self):
         self.assertRaisesRegex(semel.ConfigurationError, "writes outside", self.order, self.other_writer())
         self.assert_orders(0, "absent")
+
+    def strictly(self, then, key="k", **options):
+        handler = self.shop.handler(self.operation, then)
+        return run_blocking(
+            self.shop.receipts._run(self.operation, key, handler, {"request": 1, **options}, strict=True)
+        )
+
+    def test_a_strict_run_refuses_a_write_through_another_engine_or_thread(self):
+        other = self.kind(self.client, self.url)
+        self.addCleanup(other.close)
+        self.assertRaisesRegex(semel.ConfigurationError, "writes outside", self.strictly, lambda: self.write_far(other))
+        self.assert_orders(0, "absent")
+        self.strictly(int)
+        with self.transaction() as join:
+            self.strictly(int, "joined", **join)
+        self.assert_orders(2, "completed")
+
+    def catch_and_insert(self, fail):
+        """A handler that goes on after an error which has ended its transaction."""
+
+        def handler(tx, _):
+            with contextlib.suppress(Exception):
+                fail(tx)
+            self.shop.insert(tx, self.operation)
+            self.flush(tx)
+
+        return lambda **join: self.shop.call("run", self.operation, "k", handler, request=1, **join)
+
+    def assert_writes_nothing(self, run):
+        self.assertRaisesRegex(semel.ConfigurationError, "rolled back", run)
+        self.assert_orders(0, "absent")
+        with contextlib.suppress(Exception), self.transaction() as join:
+            pytest.raises((semel.ConfigurationError, DatabaseError, DBAPIError), run, **join)
+        self.assert_orders(0, "absent")
+        self.assertEqual((self.order().replayed, self.orders()), (False, 1))
+
+
+class OnSQLite:
+    def test_a_write_after_the_transaction_has_ended_is_undone(self):
+        sql = "INSERT OR ROLLBACK INTO semel_receipts (id) VALUES (NULL)"
+        self.assert_writes_nothing(self.catch_and_insert(lambda tx: self.execute_in(tx, sql)))
+
+
+class OnMariaDB:
+    def create_counter(self):
+        self.sql("CREATE TABLE IF NOT EXISTS counter (id int PRIMARY KEY, n int)")
+        self.sql("INSERT IGNORE INTO counter VALUES (1, 0)")
+
+    def change_after_reading(self, tx):
+        """Fails with error 1020."""
+        self.execute_in(tx, "SET innodb_snapshot_isolation = ON")
+        self.execute_in(tx, "SELECT * FROM counter")
+        self.sql("UPDATE counter SET n = n + 1")
+        self.execute_in(tx, "UPDATE counter SET n = 0")
+
+    def test_a_snapshot_conflict_is_retried_also_from_a_savepoint(self):
+        def in_savepoint(tx):
+            with self.savepoint_in(tx):
+                self.change_after_reading(tx)
+
+        self.create_counter()
+        tries = [self.change_after_reading, in_savepoint, lambda tx: self.shop.insert(tx, self.operation)]
+        self.shop.call("run", self.operation, "k", lambda tx, _: tries.pop(0)(tx), request=1)
+        self.assert_orders(1, "completed")
+
+    def test_a_write_after_the_transaction_has_ended_is_undone(self):
+        self.create_counter()
+        self.assert_writes_nothing(self.catch_and_insert(self.change_after_reading))
 
 
 class OnServer:
@@ -129,6 +217,23 @@ class Django(Joining):
         other = self.kind(self.client, self.url)
         return lambda: other.insert(None, self.operation)
 
+    def write_far(self, _):
+        def write():
+            with contextlib.closing(connections[self.shop.alias]):
+                self.shop.insert(None, self.operation)
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(contextvars.copy_context().run, write).result()
+
+    def execute_in(self, _, sql):
+        self.execute(sql)
+
+    def savepoint_in(self, _):
+        return self.savepoint()
+
+    def flush(self, _):
+        pass
+
     def plain(self, key="k", request=1, **options):
         handler = self.shop.handler(self.operation, lambda: "done")
         return consume(self.client, self.operation, key, handler, request=request, **options)
@@ -154,6 +259,26 @@ class SQLAlchemy(Joining):
                 self.shop.insert(other, self.operation)
 
         return write
+
+    def write_far(self, other):
+        with other.engine.begin() as connection:
+            connection.execute(text(shops.INSERT.format(self.operation)))
+
+    def execute_in(self, tx, sql):
+        tx.execute(text(sql))
+
+    def savepoint_in(self, tx):
+        return tx.begin_nested()
+
+    def flush(self, tx):
+        tx.flush()
+
+    def test_a_strict_run_refuses_a_row_that_another_session_would_write_later(self):
+        with self.transaction():
+            self.assertRaises(
+                semel.ConfigurationError, self.strictly, lambda: self.shop.insert(self.session, self.operation)
+            )
+        self.assert_orders(0, "absent")
 
     def test_a_commit_in_the_handler_includes_the_receipt_and_a_rollback_fails(self):
         with Session(self.shop.engine) as session:
@@ -236,7 +361,7 @@ class DjangoOnPostgres(Django, OnServer, ClientTest):
         self.assertEqual(self.state("endless"), "completed")
 
 
-class SQLAlchemyOnMySQL(SQLAlchemy, OnServer, ClientTest):
+class SQLAlchemyOnMySQL(SQLAlchemy, OnMariaDB, OnServer, ClientTest):
     server = MYSQL
 
     def test_what_has_no_transactions_is_refused(self):
@@ -299,12 +424,17 @@ class AsyncSession(WithShop, ClientTest):
 
 
 @pytest.mark.slow
-class DjangoOnMySQL(Django, OnServer, ClientTest):
+class DjangoOnMySQL(Django, OnMariaDB, OnServer, ClientTest):
     server = MYSQL
+
+    def create_counter(self):
+        super().create_counter()
+        # Django's default, READ COMMITTED, has no snapshot to conflict with.
+        self.execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
 
 
 @pytest.mark.slow
-class DjangoOnSQLite(Django, ClientTest):
+class DjangoOnSQLite(Django, OnSQLite, ClientTest):
     pass
 
 
@@ -314,5 +444,5 @@ class SQLAlchemyOnPostgres(SQLAlchemy, OnServer, ClientTest):
 
 
 @pytest.mark.slow
-class SQLAlchemyOnSQLite(SQLAlchemy, ClientTest):
+class SQLAlchemyOnSQLite(SQLAlchemy, OnSQLite, ClientTest):
     pass

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import traceback
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -34,7 +35,7 @@ class IdempotencyMiddleware:
         self.app = app
         self._setup_error: Exception | None = None
         try:
-            self._engine = Engine(client, Options(options), is_async=True)
+            self._engine = Engine(client, Options(options), is_async=True, in_thread=asyncio.to_thread)
         except Exception as error:
             if not _is_created_by_starlette():
                 raise

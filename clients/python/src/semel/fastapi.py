@@ -7,21 +7,21 @@ import functools
 import inspect
 import uuid
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, TypeVar, cast
 
-from fastapi import Depends, FastAPI, Request, Response, params
+from fastapi import Depends, FastAPI, Request, params, routing
 from fastapi.concurrency import run_in_threadpool
 from fastapi.routing import APIRoute
 
 from ._claims.decorator import refuse_generator
 from ._contract.problems import Problem
-from ._middleware.channel import Channel, draining, starting_with
+from ._middleware.channel import draining
 from ._middleware.engine import Engine, async_client
-from ._middleware.exceptions import observed
-from ._middleware.gateway import Message, Receive, Send, asgi_body, to_asgi_lines
+from ._middleware.exchange import Exchange
+from ._middleware.gateway import Message, Receive, Send, asgi_body
 from ._middleware.incoming import FromScope
 from ._middleware.options import WRITE_METHODS, Options
-from ._middleware.recorder import Recorder
 from .aio import AsyncClient
 from .client import Client
 from .errors import ConfigurationError
@@ -30,6 +30,8 @@ __all__ = ["idempotent", "install"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_is_blocking = ContextVar("semel.is_blocking_route", default=False)
+
 
 def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
     """Gives the application's `idempotent` routes their client, and drains it at shutdown."""
@@ -37,7 +39,7 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
 
     @functools.cache
     def engine_for(options: Options) -> Engine:
-        return Engine(shared, options, is_async=True)
+        return Engine(shared, options, is_async=True, in_thread=run_in_threadpool)
 
     def middleware(app: Any) -> Any:
         async def call(scope: Message, receive: Receive, send: Send) -> None:
@@ -79,7 +81,9 @@ def idempotent(**options: Any) -> Callable[[F], F]:
             for name, default in (("semel_request", Depends(_request)), ("semel_user", user))
         ]
         parameters = sorted([*signature.parameters.values(), *added], key=lambda parameter: parameter.kind)
-        vars(endpoint).update(__signature__=signature.replace(parameters=parameters), _semel_options=parsed)
+        vars(endpoint).update(
+            __signature__=signature.replace(parameters=parameters), _semel_options=parsed, _semel_blocks=not is_async
+        )
         if inspect.isfunction(function):
             vars(function)["_semel_options"] = None  # A route that has this function was registered too early.
         return endpoint
@@ -99,58 +103,18 @@ async def _scope_user(request: Request) -> object:
     return None
 
 
-def _user_id(request: Request) -> object:
+async def _user_id(request: Request) -> object:
     user = request.scope.get("semel.user")
     if user is None or isinstance(user, (str, bytes, int, uuid.UUID)):
         return user
-    found = user.get("id") if isinstance(user, dict) else getattr(user, "id", None)
+    found = (user if isinstance(user, dict) else getattr(user, "__dict__", {})).get("id")
+    if found is None and not isinstance(user, dict):
+        found = await run_in_threadpool(lambda: getattr(user, "id", None))  # An ORM may have to load it.
     if found is None:
         raise ConfigurationError(
             f"principal: this {type(user).__name__} has no id; depend on a function that returns one"
         )
     return found
-
-
-class _Exchange:
-    """One request with a key. Messages pass untouched until it has a claim."""
-
-    def __init__(self, engine: Engine, incoming: FromScope, body: bytes, receive: Receive, send: Send) -> None:
-        self._engine, self._incoming, self._body, self._receive, self._send = engine, incoming, body, receive, send
-        self._channel: Channel | None = None
-
-    async def serve(self, route: APIRoute, scope: Message) -> None:
-        receive = starting_with(self._body, lambda: self._receive())
-        try:
-            with observed(self._caught), self._incoming.commits.watching():
-                await _handle_unprotected(route, scope, receive, lambda message: self._send(message))
-        except BaseException as error:
-            if self._channel:
-                await self._channel.recorder.raised(error)
-            raise
-        if self._channel:
-            await self._channel.close()
-
-    def _caught(self, error: BaseException) -> None:
-        if self._channel:
-            self._channel.recorder.caught(error)
-
-    async def admit(self) -> Response | None:
-        """The response to send in place of the route's, if any."""
-        try:
-            admitted = await self._engine.admit(self._incoming, self._body)
-        except Problem as problem:
-            admitted = self._engine.refuse(problem)
-        if isinstance(admitted, Recorder):
-            scope = self._incoming.native.scope
-            # A dependency with `yield` ends after the response was sent, and that may be when it commits.
-            has_exit_code = bool(getattr(scope.get("fastapi_inner_astack"), "_exit_callbacks", False))
-            self._channel = Channel(self._engine, admitted, scope, self._receive, self._send, holds_end=has_exit_code)
-            self._receive, self._send = self._channel.receive, self._channel.send
-        elif admitted is not None:
-            response = Response(admitted.body, admitted.status)
-            response.raw_headers += to_asgi_lines(admitted.headers)
-            return response
-        return None
 
 
 async def _handle(self: APIRoute, scope: Message, receive: Receive, send: Send) -> None:
@@ -162,20 +126,29 @@ async def _handle(self: APIRoute, scope: Message, receive: Receive, send: Send) 
         raise ConfigurationError(f"{self.path}: @idempotent needs semel.fastapi.install(app)")
     engine, incoming = scope["semel.engine_for"](self.endpoint._semel_options), FromScope(scope)
     incoming.native, scope["semel.exchange"] = Request(scope), None
+    token = _is_blocking.set(getattr(self.endpoint, "_semel_blocks", False))
     try:
         if not engine.applies(incoming):
             return await _handle_unprotected(self, scope, receive, send)
         async with engine.buffered(incoming, asgi_body(receive)) as body:
             await engine.before_authentication(incoming)
-            scope["semel.exchange"] = _Exchange(engine, incoming, body, receive, send)
-            await scope["semel.exchange"].serve(self, scope)
+            scope["semel.exchange"] = Exchange(engine, incoming, body, receive, send)
+            await scope["semel.exchange"].serve(functools.partial(_handle_unprotected, self), scope)
     except Problem as problem:
         await engine.refuse(problem).to_asgi(send)
     finally:
         del scope["semel.exchange"]
+        _is_blocking.reset(token)
+
+
+async def _serialize(**arguments: Any) -> Any:
+    """FastAPI validates a blocking function's result in a thread, where an ORM may load it. It takes ours for async."""
+    return await _serialize_unprotected(**{**arguments, "is_coroutine": False} if _is_blocking.get() else arguments)
 
 
 # Only here is the route known, the body unread and the response past the exception handlers. Unlike a `route_class`,
 # the wrapper needs no change to each router, and works with the application's own route classes.
 _handle_unprotected = APIRoute.handle
 APIRoute.handle = _handle  # type: ignore[method-assign]
+_serialize_unprotected = routing.serialize_response
+routing.serialize_response = _serialize

@@ -92,17 +92,18 @@ class Commands(Generic[R]):
         """A call that a claim makes first. Like the claim, it fails at once while the store is down."""
         return self._call(path, body, False, None, for_claim=True)
 
-    def _call(self, path: str, body: Mapping[str, Any], owner: bool, give_up: Optional[float], *, for_claim: bool) -> R:
+    def _call(self, path: str, body: Mapping[str, Any], owner: bool, give_up: Optional[float], *, for_claim: bool, repeats: bool = True) -> R:
         client = self._client
         until = client.give_up() if give_up is None else give_up
 
         def attempt() -> Any:
             return self._post(path, body, min(time.monotonic() + client.attempt_s, until), until)
 
-        return self._run(self._repeat(path, body, owner, until, attempt, for_claim=for_claim))
+        return self._run(self._repeat(path, body, owner, until, attempt, for_claim=for_claim, repeats=repeats))
 
     async def _repeat(
-        self, path: str, body: Mapping[str, Any], owner: bool, give_up: float, attempt: Callable[[], Any], *, for_claim: bool
+        self, path: str, body: Mapping[str, Any], owner: bool, give_up: float, attempt: Callable[[], Any],
+        *, for_claim: bool, repeats: bool = True,
     ) -> Answer:
         budget, outage = self._client.budget, self._client._outage
 
@@ -114,7 +115,8 @@ class Commands(Generic[R]):
             probe = await outage.admit(give_up, self._sleep) if for_claim else None
             try:
                 answer = await repeat(
-                    budget, owner, give_up, observed, self._sleep, outage=outage if for_claim else None, is_probe=bool(probe)
+                    budget, owner, give_up, observed, self._sleep,
+                    outage=outage if for_claim else None, is_probe=bool(probe), repeats=repeats,
                 )
             finally:
                 if probe:
@@ -122,8 +124,10 @@ class Commands(Generic[R]):
         self._client._reports.wake()
         return answer
 
-    def _owner(self, verb: str, record: Mapping[str, Any], fence: str, fields: Mapping[str, Any], **kw: Any) -> R:
+    def _owner(self, verb: str, record: Mapping[str, Any], fence: str, fields: Mapping[str, Any], *, _repeats: bool = True, **kw: Any) -> R:
         body = {"record": self._client.named(record), "fence": str(fence), **fields}
+        if not _repeats:
+            return self._call(f"/v1/{verb}", body, True, kw.get("give_up"), for_claim=False, repeats=False)
         return self.call(f"/v1/{verb}", body, owner=True, **kw)
 
     def claim(

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from . import writes
+
 _watchers: ContextVar[tuple[Commits, ...]] = ContextVar("semel.commits", default=())
 
 
@@ -19,6 +21,8 @@ class Commits:
         self._open = 0
         self._missing: set[str] = set()
         self._callback: Callable[[], object] | None = None
+        #: Whether the request has called the receipts API, and whether an ORM has written. See `writes.hook`.
+        self.uses_receipts = self.has_written = False
 
     @property
     def has_failed(self) -> bool:
@@ -29,7 +33,8 @@ class Commits:
     def watching(self) -> Iterator[None]:
         token = _watchers.set((*_watchers.get(), self))
         try:
-            yield
+            with writes.observing(self._note_write):
+                yield
         finally:
             _watchers.reset(token)
 
@@ -39,6 +44,9 @@ class Commits:
             if self._open:
                 self._callback = callback
             return self._open > 0
+
+    def _note_write(self, _connection: object) -> None:
+        self.has_written = True
 
     def _opened(self, receipt: str) -> Callable[[bool], None]:
         with self._lock:
@@ -55,6 +63,11 @@ class Commits:
                 return
             callback, self._callback = self._callback, None
         callback()
+
+
+def note_receipt() -> None:
+    for watcher in _watchers.get():
+        watcher.uses_receipts = True
 
 
 def expect_commit(receipt: str) -> list[Callable[[bool], None]]:

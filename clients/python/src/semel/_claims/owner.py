@@ -117,6 +117,8 @@ class Owner:
         self._reported = False
         self._renews = True
         self._waits_for_commit = False
+        # The receipts table has the truth, so a caller need not wait for a report that the store does not take.
+        self._receipt_decides = False
         # Set by middleware: for other middleware inside it, and for `Receipts.commit`.
         self._attempt_id: str | None = None
         self._receipt_fingerprint: Fingerprint | None = None
@@ -338,8 +340,10 @@ class Owner:
         self._status = fields["outcome"].status if verb == "complete" else verb
         give_up = time.monotonic() + self._client.report_s
         try:
+            if self._receipt_decides and not self._is_nested:
+                self._client._outage.refuse_if_down()
             async with self._order:
-                await self._send(self._records, verb, give_up=give_up, **fields)
+                await self._send(self._records, verb, give_up=give_up, _repeats=not self._receipt_decides, **fields)
             self._count(_RESULTS[verb])
         except BaseException as error:
             if not is_final(error):
@@ -382,7 +386,8 @@ class Owner:
             if not proof:
                 return getattr(records, verb)(self.record, self.fence, **fields)
             members = {"outcome": fields["outcome"].to_wire(), **proof}
-            return records._owner(verb, self.record, self.fence, members, give_up=fields.get("give_up"))
+            limits = {name: fields[name] for name in ("give_up", "_repeats") if name in fields}
+            return records._owner(verb, self.record, self.fence, members, **limits)
 
         try:
             with continuing(self._trace):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import inspect
 import io
 import logging
 import threading
@@ -12,8 +13,9 @@ import time
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
+from .._claims import writes
 from .._claims.owner import Owner
 from .._contract import answers, claims, first_sent, keys, message, rules
 from .._contract.encoding import Body, codings, read_body
@@ -31,6 +33,7 @@ from ..records import Answer, Commands, given, prints, record_id
 from .gateway import Response, content_length
 from .incoming import Incoming
 from .options import Options
+from .promise import ReceiptPromise
 from .recorder import Recorder
 
 T = TypeVar("T")
@@ -52,10 +55,28 @@ def async_client(client: Client | AsyncClient | None) -> AsyncClient:
     return client if isinstance(client, AsyncClient) else AsyncClient(client)
 
 
+class Identified(NamedTuple):
+    """A request whose record is known. Claiming it runs none of the application's code."""
+
+    key: str
+    scope: Resolved
+    identity: Identity
+    kept: str | None
+
+
 class Engine:
     """An adapter calls `applies`, `buffered` and `admit`, and answers a `Problem` from any of them with `refuse`."""
 
-    def __init__(self, client: Client | AsyncClient | None, options: Options, *, is_async: bool) -> None:
+    def __init__(
+        self,
+        client: Client | AsyncClient | None,
+        options: Options,
+        *,
+        is_async: bool,
+        in_thread: Callable[..., Any] | None = None,
+    ) -> None:
+        """`in_thread(function, request)` keeps the plain functions among the options off the event loop."""
+        self._in_thread = in_thread
         self._options = options
         self._settings = self._options.settings
         self.methods = self._settings.methods
@@ -66,6 +87,7 @@ class Engine:
         self._parsing = threading.Lock()
         self._lock = threading.Lock()
         self._buffered = 0
+        self._promise = ReceiptPromise() if self._settings.on_failure == "receipt" else None
 
     def applies(self, incoming: Incoming) -> bool:
         """Whether the request has a key, or may have one in its body. Any other passes untouched."""
@@ -105,10 +127,14 @@ class Engine:
         if self._settings.upgrade != "done" and callable(principal := self._settings.principal):
             incoming.outer_principal = b""
             with contextlib.suppress(Exception):  # The function may need what authentication provides.
-                incoming.outer_principal = principal_text(await resolved(principal(incoming.native)))
+                incoming.outer_principal = principal_text(await self._call(principal, incoming))
 
     async def admit(self, incoming: Incoming, body: bytes) -> Recorder | Response | None:
         """The response to send, or a recorder for the application's. None if there is nothing to record."""
+        identified = await self.identify(incoming, body)
+        return identified and await self.claim(incoming, identified)
+
+    async def identify(self, incoming: Incoming, body: bytes) -> Identified | None:
         settings, request = self._settings, incoming.sent
         if keys.needs_body(settings, request):
             key = await self._parse(request, body, lambda read: self._key(incoming, read))
@@ -121,7 +147,10 @@ class Engine:
             request.headers.by_name.setdefault("remote-user", []).append(request.peer[0][1].encode())
         scope = await self._resolve(incoming)
         identity = await self._parse(request, body, lambda read: self._identify(incoming, read, key, scope))
-        kept = claims.kept_request(settings, request, body, scope)
+        return Identified(key, scope, identity, claims.kept_request(settings, request, body, scope))
+
+    async def claim(self, incoming: Incoming, identified: Identified) -> Recorder | Response | None:
+        settings, request, (key, scope, identity, kept) = self._settings, incoming.sent, identified
         try:
             is_taken = await self._ran_as_another_user(incoming, key, scope)
             found = answers.Answer("conflict") if is_taken else await self._claim(incoming, identity, kept)
@@ -131,8 +160,19 @@ class Engine:
             return _sendable(answers.respond(settings, request, scope, found))
         if found._is_nested and incoming.enclosing:
             return None
+        if self._promise:
+            if found.recovering and self._promise.is_broken:
+                await found._try_free("the handler was never started: its route writes without a receipt")
+                after_ms = rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS
+                return self.refuse(Problem(rules.PROBLEM_RECEIPT_MISSING, retry_after_ms=after_ms, needs_operator=True))
+            writes.hook()
         incoming.grant(found)
-        return Recorder(found, settings, request, incoming.commits)
+        return Recorder(found, settings, request, incoming.commits, self._promise)
+
+    async def _call(self, function: Callable[[Any], Any], incoming: Incoming) -> Any:
+        if self._in_thread is None or inspect.iscoroutinefunction(function):
+            return await resolved(function(incoming.native))
+        return await resolved(await self._in_thread(function, incoming.native))
 
     def _check_size(self, size: int) -> None:
         if size > self._settings.body_bytes_max:
@@ -158,7 +198,7 @@ class Engine:
         values = {}
         for name in Resolved._fields:
             option = getattr(self._settings, name)
-            value = await resolved(option(incoming.native)) if callable(option) else option
+            value = await self._call(option, incoming) if callable(option) else option
             try:
                 values[name] = principal_text(value)
             except OptionError as error:

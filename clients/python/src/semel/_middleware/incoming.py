@@ -39,6 +39,7 @@ class Incoming(ABC):
     def grant(self, claim: Owner) -> None:
         """Gives the application its claim, and offers it only codings that can be undone for a retry."""
         self._context["semel.claim"] = claim
+        self.commits.has_written = False  # What authentication writes is no part of the attempt.
         headers = self.sent.headers
         if rules.HEADER_CLAIM in headers:
             self._set_header(rules.HEADER_CLAIM, None)

@@ -19,6 +19,7 @@ from .._transport.reports import is_final
 from ..aio import AsyncClaim
 from ..errors import Unrecorded
 from .exceptions import is_deliberate
+from .promise import ReceiptPromise
 
 log = logging.getLogger("semel")
 
@@ -29,8 +30,15 @@ class Recorder:
     Under a nested claim the proxy in front records, so nothing is held back or reported.
     """
 
-    def __init__(self, claim: Owner, settings: Settings, request: Request, commits: Commits) -> None:
-        self.claim, self.commits = claim, commits
+    def __init__(
+        self,
+        claim: Owner,
+        settings: Settings,
+        request: Request,
+        commits: Commits,
+        promise: ReceiptPromise | None = None,
+    ) -> None:
+        self.claim, self.commits, self._promise = claim, commits, promise
         self.is_event_stream = False
         self.passes_through = claim._is_nested
         self._settings, self._request = settings, request
@@ -131,6 +139,7 @@ class Recorder:
 
     async def _report(self) -> None:
         reason = f"the application answered {self._status}" + (" after an exception" if self._has_raised else "")
+        self._check_promise(succeeded=self._status < 400)
         if self._is_false_success:
             await self.fail(f"{reason}, but no commit of its receipt was found", ended=not self._may_still_run)
             raise Problem(rules.PROBLEM_INTERRUPTED)
@@ -147,6 +156,7 @@ class Recorder:
     async def raised(self, error: BaseException) -> None:
         """Reports an exception that reaches the middleware."""
         self.caught(error)
+        self._check_promise(succeeded=False)
         # Once the view has answered, NoEffect from its stream or background task says nothing about the view.
         if self._has_started or not self._had_no_effect:
             await self.fail(self.claim._describe(error), ended=not _may_still_run(error))
@@ -166,12 +176,18 @@ class Recorder:
         elif self.claim._is_nested:
             self.claim._count("failed")
 
+    def _check_promise(self, *, succeeded: bool) -> None:
+        if self._promise:
+            self._promise.note(self.claim, self.commits, succeeded=succeeded)
+
     async def _complete(self) -> None:
         body = None if self._body is None else bytes(self._body)
         outcome = outcomes.record(self._settings, self._request, self._status, self._headers, body)
         try:
             await self.claim._complete_or_omit(outcome)
         except Unrecorded as error:
+            if self.claim._receipt_decides and not is_final(error.source):
+                return  # The report is queued. If it is lost too, a retry reads the receipt.
             log.error("%s (downstream key %s): %s", self.claim.record["operation"], self.claim.downstream_key, error)
             text = rules.PROBLEM_NOT_RECORDED if is_final(error.source) else rules.PROBLEM_NOT_RECORDED_YET
             raise Problem(text) from error

@@ -22,6 +22,7 @@ FORGET_AFTER_S = 10.0
 #: For how long after its start other claims wait for a probe.
 PROBE_WAIT_S = 0.05
 POLL_S = 0.005
+SILENT_AFTER_S = 0.5
 
 #: Its start and deadline. The deadline frees the place of a probe that a fork left in the parent.
 Probe = tuple[float, float]
@@ -43,6 +44,7 @@ class Outage:
         self._failures: tuple[float, float] | None = None
         self._refusal: Refused | None = None
         self._probe: Probe | None = None
+        self._answered_at = 0.0
 
     @property
     def is_down(self) -> bool:
@@ -51,6 +53,11 @@ class Outage:
         (first, latest), deadline_s = failures, self._deadline_s()
         is_current = self._running_probe() is not None or time.monotonic() - latest < FORGET_AFTER_S
         return is_current and latest - first >= (deadline_s if deadline_s > USUAL_DEADLINE_S else DOWN_AFTER_S)
+
+    def stalls(self, sent_at: float) -> bool:
+        """Whether a call is waiting because of the store: tries fail, or none has been answered since it was sent."""
+        is_silent = self._answered_at < sent_at < time.monotonic() - SILENT_AFTER_S
+        return is_silent or (self._failures is not None and self._failures[1] > sent_at)
 
     def ends_claim(self, failures: int) -> bool:
         return failures >= len(self._nodes) and self.is_down
@@ -65,9 +72,9 @@ class Outage:
             if is_failure(error):
                 self._failed(started, error)
             elif isinstance(error, Refused) and error.leader is None:
-                self._failures = None
+                self._failures, self._answered_at = None, time.monotonic()
             raise
-        self._failures = None
+        self._failures, self._answered_at = None, time.monotonic()
 
     async def admit(self, give_up: float, sleep: Callable[[float], Any]) -> Probe | None:
         """Raises if a new claim may not be sent. If the claim is the probe, pass the result to `end_probe` after it."""
@@ -80,9 +87,12 @@ class Outage:
             return own
         while self._probe is probe and self.is_down and time.monotonic() < probe[0] + PROBE_WAIT_S:
             await resolved(sleep(POLL_S))
+        self.refuse_if_down()
+        return None
+
+    def refuse_if_down(self) -> None:
         if self.is_down:
             raise self._error()
-        return None
 
     def end_probe(self, probe: Probe) -> None:
         with self._lock:

@@ -70,12 +70,13 @@ def _repeats_by_itself(error: SemelError) -> bool:
 
 async def repeat(
     budget: Budget, owner: bool, give_up: float, attempt: Callable[[], Union[Awaitable[T], T]], sleep: Callable[[float], Any],
-    *, outage: Optional[Outage] = None, is_probe: bool = False,
+    *, outage: Optional[Outage] = None, is_probe: bool = False, repeats: bool = True,
 ) -> T:
     """Repeats an attempt until it succeeds, can't, or may not any more. Every attempt must be one and the same command,
     with the same attempt id, fence or request id: only so is it safe to repeat what may have been applied.
 
-    A claim passes the client's `Outage`, and stops early while the store is down."""
+    A claim passes the client's `Outage`, and stops early while the store is down. Without `repeats`, the first
+    failure ends the call."""
     backoff = Backoff()
     doubt: Optional[SemelError] = None
     redirects = failures = 0
@@ -99,7 +100,7 @@ async def repeat(
             continue
         failures += is_failure(error)
         is_down = outage is not None and outage.is_down
-        is_over = outage is not None and outage.ends_claim(failures)
+        is_over = (failures > 0 and not repeats) or (outage is not None and outage.ends_claim(failures))
         pause = 0.0 if is_probe and is_down and is_failure(error) else backoff.pause_s(error.retry_after_ms)
         # An attempt that has no time left could only blur what the last one learnt.
         goes_on = not is_over and time.monotonic() + pause + TRY_S_MIN < give_up

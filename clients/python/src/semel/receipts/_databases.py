@@ -8,10 +8,19 @@ import os
 import re
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, closing, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    nullcontext,
+)
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from .._claims import writes
+from .._results import Done, result_of
 from ..errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -24,7 +33,6 @@ Rows = Sequence[Sequence[Any]]
 #: Reports a key after the application's transaction. Its argument says whether the committed row can be read now.
 Settle = Callable[[bool], Coroutine[Any, Any, None]]
 
-_WRITE = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE|MERGE)\b", re.IGNORECASE)
 _writer: ContextVar[Sequence[object]] = ContextVar("semel.writer", default=())
 
 
@@ -42,6 +50,10 @@ class Joined(abc.ABC, Generic[Tx]):
     async def outside(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs work that needs transactions of its own."""
         return await work
+
+    def replay(self, done: Done) -> Done:
+        """Prepares a stored result for use in this transaction."""
+        return done
 
 
 class Database(abc.ABC, Generic[Tx]):
@@ -76,14 +88,26 @@ class Database(abc.ABC, Generic[Tx]):
         """Yields the transaction's connection. Meanwhile an ORM passes its statements to `check_other_write`."""
         yield tx
 
+    async def _result_of(self, tx: Tx, value: Any) -> Done:
+        """Encodes what the handler returned, while its transaction is open."""
+        return result_of(value)
+
 
 @contextmanager
-def only_writer(source: object, connection: object) -> Iterator[None]:
-    """Within the block, no other connection of this source may write."""
-    previous, current = _writer.get(), [source, connection]
+def only_writer(source: object, connection: object, *, strict: bool = False) -> Iterator[None]:
+    """Within the block, no other connection of this source may write. If `strict`, no other connection of an ORM."""
+
+    def refuse_another(other: object) -> None:
+        if current and _writer.get() is current and other is not connection:
+            raise other_write()
+
+    previous, current = _writer.get(), [source, connection, strict]
     _writer.set(current)
     try:
-        yield
+        if strict:
+            writes.hook()
+        with writes.observing(refuse_another) if strict else nullcontext():
+            yield
     finally:
         current.clear()  # Tasks that the handler started have a copy of the context.
         _writer.set(previous)
@@ -91,11 +115,32 @@ def only_writer(source: object, connection: object) -> Iterator[None]:
 
 def check_other_write(source: object, connection: object, sql: object) -> None:
     allowed = tuple(_writer.get())
-    if allowed and allowed[0] is source and allowed[1] is not connection and _WRITE.match(str(sql)):
-        raise ConfigurationError(
-            "the handler writes outside the receipt's transaction, so a retry would repeat that write; "
-            "use the session or database that it was given, or pass allow_other_writes=True to Receipts"
-        )
+    if allowed and allowed[0] is source and allowed[1] is not connection and writes.is_write(str(sql)):
+        raise other_write()
+
+
+def is_writer(connection: object) -> bool:
+    """Whether a handler is running in this connection's transaction."""
+    return any(one is connection for one in _writer.get()[1:2])
+
+
+def strict_writer() -> object:
+    """The connection of the handler that is running, if it is strict."""
+    allowed = tuple(_writer.get())
+    return allowed[1] if allowed and allowed[2] else None
+
+
+def other_write() -> ConfigurationError:
+    return ConfigurationError(
+        "the handler writes outside the receipt's transaction, so a retry would repeat that write; "
+        "use the session or database that it was given, or pass allow_other_writes=True to Receipts"
+    )
+
+
+def reopen_sqlite(driver: Any) -> None:
+    """Some errors end SQLite's transaction. If the handler catches one, its next write must not commit by itself."""
+    if not driver.in_transaction:
+        driver.execute("BEGIN IMMEDIATE")
 
 
 def refuse_nested(in_transaction: object) -> None:
@@ -197,6 +242,8 @@ class SQLite(Database[sqlite3.Connection]):
         with closing(self._connect() if callable(self._connect) else sqlite3.connect(self._connect)) as connection:
             refuse_nested(connection.in_transaction)
             connection.execute("PRAGMA synchronous = FULL")
+            # Some errors end the transaction. If the handler catches one, its next write must not commit by itself.
+            connection.isolation_level = "IMMEDIATE"
             connection.execute("BEGIN IMMEDIATE")
             try:
                 yield connection

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from .._claims import ambient
+from .._claims import ambient, writes
 from .._transport.bridge import run_blocking
-from ._databases import Database, Joined, Rows, Settle, check_other_write, refuse_nested
+from ._databases import Database, Joined, Rows, Settle, check_other_write, refuse_nested, reopen_sqlite
 
 T = TypeVar("T")
 
@@ -57,12 +57,13 @@ class Django(Database[Any]):
 
         def check(execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: Any) -> Any:
             check_other_write(self, context["connection"], sql)
+            if context["connection"] is tx and tx.vendor == "sqlite" and writes.is_write(sql):
+                reopen_sqlite(tx.connection)
             return execute(sql, parameters, many, context)
 
         with ExitStack() as stack:
             for connection in connections.all():
-                if connection is not tx:
-                    stack.enter_context(connection.execute_wrapper(check))
+                stack.enter_context(connection.execute_wrapper(check))
             yield tx
 
 

@@ -14,11 +14,11 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timezone
 from typing import Any, Generic
 
-from .._claims.commits import expect_commit
+from .._claims.commits import expect_commit, note_receipt
 from .._claims.decorator import refuse_generator
 from .._claims.lease import SuspendWatch
 from .._claims.owner import Owner, has_ended, proves_no_effect
-from .._results import NOT_STORED, UNSTORABLE, Done, not_stored, result_of
+from .._results import NOT_STORED, UNSTORABLE, Done, not_stored
 from .._transport.bridge import resolved, sleep
 from .._values.former import located
 from .._values.kept import identify
@@ -109,8 +109,18 @@ class ReceiptProtocol(Generic[Tx]):
             raise ConfigurationError("this call needs a Semel client; pass one as the first argument of Receipts")
         return self._optional_client
 
-    async def _run(self, operation: str, key: str, handler: Callable[[Tx, Any], Any], options: dict[str, Any]) -> Done:
+    async def _run(
+        self,
+        operation: str,
+        key: str,
+        handler: Callable[[Tx, Any], Any],
+        options: dict[str, Any],
+        *,
+        strict: bool = False,
+    ) -> Done:
+        """See `Table.commit` for `strict`."""
         self._check_handler(handler)
+        note_receipt()
         declare_receipt(options)
         joined = self._database._join(options.pop("session", None))
         request = {name: options.pop(name) for name in ("request", "fingerprint", "ignore") if name in options}
@@ -121,9 +131,10 @@ class ReceiptProtocol(Generic[Tx]):
         watch = SuspendWatch()
         once = await self._claim(operation, key, options, joined)
         if once.claim is None:
-            return Done(once.outcome, True)
+            return _replay(once.outcome, joined)
         claim: Owner = once.claim
         claim._watch, claim._waits_for_commit = watch, False
+        claim._receipt_decides = True
         attempt = Attempt(claim.downstream_key, int(claim.fence), fingerprints)
         entered = returned = False
 
@@ -136,10 +147,10 @@ class ReceiptProtocol(Generic[Tx]):
 
         await claim._start()
         if joined is not None:
-            return _stored(await self._run_joined(joined, claim, attempt, work))
+            return _stored(await self._run_joined(joined, claim, attempt, work, strict))
         try:
             try:
-                done = await self._commit(attempt, work, claim)
+                done = await self._commit(attempt, work, claim, strict=strict)
             except Exception as error:
                 proves_no_effect(error, claim._claimed_at)  # Used up here, so that it cannot free an outer key.
                 if not entered:
@@ -162,7 +173,9 @@ class ReceiptProtocol(Generic[Tx]):
             raise
         return _stored(done)
 
-    async def _run_joined(self, joined: Joined[Tx], claim: Owner, attempt: Attempt, work: Callable[[Tx], Any]) -> Done:
+    async def _run_joined(
+        self, joined: Joined[Tx], claim: Owner, attempt: Attempt, work: Callable[[Tx], Any], strict: bool
+    ) -> Done:
         """Only the committed row decides the report. A hook may signal a commit although a savepoint undid the work."""
         listeners: list[Callable[[bool], None]] = []
 
@@ -179,7 +192,7 @@ class ReceiptProtocol(Generic[Tx]):
                     tell(outcome is not None or not can_read)
 
         try:
-            done = await self._commit(attempt, work, claim, joined)
+            done = await self._commit(attempt, work, claim, joined, strict=strict)
             listeners += expect_commit(attempt.id)
             return done
         except Exception as error:
@@ -218,7 +231,13 @@ class ReceiptProtocol(Generic[Tx]):
         return await resolved(self._client.claim(operation, key, **options))
 
     async def _commit(
-        self, attempt: Attempt, handler: Callable[[Tx], Any], claim: Owner | None, joined: Joined[Tx] | None = None
+        self,
+        attempt: Attempt,
+        handler: Callable[[Tx], Any],
+        claim: Owner | None,
+        joined: Joined[Tx] | None = None,
+        *,
+        strict: bool = False,
     ) -> Done:
         results: list[Done] = []
 
@@ -227,13 +246,13 @@ class ReceiptProtocol(Generic[Tx]):
             # deleted its receipt.
             if claim and (claim.lost.is_set() or claim._watch.may_have_expired(claim._lease)):
                 await claim._renew(claim._records if self._is_async else claim._client.records)
-            results.append(result_of(await resolved(handler(tx))))
+            results.append(await self._database._result_of(tx, await resolved(handler(tx))))
             if len(results[-1].outcome.body or b"") > self._outcome_bytes_max:
                 raise ValueError(f"rolled back: the result is over outcome_bytes_max ({self._outcome_bytes_max} bytes)")
             return results[-1].outcome
 
         try:
-            receipt = (await self._table.commit([attempt], work, joined)).get(attempt.id)
+            receipt = (await self._table.commit([attempt], work, joined, strict=strict)).get(attempt.id)
         except Rollback as rollback:
             # A second transaction or savepoint, so that an ORM also drops its pending objects and hooks.
             result = rollback.result
@@ -245,12 +264,17 @@ class ReceiptProtocol(Generic[Tx]):
             raise OwnershipLost({"code": "stale_fence", "detail": detail, "effect": "none"})
         if receipt.outcome_for(attempt) is None:
             raise Conflict({"answer": "conflict", "state": "completed"})
-        return Done(receipt.outcome, True)
+        return _replay(receipt.outcome, joined)
 
     async def _commit_request(self, request: Any, handler: Callable[[Tx], Any], session: Any) -> Done:
         self._check_handler(handler)
         joined = self._database._join(session)
         attempt, claim = attempt_of(request)
+        note_receipt()
+
+        def note_commit() -> None:
+            if claim and claim.on_failure == "receipt":
+                claim._receipt_decides = True
 
         def allow_another() -> None:
             if claim:
@@ -262,6 +286,8 @@ class ReceiptProtocol(Generic[Tx]):
                 committed = not can_read or await self._table.has_outcome(attempt)
                 if not committed:
                     allow_another()
+                elif can_read:
+                    note_commit()
             except Exception as error:
                 log.warning("could not read the receipt of a transaction; a retry will: %s", error)
             finally:
@@ -273,7 +299,9 @@ class ReceiptProtocol(Generic[Tx]):
         except Exception:
             allow_another()
             raise
-        if joined and (listeners := expect_commit(attempt.id)):
+        if joined is None:
+            note_commit()
+        elif listeners := expect_commit(attempt.id):
             await joined.after_end(verify)
         return _stored(done)
 
@@ -373,6 +401,10 @@ def declare_receipt(options: dict[str, Any]) -> None:
 def _last_attempt(question: Question) -> Attempt:
     # The fence row gets the record's version, which is above every earlier grant even after a restore.
     return Attempt(question.downstream_key, max(question.fence, question.version - 1), question.fingerprints)
+
+
+def _replay(outcome: Outcome, joined: Joined[Any] | None) -> Done:
+    return joined.replay(Done(outcome, True)) if joined else Done(outcome, True)
 
 
 def _stored(done: Done) -> Done:

@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
+import functools
+import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from .._claims import writes
+from .._results import TYPES, Done, result_of
 from .._transport.bridge import resolved, run_blocking
+from .._values import rows
+from .._values.codec import saved_rows
 from ..errors import ConfigurationError
-from ._databases import Database, Joined, Rows, Settle, Tx, check_other_write, numbered
+from ._conflicts import is_lost_savepoint
+from ._databases import (
+    Database,
+    Joined,
+    Rows,
+    Settle,
+    Tx,
+    check_other_write,
+    is_writer,
+    numbered,
+    other_write,
+    reopen_sqlite,
+    strict_writer,
+)
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
@@ -21,6 +41,7 @@ _SESSION: dict[str, Any] = {"join_transaction_mode": "rollback_only", "expire_on
 class _Sessions(Database[Tx]):
     def __init__(self, engine: Any) -> None:
         from sqlalchemy import event
+        from sqlalchemy.orm import Session
 
         if hasattr(engine, "sync_engine") != self.is_async:
             raise ConfigurationError("use SQLAlchemy with an Engine, and AsyncSQLAlchemy with an AsyncEngine")
@@ -28,6 +49,8 @@ class _Sessions(Database[Tx]):
         self._blocking_engine = engine.sync_engine if self.is_async else engine
         if not event.contains(self._blocking_engine, "before_cursor_execute", _check_write):
             event.listen(self._blocking_engine, "before_cursor_execute", _check_write)
+        if not event.contains(Session, "before_attach", _check_attach):
+            event.listen(Session, "before_attach", _check_attach)
 
     @property
     def dialect(self) -> str:
@@ -58,6 +81,14 @@ class _Sessions(Database[Tx]):
     async def _watching_others(self, tx: Any) -> AsyncIterator[object]:
         yield (await tx.connection()).sync_connection if self.is_async else tx.connection()
 
+    async def _result_of(self, tx: Any, value: Any) -> Done:
+        def flushed(session: Session) -> Done:
+            session.flush()  # A row that was only added has no id yet.
+            return result_of(value)
+
+        done: Done = await tx.run_sync(flushed) if self.is_async else flushed(tx)
+        return done
+
 
 class SQLAlchemy(_Sessions["Session"]):
     """The handler gets a new `Session`, whose `commit` only flushes, or the one that the call passes as `session`."""
@@ -67,11 +98,9 @@ class SQLAlchemy(_Sessions["Session"]):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[Session]:
-        from sqlalchemy.orm import Session
-
         with self._engine.begin() as connection:
             _begin(connection)
-            with Session(connection, **_SESSION) as session:
+            with _session_class(False, "sqlmodel" in sys.modules)(connection, **_SESSION) as session:
                 yield session
                 session.commit()
 
@@ -88,13 +117,23 @@ class AsyncSQLAlchemy(_Sessions["AsyncSession"]):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[AsyncSession]:
-        from sqlalchemy.ext.asyncio import AsyncSession
-
         async with self._engine.begin() as connection:
             await connection.run_sync(_begin)
-            async with AsyncSession(connection, **_SESSION) as session:
+            async with _session_class(True, "sqlmodel" in sys.modules)(connection, **_SESSION) as session:
                 yield session
                 await session.commit()
+
+
+@functools.cache
+def _session_class(is_async: bool, has_sqlmodel: bool) -> Any:
+    """With SQLModel, its session, but without the deprecation warnings that it adds to SQLAlchemy's methods."""
+    name = "AsyncSession" if is_async else "Session"
+    plain = getattr(import_module("sqlalchemy.ext.asyncio" if is_async else "sqlalchemy.orm"), name)
+    if not has_sqlmodel:
+        return plain
+    base = getattr(import_module("sqlmodel.ext.asyncio.session" if is_async else "sqlmodel"), name)
+    own = {"sync_session_class": _session_class(False, True)} if is_async else {"query": plain.query}
+    return type(name, (base,), {"execute": plain.execute, **own})
 
 
 def _begin(connection: Connection) -> None:
@@ -108,6 +147,16 @@ def _begin(connection: Connection) -> None:
 
 def _check_write(connection: Connection, _cursor: object, sql: str, *_: object) -> None:
     check_other_write(connection.engine.pool, connection, sql)
+    if connection.dialect.name == "sqlite" and is_writer(connection) and writes.is_write(sql):
+        reopen_sqlite(connection.connection.dbapi_connection)
+
+
+def _check_attach(session: Session, _row: object) -> None:
+    """A row that a strict handler adds to another session would be written later, where no check sees it."""
+    if (connection := strict_writer()) is not None and session.bind is not connection:
+        transaction = session.get_transaction()
+        if transaction is None or connection not in transaction._connections:
+            raise other_write()
 
 
 class _JoinedSession(Joined[Any]):
@@ -120,7 +169,7 @@ class _JoinedSession(Joined[Any]):
         with self._postponing_commit():
             if self._session is self._blocking:
                 _begin(self._session.connection())
-                with self._session.begin_nested():
+                with self._ending_lost_transaction(), self._session.begin_nested():
                     yield self._session
             else:
                 await (await self._session.connection()).run_sync(_begin)
@@ -128,6 +177,24 @@ class _JoinedSession(Joined[Any]):
                     yield self._session
         if self._wants_commit:
             await resolved(self._session.commit())
+
+    def replay(self, done: Done) -> Done:
+        if self._session is not self._blocking or TYPES not in done.outcome.headers:
+            return done  # An async session can't load lazily.
+        value = done.value
+        for row in saved_rows(value):
+            rows.load_through(self._session, row)
+        return Done(done.outcome, True, value)
+
+    @contextmanager
+    def _ending_lost_transaction(self) -> Iterator[None]:
+        """After the database has rolled back by itself, later writes are in a new transaction, without a receipt."""
+        try:
+            yield
+        except Exception as error:
+            if is_lost_savepoint(error):
+                self._session.rollback()
+            raise
 
     @contextmanager
     def _postponing_commit(self) -> Iterator[None]:

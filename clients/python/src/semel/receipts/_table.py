@@ -13,6 +13,7 @@ from ..errors import ConfigurationError
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import given
+from ._conflicts import is_conflict
 from ._databases import Database, Joined, Tx, only_writer
 from ._dialects import DIALECTS
 
@@ -20,9 +21,6 @@ T = TypeVar("T")
 
 TRANSACTION_ATTEMPTS_MAX = 5
 CLEAN_UP_ROWS_MAX = 500
-#: Serialization failure and deadlock: PostgreSQL has rolled back and asks for a retry.
-_RETRY_SQLSTATES = ("40001", "40P01")
-_MYSQL_DEADLOCK = 1213
 
 _SETTINGS = """SELECT set_config('lock_timeout', ?, true), set_config('idle_in_transaction_session_timeout', ?, true),
     CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END"""
@@ -60,13 +58,6 @@ def _repeat(sql: str, items: Sequence[object]) -> str:
     return ", ".join([sql] * len(items))
 
 
-def _should_retry(error: BaseException) -> bool:
-    # SQLAlchemy and Django wrap the driver's error.
-    codes = (getattr(one, name, None) for one in (error, error.__cause__) for name in ("sqlstate", "pgcode"))
-    is_deadlock = error.__cause__ is not None and error.__cause__.args[:1] == (_MYSQL_DEADLOCK,)
-    return is_deadlock or any(code in _RETRY_SQLSTATES for code in codes)
-
-
 class Table(Generic[Tx]):
     def __init__(
         self, database: Database[Tx], name: str, lock_timeout_s: float, idle_timeout_s: float, allow_other_writes: bool
@@ -100,10 +91,13 @@ class Table(Generic[Tx]):
         attempts: Sequence[Attempt],
         work: Callable[[Tx, list[Attempt]], Awaitable[Outcome]],
         joined: Joined[Tx] | None = None,
+        *,
+        strict: bool = False,
     ) -> dict[str, Receipt]:
         """Calls `work` with the attempts that have no receipt and are not fenced off, and commits their receipts.
 
         Returns the rows that stopped the other attempts. With `joined`, the commit is left to the application.
+        `strict` also refuses writes through other engines and threads, and rows that are added to another session.
         """
 
         async def commit(tx: Tx) -> dict[str, Receipt]:
@@ -118,8 +112,9 @@ class Table(Generic[Tx]):
                 f"VALUES {_repeat(f'(?, ?, ?, ?, {self._sql.now})', allowed)} {self._sql.upsert} {', '.join(columns)}",
                 [value for one in allowed for value in (one.id, one.fence, one.fingerprints[0].digest, _PROVISIONAL)],
             )
+            source = None if self._allow_other_writes else self._database._source
             async with self._database._watching_others(tx) as connection:
-                with only_writer(None if self._allow_other_writes else self._database._source, connection):
+                with only_writer(source, connection, strict=strict and source is not None):
                     outcome = await work(tx, allowed)
             # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
             written = await self._change(
@@ -229,9 +224,12 @@ class Table(Generic[Tx]):
                         return await body(tx)
                 raise _rolled_back()  # psycopg's transaction block swallows psycopg.Rollback.
             except Exception as error:
-                if next(attempts) == TRANSACTION_ATTEMPTS_MAX or not _should_retry(error):
+                if next(attempts) == TRANSACTION_ATTEMPTS_MAX or not is_conflict(error):
                     raise
 
 
 def _rolled_back() -> ConfigurationError:
-    return ConfigurationError("the handler rolled back the transaction; raise semel.receipts.Rollback(result) instead")
+    return ConfigurationError(
+        "the handler rolled back the transaction, or caught an error that did; let such an error propagate, "
+        "and raise semel.receipts.Rollback(result) to undo changes"
+    )
