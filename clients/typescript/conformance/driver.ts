@@ -208,7 +208,7 @@ function dispatch(command: Command): void {
   }
 }
 
-emit({ event: 'ready', cancel: true, connect: true, report_bytes_max: true });
+emit({ event: 'ready', cancel: true, connect: true, report_bytes_max: true, fails_fast: true });
 for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);
   if (command.op === 'together') await together(command.commands);

@@ -225,12 +225,12 @@ export class Semel {
   async acquire(command: ClaimCommand, { signal, timeoutMs, waitMs, trace }: Call): Promise<Claim | NoGrant> {
     signal?.throwIfAborted();
     const { reports } = this.transport;
-    await reports.beforeClaim(recordsOf(command), { signal, timeoutMs });
+    await reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
     const untrack = reports.track({ record: command.record });
     const sentAt = now();
     let answer: ClaimAnswer | undefined;
     try {
-      answer = await this.#sendClaim(command, { signal, timeoutMs, waitMs, trace });
+      answer = await this.#sendClaim(command, { signal, timeoutMs, waitMs, trace, forClaim: true });
       if (answer.answer !== 'new') return answer;
       answer = withClaim(answer, command);
       const record = answer.record ?? command.record;

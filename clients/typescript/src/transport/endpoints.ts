@@ -33,6 +33,11 @@ export class Endpoints {
     return this.#leader ?? (this.#configured[this.#index] as string);
   }
 
+  /** How many nodes are known. */
+  get count(): number {
+    return this.#configured.length + Number(this.#leader !== undefined && !this.#configured.includes(this.#leader));
+  }
+
   /** Whether a follower should name the leader instead of forwarding the call. */
   get wantsLeader(): boolean {
     return performance.now() >= this.#forwardUntil;

@@ -15,6 +15,7 @@ import { defaultDispatcher } from './default-dispatcher.js';
 import { Endpoints } from './endpoints.js';
 import { Cancellation, type Post, viaDispatcher, viaFetch } from './http.js';
 import { type CallOptions, env, flag, type Logger, type SemelOptions } from './options.js';
+import { Outage, USUAL_TIMEOUT_MS } from './outage.js';
 import { Reports } from './reports.js';
 import { backoffMs, RetryBudget, sleep } from './retry.js';
 import { NotSentError, type Reply, Sharing } from './sharing.js';
@@ -31,14 +32,17 @@ export interface Call extends CallOptions {
   owner?: boolean;
   /** Makes one attempt with this time limit. The caller does its own backoff. */
   onceMs?: number;
+  /** A claim, or a call that a claim makes first. It fails at once while the store is down. */
+  forClaim?: boolean;
 }
 
 /** Lists the members, because in Node.js 20 a spread that adds a member is slow enough to show in every call. */
-export function withTrace({ signal, timeoutMs, waitMs, owner, onceMs }: Call, trace: Call['trace']): Call {
-  return { signal, timeoutMs, waitMs, owner, onceMs, trace } satisfies Record<keyof Call, unknown>;
+export function withTrace({ signal, timeoutMs, waitMs, owner, onceMs, forClaim }: Call, trace: Call['trace']): Call {
+  return { signal, timeoutMs, waitMs, owner, onceMs, forClaim, trace } satisfies Record<keyof Call, unknown>;
 }
 
-type Attempt<T> = { answer: T } | { error: SemelError; retryNow?: boolean; giveUp?: boolean };
+/** `store` is what a failed attempt shows about the store, if anything. */
+type Attempt<T> = { answer: T } | { error: SemelError; retryNow?: boolean; giveUp?: boolean; store?: 'up' | 'down' };
 
 /** Whether a network error proves that no byte of the request was sent. */
 function neverSent(error: unknown): boolean {
@@ -79,9 +83,10 @@ export class Transport {
   readonly #token: Token | undefined;
   readonly #sharing: Sharing;
   readonly #budget = new RetryBudget();
+  readonly #outage = new Outage();
 
   constructor(options: SemelOptions) {
-    const { timeoutMs = 15_000, reportTimeoutMs = 60_000, token = env('SEMEL_TOKEN') } = options;
+    const { timeoutMs = USUAL_TIMEOUT_MS, reportTimeoutMs = 60_000, token = env('SEMEL_TOKEN') } = options;
     checkRange({ timeoutMs, reportTimeoutMs });
     this.timeoutMs = timeoutMs;
     this.reportTimeoutMs = reportTimeoutMs;
@@ -103,7 +108,7 @@ export class Transport {
   async call<T>(method: string, params: object, call: Call = {}): Promise<T> {
     const emit = this.telemetry.start('call', method, operationOf(params));
     try {
-      const answer = await this.#retry<T>(method, params, withTrace(call, this.telemetry.headers(call.trace)));
+      const answer = await this.#admit<T>(method, params, withTrace(call, this.telemetry.headers(call.trace)));
       this.reports.wake();
       emit('ok');
       return answer;
@@ -113,7 +118,32 @@ export class Transport {
     }
   }
 
-  async #retry<T>(method: string, params: object, call: Call): Promise<T> {
+  #admit<T>(method: string, params: object, call: Call): Promise<T> {
+    if (!this.#isDownFor(call)) return this.#retry(method, params, call);
+    const waitUntil = performance.now() + (call.waitMs ?? 0);
+    let probed = false;
+    return this.#outage
+      .admit(this.#patienceMs(call), call.signal, (isProbe) => {
+        probed = isProbe;
+        return this.#retry<T>(method, params, isProbe ? { ...call, waitMs: 0 } : call, isProbe);
+      })
+      .then((answer) => {
+        // A probe does not wait for another attempt, so that it ends as soon as the store has answered.
+        const waitMs = Math.round(waitUntil - performance.now());
+        const isWaiting = probed && waitMs > 0 && Object(answer).answer === 'in_progress';
+        return isWaiting ? this.#retry<T>(method, params, { ...call, waitMs }) : answer;
+      });
+  }
+
+  #patienceMs({ timeoutMs = 0 }: Call): number {
+    return Math.max(timeoutMs, this.timeoutMs);
+  }
+
+  #isDownFor(call: Call): boolean {
+    return call.forClaim === true && this.#outage.isDown(this.#patienceMs(call));
+  }
+
+  async #retry<T>(method: string, params: object, call: Call, isProbe = false): Promise<T> {
     const { signal, waitMs = 0, timeoutMs = this.timeoutMs } = call;
     // Many calls may share one shutdown signal. As with fetch, that is no leak to warn about.
     if (signal) setMaxListeners(Number.POSITIVE_INFINITY, signal);
@@ -126,6 +156,7 @@ export class Transport {
     };
     let inDoubt = false;
     let immediateRetries = 0;
+    let untriedNodes = this.#endpoints.count;
     for (let attempt = 0; ; attempt++) {
       const now = performance.now();
       const waitLeft = Math.max(0, Math.round(waitUntil - now));
@@ -139,9 +170,12 @@ export class Transport {
       );
       if ('answer' in result) {
         this.#budget.deposit();
+        this.#outage.answered();
         return result.answer;
       }
-      const { error } = result;
+      const { error, store } = result;
+      if (store === 'up') this.#outage.answered();
+      if (store === 'down') this.#outage.failed(now, error);
       // A later "nothing happened" says nothing about an earlier attempt whose answer was lost.
       inDoubt ||= error.effect === 'unknown';
       if (inDoubt) error.effect = 'unknown';
@@ -149,6 +183,11 @@ export class Transport {
       if (call.onceMs || result.giveUp) throw error;
       // After owner_may_act the evidence must be gathered again, so that retry is the caller's.
       if (!error.retryable || error.code === 'owner_may_act') throw error;
+      if (store === 'down') untriedNodes--;
+      if (store === 'down' && this.#isDownFor(call)) {
+        if (untriedNodes <= 0) throw error;
+        if (isProbe && performance.now() + ATTEMPT_MS_MIN < deadline) continue;
+      }
       // An unavailable node's hint does not apply to the next node.
       const pauseMs = backoffMs(attempt) + (error instanceof ApiError ? (error.retryAfterMs ?? 0) : 0);
       if (performance.now() + pauseMs + ATTEMPT_MS_MIN > deadline) throw error;
@@ -207,6 +246,7 @@ export class Transport {
       const detail = messageOf(cause instanceof AggregateError ? cause.errors[0] : cause);
       return {
         error: new UnavailableError(`${endpoint}: ${detail}`, { cause, effect: neverSent(cause) ? 'none' : 'unknown' }),
+        store: 'down',
       };
     } finally {
       clearTimeout(timer);
@@ -233,12 +273,15 @@ export class Transport {
       if (refusal.leader) this.#endpoints.follow(refusal.leader.endpoint, endpoint);
       else if (error instanceof UnavailableError) this.#endpoints.failed(endpoint);
       const giveUp = refusal.code === 'unavailable' && refusal.retryable === false;
-      return { error, retryNow: Boolean(refusal.leader), giveUp };
+      // A refusal that must not be repeated, such as the test kit's, keeps nobody waiting.
+      if (refusal.leader || giveUp) return { error, retryNow: Boolean(refusal.leader), giveUp };
+      return { error, store: ['unavailable', 'result_unknown'].includes(refusal.code) ? 'down' : 'up' };
     }
     // A load balancer or another service answered. Its 404 says nothing about a record.
     this.#endpoints.failed(endpoint);
     const detail = `${endpoint} returned HTTP ${status}, which did not come from Semel's API`;
-    if (status >= 500 || status === 408 || status === 429) return { error: new UnavailableError(detail, {}) };
+    if (status >= 500 || status === 408 || status === 429)
+      return { error: new UnavailableError(detail, {}), store: 'down' };
     return {
       error: new SemelError(status === 413 ? 'request_too_large' : 'protocol', `${detail}. Check the endpoint.`),
     };

@@ -101,6 +101,7 @@ const HELD = new Map([
   ['attempts_max', rules.HELD_ATTEMPTS_MAX],
   ['resend_window', rules.HELD_RESEND_WINDOW],
   ['other_service', rules.HELD_OTHER_SERVICE],
+  ['other_name', rules.HELD_OTHER_NAME],
 ]);
 
 /** A clause that says why `onFailure` did not let a retry run, if the store gave a reason. */
