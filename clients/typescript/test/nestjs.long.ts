@@ -224,7 +224,10 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
       assert.notEqual(await result(reverted(as('ann.1'), `${old}/orders`)), 201);
     });
 
-    it('waits on close for a handler whose caller has left', async () => {
+    it('waits on close for a handler whose caller has left', async (t) => {
+      // After the abort, fetch may open a spare connection. The server waits for it, but nothing keeps the process alive.
+      const keepAlive = setInterval(() => {}, 1000);
+      t.after(() => clearInterval(keepAlive));
       const controller = new AbortController();
       let owned: Claim | undefined;
       const { app, post } = await start((claim) => {
