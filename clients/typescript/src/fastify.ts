@@ -72,7 +72,7 @@ export function idempotency(semel: Semel, options: Options = {}): FastifyPluginA
   const plugin: FastifyPluginAsync = async (app) => {
     if (app.hasRequestDecorator('semel')) throw mountedTwice();
     app.decorateRequest('semel', undefined);
-    app.addHook('onClose', () => semel.flush());
+    app.addHook('onClose', () => semel.transport.reports.flushForShutdown());
     app.addHook('preParsing', async (request, reply, payload) => {
       const guard = guardFor(request.routeOptions.config.idempotency);
       if (request.is404 || !guard?.applies(request.method, () => headOf(request))) return;

@@ -48,7 +48,6 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
     checkRange({ joinTimeoutMs });
     this.#knex = knex;
     this.#joinTimeoutMs = joinTimeoutMs;
-    RequestCommits.enable();
   }
 
   /**
@@ -84,7 +83,7 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
       return runResult(joined, true);
     }
     const { claim } = joined;
-    rejectSilentRollback(root);
+    await rejectSilentRollback(root);
     const applied = await trx.transaction(
       async (savepoint) => this.apply(savepoint, claim, await this.lock(savepoint, claim), params, handler),
       { doNotRejectOnRollback: false },

@@ -235,7 +235,7 @@ export class SemelModule {
 
   /** Other modules may close the database in the next phase. */
   beforeApplicationShutdown(): Promise<void> {
-    return this.semel.flush();
+    return this.semel.transport.reports.flushForShutdown();
   }
 
   onApplicationShutdown(): Promise<void> {

@@ -1,15 +1,11 @@
 // Transactional receipts for node-postgres.
 import type { Pool, PoolClient } from 'pg';
 import type { Semel } from './claims/client.js';
-import {
-  CommitUnknown,
-  commitError,
-  type Database,
-  endedByHandler,
-  postgresSettings,
-  rolledBack,
-} from './receipts/database.js';
+import { type Database, numbered, postgresSettings } from './receipts/database.js';
+import { CommitUnknown, commitError, endedByHandler, rolledBack } from './receipts/errors.js';
+import { type PgClient, rejectQuery, statementOf, watchOtherConnections } from './receipts/pg-watch.js';
 import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
+import { handlerHasEnded, type Scope } from './receipts/scope.js';
 import { beginsOrEnds } from './receipts/statements.js';
 import type { Query } from './receipts/table.js';
 
@@ -25,11 +21,7 @@ class PgDatabase implements Database<PoolClient> {
 
   query(tx: PoolClient | Pool = this.pool): Query {
     return async (sql, values) => {
-      let position = 0;
-      const { rows, rowCount } = await tx.query(
-        sql.replaceAll('?', () => `$${++position}`),
-        values,
-      );
+      const { rows, rowCount } = await tx.query(numbered(sql), values);
       return { rows, count: rowCount ?? 0 };
     };
   }
@@ -58,27 +50,27 @@ class PgDatabase implements Database<PoolClient> {
     }
   }
 
-  async confine<T>(tx: PoolClient, handler: (tx: PoolClient) => T | PromiseLike<T>): Promise<T> {
+  confine<T>(tx: PoolClient, scope: Scope, handler: (tx: PoolClient) => T | PromiseLike<T>): Promise<T> {
+    const { strict } = scope.options;
+    watchOtherConnections(scope, tx as PgClient, this.pool, strict);
     const { query } = tx;
-    let running = true;
-    let refusal: Error | undefined;
     function checked(...args: unknown[]): unknown {
-      if (!running || !beginsOrEnds(String(Object(args[0]).text ?? args[0]), 'postgres'))
-        return Reflect.apply(query, tx, args);
-      refusal = endedByHandler();
-      const callback = args.at(-1);
-      return typeof callback === 'function' ? process.nextTick(callback, refusal) : Promise.reject(refusal);
+      // The connection is back in the pool, where this statement would commit by itself or with somebody else's.
+      if (scope.state === 'failed' || (strict && scope.state === 'returned'))
+        return rejectQuery(args, handlerHasEnded());
+      if (scope.state === 'running' && beginsOrEnds(statementOf(args), 'postgres')) {
+        return rejectQuery(args, scope.fail(endedByHandler()));
+      }
+      const answer: unknown = Reflect.apply(query, tx, args);
+      if (!(answer instanceof Promise)) return answer;
+      return answer.catch((error) => {
+        scope.noteError(error);
+        throw error;
+      });
     }
-    try {
-      const result = await handler(
-        new Proxy(tx, { get: (_, name) => (name === 'query' ? checked : Reflect.get(tx, name)) }),
-      );
-      // A handler that swallowed the error may believe that it has rolled something back.
-      if (refusal) throw refusal;
-      return result;
-    } finally {
-      running = false;
-    }
+    return scope.run(() =>
+      handler(new Proxy(tx, { get: (_, name) => (name === 'query' ? checked : Reflect.get(tx, name)) })),
+    );
   }
 }
 

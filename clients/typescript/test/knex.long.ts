@@ -1,5 +1,4 @@
 import assert from 'node:assert/strict';
-import { randomUUID } from 'node:crypto';
 import { after, describe, it } from 'node:test';
 import { Hono } from 'hono';
 import knex, { type Knex } from 'knex';
@@ -17,21 +16,9 @@ import { Receipts } from 'semel/knex';
 import { apps } from './apps.js';
 import { fresh, gate, mustNotRun, RESEND, timeOut } from './faults.js';
 import { caller, JSON_TYPE, result } from './http.js';
+import { createDatabase, skipWithoutMysql } from './mysql.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
-import { skipUnless, startKit, until } from './server.js';
-
-const mysql = process.env.SEMEL_TEST_MYSQL;
-const skipWithoutMysql = skipUnless(mysql, 'SEMEL_TEST_MYSQL is not set; use scripts/with-mysql');
-
-async function createDatabase() {
-  const admin = knex({ client: 'mysql2', connection: mysql });
-  const name = `test_${randomUUID().slice(0, 8)}`;
-  await admin.raw(`CREATE DATABASE ${name}`);
-  return {
-    url: new URL(name, mysql).href,
-    drop: () => admin.raw(`DROP DATABASE ${name}`).finally(() => admin.destroy()),
-  };
-}
+import { startKit, until } from './server.js';
 
 for (const [client, skip, create] of [
   ['pg', skipWithoutPostgres, createSchema],
@@ -272,6 +259,29 @@ for (const [client, skip, create] of [
         .where({ id, fence: db.raw('9007199254740993') })
         .update({ touched_at: '2020-01-01' });
       assert.equal(await receipts.cleanUp({ olderThanSeconds: 3600 }), 1);
+    });
+
+    it('refuses in strict mode a write that outlives a failed handler', async () => {
+      const [params, failed] = [{ ...order(), strict: true }, gate()];
+      const late: Promise<unknown>[] = [];
+      const handler = () => {
+        late.push(failed.opened.then(() => insert(params)(db)));
+        return timeOut();
+      };
+      await assert.rejects(receipts.run(params, handler), /timeout/);
+      failed.open();
+      await assert.rejects(Promise.all(late), /outlived/);
+      assert.equal(await rows(params), 0);
+    });
+
+    it('answers a joined route whose store dies after the handler has run', async () => {
+      const [params, up] = [order(), gate()];
+      const app = new Hono().use(idempotency(semel, route)).post('*', async (c) => {
+        await db.transaction((trx) => join(trx, params).then(() => void kit.storeDown(() => up.opened)));
+        return c.body(null, 201);
+      });
+      assert.equal(await result(caller('', app.request)()).finally(up.open), 201);
+      assert.deepEqual(await settled(params), ['completed', 1]);
     });
 
     if (client !== 'mysql2') return;

@@ -2,11 +2,14 @@
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { describe, it } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import Fastify from 'fastify';
 import { Hono } from 'hono';
 import { consume, importRows } from 'semel';
+import { idempotency as plugin } from 'semel/fastify';
 import { idempotency } from 'semel/hono';
-import { fresh, gate, intercept, mustNotRun } from './faults.js';
+import { dropping, fresh, gate, intercept, mustNotRun } from './faults.js';
 import { caller } from './http.js';
 import { startKit } from './server.js';
 
@@ -37,6 +40,18 @@ describe('background reports', () => {
     await semel.flush();
     assert.equal((await semel.records.get(params))?.state, 'completed');
     assert.equal((await semel.run(params, mustNotRun)).value, 7);
+  });
+
+  it('waits only once for an outage during a shutdown', async () => {
+    const client = kit.connect({ fetch: dropping('complete'), reportTimeoutMs: 50, drainTimeoutMs: 300 });
+    await assert.rejects(
+      client.run(fresh(), () => 7),
+      { code: 'unrecorded' },
+    );
+    const app = Fastify();
+    await app.register(plugin(client));
+    await app.close();
+    assert.equal(await Promise.race([client.close(), setImmediate('still waiting')]), undefined);
   });
 
   for (const recovers of [true, false]) {

@@ -88,7 +88,7 @@ for (const [index, { code, output }] of [...examples.entries()].slice(1)) {
 }
 
 test('the SDK installs from an unbuilt folder, and its test kit finds the packaged server', async () => {
-  const filter = (path: string) => !/typescript\/(node_modules|dist|build)$/.test(path);
+  const filter = (path: string) => !/(\/node_modules|typescript\/(dist|build))$/.test(path);
   cpSync(join(ROOT, 'clients/typescript'), join(project, 'sdk'), { recursive: true, filter });
   const [server] = (
     await run(join(ROOT, 'scripts/package'), 'npm', '--fast', '--binary', BINARY, '--out', project)

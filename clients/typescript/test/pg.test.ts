@@ -1,7 +1,8 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, it } from 'node:test';
+import { Hono } from 'hono';
 import knex from 'knex';
-import type pg from 'pg';
+import pg from 'pg';
 import {
   ConfigurationError,
   ConflictError,
@@ -11,17 +12,18 @@ import {
   InvalidInputError,
   LeaseLostError,
   type RecordId,
-  UnrecordedError,
 } from 'semel';
+import { idempotency } from 'semel/hono';
 import { Receipts } from 'semel/pg';
-import { dropping, fresh, gate, intercept, mustNotRun, SHORT_LEASE_MS, timeOut } from './faults.js';
+import { dropping, fresh, gate, intercept, mustNotRun, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
+import { caller, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { startNode, until } from './server.js';
 
 const node = await startNode();
 
 describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () => {
-  const { pool, drop } = await createSchema();
+  const { url, pool, drop } = await createSchema();
   const semel = node.client();
   const receipts = new Receipts(semel, pool);
   const order = () => ({ ...fresh('order'), waitMs: 30_000 });
@@ -109,9 +111,108 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.equal(value, 2);
   });
 
+  it('repeats after a serialization failure that the handler swallows', async () => {
+    const params = order();
+    let calls = 0;
+    const { value } = await receipts.run(params, async (tx) => {
+      if (++calls === 1) await tx.query('DO $$ BEGIN RAISE serialization_failure; END $$').catch(() => {});
+      return insert(params)(tx);
+    });
+    assert.deepEqual(await ids(params), [value]);
+  });
+
+  it('warns once of a write on another connection, and refuses it in strict mode', async (t) => {
+    const other = new pg.Pool({ connectionString: url });
+    t.after(() => other.end());
+    const warnings: string[] = [];
+    const watching = new Receipts(node.client({ logger: { warn: (text) => warnings.push(text) } }), pool);
+    const write = 'INSERT INTO orders (key) VALUES ($1)';
+    const ways: ((key: string) => Promise<unknown>)[] = [
+      (key) => pool.query(write, [key]),
+      (key) => other.query({ text: write, values: [key] }),
+      (key) => new Promise((resolve) => pool.query('SELECT 1', () => pool.query(write, [key], resolve))),
+    ];
+    await watching.run(order(), (tx) => pool.query('SELECT 1').then(() => insert(order())(tx)));
+    assert.equal(warnings.length, 0);
+    for (const way of ways) {
+      const [params, strict] = [order(), { ...order(), strict: true }];
+      await watching.run(params, () => way(params.key).then(() => 1));
+      await assert.rejects(
+        watching.run(strict, () => way(strict.key).catch(() => {})),
+        /would not commit/,
+      );
+      assert.deepEqual([(await ids(params)).length, await ids(strict)], [1, []]);
+    }
+    assert.match(warnings.join('|'), /^[^|]* order wrote on a connection other than[^|]*$/);
+  });
+
+  it("does not take another caller's write for the handler's when the pool is full", async (t) => {
+    const small = new pg.Pool({ connectionString: url, max: 2 });
+    t.after(() => small.end());
+    const [params, isFull, isWaiting] = [{ ...order(), strict: true }, gate(), gate()];
+    const write = isFull.opened.then(() =>
+      Promise.all([small.query('INSERT INTO orders (key) VALUES ($1)', [params.key]), isWaiting.open()]),
+    );
+    await new Receipts(semel, small).run(params, async () => {
+      const reader = await small.connect();
+      isFull.open();
+      await isWaiting.opened;
+      reader.release();
+      await write;
+    });
+    assert.equal((await ids(params)).length, 1);
+  });
+
+  it('refuses a query of the transaction that outlives a failed handler', async () => {
+    const [params, failed] = [order(), gate()];
+    const late: Promise<unknown>[] = [];
+    const handler = (tx: pg.PoolClient) => {
+      late.push(failed.opened.then(() => insert(params)(tx)));
+      return timeOut();
+    };
+    await assert.rejects(receipts.run(params, handler), /timeout/);
+    failed.open();
+    await assert.rejects(Promise.all(late), /outlived/);
+    assert.deepEqual(await ids(params), []);
+  });
+
+  for (const [onFailure, options, expected] of [
+    ['resend', RESEND, 201],
+    ['hold', {}, 'not recorded'],
+  ] as const) {
+    it(`gives a ${onFailure} route whose store dies before the commit: ${expected}`, async () => {
+      const params = order();
+      let isDown = false;
+      const fetch = intercept((_, send) => (isDown ? Promise.reject(new Error('down')) : send()));
+      // Whoever waits for the longer limit fails the test by its time-out.
+      const reportTimeoutMs = onFailure === 'hold' ? 50 : 3_600_000;
+      const client = node.client({ fetch, reportTimeoutMs, drainTimeoutMs: 60_000 });
+      const app = new Hono().use(idempotency(client, { ...options, leaseMs: 60_000 })).post('*', async (c) => {
+        await new Receipts(client, pool).run(params, (tx) => {
+          isDown = true;
+          return insert(params)(tx);
+        });
+        return c.body(null, 201);
+      });
+      const post = caller('', app.request);
+      const response = await post();
+      assert.equal(response.headers.get('semel-effect') === 'unknown' ? 'not recorded' : response.status, expected);
+      isDown = false;
+      await client.flush();
+      assert.equal((await semel.records.get(params))?.state, 'completed');
+      assert.deepEqual([await result(post()), (await ids(params)).length], ['replayed', 1]);
+    });
+  }
+
+  it("throws a handler's error without waiting for a store that is down", async () => {
+    const client = node.client({ fetch: dropping('release'), reportTimeoutMs: 3_600_000 });
+    await assert.rejects(new Receipts(client, pool).run(order(), timeOut), /timeout/);
+    await client.close();
+  });
+
   it('settles a crash after the commit, and keeps that receipt during the clean-up of another tenant', async () => {
     const params = { ...order(), tenant: 'other', leaseMs: SHORT_LEASE_MS };
-    await assert.rejects(crashing().run(params, insert(params)), UnrecordedError);
+    await crashing().run(params, insert(params));
     await pool.query("UPDATE semel_receipts SET touched_at = '2020-01-01' WHERE id = $1", [
       (await semel.records.get(params))?.downstream_key,
     ]);

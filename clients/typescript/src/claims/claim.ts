@@ -1,7 +1,7 @@
 import { sendComplete } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
 import type { CallOptions } from '../transport/options.js';
-import type { Owner, Report } from '../transport/reports.js';
+import { isTemporary, type Owner, type Report } from '../transport/reports.js';
 import { type Call, type Transport, withTrace } from '../transport/transport.js';
 import { hasCode, messageOf, NoEffectError, UnrecordedError } from '../values/errors.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
@@ -9,6 +9,9 @@ import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcom
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
 import { type Instant, Lease, now } from './lease.js';
+
+/** The time limit of the one try that a caller waits for, if its database already has the answer. */
+const SINGLE_TRY_MS = 2000;
 
 export interface Checkpoint {
   name: string;
@@ -44,6 +47,7 @@ export class Claim {
   #signal: AbortSignal | undefined;
   #queue: Promise<unknown> = Promise.resolve();
   #decided = false;
+  #hasReceipt = false;
   #gaveUp: 'released' | 'suspended' | undefined;
   #recorded: Outcome | undefined;
 
@@ -139,6 +143,14 @@ export class Claim {
     this.#owner.unattended = true;
   }
 
+  /**
+   * @internal A retry could learn the result from a receipt. So `complete` and `release` try once, leave the rest to the
+   * background, and throw only if the store refuses them.
+   */
+  relyOnReceipt(): void {
+    this.#hasReceipt = true;
+  }
+
   /** @internal See `Lease.confirm`. */
   confirm(): Promise<void> {
     return this.#lease.confirm();
@@ -218,7 +230,8 @@ export class Claim {
     this.#lease.revoke();
     const params = failureReport(this.#grant, reason, ended);
     const send = (call: Call): Promise<unknown> => this.#call('suspend', params, call);
-    await this.#report({ method: 'suspend', send }, this.#transport.timeoutMs).catch(() => {
+    const timeoutMs = Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
+    await this.#report({ method: 'suspend', send }, timeoutMs).catch(() => {
       // A refusal is logged, and the lease lapses. Server 0.1.0 refuses in_flight, without which the key could be freed early.
     });
   }
@@ -247,8 +260,11 @@ export class Claim {
     const report = { record: this.record, fence: this.fence, method, status, bytes, send: traced, unattended: true };
     const untrack = reports.track(report);
     this.#untrack?.();
+    const limit = this.#hasReceipt ? { onceMs: Math.min(SINGLE_TRY_MS, timeoutMs) } : { timeoutMs };
     try {
-      if (!this.nested) await this.#inOrder(() => reports.submit(report, timeoutMs));
+      if (!this.nested) await this.#inOrder(() => reports.submit(report, limit));
+    } catch (error) {
+      if (!this.#hasReceipt || !isTemporary(error)) throw error;
     } finally {
       untrack();
     }

@@ -1,4 +1,4 @@
-// Ties a response to the transactions that receipts have joined while its handler ran.
+// Ties a response to the transactions in which its handler wrote receipts.
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 /** Off until it is needed, because it slows every promise in the process. */
@@ -8,6 +8,7 @@ export class RequestCommits {
   /** By record, so that a repeated transaction replaces the one that failed. */
   readonly #checks = new Map<string, () => Promise<boolean>>();
   #closed = false;
+  #hasReceipt = false;
 
   static enable(): void {
     storage ??= new AsyncLocalStorage();
@@ -17,6 +18,17 @@ export class RequestCommits {
   static expect(record: string, committed: () => Promise<boolean>): void {
     const current = storage?.getStore();
     if (current && !current.#closed) current.#checks.set(record, committed);
+  }
+
+  /** Tells the current request, if there is one, that a receipt has committed. */
+  static committed(): void {
+    const current = storage?.getStore();
+    if (current) current.#hasReceipt = true;
+  }
+
+  /** Whether the request has a receipt, provided that `allCommitted`. */
+  get hasReceipt(): boolean {
+    return this.#hasReceipt || !this.isEmpty;
   }
 
   collect<T>(handler: () => T): T {

@@ -15,7 +15,7 @@ export interface ConsumeParams extends RunParams {
   onIndeterminate?: 'retry' | 'dead-letter';
 }
 
-/** A `Semel` client, or `Receipts` from `semel/pg` or `semel/knex`. */
+/** A `Semel` client, or `Receipts` for any database library. */
 export interface Runner<Args extends unknown[]> {
   run(params: RunParams, handler: (...args: Args) => unknown): Promise<{ replayed: boolean }>;
 }

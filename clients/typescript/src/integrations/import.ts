@@ -260,7 +260,9 @@ class Import<Row> {
     const { transport } = this.semel;
     const reports = owned.map(({ record, grant }) => releaseReport(transport, record, grant, evidence));
     // This is on the way out of an error, which a second error must not hide.
-    await Promise.allSettled(reports.map((report) => transport.reports.submit(report, transport.timeoutMs)));
+    await Promise.allSettled(
+      reports.map((report) => transport.reports.submit(report, { timeoutMs: transport.timeoutMs })),
+    );
   }
 
   /** Reports on a batch. Rows that fail go to the background queue, and the first error is returned. */
@@ -279,7 +281,7 @@ class Import<Row> {
         method === 'complete' ? sendComplete(transport, command, grant, call) : transport.call(method, command, call);
       const report = { record, fence: grant.fence, method, status: method, send };
       if (method === 'complete' && needsProof(answer, grant)) {
-        return transport.reports.submit(report, timeoutMs).catch((error: unknown) => error);
+        return transport.reports.submit(report, { timeoutMs }).catch((error: unknown) => error);
       }
       transport.reports.failed(report, answer);
       return answer;

@@ -164,6 +164,9 @@ export class Recorder {
       await this.abandon(NOT_COMMITTED);
       return new Problem({ ...rules.PROBLEM_NOT_RECORDED, detail: NOT_COMMITTED }).toResponse(this.settings);
     }
+    // If this response is never recorded, a retry runs the route again, and gets its result from the receipt.
+    const mayRunAgain = (this.claim.onFailure ?? 'hold') !== 'hold';
+    if (status < 400 && mayRunAgain && this.commits.hasReceipt) this.claim.relyOnReceipt();
     const body = this.#chunks && Buffer.concat(this.#chunks);
     return this.#end(() => this.claim.complete(toOutcome(this.settings, this.request, status, inUtf8(headers), body)));
   }

@@ -1,15 +1,10 @@
-import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Knex } from 'knex';
 import { ConfigurationError } from '../values/errors.js';
-import {
-  commitError,
-  type Database,
-  endedByHandler,
-  isConflict,
-  postgresSettings,
-  rolledBack,
-  type Timeouts,
-} from './database.js';
+import { type Database, postgresSettings, type Timeouts } from './database.js';
+import { commitError, endedByHandler, rolledBack } from './errors.js';
+import { guardConnection } from './mysql-guard.js';
+import { watchOtherConnections } from './pg-watch.js';
+import { Scope } from './scope.js';
 import { beginsOrEnds, writes } from './statements.js';
 import type { Dialect, Query } from './table.js';
 
@@ -22,58 +17,53 @@ interface Statement {
   method?: string;
 }
 
-/** One run of a handler. */
-interface Scope {
-  connection: string;
-  dialect: Dialect;
-  running: boolean;
-  /** Why the transaction must not commit, even if the handler swallows the error. */
-  failure?: unknown;
-}
-
-const scopes = new AsyncLocalStorage<Scope>();
+const transactions = new WeakMap<Scope, { scope: Scope; connection: string; dialect: Dialect }>();
 
 /** Knex emits `query` before it sends the statement, so throwing refuses it. */
 function checkStatement({ __knexUid, sql, method }: Statement): void {
-  const scope = scopes.getStore();
-  if (!scope?.running) return;
-  if (__knexUid !== scope.connection) {
-    if (!writes(sql, scope.dialect)) return;
-    scope.failure ??= new ConfigurationError(
-      'This write would not commit with the receipt. Use the transaction that the handler was given.',
-    );
-  } else if (beginsOrEnds(sql, scope.dialect)) {
+  const current = Scope.find(transactions);
+  if (!current) return;
+  const { scope, connection, dialect } = current;
+  if (scope.state === 'failed') {
+    if (scope.options.strict && writes(sql, dialect)) throw scope.refuseWrite();
+    return;
+  }
+  if (__knexUid !== connection) {
+    if (!writes(sql, dialect)) return;
+    scope.refuseWrite();
+  } else if (beginsOrEnds(sql, dialect)) {
     // Knex would return the connection to the pool with its transaction open.
     if (!method && /^(COMMIT;|ROLLBACK)$/.test(sql)) return;
-    scope.failure ??= endedByHandler();
+    scope.fail(endedByHandler());
   }
   if (scope.failure) throw scope.failure;
 }
 
-/** After a deadlock MySQL has no open transaction, and would commit each further statement by itself. */
 function noteError(error: unknown, { __knexUid }: Statement): void {
-  const scope = scopes.getStore();
-  if (scope?.dialect === 'mysql' && __knexUid === scope.connection && isConflict(error)) scope.failure ??= error;
+  const current = Scope.find(transactions);
+  if (current?.connection === __knexUid) current.scope.noteError(error);
 }
 
 const watched = new WeakSet<Knex.Transaction>();
 
 /**
  * Fails the COMMIT of a transaction that the database has rolled back, which Knex would take for a success. That happens
- * after any swallowed error in PostgreSQL, and after a swallowed deadlock in MySQL.
+ * after any swallowed error in PostgreSQL, and after some in MySQL, where the statements up to the COMMIT fail too.
  */
-export function rejectSilentRollback(root: Knex.Transaction): void {
+export async function rejectSilentRollback(root: Knex.Transaction): Promise<void> {
   if (watched.has(root)) return;
   watched.add(root);
   const { client } = root;
+  if (client.dialect === 'mysql') {
+    const connection = await client.acquireConnection();
+    // Once the transaction has ended, the connection may be somebody else's.
+    if (!root.isCompleted()) await guardConnection(connection).checkOpen();
+    return;
+  }
   const { query } = client;
-  let conflict: unknown;
-  client.on('query-error', (error: unknown) => {
-    if (client.dialect === 'mysql' && isConflict(error)) conflict ??= error;
-  });
   client.query = async (connection: unknown, statement: unknown): Promise<unknown> => {
     const answer = await query.call(client, connection, statement);
-    if (statement === 'COMMIT;' && (conflict || wasRolledBack(answer))) throw conflict ?? rolledBack();
+    if (statement === 'COMMIT;' && wasRolledBack(answer)) throw rolledBack();
     return answer;
   };
 }
@@ -119,6 +109,7 @@ export class KnexDatabase implements Database<Knex.Transaction> {
     let result: T;
     try {
       if (this.dialect === 'postgres') await this.query(trx)(this.#settings, []);
+      else guardConnection(await trx.client.acquireConnection());
       result = await work(trx);
     } catch (error) {
       await trx.rollback(error);
@@ -130,24 +121,23 @@ export class KnexDatabase implements Database<Knex.Transaction> {
     return result;
   }
 
-  async confine<T>(trx: Knex.Transaction, handler: (trx: Knex.Transaction) => T | PromiseLike<T>): Promise<T> {
-    const scope: Scope = {
-      connection: (await trx.client.acquireConnection()).__knexUid,
-      dialect: this.dialect,
-      running: true,
-    };
+  async confine<T>(
+    trx: Knex.Transaction,
+    scope: Scope,
+    handler: (trx: Knex.Transaction) => T | PromiseLike<T>,
+  ): Promise<T> {
+    const connection = await trx.client.acquireConnection();
+    transactions.set(scope, { scope, connection: connection.__knexUid, dialect: this.dialect });
+    if (this.dialect === 'postgres') {
+      watchOtherConnections(scope, connection, trx.client.driver.Pool?.prototype ?? {}, scope.options.strict);
+    }
     const { commit, rollback } = trx;
     trx.commit = trx.rollback = () => {
-      scope.failure ??= endedByHandler();
-      throw scope.failure;
+      throw scope.fail(endedByHandler());
     };
     try {
-      // A query builder that the handler returns runs only when it is awaited.
-      const result = await scopes.run(scope, async () => await handler(trx));
-      if (scope.failure) throw scope.failure;
-      return result;
+      return await scope.run(() => handler(trx));
     } finally {
-      scope.running = false;
       Object.assign(trx, { commit, rollback });
     }
   }

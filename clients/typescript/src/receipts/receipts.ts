@@ -10,6 +10,7 @@ import {
   runResult,
   type Semel,
 } from '../claims/client.js';
+import { RequestCommits } from '../claims/request-commits.js';
 import type { Question } from '../integrations/resolver.js';
 import type { Verdict } from '../transport/records.js';
 import { sleep } from '../transport/retry.js';
@@ -27,7 +28,9 @@ import type { Fingerprint } from '../values/fingerprint.js';
 import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
 import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { StoredRecord } from '../values/wire.js';
-import { CommitUnknown, type Database, endedByHandler, isConflict, type Timeouts } from './database.js';
+import type { Database, Timeouts } from './database.js';
+import { CommitUnknown, endedByHandler, isConflict } from './errors.js';
+import { Scope } from './scope.js';
 import { type Receipt, Table } from './table.js';
 
 const ATTEMPTS_MAX = 3;
@@ -35,6 +38,7 @@ const SETTLE_RETRY_MS = 1000;
 const SETTLE_PAUSE_MS = 250;
 const INVESTIGATION_MS = 2000;
 const CLEANUP_BATCH_ROWS = 1000;
+const WARNED_OPERATIONS_MAX = 1000;
 const RETRY_SOON = { mayRunAgain: true, retryAfterMs: SETTLE_RETRY_MS };
 /** Written before the handler runs, so that an effect never commits without a receipt, whoever commits it. */
 const PROVISIONAL = Buffer.from(JSON.stringify(notStored()));
@@ -59,8 +63,11 @@ export interface CleanUpParams {
 }
 
 export type Handler<Tx, T> = (tx: Tx, claim: Claim) => T | PromiseLike<T>;
-type Params = Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSeconds'>;
-export type Prepared = ClaimParams & { fingerprint: Fingerprint };
+interface Params extends Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSeconds'> {
+  /** @internal See `ScopeOptions`. */
+  strict?: boolean;
+}
+export type Prepared = ClaimParams & { fingerprint: Fingerprint; strict?: boolean };
 export type Settlement = { committed: boolean; reported?: Promise<unknown> };
 type Applied = { outcome: Outcome; replayed: boolean };
 
@@ -82,6 +89,7 @@ export class BaseReceipts<Tx> {
   readonly #table: Table;
   readonly #maxResultBytes: number;
   readonly #adopt: boolean;
+  readonly #warned = new Set<string>();
 
   protected constructor(semel: Semel, database: Database<Tx>, options: ReceiptsOptions) {
     const { table = 'semel_receipts', maxResultBytes = OUTCOME_BYTES_DEFAULT, adopt = false } = options;
@@ -92,6 +100,7 @@ export class BaseReceipts<Tx> {
     this.#table = new Table(table, database.dialect);
     this.#maxResultBytes = maxResultBytes;
     this.#adopt = adopt;
+    RequestCommits.enable();
   }
 
   /** Creates the table if it is missing. Several processes may call it at once. */
@@ -105,7 +114,11 @@ export class BaseReceipts<Tx> {
    * deadlock, a serialization failure or a lost COMMIT that did not commit.
    */
   run<T>(params: Params, handler: Handler<Tx, T>): Promise<RunResult<T>> {
-    return this.prepare(params, handler, (prepared, observed) => this.#run(prepared, observed));
+    return this.prepare(params, handler, async (prepared, observed) => {
+      const result = await this.#run(prepared, observed);
+      RequestCommits.committed();
+      return result;
+    });
   }
 
   /** @internal Checks the arguments of a run, and emits its event. */
@@ -136,6 +149,7 @@ export class BaseReceipts<Tx> {
           throw new IndeterminateError(error.reason, { retryAfterMs: SETTLE_RETRY_MS, record: error.record });
         await this.#settle(params, error);
       });
+      found?.claim?.relyOnReceipt();
       if (found) return found.claim ?? found.outcome;
     }
   }
@@ -257,15 +271,30 @@ export class BaseReceipts<Tx> {
     await claim.confirm();
     const query = this.#database.query(tx);
     await this.#table.write(query, claim.downstreamKey, claim.fence, digest, PROVISIONAL);
-    const outcome = fromValue(await this.#database.confine(tx, (confined) => handler(confined, claim)));
-    if (outcome.body.length > this.#maxResultBytes) {
-      throw new InvalidInputError(
-        `The result exceeds maxResultBytes (${this.#maxResultBytes}), so the transaction was rolled back.`,
-      );
+    const scope = new Scope({
+      strict: params.strict === true,
+      hasReceipt: () => this.#table.hasReceipt(query, claim.downstreamKey, claim.fence),
+      warn: (message) => this.#warnOnce(params.operation, message),
+    });
+    try {
+      const outcome = fromValue(await this.#database.confine(tx, scope, (confined) => handler(confined, claim)));
+      if (outcome.body.length > this.#maxResultBytes) {
+        throw new InvalidInputError(
+          `The result exceeds maxResultBytes (${this.#maxResultBytes}), so the transaction was rolled back.`,
+        );
+      }
+      const stored = Buffer.from(JSON.stringify(outcome));
+      if (!(await this.#table.replaceOutcome(query, claim.downstreamKey, claim.fence, stored))) throw endedByHandler();
+      return { outcome, replayed: false };
+    } catch (error) {
+      throw scope.explain(error);
     }
-    const stored = Buffer.from(JSON.stringify(outcome));
-    if (!(await this.#table.replaceOutcome(query, claim.downstreamKey, claim.fence, stored))) throw endedByHandler();
-    return { outcome, replayed: false };
+  }
+
+  #warnOnce(operation: string, message: string): void {
+    if (this.#warned.has(operation) || this.#warned.size >= WARNED_OPERATIONS_MAX) return;
+    this.#warned.add(operation);
+    this.#semel.transport.logger.warn(`semel: the handler of ${operation} ${message}`);
   }
 
   #adopts({ onFailure }: Attempt): boolean {

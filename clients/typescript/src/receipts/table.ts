@@ -101,6 +101,11 @@ export class Table {
     return (await query(update, [outcome, id, fence])).count === 1;
   }
 
+  async hasReceipt(query: Query, id: string, fence: string): Promise<boolean> {
+    const select = `SELECT id FROM ${this.name} WHERE id = ? AND fence = ${this.#sql.fence} AND outcome IS NOT NULL`;
+    return (await query(select, [id, fence])).rows.length === 1;
+  }
+
   async raiseFence(query: Query, id: string, fence: string): Promise<void> {
     await query(
       `UPDATE ${this.name} SET fence = greatest(fence, ${this.#sql.fence}) WHERE id = ? AND outcome IS NULL`,

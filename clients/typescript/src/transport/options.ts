@@ -26,9 +26,15 @@ export interface SemelOptions {
   clusterId?: string;
   /** Moves to a cluster that was restored from this one, and never back. Defaults to `SEMEL_FOLLOW_RESTORES`, then false. */
   followRestores?: boolean;
-  /** Time limit for a call, retries included. Defaults to 15 seconds. */
+  /**
+   * Time limit for a call, retries included. Defaults to 15 seconds. Claims fail at once when the store has been down
+   * for 4 seconds, or for this long if it is above 15.
+   */
   timeoutMs?: number;
-  /** How long a caller waits for its outcome to be recorded. Then that goes on in the background. Defaults to 60 seconds. */
+  /**
+   * How long a caller waits for its outcome to be recorded. Then that goes on in the background. Defaults to 60 seconds.
+   * A committed receipt does not wait.
+   */
   reportTimeoutMs?: number;
   /** How long `close`, `flush` and the end of the process wait for outcomes to be recorded. Defaults to 30 seconds. */
   drainTimeoutMs?: number;

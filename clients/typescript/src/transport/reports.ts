@@ -67,6 +67,8 @@ export class Reports {
   readonly #drainMs: number;
   #bytes = 0;
   #sending = false;
+  /** A shutdown has already waited in vain for the queue, and the store has not answered since. */
+  #hasWaited = false;
   #stop = new AbortController();
   #wake: (() => void) | undefined;
 
@@ -92,14 +94,14 @@ export class Reports {
   }
 
   /** Sends a report. If that fails, it throws, and has queued the report unless the store refused it. */
-  async submit(report: Report, timeoutMs: number): Promise<void> {
+  async submit(report: Report, limit: Pick<Call, 'timeoutMs' | 'onceMs'>): Promise<void> {
     const earlier = this.#queue.size > 0 ? this.#queue.get(idOf(report)) : undefined;
     if (earlier?.method === 'complete' && report.method !== 'complete') {
       throw new SemelError('wrong_state', 'This attempt has completed, and its result is still being recorded.');
     }
     const { signal } = this.#stop;
     try {
-      await report.send({ owner: true, timeoutMs, signal });
+      await report.send({ owner: true, timeoutMs: limit.timeoutMs, onceMs: limit.onceMs, signal });
       if (earlier && this.#remove(earlier)) earlier.emit('recorded');
     } catch (error) {
       if (!signal.aborted) this.failed(report, error);
@@ -146,13 +148,20 @@ export class Reports {
 
   /** The store has answered a call. */
   wake(): void {
+    this.#hasWaited = false;
     this.#wake?.();
   }
 
   async flush(): Promise<void> {
     // A server's 'close' event comes before its last response learns that the caller has left.
     if (this.#owners.size > 0) await sleep(DRAIN_POLL_MS);
-    await this.#drain(() => [...this.#owners].some((owner) => owner.unattended));
+    await this.#drain(() => this.#queue.size > 0 || [...this.#owners].some((owner) => owner.unattended));
+  }
+
+  /** `flush` as a framework's first step of a shutdown. The later steps do not wait for the same outage again. */
+  async flushForShutdown(): Promise<void> {
+    await this.flush();
+    this.#hasWaited = this.#queue.size > 0;
   }
 
   async close(): Promise<void> {
@@ -162,8 +171,10 @@ export class Reports {
 
   async #drain(isBusy: () => boolean): Promise<void> {
     const deadline = performance.now() + this.#drainMs;
-    this.wake();
-    while ((this.#queue.size > 0 || isBusy()) && performance.now() < deadline) await sleep(DRAIN_POLL_MS);
+    this.#wake?.();
+    while (((this.#queue.size > 0 && !this.#hasWaited) || isBusy()) && performance.now() < deadline) {
+      await sleep(DRAIN_POLL_MS);
+    }
   }
 
   #drop(): void {
@@ -172,6 +183,7 @@ export class Reports {
     }
     for (const report of this.#queue.values()) if (this.#remove(report)) report.emit('dropped');
     this.#owners.clear();
+    this.#hasWaited = false;
     this.#watchExit();
     this.#stop.abort(new UnavailableError('the client was closed', {}));
     this.#stop = new AbortController();

@@ -51,7 +51,7 @@ export function checkRecovery(
   }
   if (onFailure === 'receipt' && !allowReceipt) {
     throw new ConfigurationError(
-      "This call writes no receipt. Use Receipts from 'semel/pg' or 'semel/knex', which sets onFailure.",
+      "This call writes no receipt. Use Receipts from 'semel/pg', 'semel/knex', 'semel/typeorm' or 'semel/prisma', which sets onFailure.",
     );
   }
   if (options.onLapse !== undefined) throw new ConfigurationError('onFailure replaces onLapse. Remove onLapse.');

@@ -1,0 +1,67 @@
+// Sees a handler's writes on other node-postgres connections, whichever pool or ORM they belong to.
+// node-postgres has no hook for that, so this wraps two methods of its classes, as tracing libraries do.
+import { Scope } from './scope.js';
+import { writes } from './statements.js';
+
+type Method = (this: PgClient, ...args: unknown[]) => unknown;
+
+export interface PgClient {
+  database?: string;
+}
+
+const transactions = new WeakMap<Scope, { scope: Scope; client: PgClient; refuses: boolean }>();
+const wrapped = new WeakSet<object>();
+
+/** Reports the scope's writes to the database of `client` on any other connection, or refuses them. */
+export function watchOtherConnections(scope: Scope, client: PgClient, pool: object, refuses: boolean): void {
+  transactions.set(scope, { scope, client, refuses });
+  wrap(client, 'query', checkingWrites);
+  wrap(pool, 'connect', keepingScope);
+}
+
+/** The text of a call of `query`. */
+export function statementOf([statement]: unknown[]): string {
+  return String(Object(statement).text ?? statement);
+}
+
+/** Fails a call of `query` in the way that its caller expects. */
+export function rejectQuery(args: unknown[], error: unknown): unknown {
+  if (typeof Object(args[0]).submit === 'function') throw error;
+  const callback = args.at(-1);
+  return typeof callback === 'function' ? process.nextTick(callback, error) : Promise.reject(error);
+}
+
+function wrap(instance: object, name: string, wrapper: (original: Method) => Method): void {
+  let owner = Object.getPrototypeOf(instance);
+  while (owner && !Object.hasOwn(owner, name)) owner = Object.getPrototypeOf(owner);
+  if (!owner || wrapped.has(owner)) return;
+  wrapped.add(owner);
+  owner[name] = wrapper(owner[name]);
+}
+
+function withBoundCallback(args: unknown[]): unknown[] {
+  return args.map((arg) => (typeof arg === 'function' ? Scope.bind(arg as () => unknown) : arg));
+}
+
+function checkingWrites(query: Method): Method {
+  return function (...args) {
+    const found = Scope.find(transactions);
+    const isBeside = found && this !== found.client && this.database === found.client.database;
+    if (isBeside && writes(statementOf(args), 'postgres')) {
+      if (found.refuses) return rejectQuery(args, found.scope.refuseWrite());
+      found.scope.options.warn(
+        "wrote on a connection other than its receipt's, so a retry may repeat that write. Use the transaction that " +
+          "the handler was given, or Receipts from 'semel/typeorm', 'semel/prisma' or 'semel/knex'.",
+      );
+    }
+    return query.apply(this, withBoundCallback(args));
+  };
+}
+
+/** A pool serves a waiting caller from the context of whoever frees a connection, and a socket keeps its creator's. */
+function keepingScope(connect: Method): Method {
+  return function (...args) {
+    const bound = withBoundCallback(args);
+    return Scope.outside(() => connect.apply(this, bound));
+  };
+}

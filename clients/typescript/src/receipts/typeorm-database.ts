@@ -1,0 +1,141 @@
+import { ConfigurationError } from '../values/errors.js';
+import { type Database, numbered, postgresSettings, type Timeouts } from './database.js';
+import { CommitUnknown, commitError } from './errors.js';
+import { guardConnection, type MysqlConnection } from './mysql-guard.js';
+import { type PgClient, watchOtherConnections } from './pg-watch.js';
+import { Scope } from './scope.js';
+import { writes } from './statements.js';
+import type { Dialect, Query } from './table.js';
+import { type QueryRunner, SharedTransaction } from './typeorm-transaction.js';
+
+const DIALECTS: Record<string, Dialect> = { postgres: 'postgres', mysql: 'mysql', mariadb: 'mysql' };
+
+/** The part of TypeORM's `DataSource` that is used. */
+interface DataSource {
+  options: { type: string; isolationLevel?: string };
+  /** `master` is the pool of node-postgres. */
+  driver: { master?: object };
+  createQueryRunner(mode?: string): QueryRunner;
+}
+
+interface Hook {
+  /** Creates a runner with a connection of its own. */
+  createRunner(mode?: string): QueryRunner;
+  transactions: WeakMap<Scope, SharedTransaction>;
+}
+
+const hooks = new WeakMap<DataSource, Hook>();
+
+/** Every repository, manager and query builder gets its connection from `createQueryRunner`. */
+function install(dataSource: DataSource, dialect: Dialect): Hook {
+  const create = dataSource.createQueryRunner.bind(dataSource);
+  const transactions = new WeakMap<Scope, SharedTransaction>();
+  function createRunner(mode?: string): QueryRunner {
+    const runner = create(mode);
+    const query = runner.query.bind(runner);
+    runner.query = async (sql, ...rest) => {
+      const current = Scope.find(transactions);
+      if (current && writes(sql, dialect)) throw current.scope.refuseWrite();
+      return query(sql, ...rest);
+    };
+    return runner;
+  }
+  dataSource.createQueryRunner = (mode) => {
+    const current = Scope.find(transactions);
+    return current?.scope.state === 'running' ? current.join(create('master')) : createRunner(mode);
+  };
+  const hook = { createRunner, transactions };
+  hooks.set(dataSource, hook);
+  return hook;
+}
+
+/** A transaction is an `EntityManager`. */
+export class TypeOrmDatabase<Manager> implements Database<Manager> {
+  readonly dialect: Dialect;
+  readonly #dataSource: DataSource;
+  readonly #hook: Hook;
+  readonly #settings: string;
+
+  constructor(source: unknown, timeouts: Timeouts) {
+    const dataSource = source as DataSource;
+    const dialect = DIALECTS[dataSource?.options?.type];
+    if (!dialect || typeof dataSource.createQueryRunner !== 'function') {
+      throw new ConfigurationError('Pass a TypeORM DataSource whose type is postgres, mysql or mariadb.');
+    }
+    this.dialect = dialect;
+    this.#dataSource = dataSource;
+    this.#settings = postgresSettings(timeouts);
+    this.#hook = hooks.get(dataSource) ?? install(dataSource, dialect);
+  }
+
+  query(manager?: Manager): Query {
+    return async (sql, values) => {
+      const runner = manager ? runnerOf(manager) : this.#hook.createRunner('master');
+      try {
+        const answer = await runner.query(this.dialect === 'postgres' ? numbered(sql) : sql, values, true);
+        return { rows: Object(answer).records, count: Object(answer).affected ?? 0 };
+      } finally {
+        if (!manager) await runner.release();
+      }
+    };
+  }
+
+  async transaction<T>(work: (manager: Manager) => Promise<T>): Promise<T> {
+    const runner = this.#hook.createRunner('master');
+    try {
+      await runner.startTransaction();
+      if (this.dialect === 'postgres') await runner.query(this.#settings);
+      else guardConnection((await runner.connect()) as MysqlConnection);
+      const result = await work(runner.manager as Manager);
+      await commit(runner);
+      return result;
+    } catch (error) {
+      // If a subscriber throws, TypeORM sends no ROLLBACK, and the pool would get an open transaction.
+      await runner
+        .rollbackTransaction()
+        .catch(() => runner.query('ROLLBACK'))
+        .catch(() => {});
+      throw error;
+    } finally {
+      await runner.release();
+    }
+  }
+
+  async confine<T>(manager: Manager, scope: Scope, handler: (manager: Manager) => T | PromiseLike<T>): Promise<T> {
+    const { driver, options } = this.#dataSource;
+    const root = runnerOf(manager);
+    const transaction = new SharedTransaction(scope, root, this.dialect, options.isolationLevel);
+    this.#hook.transactions.set(scope, transaction);
+    if (driver.master) watchOtherConnections(scope, (await root.connect()) as PgClient, driver.master, true);
+    return scope.run(async () => {
+      const runner = this.#dataSource.createQueryRunner();
+      const result = await handler(runner.manager as Manager);
+      await runner.release();
+      transaction.checkIdle();
+      return result;
+    });
+  }
+}
+
+function runnerOf(manager: unknown): QueryRunner {
+  return Object(manager).queryRunner;
+}
+
+/** `commitTransaction` also calls the application's subscribers, before and after the COMMIT. */
+async function commit(runner: QueryRunner): Promise<void> {
+  const query = runner.query.bind(runner);
+  let committed = false;
+  let hasQueried = false;
+  runner.query = async (sql, ...rest) => {
+    hasQueried ||= sql !== 'COMMIT';
+    if (sql !== 'COMMIT') return query(sql, ...rest);
+    // If a subscriber has swallowed an error, PostgreSQL would answer the COMMIT with a silent ROLLBACK.
+    if (hasQueried) await query('SELECT 1');
+    await query(sql).catch((cause) => Promise.reject(commitError(cause)));
+    committed = true;
+    return undefined;
+  };
+  await runner.commitTransaction().catch((cause) => {
+    throw committed ? new CommitUnknown('a subscriber failed after the COMMIT', { cause }) : cause;
+  });
+}

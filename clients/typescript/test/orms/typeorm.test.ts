@@ -1,0 +1,142 @@
+import assert from 'node:assert/strict';
+import { after, describe, it } from 'node:test';
+import pg from 'pg';
+import { ConfigurationError } from 'semel';
+import { Receipts as PgReceipts } from 'semel/pg';
+import { Receipts } from 'semel/typeorm';
+import { DataSource, type EntitySubscriberInterface } from 'typeorm';
+import { fresh, mustNotRun, timeOut } from '../faults.js';
+import { startKit } from '../server.js';
+import { createShop, DIALECTS, type Order, openTypeOrm, TYPEORMS } from './layers.js';
+
+const kit = await startKit();
+const order = () => ({ ...fresh(), leaseMs: 60_000 });
+const ignore = () => {};
+
+it('refuses anything but a DataSource of a supported database', () => {
+  for (const wrong of [undefined, {}, { options: { type: 'sqlite' } }, new DataSource({ type: 'postgres' }).manager]) {
+    assert.throws(() => new Receipts(kit.client, wrong as unknown as DataSource), /Pass a TypeORM DataSource/);
+  }
+});
+
+for (const [dialect, skip] of DIALECTS) {
+  for (const [name, library] of Object.entries(TYPEORMS)) {
+    describe(`${name} on ${dialect}`, { skip }, async () => {
+      const shop = await createShop(dialect);
+      const dataSource = await openTypeOrm(library, shop);
+      after(() => dataSource.destroy().then(shop.drop));
+      const orders = dataSource.getRepository<Order>('orders');
+      const receipts = new Receipts(kit.client, dataSource);
+      await receipts.createTable();
+
+      async function subscribed(subscriber: EntitySubscriberInterface, work: () => Promise<unknown>) {
+        dataSource.subscribers.push(subscriber);
+        await work().finally(() => dataSource.subscribers.pop());
+      }
+
+      it('joins every way to write', async () => {
+        const params = order();
+        const cart = params.key;
+        async function write() {
+          await orders.insert({ cart });
+          await dataSource.manager.save('orders', { cart });
+          await dataSource.createQueryBuilder().insert().into('orders').values({ cart }).execute();
+          await dataSource.query(`INSERT INTO orders (cart) VALUES ('${cart}')`);
+          await dataSource.transaction(() => dataSource.transaction((inner) => inner.save('orders', { cart })));
+          await Promise.all([1, 2].map(() => dataSource.transaction((manager) => manager.save('orders', { cart }))));
+          const runner = dataSource.createQueryRunner();
+          await runner.connect();
+          await runner.startTransaction();
+          await runner.manager.save('orders', { cart });
+          await runner.commitTransaction();
+          await runner.release();
+          return (await orders.find({ where: { cart }, lock: { mode: 'pessimistic_write' } })).length;
+        }
+        await assert.rejects(
+          receipts.run(params, () => write().then(timeOut)),
+          /timeout/,
+        );
+        assert.deepEqual([(await receipts.run(params, write)).value, await shop.rows(params)], [8, 8]);
+      });
+
+      it('rolls back only a nested transaction that fails', async () => {
+        const [params, undone] = [order(), order()];
+        await receipts.run(params, async (manager) => {
+          await orders.save({ cart: params.key });
+          for (const one of [dataSource.manager, manager]) {
+            await one
+              .transaction((inner) =>
+                inner.save('orders', { cart: undone.key }).then(() => inner.query('SELECT missing')),
+              )
+              .catch(ignore);
+          }
+        });
+        assert.deepEqual([await shop.rows(params), await shop.rows(undone)], [1, 0]);
+      });
+
+      it('refuses what cannot join, even if the handler swallows the error', async (t) => {
+        const params = order();
+        const cart = params.key;
+        const earlier = dataSource.createQueryRunner();
+        t.after(() => earlier.release());
+        const mistakes: [() => Promise<unknown>, RegExp][] = [
+          [() => earlier.manager.save('orders', { cart }), /would not commit/],
+          [() => dataSource.transaction('SERIALIZABLE', () => orders.save({ cart })), /SERIALIZABLE/],
+          [() => dataSource.transaction(() => orders.save({ cart }).then(timeOut)), /undo other writes/],
+          [() => dataSource.createQueryRunner().commitTransaction(), /must not begin or end/],
+          [() => dataSource.createQueryRunner().startTransaction(), /release every query runner/],
+        ];
+        for (const [mistake, expected] of mistakes) {
+          await assert.rejects(
+            receipts.run(params, () => mistake().catch(ignore)),
+            expected,
+          );
+        }
+        assert.equal(await shop.rows(params), 0);
+      });
+
+      it('keeps the result if a subscriber fails after the commit', async () => {
+        const params = order();
+        await subscribed({ afterTransactionCommit: timeOut }, async () => {
+          await receipts.run(params, () => orders.save({ cart: params.key })).catch(ignore);
+        });
+        assert.equal((await receipts.run(params, mustNotRun)).replayed, true);
+        assert.equal(await shop.rows(params), 1);
+      });
+
+      it('rolls back although subscribers fail before the commit and the rollback', async () => {
+        const params = order();
+        const save = () => receipts.run(params, () => orders.save({ cart: params.key }));
+        await subscribed({ beforeTransactionCommit: timeOut, beforeTransactionRollback: timeOut }, () =>
+          assert.rejects(save(), /timeout/),
+        );
+        assert.deepEqual([(await save()).replayed, await shop.rows(params)], [false, 1]);
+      });
+
+      if (dialect !== 'postgres') return;
+
+      it('fails if a subscriber swallows an error before the commit', () =>
+        subscribed({ beforeTransactionCommit: ({ manager }) => manager.query('SELECT 1/0').catch(ignore) }, () =>
+          assert.rejects(
+            receipts.run(order(), () => 1),
+            /aborted/,
+          ),
+        ));
+
+      it('is seen beside a receipt on a plain pool', async (t) => {
+        const pool = new pg.Pool({ connectionString: shop.url });
+        t.after(() => pool.end());
+        const warnings: string[] = [];
+        const plain = new PgReceipts(kit.connect({ logger: { warn: (text) => warnings.push(text) } }), pool);
+        const [params, strict] = [order(), { ...order(), strict: true }];
+        await plain.run(params, () => orders.save({ cart: params.key }));
+        assert.match(String(warnings), /semel\/typeorm/);
+        await assert.rejects(
+          plain.run(strict, () => orders.save({ cart: strict.key }).catch(ignore)),
+          ConfigurationError,
+        );
+        assert.equal(await shop.rows(strict), 0);
+      });
+    });
+  }
+}
