@@ -257,7 +257,10 @@ func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error)
 }
 
 // complete is tried even if the lease seems lost, because the server accepts an owner's late outcome.
-func (c *Claim) complete(outcome Outcome) error {
+func (c *Claim) complete(outcome Outcome, isDurable bool) error {
+	if isDurable {
+		return c.unrecorded(c.client.reports.deliverOnce(c.completeReport(outcome), c.client.recordTimeout))
+	}
 	return c.unrecorded(c.client.reports.deliver(c.completeReport(outcome), c.client.recordTimeout))
 }
 

@@ -133,7 +133,8 @@ func (c *Client) do(
 	if err != nil {
 		return Result[Outcome]{}, err
 	}
-	if err = claim.complete(result.Value); options.HTTP != nil {
+	isDurable := options.Durable || options.HTTP != nil && options.HTTP.Durable
+	if err = claim.complete(result.Value, isDurable); options.HTTP != nil {
 		options.HTTP.Queued = isTemporary(details(err).Err)
 	}
 	return result, err
@@ -196,7 +197,7 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 		var answer claimAnswer
 		askedAt := time.Now()
 		deadline := askedAt.Add(poll + c.timeout)
-		err := retry(ctx, deadline, func() *Error {
+		err := c.transport.outage.claim(ctx, deadline, func() *Error {
 			if err := c.reports.admit(ctx, request.Record, min(attemptTimeout, time.Until(deadline))); err != nil {
 				return err
 			}

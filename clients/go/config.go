@@ -9,6 +9,8 @@ import (
 	"time"
 )
 
+const defaultTimeout = 15 * time.Second
+
 // Config configures a [Client]. An empty field falls back to the environment variable that the semel command reads, so
 // the zero Config is ready to use.
 type Config struct {
@@ -31,10 +33,11 @@ type Config struct {
 	// ClusterID is the only cluster whose answers are accepted. The default is the first one that answers successfully.
 	ClusterID string
 
-	// Timeout bounds one call to the store, retries included (default 15 s). It does not bound the handler.
+	// Timeout bounds one call to the store, retries included (default 15 s). It does not bound the handler. Once the
+	// store has failed for 4 s, claims fail at once. A Timeout above 15 s replaces those 4 s.
 	Timeout time.Duration
 	// RecordTimeout bounds the wait for an outcome to be recorded, also after the context ends (default 60 s). Then the
-	// call returns [CodeUnrecorded], and the client keeps trying in the background.
+	// call returns [CodeUnrecorded], and the client keeps trying in the background. A committed receipt does not wait.
 	RecordTimeout time.Duration
 
 	// WrapTransport decorates the client's HTTP transport, for example with tracing. Calls then share no requests,
@@ -52,7 +55,7 @@ func (c Config) withDefaults(getenv func(string) string) Config {
 		*field = strings.TrimSpace(cmp.Or(*field, getenv(name)))
 	}
 	c.Endpoint = cmp.Or(c.Endpoint, "127.0.0.1:7171")
-	c.Timeout = cmp.Or(c.Timeout, 15*time.Second)
+	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
 	c.RecordTimeout = cmp.Or(c.RecordTimeout, time.Minute)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c

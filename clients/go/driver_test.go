@@ -86,7 +86,7 @@ func drive(deadlineMS string) {
 	if d.client, err = semel.NewClient(semel.Config{Timeout: timeout, RecordTimeout: timeout}); err != nil {
 		log.Fatal(err)
 	}
-	emit(event{"event": "ready", "cancel": true, "connect": true, "knows_unsent": true, "report_bytes_max": true})
+	emit(event{"event": "ready", "cancel": true, "connect": true, "knows_unsent": true, "report_bytes_max": true, "fails_fast": true})
 	for input := json.NewDecoder(os.Stdin); ; {
 		var c command
 		if err := input.Decode(&c); err == io.EOF {

@@ -66,18 +66,28 @@ type Error struct {
 	// Err is the cause, such as the handler's error or the context's.
 	Err error
 
-	retryable  bool
-	redirected bool
-	record     RecordID
-	held       string
+	retryable    bool
+	redirected   bool
+	skipsBackoff bool
+	sign         sign
+	record       RecordID
+	held         string
 }
+
+// A sign is what a failed attempt shows about the store. The zero value is nothing, as after a redirect or a cancellation.
+type sign int
+
+const (
+	storeUp sign = iota + 1
+	storeDown
+)
 
 // Record names the record that answered the claim, or that this attempt left open. After [Client.WithRename] it can have
 // a former operation. It is zero for other errors.
 func (e *Error) Record() RecordID { return e.record }
 
 // Held says why [OnFailure] did not let a retry of an indeterminate key run: "method_changed", "attempts_max",
-// "resend_window" or "other_service". Otherwise it is empty.
+// "resend_window", "other_service" or "other_name". Otherwise it is empty.
 func (e *Error) Held() string { return e.held }
 
 func (e *Error) Error() string {

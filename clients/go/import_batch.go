@@ -143,7 +143,7 @@ func (b *importBatch[T]) complete(ctx context.Context) {
 	for i, row := range b.applied {
 		row.claim.end(nil)
 		if row.claim.needsProof(results[i].err) {
-			b.finish(row, false, row.claim.complete(nullOutcome))
+			b.finish(row, false, row.claim.complete(nullOutcome, false))
 			continue
 		}
 		b.client.reports.followUp(row.claim.completeReport(nullOutcome), results[i].err)

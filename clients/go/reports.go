@@ -15,6 +15,8 @@ const (
 	maxReportBackoff = time.Second
 	// reportConcurrency is the number of reports in flight once the store takes them.
 	reportConcurrency = 32
+	// singleTryTimeout bounds the wait of a caller whose outcome is safe in a receipt.
+	singleTryTimeout  = time.Second
 	drainPollInterval = 5 * time.Millisecond
 )
 
@@ -79,12 +81,31 @@ func (q *reportQueue) untrack(claim *Claim) {
 
 // deliver sends a tracked attempt's report, and queues it if the store does not take it in time.
 func (q *reportQueue) deliver(r *report, timeout time.Duration) error {
+	return q.deliverBy(r, func(verb string, request, answer any) error {
+		return q.transport.call(r.claim.ctx, timeout, verb, request, answer)
+	})
+}
+
+// deliverOnce is like deliver, but leaves all retries to the queue.
+func (q *reportQueue) deliverOnce(r *report, timeout time.Duration) error {
+	return q.deliverBy(r, q.once(r.claim.ctx, min(timeout, singleTryTimeout)))
+}
+
+// once returns a caller that makes one attempt.
+func (q *reportQueue) once(ctx context.Context, timeout time.Duration) caller {
+	return func(verb string, request, answer any) error {
+		if err := q.transport.post(ctx, timeout, verb, request, answer); err != nil {
+			return err
+		}
+		return nil
+	}
+}
+
+func (q *reportQueue) deliverBy(r *report, call caller) error {
 	q.mu.Lock()
 	q.owners[r.claim] = r
 	q.mu.Unlock()
-	err := r.send(func(verb string, request, answer any) error {
-		return q.transport.call(r.claim.ctx, timeout, verb, request, answer)
-	})
+	err := r.send(call)
 	q.followUp(r, err)
 	return err
 }
@@ -166,12 +187,7 @@ func (q *reportQueue) next(count int) []*report {
 
 // try sends a queued report once. It returns an error if the report stays queued.
 func (q *reportQueue) try(ctx context.Context, r *report, timeout time.Duration) error {
-	err := r.send(func(verb string, request, answer any) error {
-		if err := q.transport.post(ctx, timeout, verb, request, answer); err != nil {
-			return err
-		}
-		return nil
-	})
+	err := r.send(q.once(ctx, timeout))
 	switch {
 	case isTemporary(err):
 		return err

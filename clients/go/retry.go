@@ -31,7 +31,7 @@ func retry(ctx context.Context, deadline time.Time, attempt func() *Error) error
 			redirects++
 		case !err.retryable || time.Until(deadline) < err.RetryAfter+2*minBackoff:
 			return err
-		default:
+		case !err.skipsBackoff:
 			sleep(ctx, min(pause, time.Until(deadline)-minBackoff))
 			backoff = min(2*backoff, maxBackoff)
 		}

@@ -22,6 +22,7 @@ type transport struct {
 	pool      *http.Transport
 	sharing   *sharing
 	nodes     *nodes
+	outage    *outage
 	token     *tokenSource
 	cluster   clusterPin
 	telemetry telemetry
@@ -64,8 +65,11 @@ func newTransport(config Config, settings *settings) (*transport, error) {
 	if tlsConfig != nil {
 		scheme = "https"
 	}
-	t.nodes, err = newNodes(config.Endpoint, scheme, config.InsecurePlaintext || config.Token == "")
-	return t, err
+	if t.nodes, err = newNodes(config.Endpoint, scheme, config.InsecurePlaintext || config.Token == ""); err != nil {
+		return nil, err
+	}
+	t.outage = newOutage(config.Timeout, len(t.nodes.endpoints))
+	return t, nil
 }
 
 // call makes a call with retries. The answer may be nil.
@@ -132,7 +136,7 @@ func (t *transport) batch(ctx context.Context, timeout time.Duration, verb strin
 func (t *transport) post(ctx context.Context, timeout time.Duration, verb string, request, answer any) *Error {
 	startedAt, result := time.Now(), "ok"
 	err := t.send(ctx, timeout, verb, request, answer)
-	if err == nil {
+	if t.outage.observe(startedAt, err); err == nil {
 		t.wake()
 	} else {
 		result = string(err.Code)
@@ -161,12 +165,13 @@ func (t *transport) send(ctx context.Context, timeout time.Duration, verb string
 		verb:   verb, trace: t.telemetry.trace(ctx), request: request, body: body, deadline: time.Now().Add(timeout),
 	})
 	if result.err != nil {
+		failure := unavailable(fmt.Errorf("%s: %w", endpoint, result.err))
+		failure.MayHaveApplied = !result.unsent
 		// A caller's deadline counts against the node: otherwise short deadlines would never leave a silent one.
 		if !result.held && ctx.Err() != context.Canceled {
 			t.nodes.leave(endpoint, true)
+			failure.sign = storeDown
 		}
-		failure := unavailable(fmt.Errorf("%s: %w", endpoint, result.err))
-		failure.MayHaveApplied = !result.unsent
 		return failure
 	}
 	failure := t.interpret(endpoint, result, answer)
@@ -197,15 +202,21 @@ func (t *transport) interpret(endpoint string, result reply, answer any) *Error 
 		// A load balancer's 404 says nothing about the record, and its 502 nothing about the call.
 		t.nodes.leave(endpoint, true)
 		err := unavailable(fmt.Errorf("%s answered HTTP %d, but not as Semel's client port does", endpoint, status))
-		err.retryable = isTemporaryStatus(status)
+		if err.retryable = isTemporaryStatus(status); err.retryable {
+			err.sign = storeDown
+		}
 		return err
 	}
 	err := p.toError()
-	if p.Leader != nil {
+	switch {
+	case p.Leader != nil:
 		t.nodes.follow(endpoint, p.Leader.Endpoint)
 		err.redirected = true
-	} else if err.Code == CodeUnavailable {
+	case err.Code == CodeUnavailable:
 		t.nodes.leave(endpoint, false)
+		err.sign = storeDown
+	default:
+		err.sign = storeUp
 	}
 	return err
 }

@@ -44,6 +44,8 @@ func TraceFrom(ctx context.Context) Trace {
 type Options struct {
 	// Receipt promises that the effect commits together with a receipt.
 	Receipt bool
+	// Durable says that a retry can get the outcome without the store, so the caller does not wait out an outage.
+	Durable bool
 	// Replayed is set by the handler if it found a receipt and did not run.
 	Replayed *bool
 	// EventOperation replaces the operation in events, which must not show a path.
@@ -58,6 +60,8 @@ type HTTP struct {
 	Within, KeptRequest string
 	// Nested is set before the handler is called, if the attempt in Within owns the key.
 	Nested bool
+	// Durable is like that of Options, and is set by the handler.
+	Durable bool
 	// Queued is set afterwards, if the outcome waits in the background queue.
 	Queued bool
 }

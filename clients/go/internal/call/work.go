@@ -3,6 +3,7 @@ package call
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 )
 
 // ContextName is the name under which an adapter keeps the handler's context among its framework's values.
@@ -21,9 +22,14 @@ func Value(ctx context.Context, key any) any {
 
 // Work tracks the steps and transactions in one attempt of an HTTP request.
 type Work struct {
+	// AllowsOutside keeps Enter from noting anything, so that no write is refused for having the request's context.
+	AllowsOutside bool
+
 	steps   sync.Map // of [2]string: operation and key
 	commits sync.Map // from a receipt's id to a func() error
 	open    sync.Map // of the ORM's transactions
+
+	hasReceipt atomic.Bool
 }
 
 type workKey struct{}
@@ -45,6 +51,12 @@ func (w *Work) AddStep(operation, key string) bool {
 	return !seen
 }
 
+// NoteReceipt notes a receipt that has committed, or that ConfirmCommits will confirm.
+func (w *Work) NoteReceipt() { w.hasReceipt.Store(true) }
+
+// HasReceipt reports whether NoteReceipt was called.
+func (w *Work) HasReceipt() bool { return w.hasReceipt.Load() }
+
 // ExpectCommit makes the request's success depend on a receipt. A repeated transaction replaces the earlier one.
 func (w *Work) ExpectCommit(receipt string, confirm func() error) { w.commits.Store(receipt, confirm) }
 
@@ -60,7 +72,9 @@ func (w *Work) ConfirmCommits() error {
 
 // Enter notes a transaction whose handler runs until leave is called.
 func (w *Work) Enter(transaction any) (leave func()) {
-	w.open.Store(transaction, nil)
+	if !w.AllowsOutside {
+		w.open.Store(transaction, nil)
+	}
 	return func() { w.open.Delete(transaction) }
 }
 

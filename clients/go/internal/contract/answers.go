@@ -10,7 +10,7 @@ var (
 	expiredTexts = map[string]ProblemText{"too_old": ProblemTooOld, "forgotten": ProblemForgotten}
 	heldTexts    = map[string]string{
 		"method_changed": HeldMethodChanged, "attempts_max": HeldAttemptsMax,
-		"resend_window": HeldResendWindow, "other_service": HeldOtherService,
+		"resend_window": HeldResendWindow, "other_service": HeldOtherService, "other_name": HeldOtherName,
 	}
 )
 
