@@ -53,6 +53,8 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 			a.cut = true
 			return none, err
 		}
+		// If the response is lost, a retry runs the route again, and gets its result from the receipt.
+		a.extras.Durable = a.claim.OnFailure.MayRunAgain() && a.work.HasReceipt()
 	}
 	switch failure := call.Reason(fmt.Sprint("it answered HTTP ", a.out.status)); a.verdict {
 	case contract.Completed:
@@ -115,7 +117,7 @@ func (a *attempt) callHandler(ctx context.Context) {
 			markUnknown(a.w.Header()) // for the response of outer recovery middleware
 		}
 	}()
-	serveCopy(a.next, a.out, r)
+	a.serveCopy(a.out, r)
 	returned = true
 }
 
@@ -161,7 +163,7 @@ func markNoEffect(header http.Header) {
 	header.Del(contract.HeaderEffect)
 }
 
-// finish ends the response. A client never gets a whole response that should have been recorded and was not.
+// finish ends the response. A client gets a whole response that is still to be recorded only if a receipt backs it.
 func (a *attempt) finish(err error) {
 	if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect && !a.extras.Nested && !a.extras.Queued {
 		logger := a.logger.With("operation", a.claim.ID.Operation, "downstream_key", a.claim.DownstreamKey, "error", err)
@@ -173,7 +175,7 @@ func (a *attempt) finish(err error) {
 	}
 	switch {
 	case a.out.detached:
-	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut:
+	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut, a.extras.Durable && a.extras.Queued:
 		a.out.finish()
 	case a.out.streaming:
 		a.out.breakOff()

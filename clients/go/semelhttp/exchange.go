@@ -25,6 +25,7 @@ type exchange struct {
 	key      string
 	scope    contract.Scope
 	extras   call.HTTP
+	route    string // the pattern of the request that the handler got
 }
 
 func (x *exchange) serve() *problem {
@@ -52,17 +53,16 @@ func (x *exchange) serve() *problem {
 		return p
 	}
 	ctx := x.r.Context()
-	allowSteps := x.keylessSteps && !isInner
-	if allowSteps {
-		ctx = call.WithWork(ctx, new(call.Work))
+	if !isInner {
+		ctx = call.WithWork(ctx, &call.Work{AllowsOutside: x.lenientWithoutKey})
 	}
 	switch {
 	case x.buffered:
-		serveCopy(x.next, x.w, withBody(ctx, x.r, x.body))
-	case allowSteps:
-		serveCopy(x.next, x.w, x.r.WithContext(ctx))
-	default:
+		x.serveCopy(x.w, withBody(ctx, x.r, x.body))
+	case isInner:
 		x.next.ServeHTTP(x.w, x.r)
+	default:
+		x.serveKeyless(ctx)
 	}
 	return nil
 }

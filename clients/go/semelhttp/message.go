@@ -47,9 +47,40 @@ func withBody(ctx context.Context, r *http.Request, body []byte) *http.Request {
 	return r
 }
 
-func serveCopy(next http.Handler, w http.ResponseWriter, r *http.Request) {
+// serveCopy calls the handler with a copy of the request, and notes the route that a ServeMux chose for it.
+func (x *exchange) serveCopy(w http.ResponseWriter, r *http.Request) {
 	defer removeUploads(r, r.MultipartForm)
-	next.ServeHTTP(w, r)
+	defer func() { x.route = r.Pattern }()
+	x.next.ServeHTTP(w, r)
+}
+
+// serveKeyless lets the handler of a request without a key use Step. Outer middleware still sees what the handler did to
+// the request, as if that had not been copied.
+func (x *exchange) serveKeyless(ctx context.Context) {
+	r := x.r.WithContext(ctx)
+	defer func() {
+		// Writing to an unchanged request would race with outer middleware that only reads it.
+		if r.Pattern != x.r.Pattern || r.URL != x.r.URL || r.RemoteAddr != x.r.RemoteAddr || r.Host != x.r.Host ||
+			len(r.Form) != len(x.r.Form) || r.MultipartForm != x.r.MultipartForm || r.Context() != ctx {
+			handed := x.r.Context()
+			if r.Context() != ctx {
+				handed = r.Context()
+			}
+			*x.r = *r.WithContext(handed)
+		}
+	}()
+	x.serveCopy(x.w, r)
+}
+
+// showRoute tells outer middleware the request's route, by which tracing names its span. A replay never reaches the
+// router, so a ServeMux is asked. This must come last, because an option's function may derive names from the pattern.
+func (x *exchange) showRoute() {
+	if mux, ok := x.next.(*http.ServeMux); ok && x.route == "" && x.key != "" {
+		_, x.route = mux.Handler(x.r)
+	}
+	if x.route != "" && x.route != x.r.Pattern {
+		x.r.Pattern = x.route
+	}
 }
 
 // removeUploads deletes a copied request's own temporary files. net/http does this only for the original.

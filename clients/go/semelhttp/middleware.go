@@ -25,7 +25,6 @@ func New(client *semel.Client, options Options, more ...Option) (func(http.Handl
 	if err != nil {
 		return nil, fmt.Errorf("semelhttp: %w", err)
 	}
-	e.keylessSteps = true
 	return e.wrap, nil
 }
 
@@ -35,6 +34,7 @@ func Middleware(client *semel.Client, options Options) func(http.Handler) http.H
 	if err != nil {
 		panic("semelhttp: " + err.Error())
 	}
+	e.lenientWithoutKey = true
 	e.options.FingerprintHeaders = options.FingerprintHeaders // Release 0.2.0 also hashed malformed names.
 	return e.wrap
 }
@@ -69,7 +69,7 @@ type engine struct {
 	settings          *contract.Settings
 	operation, tenant func(*http.Request) string
 	hasMoreOptions    bool
-	keylessSteps      bool // off for Middleware, whose users rely on a request without a key not being copied
+	lenientWithoutKey bool // for Middleware, behind which release 0.3.0 refused no write of such a request
 	bodies            bodyBudget
 	logger            *slog.Logger
 }
@@ -104,6 +104,7 @@ func (e *engine) wrap(next http.Handler) http.Handler {
 		}
 		x := &exchange{engine: e, w: w, r: r, next: next, head: requestHead(r)}
 		defer func() { e.bodies.free(len(x.body)) }()
+		defer x.showRoute()
 		if p := x.serve(); p != nil {
 			writeResponse(w, e.settings.Render(p))
 		}

@@ -16,14 +16,14 @@ const stepWait = 10 * time.Second
 
 // Step returns the parameters for a part of a request's work, such as a transaction with a receipt. They are the same in
 // every attempt of the request. In a loop, ids tell the items apart, and must be the same in every attempt too. For a
-// request without a key, behind [New] or an adapter, the step's key is random.
+// request without a key, the step's key is random.
 //
 // Step panics if ctx is not a protected handler's, since a retry would then repeat the step. It also panics if the attempt
 // has asked for this step before, since the second would be skipped as a replay. To retry a step, reuse its parameters.
 func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 	work := call.WorkFrom(ctx)
 	if work == nil {
-		panic("semelhttp: Step needs the request's context in a handler behind semelhttp.New or an adapter, " +
+		panic("semelhttp: Step needs the request's context in a handler behind the middleware or an adapter, " +
 			"and a method in Options.Methods")
 	}
 	suffix := stepSuffix(ids)
