@@ -5,10 +5,12 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"regexp"
 	"sync/atomic"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/receipt"
 	"github.com/semel-db/semel/clients/go/semelsql"
 	"gorm.io/gorm"
 )
@@ -16,6 +18,10 @@ import (
 const callbackName = "semel:refuse_outside"
 
 var errOutside = errors.New("semelgorm: this write is outside the receipt's transaction; use the handler's *gorm.DB")
+
+// isWrite matches the raw queries that change rows, after any comments. A locking read does not count.
+var isWrite = regexp.MustCompile(`(?is)^(\s|/\*.*?\*/|--[^\n]*\n)*((insert|update|delete|merge|replace|call)\b|` +
+	`with\b.*\b(insert\s+into|delete\s+from|merge\s+into|update\s.+\sset)\b)`)
 
 // New returns the receipts of a database. Call it at start-up: it registers callbacks that refuse a write which has a
 // running handler's context, or that of its HTTP request, but not its transaction.
@@ -27,6 +33,8 @@ func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 			on.Update().Before("*").Register(callbackName, refuseOutside),
 			on.Delete().Before("*").Register(callbackName, refuseOutside),
 			on.Raw().Before("*").Register(callbackName, refuseOutside),
+			on.Query().Before("*").Register(callbackName, refuseWritingQuery),
+			on.Row().Before("*").Register(callbackName, refuseWritingQuery),
 		)
 	}
 	if err != nil {
@@ -98,9 +106,33 @@ func (t *transaction) exec(statement string) error {
 }
 
 func refuseOutside(db *gorm.DB) {
-	if isOutside(db.Statement.Context, unprepared(db.Statement.ConnPool)) {
+	if !refuseStrictly(db) && isOutside(db.Statement.Context, unprepared(db.Statement.ConnPool)) {
 		_ = db.AddError(errOutside)
 	}
+}
+
+func refuseWritingQuery(db *gorm.DB) {
+	if isWrite.MatchString(db.Statement.SQL.String()) {
+		refuseStrictly(db)
+	}
+}
+
+// refuseStrictly refuses a write beside a strict handler's transaction even if it has no context, and fails the attempt.
+func refuseStrictly(db *gorm.DB) (refused bool) {
+	tx := unprepared(db.Statement.ConnPool)
+	if _, inside := tx.(*transaction); inside || db.DryRun {
+		return false
+	}
+	pool, err := db.DB()
+	if err != nil {
+		return false
+	}
+	guard := receipt.Running(db.Statement.Context, pool)
+	if guard == nil || !guard.IsStrict() || guard.Tx().Native() == tx {
+		return false
+	}
+	_ = db.AddError(guard.Refuse(errOutside))
+	return true
 }
 
 // isOutside reports whether the context belongs to running handlers, and the pool is the transaction of none of them.

@@ -3,12 +3,16 @@ module github.com/semel-db/semel/clients/go/internal/integration
 
 go 1.26.0
 
-replace github.com/semel-db/semel/clients/go => ../..
+replace (
+	github.com/semel-db/semel/clients/go => ../..
+	github.com/semel-db/semel/clients/go/semelpgx => ../../semelpgx
+)
 
 require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/semel-db/semel/clients/go v0.0.0
+	github.com/semel-db/semel/clients/go/semelpgx v0.0.0
 	golang.org/x/mod v0.41.0
 )
 

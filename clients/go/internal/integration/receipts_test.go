@@ -33,6 +33,7 @@ type shop struct {
 	*semelsql.Receipts
 	t         *testing.T
 	params    semel.Params
+	config    *pgx.ConnConfig
 	connector driver.Connector
 	// commitFault is "request" or "answer": what is lost of the next COMMIT.
 	commitFault atomic.Value
@@ -50,7 +51,7 @@ func newShop(t *testing.T) *shop {
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		return faultyConn{conn, &s.commitFault}, err
 	}
-	s.connector = stdlib.GetConnector(*config)
+	s.config, s.connector = config, stdlib.GetConnector(*config)
 	s.Receipts = &semelsql.Receipts{Client: test.Client(t, semel.Config{}), DB: sql.OpenDB(s.connector)}
 	s.exec("CREATE SCHEMA " + schema)
 	t.Cleanup(func() { s.exec("DROP SCHEMA " + schema + " CASCADE"); s.DB.Close() })

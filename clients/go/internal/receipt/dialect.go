@@ -1,4 +1,4 @@
-package semelsql
+package receipt
 
 import (
 	"context"
@@ -6,30 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"runtime"
 	"strings"
-	"sync"
-	"weak"
 )
 
-// Schema creates the receipts table in PostgreSQL. Run it once, or add it to your migrations.
-const Schema = `CREATE TABLE IF NOT EXISTS semel_receipts (
-  id          varchar(64) PRIMARY KEY,
-  fence       bigint NOT NULL,
-  fingerprint bytea,
-  outcome     bytea,
-  touched_at  timestamptz NOT NULL)`
-
-// SchemaMySQL creates the receipts table in MySQL or MariaDB.
-const SchemaMySQL = `CREATE TABLE IF NOT EXISTS semel_receipts (
-  id          varchar(64) CHARACTER SET ascii COLLATE ascii_bin PRIMARY KEY,
-  fence       bigint NOT NULL,
-  fingerprint varbinary(32),
-  outcome     longblob,
-  touched_at  datetime(6) NOT NULL) ENGINE=InnoDB`
-
-// A dialect has the SQL that differs between databases.
-type dialect struct {
+// A Dialect has the SQL that differs between databases.
+type Dialect struct {
 	// limits, if any, begins a transaction that this package owns.
 	limits string
 	// insert, if any, and then lock create a missing receipt, lock it and read it.
@@ -40,7 +21,8 @@ type dialect struct {
 }
 
 var (
-	postgres = &dialect{
+	// Postgres is the dialect of PostgreSQL.
+	Postgres = &Dialect{
 		// A paused process must not hold a receipt's lock for ever, and an acknowledged commit must survive a crash.
 		// Only settings that are switched off are changed, and only for this transaction.
 		limits: `SELECT set_config(name, value, true) FROM (VALUES
@@ -51,19 +33,17 @@ ON CONFLICT (id) DO UPDATE SET touched_at = now() RETURNING fence, fingerprint, 
 		isOld:    `touched_at < now() - ?::bigint * interval '1 second'`,
 		numbered: true,
 	}
-	mysql = &dialect{
+	mysql = &Dialect{
 		insert: `INSERT INTO semel_receipts (id, fence, touched_at) VALUES (?, 0, UTC_TIMESTAMP(6))
 ON DUPLICATE KEY UPDATE touched_at = UTC_TIMESTAMP(6)`,
 		// A plain SELECT can read an old snapshot under REPEATABLE READ.
 		lock:  readSQL + " FOR UPDATE",
 		isOld: `touched_at < UTC_TIMESTAMP(6) - INTERVAL ? SECOND`,
 	}
-
-	dialects sync.Map // from weak.Pointer[sql.DB] to *dialect
 )
 
 // bind spells a query's placeholders.
-func (d *dialect) bind(query string) string {
+func (d *Dialect) bind(query string) string {
 	if !d.numbered {
 		return query
 	}
@@ -74,31 +54,21 @@ func (d *dialect) bind(query string) string {
 	return strings.Join(parts, "")
 }
 
-// table detects the dialect once for each pool. It asks through db, because the pool may have no second connection.
-func (r *Receipts) table(ctx context.Context, db Tx) (table, error) {
-	key := weak.Make(r.DB)
-	if known, ok := dialects.Load(key); ok {
-		return table{db, known.(*dialect)}, nil
-	}
-	d, err := detect(ctx, db)
-	if err == nil {
-		dialects.Store(key, d)
-		runtime.AddCleanup(r.DB, dialects.Delete, any(key))
-	}
-	return table{db, d}, err
-}
+// IsMySQL reports whether the server is MySQL or MariaDB, where an error can end a transaction without failing later statements.
+func (d *Dialect) IsMySQL() bool { return d == mysql }
 
-func detect(ctx context.Context, db Tx) (*dialect, error) {
+// Detect asks the server for its dialect.
+func Detect(ctx context.Context, db Conn) (*Dialect, error) {
 	var version, engine string
-	if err := db.QueryRowContext(ctx, "SELECT version()").Scan(&version); err != nil {
+	if err := db.QueryRow(ctx, "SELECT version()").Scan(&version); err != nil {
 		return nil, fmt.Errorf("asking whether the database is PostgreSQL, MySQL or MariaDB: %w", err)
 	}
 	if strings.IndexAny(version, "0123456789") != 0 {
-		return postgres, nil
+		return Postgres, nil
 	}
 	const engineSQL = `SELECT engine FROM information_schema.tables
 WHERE table_schema = database() AND table_name = 'semel_receipts'`
-	switch err := db.QueryRowContext(ctx, engineSQL).Scan(&engine); {
+	switch err := db.QueryRow(ctx, engineSQL).Scan(&engine); {
 	case errors.Is(err, sql.ErrNoRows):
 		return nil, errors.New("create the receipts table with semelsql.SchemaMySQL")
 	case err != nil:
@@ -115,6 +85,7 @@ const (
 	serializationFailure     = "40001"
 	deadlockDetected         = "40P01"
 	noTransaction            = "25P01"
+	failedTransaction        = "25P02"
 	noSavepoint              = "3B001"
 	constraintViolationClass = "23"
 
@@ -150,7 +121,8 @@ func rolledBackByMySQL(err error) bool {
 }
 
 func isTransient(err error) bool {
-	return sqlState(err) == serializationFailure || sqlState(err) == deadlockDetected || rolledBackByMySQL(err)
+	return sqlState(err) == serializationFailure || sqlState(err) == deadlockDetected ||
+		rolledBackByMySQL(err) || errors.Is(err, errServerRollback)
 }
 
 func isSavepointGone(err error) bool {

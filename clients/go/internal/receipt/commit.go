@@ -1,8 +1,7 @@
-package semelsql
+package receipt
 
 import (
 	"context"
-	"database/sql"
 	"errors"
 	"time"
 
@@ -26,13 +25,13 @@ const (
 // A pendingCommit finds out whether a receipt in the caller's transaction commits.
 type pendingCommit struct {
 	receipts *Receipts
-	tx       *sql.Tx
+	hasEnded func(context.Context) (bool, error)
 	ended    chan struct{} // cuts the polling short
 	result   chan error
 }
 
-func newPendingCommit(receipts *Receipts, tx *sql.Tx) *pendingCommit {
-	return &pendingCommit{receipts: receipts, tx: tx, ended: make(chan struct{}), result: make(chan error, 1)}
+func newPendingCommit(receipts *Receipts) *pendingCommit {
+	return &pendingCommit{receipts: receipts, ended: make(chan struct{}), result: make(chan error, 1)}
 }
 
 // await returns the receipt that is committed once the transaction has ended. Its lock waits for a COMMIT in flight.
@@ -40,19 +39,14 @@ func (p *pendingCommit) await(ctx context.Context, claim *semel.Claim) (none sem
 	defer func() { p.result <- err }()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxTransactionWait)
 	defer cancel()
-	for interval := time.Millisecond; !hasEnded(p.tx); interval = min(2*interval, maxEndPollInterval) {
-		select {
-		case <-time.After(interval):
-		case <-p.ended:
-		case <-ctx.Done():
-			return none, errors.Join(call.Reason("its transaction did not end"), call.ErrMayStillRun)
-		}
+	if err := p.awaitEnd(ctx); err != nil {
+		return none, errors.Join(call.Reason("its transaction did not end"), call.ErrMayStillRun, err)
 	}
-	tx, t, err := p.receipts.begin(ctx, sql.LevelReadCommitted)
+	tx, t, err := p.receipts.begin(ctx, ForSettling)
 	if err != nil {
 		return none, err
 	}
-	defer tx.Rollback()
+	defer rollBack(ctx, tx)
 	switch row, err := t.lock(ctx, claim.DownstreamKey); {
 	case err != nil:
 		return none, err
@@ -63,10 +57,28 @@ func (p *pendingCommit) await(ctx context.Context, claim *semel.Claim) (none sem
 	}
 }
 
+func (p *pendingCommit) awaitEnd(ctx context.Context) error {
+	for interval := time.Millisecond; ; interval = min(2*interval, maxEndPollInterval) {
+		if ended, err := p.hasEnded(ctx); ended || err != nil {
+			return err
+		}
+		select {
+		case <-time.After(interval):
+		case <-p.ended:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
 // confirm tells the request around the transaction, once, what await found. Its error is never NoEffect, because the
 // request may have had other effects.
 func (p *pendingCommit) confirm() error {
-	if !hasEnded(p.tx) {
+	ctx, cancel := context.WithTimeout(context.Background(), maxConfirmWait)
+	defer cancel()
+	if ended, err := p.hasEnded(ctx); err != nil {
+		return errors.Join(errUnconfirmed, call.ErrMayStillRun)
+	} else if !ended {
 		return errors.Join(errStillOpen, call.ErrMayStillRun)
 	}
 	close(p.ended)
@@ -78,10 +90,7 @@ func (p *pendingCommit) confirm() error {
 		if errors.Is(err, errRolledBack) {
 			return errRolledBack
 		}
-	case <-time.After(maxConfirmWait):
+	case <-ctx.Done():
 	}
 	return errors.Join(errUnconfirmed, call.ErrMayStillRun)
 }
-
-// hasEnded does not touch the transaction's connection: a foreign statement is refused either way, but for another reason.
-func hasEnded(tx *sql.Tx) bool { return errors.Is(tx.Stmt(new(sql.Stmt)).Close(), sql.ErrTxDone) }

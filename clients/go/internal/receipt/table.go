@@ -1,8 +1,7 @@
-package semelsql
+package receipt
 
 import (
 	"context"
-	"database/sql"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -37,13 +36,18 @@ func (r receipt) completed() semel.Resolution {
 
 // A table is semel_receipts, as a transaction or the pool sees it.
 type table struct {
-	db      Tx
-	dialect *dialect
+	db      Conn
+	dialect *Dialect
+}
+
+func (r *Receipts) table(ctx context.Context, db Conn) (table, error) {
+	dialect, err := r.Database.Dialect(ctx, db)
+	return table{db, dialect}, err
 }
 
 // begin starts a transaction, which the caller must end.
-func (r *Receipts) begin(ctx context.Context, isolation sql.IsolationLevel) (*sql.Tx, table, error) {
-	tx, err := r.DB.BeginTx(ctx, &sql.TxOptions{Isolation: isolation})
+func (r *Receipts) begin(ctx context.Context, purpose Purpose) (Tx, table, error) {
+	tx, err := r.Database.Begin(ctx, purpose)
 	if err != nil {
 		return nil, table{}, err
 	}
@@ -52,13 +56,13 @@ func (r *Receipts) begin(ctx context.Context, isolation sql.IsolationLevel) (*sq
 		err = t.exec(ctx, t.dialect.limits)
 	}
 	if err != nil {
-		_ = tx.Rollback()
+		rollBack(ctx, tx)
 	}
 	return tx, t, err
 }
 
 func (t table) exec(ctx context.Context, query string, args ...any) error {
-	_, err := t.db.ExecContext(ctx, t.dialect.bind(query), args...)
+	_, err := t.db.Exec(ctx, t.dialect.bind(query), args...)
 	return err
 }
 
@@ -74,7 +78,7 @@ func (t table) lock(ctx context.Context, id string) (row receipt, err error) {
 
 func (t table) read(ctx context.Context, query, id string) (row receipt, err error) {
 	var outcome []byte
-	if err := t.db.QueryRowContext(ctx, t.dialect.bind(query), id).Scan(&row.fence, &row.digest, &outcome); err != nil {
+	if err := t.db.QueryRow(ctx, t.dialect.bind(query), id).Scan(&row.fence, &row.digest, &outcome); err != nil {
 		if sqlState(err) == undefinedTable {
 			return row, fmt.Errorf("create the receipts table with semelsql.Schema: %w", err)
 		}

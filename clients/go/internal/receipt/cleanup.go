@@ -1,4 +1,4 @@
-package semelsql
+package receipt
 
 import (
 	"context"
@@ -15,20 +15,19 @@ const (
 	minReceiptAge   = time.Minute
 )
 
-// CleanUp deletes receipts that are older than age, except those of keys that are in progress or indeterminate in any
-// tenant, and returns how many it deleted. The age must be at least the evidence window (30 days by default). If other
-// clusters than the client's have receipts in the table, pass a client for each of them.
+// CleanUp deletes receipts that are older than age, except those of open keys.
 func (r *Receipts) CleanUp(ctx context.Context, age time.Duration, others ...*semel.Client) (total int64, err error) {
 	if age < minReceiptAge {
 		return 0, fmt.Errorf("semelsql: the age %v is too short; use the evidence window, such as 30*24*time.Hour", age)
 	}
-	t, err := r.table(ctx, r.DB)
+	t, err := r.table(ctx, r.Database)
 	if err != nil {
 		return 0, err
 	}
 	seconds, clients := int64(age.Seconds()), append([]*semel.Client{r.Client}, others...)
+	oldPage := t.dialect.bind("SELECT id FROM semel_receipts WHERE " + t.dialect.isOld + " AND id > ? ORDER BY id LIMIT ?")
 	for after := ""; ; {
-		ids, err := t.oldPage(ctx, seconds, after)
+		ids, err := r.Database.QueryColumn(ctx, oldPage, seconds, after, cleanUpPageSize)
 		if err != nil || len(ids) == 0 {
 			return total, err
 		}
@@ -38,23 +37,6 @@ func (r *Receipts) CleanUp(ctx context.Context, age time.Duration, others ...*se
 			return total, err
 		}
 	}
-}
-
-func (t table) oldPage(ctx context.Context, seconds int64, after string) (ids []string, err error) {
-	query := "SELECT id FROM semel_receipts WHERE " + t.dialect.isOld + " AND id > ? ORDER BY id LIMIT ?"
-	rows, err := t.db.QueryContext(ctx, t.dialect.bind(query), seconds, after, cleanUpPageSize)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	for rows.Next() {
-		var id string
-		if err := rows.Scan(&id); err != nil {
-			return nil, err
-		}
-		ids = append(ids, id)
-	}
-	return ids, rows.Err()
 }
 
 func (t table) deleteSettled(ctx context.Context, clients []*semel.Client, ids []string, seconds int64) (int64, error) {
@@ -73,9 +55,5 @@ func (t table) deleteSettled(ctx context.Context, clients []*semel.Client, ids [
 	}
 	// The age is tested again, because an owner that came after the page was read has touched its row.
 	query := "DELETE FROM semel_receipts WHERE " + t.dialect.isOld + " AND id IN (?" + strings.Repeat(", ?", len(ids)-1) + ")"
-	result, err := t.db.ExecContext(ctx, t.dialect.bind(query), args...)
-	if err != nil {
-		return 0, err
-	}
-	return result.RowsAffected()
+	return t.db.Exec(ctx, t.dialect.bind(query), args...)
 }

@@ -1,4 +1,4 @@
-package semelsql
+package receipt
 
 import (
 	"cmp"
@@ -17,9 +17,10 @@ import (
 // An attempt is one claim of a key, and the transactions under it.
 type attempt[T any] struct {
 	receipts *Receipts
-	joined   *sql.Tx    // the caller's transaction, or nil
-	request  *call.Work // the HTTP request that depends on that transaction, or nil
-	handler  func(context.Context, Tx) (T, error)
+	joined   Tx         // the caller's transaction, or nil
+	outer    *Guard     // of the handler whose transaction that is, or nil
+	request  *call.Work // the HTTP request that depends on this receipt, or nil
+	handler  Handler[T]
 
 	value         T
 	replayed      bool // the table already had this request's receipt
@@ -28,7 +29,7 @@ type attempt[T any] struct {
 }
 
 func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Result[semel.Outcome], error) {
-	ctx = call.With(ctx, call.Options{Receipt: true, Replayed: &a.replayed})
+	ctx = call.With(ctx, call.Options{Receipt: true, Durable: true, Replayed: &a.replayed})
 	if a.joined != nil {
 		return a.join(ctx, params)
 	}
@@ -59,27 +60,29 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 		return none, &failure
 	case err != nil && semel.ErrorCode(err) != semel.CodeUnrecorded:
 		return none, err
-	// From here on the receipt is written. If Semel missed the outcome, the next retry settles it from the table.
-	case raw.Replayed || a.replayed:
-		raw.Replayed = true
-		return semel.Decode[T](raw)
-	default:
-		return semel.Result[T]{Value: a.value}, nil
 	}
+	// From here on the receipt is written. If Semel missed the outcome, the next retry settles it from the table.
+	if a.request != nil {
+		a.request.NoteReceipt()
+	}
+	if raw.Replayed = raw.Replayed || a.replayed; raw.Replayed {
+		return semel.Decode[T](raw)
+	}
+	return semel.Result[T]{Value: a.value}, nil
 }
 
 // transact runs one transaction.
 func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
-	tx, t, err := a.receipts.begin(ctx, a.receipts.Isolation)
+	tx, t, err := a.receipts.begin(ctx, ForHandler)
 	if err != nil {
 		return semel.Outcome{}, semel.NoEffect(err)
 	}
-	defer tx.Rollback()
+	defer rollBack(ctx, tx)
 	outcome, err := a.mutate(ctx, tx, t, claim)
 	if err != nil {
 		return outcome, rolledBack(err)
 	}
-	if err = tx.Commit(); isTransient(err) || strings.HasPrefix(sqlState(err), constraintViolationClass) {
+	if err = tx.Commit(ctx); isTransient(err) || strings.HasPrefix(sqlState(err), constraintViolationClass) {
 		return outcome, semel.NoEffect(err)
 	}
 	return outcome, err
@@ -93,7 +96,7 @@ func rolledBack(err error) error {
 	return semel.NoEffect(err)
 }
 
-func (a *attempt[T]) mutate(ctx context.Context, tx *sql.Tx, t table, claim *semel.Claim) (none semel.Outcome, err error) {
+func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Claim) (none semel.Outcome, err error) {
 	row, err := t.lock(ctx, claim.DownstreamKey)
 	if err != nil {
 		return none, err
@@ -117,7 +120,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx *sql.Tx, t table, claim *sem
 	if err := t.write(ctx, claim, semel.NotStored()); err != nil {
 		return none, err
 	}
-	if err := a.callHandler(ctx, tx, t); err != nil {
+	if err := a.callHandler(ctx, tx, t, claim); err != nil {
 		return none, err
 	}
 	outcome, err := a.encode(claim)
@@ -128,23 +131,55 @@ func (a *attempt[T]) mutate(ctx context.Context, tx *sql.Tx, t table, claim *sem
 }
 
 // callHandler runs the handler in a savepoint, whose survival proves that the transaction is still the same.
-func (a *attempt[T]) callHandler(ctx context.Context, tx *sql.Tx, t table) error {
+func (a *attempt[T]) callHandler(ctx context.Context, tx Tx, t table, claim *semel.Claim) error {
 	savepoint, err := t.savepoint(ctx)
 	if err != nil {
 		return err
 	}
-	guarded, end := &guard{tx: tx}, "RELEASE "
-	a.value, err = a.handler(ctx, guarded)
-	if err = cmp.Or(guarded.check(""), err); err != nil {
+	guard := &Guard{tx: tx, table: t, pool: a.receipts.Database.Pool(), strict: ctx.Value(strictKey{}) != nil}
+	guard.autocommits = t.dialect.IsMySQL() && a.joined != nil && (a.outer == nil || a.outer.autocommits)
+	func() {
+		ctx, leave := enter(ctx, guard)
+		defer leave()
+		a.value, err = a.handler(ctx, guard)
+	}()
+	end := "RELEASE "
+	if err = cmp.Or(guard.Refuse(nil), err); err != nil {
 		end = "ROLLBACK TO "
 	}
-	switch endErr := t.exec(ctx, end+savepoint); {
-	case isSavepointGone(endErr) && !rolledBackByMySQL(err):
-		return errors.Join(errTransactionLost, err)
-	case err == nil, errors.Is(err, ErrDeclined):
-		return endErr
+	endErr := t.exec(ctx, end+savepoint)
+	if isSavepointGone(endErr) && !rolledBackByMySQL(err) {
+		return explainLoss(ctx, guard, claim, err)
+	}
+	if err == nil || errors.Is(err, ErrDeclined) {
+		err = endErr
+	}
+	if sqlState(err) == failedTransaction {
+		return guard.withCause(err)
+	}
+	return err
+}
+
+// explainLoss finds out how a transaction ended inside its handler. Only a commit has kept the provisional receipt.
+func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerErr error) error {
+	t := guard.table
+	if !t.dialect.IsMySQL() {
+		return errors.Join(errTransactionLost, handlerErr)
+	}
+	if errors.Is(handlerErr, errServerRollback) {
+		handlerErr = nil // The guard cannot tell a rollback from a commit.
+	}
+	row, err := t.read(ctx, t.dialect.lock, claim.DownstreamKey)
+	switch committed := row.outcome != nil && row.fence == claim.Fence; {
+	case err != nil && !errors.Is(err, sql.ErrNoRows):
+		return errors.Join(errTransactionLost, handlerErr, err)
+	case !committed && guard.missedNothing():
+		return errors.Join(guard.withCause(errServerRollback), handlerErr)
+	case committed && handlerErr == nil && guard.Refuse(nil) == nil:
+		// The key will never run again, so keep what the handler wrote after its DDL.
+		return errors.Join(errTransactionLost, t.exec(ctx, "COMMIT"))
 	default:
-		return err
+		return errors.Join(errTransactionLost, handlerErr)
 	}
 }
 

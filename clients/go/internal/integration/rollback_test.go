@@ -1,0 +1,154 @@
+package integration
+
+// MySQL can roll back a transaction and carry on, so that a handler which ignores the error writes outside it.
+
+import (
+	"context"
+	"database/sql"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/receipt"
+	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semelsql"
+)
+
+// Each of these runs into a conflict on row 1, ignores the error, and inserts an order.
+var ignoring = map[string]func(context.Context, semelsql.Tx){
+	"exec": func(ctx context.Context, tx semelsql.Tx) {
+		tx.ExecContext(ctx, "UPDATE stock SET count = count - 1")
+		tx.ExecContext(ctx, insertOrder)
+	},
+	"scan": func(ctx context.Context, tx semelsql.Tx) {
+		tx.QueryRowContext(ctx, "SELECT count FROM stock FOR UPDATE").Scan(new(int))
+		tx.ExecContext(ctx, insertOrder)
+	},
+	"prepared": func(ctx context.Context, tx semelsql.Tx) {
+		update := test.Must(tx.PrepareContext(ctx, "UPDATE stock SET count = count - 1"))
+		insert := test.Must(tx.PrepareContext(ctx, "INSERT INTO orders VALUES (DEFAULT)"))
+		update.Exec()
+		insert.Exec()
+	},
+}
+
+// A conflict is set up inside the handler's transaction, and lasts until its function is called.
+type conflict func(*shop, semelsql.Tx) (end func())
+
+func lockTimeout(s *shop, tx semelsql.Tx) func() {
+	test.NoError(s.t, statement("SET innodb_lock_wait_timeout = 0")(tx))
+	rival := s.begin()
+	test.Must(rival.Exec("UPDATE stock SET count = count + 1"))
+	return func() { rival.Rollback(); statement("SET innodb_lock_wait_timeout = DEFAULT")(tx) }
+}
+
+func changedRow(s *shop, tx semelsql.Tx) func() {
+	test.NoError(s.t, statement("SET innodb_snapshot_isolation = ON")(tx))
+	test.NoError(s.t, statement("SELECT * FROM stock")(tx))
+	s.exec("UPDATE stock SET count = count + 1")
+	return func() {}
+}
+
+func newStockShop(t *testing.T) *shop {
+	s := newMySQLShop(t)
+	s.exec("CREATE TABLE stock (id int PRIMARY KEY, count int) SELECT 1 AS id, 5 AS count")
+	s.params.Wait = time.Minute
+	return s
+}
+
+// firstConflicts returns a handler whose first call meets the conflict.
+func (s *shop) firstConflicts(begin conflict, work func(context.Context, semelsql.Tx)) func(context.Context, semelsql.Tx) (int, error) {
+	calls := 0
+	return func(ctx context.Context, tx semelsql.Tx) (int, error) {
+		if calls++; calls == 1 {
+			defer begin(s, tx)()
+		}
+		work(ctx, tx)
+		return calls, nil
+	}
+}
+
+func checkRollback(t *testing.T, begin conflict) {
+	for name, work := range ignoring {
+		t.Run(name, func(t *testing.T) {
+			s := newStockShop(t)
+			result, err := semelsql.Run(t.Context(), s.Receipts, s.params, s.firstConflicts(begin, work))
+			test.NoError(t, err)
+			test.Equal(t, []int{result.Value, s.count("orders")}, []int{2, 1})
+		})
+		if name == "prepared" {
+			continue // See TestMySQLStrictJoinRefusesPreparedStatements.
+		}
+		t.Run(name+" joined", func(t *testing.T) {
+			s := newStockShop(t)
+			handler, tx := s.firstConflicts(begin, work), s.begin()
+			test.HasCode(t, errOf(semelsql.Join(t.Context(), s.Receipts, tx, s.params, handler)), semel.CodeNoEffect)
+			test.Equal(t, tx.Commit(), sql.ErrTxDone)
+			tx = s.begin()
+			test.Must(semelsql.Join(t.Context(), s.Receipts, tx, s.params, handler))
+			test.NoError(t, tx.Commit())
+			test.Equal(t, s.count("orders"), 1)
+		})
+	}
+}
+
+func TestMySQLIgnoredChangedRowWritesOnce(t *testing.T) { checkRollback(t, changedRow) }
+
+// The setting cannot change while a server runs, so this test runs itself again beside a server of its own.
+func TestMySQLIgnoredLockTimeoutWritesOnce(t *testing.T) {
+	var rollsBack bool
+	test.NoError(t, test.MySQL(t).QueryRow("SELECT @@innodb_rollback_on_timeout").Scan(&rollsBack))
+	if rollsBack {
+		checkRollback(t, lockTimeout)
+		return
+	}
+	if os.Getenv("MARIADB_OPTIONS") != "" {
+		t.Fatal("the server ignored MARIADB_OPTIONS")
+	}
+	t.Parallel()
+	// Here only the statement is undone, and the handler may carry on.
+	s := newStockShop(t)
+	result := test.Must(semelsql.Run(t.Context(), s.Receipts, s.params, s.firstConflicts(lockTimeout, ignoring["exec"])))
+	test.Equal(t, []int{result.Value, s.count("orders")}, []int{1, 1})
+
+	again := exec.Command(filepath.Join(test.Root(), "scripts/with-mysql"), os.Args[0], "-test.run=^"+t.Name()+"$")
+	again.Env = append(again.Environ(), "MARIADB_OPTIONS=--innodb-rollback-on-timeout")
+	again.Stdout, again.Stderr = t.Output(), t.Output()
+	test.NoError(t, again.Run())
+}
+
+func TestMySQLStrictJoinRefusesPreparedStatements(t *testing.T) {
+	s := newMySQLShop(t)
+	prepare := func(tx semelsql.Tx) error { return errOf(tx.PrepareContext(t.Context(), insertOrder)) }
+	tx := s.begin()
+	_, err := semelsql.Join(receipt.WithStrict(t.Context()), s.Receipts, tx, s.params, placeOrder([]func(semelsql.Tx) error{prepare}))
+	test.Mentions(t, err, "run them directly")
+	test.Must(s.join(tx, prepare))
+	test.NoError(t, tx.Commit())
+	test.Equal(t, s.count("orders"), 1)
+}
+
+func TestMySQLConnectionGetsItsAutocommitBack(t *testing.T) {
+	s := newMySQLShop(t)
+	s.DB.SetMaxOpenConns(1)
+	ctx, cancel := context.WithCancel(t.Context())
+	for _, then := range []func(semelsql.Tx) error{
+		statement("SELECT missing"),
+		func(semelsql.Tx) error { cancel(); return nil },
+	} {
+		test.HasCode(t, errOf(semelsql.Run(ctx, s.Receipts, s.params, placeOrder([]func(semelsql.Tx) error{then}))), semel.CodeNoEffect)
+		test.Equal(t, []int{s.count("orders"), s.count("DUAL WHERE @@autocommit")}, []int{0, 1})
+	}
+	s.expectOneOrder(false)
+	test.Equal(t, s.count("DUAL WHERE @@autocommit"), 1)
+}
+
+func TestMySQLKeepsTheWritesAfterDDL(t *testing.T) {
+	s := newMySQLShop(t)
+	test.HasCode(t, errOf(s.order(statement("CREATE TABLE log (id int)"), statement(insertOrder))), semel.CodeIndeterminate)
+	test.HasCode(t, errOf(s.order()), semel.CodeNotStored)
+	test.Equal(t, s.count("orders"), 2)
+}

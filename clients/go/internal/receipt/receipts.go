@@ -1,0 +1,95 @@
+package receipt
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"slices"
+
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
+)
+
+const defaultMaxValueBytes = 1 << 20
+
+// Receipts ties a Semel client to the table semel_receipts.
+type Receipts struct {
+	Client        *semel.Client
+	Database      Database
+	MaxValueBytes int
+}
+
+// Resolver returns a resolver that answers from the table, for these operations and their former names.
+func (r *Receipts) Resolver(operation string, more ...string) semel.Resolver {
+	return func(ctx context.Context, record *semel.Record) (semel.Resolution, error) {
+		covers := func(name string) bool {
+			return name == record.ID.Operation || slices.Contains(r.Client.Formerly(name), record.ID.Operation)
+		}
+		if !covers(operation) && !slices.ContainsFunc(more, covers) {
+			return semel.Resolution{}, nil
+		}
+		return r.resolve(ctx, record)
+	}
+}
+
+// basis returns why a missing receipt proves that a record had no effect, or "" if it does not.
+func (r *Receipts) basis(declared semel.OnFailure) call.Basis {
+	switch {
+	case declared == semel.OnFailureReceipt:
+		return call.BasisReceipt
+	case declared == "" && r.Client.Recovery().Adopt:
+		return call.BasisAdoptedReceipt
+	default:
+		return ""
+	}
+}
+
+// lookUp answers completed or unknown. It writes nothing, so it stops no owner.
+func (r *Receipts) lookUp(ctx context.Context, record *semel.Record) (unknown semel.Resolution, err error) {
+	t, err := r.table(ctx, r.Database)
+	if err != nil {
+		return unknown, err
+	}
+	switch row, err := t.read(ctx, readSQL, record.DownstreamKey); {
+	case errors.Is(err, sql.ErrNoRows):
+		return unknown, nil
+	case err != nil || row.outcome == nil || !row.matches(record.Fingerprints):
+		return unknown, err
+	default:
+		return row.completed(), nil
+	}
+}
+
+func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown semel.Resolution, err error) {
+	if len(record.Fingerprints) == 0 {
+		return unknown, errors.New("the record has no fingerprint to compare with its receipt")
+	}
+	question := semel.QuestionFromContext(ctx)
+	basis := r.basis(question.OnFailure)
+	if basis == "" || question.DownstreamKey != record.DownstreamKey {
+		return r.lookUp(ctx, record)
+	}
+	tx, t, err := r.begin(ctx, ForSettling)
+	if err != nil {
+		return unknown, err
+	}
+	defer rollBack(ctx, tx)
+	row, err := t.lock(ctx, record.DownstreamKey)
+	if err != nil {
+		return unknown, err
+	}
+	if row.outcome == nil {
+		// The version is above every earlier fence and below every later one, even after Semel was restored.
+		if err := t.exec(ctx, fenceSQL, int64(record.Version), record.DownstreamKey); err != nil {
+			return unknown, err
+		}
+	}
+	if err := tx.Commit(ctx); err != nil {
+		return unknown, err
+	}
+	if row.outcome == nil || !row.matches(record.Fingerprints) {
+		call.CiteBasis(ctx, basis)
+		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "no receipt of this request can commit"}, nil
+	}
+	return row.completed(), nil
+}

@@ -1,0 +1,81 @@
+package receipt
+
+// Finds the handler that a statement belongs to when the statement was sent to the pool, not to the transaction.
+
+import (
+	"bytes"
+	"context"
+	"runtime"
+	"sync"
+	"sync/atomic"
+)
+
+// goroutineHeaderBytes holds "goroutine N [" for any N.
+const goroutineHeaderBytes = 32
+
+type (
+	strictKey struct{}
+	scopeKey  struct{}
+)
+
+// WithStrict turns on the refusals that could break a program written for release 0.3.0: a GORM write beside the
+// transaction that has no context or is a raw query, and a prepared statement in the caller's MySQL transaction.
+func WithStrict(ctx context.Context) context.Context {
+	return context.WithValue(ctx, strictKey{}, true)
+}
+
+// A scope lasts for one call of a handler.
+type scope struct {
+	guard *Guard
+	outer *scope
+	ended atomic.Bool
+}
+
+var (
+	scopes     sync.Map // from a goroutine's id to its innermost *scope
+	openScopes atomic.Int64
+)
+
+// enter ties a guard to the context and the goroutine, until leave is called.
+func enter(ctx context.Context, guard *Guard) (_ context.Context, leave func()) {
+	own, id := &scope{guard: guard, outer: innermost(ctx)}, goroutineID()
+	previous, nested := scopes.Swap(id, own)
+	openScopes.Add(1)
+	return context.WithValue(ctx, scopeKey{}, own), func() {
+		own.ended.Store(true)
+		if openScopes.Add(-1); nested {
+			scopes.Store(id, previous)
+		} else {
+			scopes.Delete(id)
+		}
+	}
+}
+
+func innermost(ctx context.Context) *scope {
+	if openScopes.Load() == 0 {
+		return nil
+	}
+	if own, ok := scopes.Load(goroutineID()); ok {
+		return own.(*scope)
+	}
+	own, _ := ctx.Value(scopeKey{}).(*scope)
+	return own
+}
+
+// Running returns the guard of the innermost handler that has a transaction of the pool, and that runs on this goroutine
+// or gave out this context. Otherwise it returns nil.
+func Running(ctx context.Context, pool any) *Guard {
+	for s := innermost(ctx); s != nil; s = s.outer {
+		if !s.ended.Load() && s.guard.pool == pool {
+			return s.guard
+		}
+	}
+	return nil
+}
+
+// goroutineID is needed because the usual mistake, db.Create(…) in place of tx.Create(…), has no context at all.
+func goroutineID() string {
+	var header [goroutineHeaderBytes]byte
+	id, _, _ := bytes.Cut(header[:runtime.Stack(header[:], false)], []byte("["))
+	return string(id)
+}
