@@ -5,6 +5,6 @@ go 1.25.0
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
-	github.com/labstack/echo/v5 v5.4.7
+	github.com/labstack/echo/v5 v5.0.4
 	github.com/semel-db/semel/clients/go v0.0.0
 )

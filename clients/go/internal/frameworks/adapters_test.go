@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gin-gonic/gin"
+	"github.com/gin-gonic/gin/binding"
 	"github.com/labstack/echo/v4"
 	echo5 "github.com/labstack/echo/v5"
 	semel "github.com/semel-db/semel/clients/go"
@@ -184,7 +185,7 @@ func TestWrapMiddlewareFailsClosed(t *testing.T) {
 }
 
 func ginRoute(t *testing.T, h gin.HandlerFunc) *site {
-	router, bind := gin.New(), func(c *gin.Context) { c.ShouldBindBodyWithJSON(new(int)) }
+	router, bind := gin.New(), func(c *gin.Context) { c.ShouldBindBodyWith(new(int), binding.JSON) }
 	router.POST("/", semelgin.Record, bind, test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet))(h))
 	return serve(t, router)
 }

@@ -32,6 +32,8 @@ import "github.com/semel-db/semel/clients/go/semelgin"
 import "github.com/semel-db/semel/clients/go/semelgorm"
 import "github.com/semel-db/semel/clients/go/semelhttp"
 import "github.com/semel-db/semel/clients/go/semelotel"
+import "github.com/semel-db/semel/clients/go/semelpgx"
+import ("github.com/jackc/pgx/v5"; "github.com/jackc/pgx/v5/pgxpool")
 import "github.com/semel-db/semel/clients/go/semelsql"
 `
 
@@ -47,7 +49,7 @@ func TestPackage(t *testing.T) {
 	}
 	blocks := map[string][]string{}
 	for _, match := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(read("README.md"), -1) {
-		if match[1] == "go" && regexp.MustCompile(`semel(gin|echo|gorm|otel)`).MatchString(match[2]) {
+		if match[1] == "go" && regexp.MustCompile(`semel(gin|echo|gorm|otel|pgx)`).MatchString(match[2]) {
 			match[1] = "optional"
 		}
 		blocks[match[1]] = append(blocks[match[1]], match[2])
@@ -82,12 +84,13 @@ func TestPackage(t *testing.T) {
 	}
 
 	project, install := t.TempDir(), blocks["sh"][0]
-	for _, name := range []string{"semelgin", "semelecho", "semelgorm", "semelotel"} {
+	for _, name := range []string{"semelgin", "semelecho", "semelgorm", "semelotel", "semelpgx"} {
 		install += strings.ReplaceAll(blocks["sh"][1], "semelgin", name)
 	}
 	write(filepath.Join(project, "snippets.go"), optionalHeader+strings.Join(blocks["optional"], "\n"))
 	install = strings.ReplaceAll(install, "/path/to/semel", `"$CHECKOUT"`)
-	shell := exec.Command("sh", "-ec", "go mod init shop\n"+install+"go build -mod=mod .")
+	shell := exec.Command("sh", "-ec", "go mod init shop\ngo mod edit -go=1.24\n"+install+"go build -mod=mod .")
 	shell.Dir, shell.Stderr, shell.Env = project, t.Output(), append(os.Environ(), "CHECKOUT="+test.Root())
 	test.NoError(t, shell.Run())
+	test.Equal(t, regexp.MustCompile(`(?m)^go .*`).FindString(string(test.Must(os.ReadFile(filepath.Join(project, "go.mod"))))), "go 1.24")
 }
