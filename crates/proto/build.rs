@@ -53,8 +53,10 @@ fn generate(descriptors: FileDescriptorSet, shared: &[&str], out: PathBuf) -> st
         .build_server(false)
         .codec_path("crate::AnswerCodec")
         .bytes(".")
-        // It is rarely set, and would make every completion as large as a claim.
+        // These are often absent, and would make every message of their kind much larger.
         .boxed(".semel.v1.CompleteRequest.claim")
+        .boxed(".semel.v1.ClaimRequest.step_of")
+        .boxed(".semel.v1.ClaimAnswer.step")
         // Ordered maps, so that the same answer is always the same bytes.
         .btree_map(".")
         .compile_fds_with_config(descriptors, config)

@@ -439,7 +439,8 @@ impl History {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut members = Members::of(&self.record);
         members.opt_text("cursor", self.cursor.as_deref());
-        let answer = Node::of(&self.connection)?.post("/v1/history", &members.json(), 0)?;
+        let node = Node::of(&self.connection)?;
+        let answer = node.post("/v1/history", &members.json(), 0)?;
         if self.connection.json {
             print(&self.connection, &answer);
             return Ok(());
@@ -452,6 +453,10 @@ impl History {
         let rows: Vec<Vec<String>> =
             events.iter().map(|event| paths.iter().map(|path| show::member(event, path)).collect()).collect();
         print!("{}", show::table(&["AT", "INDEX", "KIND", "FENCE", "ACTOR", "DETAIL"], &rows));
+        // A key that was freed has a history, but no record.
+        if let Ok(record) = node.post("/v1/get", &Members::of(&self.record).json(), 0) {
+            print!("{}", show::steps(&record.json));
+        }
         if let Some(cursor) = answer.json.member("cursor").and_then(Json::as_str) {
             note(&self.connection, &format!("More results: use --cursor {cursor}"));
         }

@@ -38,7 +38,26 @@ pub(super) fn answer(answer: &Json) -> String {
     let mut rows = Vec::new();
     collect(&mut rows, "", answer);
     let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    rows.iter().map(|(name, value)| format!("{name:width$}  {value}\n")).collect()
+    rows.iter().map(|(name, value)| format!("{name:width$}  {value}\n")).chain([steps(answer)]).collect()
+}
+
+/// The steps of a record as a table after an empty line, or nothing.
+pub(super) fn steps(record: &Json) -> String {
+    let Some(Json::Array(steps)) = record.member("steps") else { return String::new() };
+    let row = |step: &Json| {
+        let [name, key, state, next] =
+            ["record.operation", "record.key", "state", "next"].map(|path| member(step, path));
+        let waits_for = match (state.as_str(), next.as_str()) {
+            ("in_progress", _) => "its owner",
+            ("indeterminate", "retry") => "a retry",
+            ("indeterminate", _) => "a verdict",
+            _ => "",
+        };
+        let is_optional = step.member("optional") == Some(&Json::from(true));
+        vec![name, state, waits_for.to_owned(), if is_optional { "yes" } else { "no" }.to_owned(), key]
+    };
+    let rows: Vec<_> = steps.iter().map(row).collect();
+    format!("\n{}", table(&["STEP", "STATE", "WAITS FOR", "OPTIONAL", "KEY"], &rows))
 }
 
 fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
@@ -58,7 +77,7 @@ fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
                 );
             }
             Json::Object(_) => collect(rows, &label, value),
-            Json::Array(items) if items.is_empty() => {}
+            Json::Array(items) if items.is_empty() || name == "steps" => {}
             Json::Array(items) => {
                 let texts = items.iter().map(|item| match item {
                     Json::Object(_) => one_line(item),

@@ -22,6 +22,9 @@ BEYOND_THE_SCHEMA = re.compile(
             "kept_request must be a string that holds JSON",
             # Compares values with each other.
             "on_failure replaces on_lapse",
+            "steps cannot be combined with",
+            "step_of needs on_failure",
+            "a step's key must start with",
             "ended needs an in-flight suspend",
             "evidence_s must not be below replay_s",
             "each scheme may be given once",

@@ -128,6 +128,14 @@ bugs! {
     ReservationOutlivesRequest = "reservation_outlives_request": "A reservation points to a key that was reused for another request.";
     OtherNameIgnored = "other_name_ignored": "After a restore, a request that may have run under another name goes by its own downstream key.";
     RenamingForgotten = "renaming_forgotten": "After a restore, old code resends a request that may have run under its new name.";
+    StaleOwnerStartsStep = "stale_owner_starts_step": "An attempt that was taken over can still start a step.";
+    StepsReleased = "steps_released": "A release frees a request of which a step has acted.";
+    StepsResolvedAway = "steps_resolved_away": "A verdict frees a request of which a step has acted.";
+    IdleRequestKept = "idle_request_kept": "A request whose only step had no effect stays indeterminate.";
+    StepExpires = "step_expires": "A step's result expires while its request is open.";
+    HeldStepIgnored = "held_step_ignored": "A request runs again while a required step is running or held.";
+    OpenStepIgnored = "open_step_ignored": "A response is recorded while a required step is open.";
+    LostStepsForgotten = "lost_steps_forgotten": "After a quarantine, a step that the restore may have lost runs as new.";
 }
 
 #[cfg(feature = "planted")]

@@ -12,6 +12,8 @@ impl wire::ClaimRequest {
             || !self.formerly.is_empty()
             || self.within.is_some()
             || self.never_retake()
+            || self.steps()
+            || self.step_of.is_some()
     }
 }
 

@@ -25,6 +25,7 @@ mod recovery;
 mod resolve;
 mod search;
 mod session;
+mod steps;
 mod tenants;
 #[cfg(test)]
 mod tests;

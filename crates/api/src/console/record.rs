@@ -19,7 +19,7 @@ use super::{
     recovery::next_step,
     resolve::{is_abandoned, is_resolvable, proposal, verdict_fields},
     session::Session,
-    units,
+    steps, units,
 };
 use crate::{
     auth::Method,
@@ -61,6 +61,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
                         @if let Some(answer) = last_answer { (fact("Last answer", answer)) }
                         @if let Some(record) = record { (facts(record, may_read, now)) }
                     }
+                    @if let Some(record) = record.filter(|record| !record.recovery.steps.is_empty()) {
+                        (steps::table(&record.recovery.steps, now))
+                    }
                     h2 { "History" }
                     (history::timeline(&history.events))
                     @if let Some(cursor) = &history.cursor {
@@ -86,6 +89,9 @@ fn summary(record: Option<&Record>) -> &'static str {
             "The owner stopped responding, and the request may have taken effect. The next retry takes it over."
         }
         StateWord::InProgress => "The key is claimed and no outcome has been recorded yet.",
+        StateWord::Indeterminate if record.is_some_and(|record| record.recovery.has_steps) => {
+            "The request stopped before it had finished. A retry goes on after the steps that are done."
+        }
         StateWord::Indeterminate if record.and_then(|record| record.recovery.outlook?.runs_at).is_some() => {
             "It is not known whether the request took effect. A retry can take it over."
         }
@@ -147,9 +153,10 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
         ("Kept until", record.evidence_until),
     ];
     html! {
+        @if let Some(request) = &record.recovery.step_of { (fact("Step of", steps::link(request))) }
         @if let Some(service) = &record.recovery.service { (fact("Service", service)) }
         @if let Some(reason) = reason(record) { (fact("Reason", reason)) }
-        @if let Some(outlook) = record.recovery.outlook { (fact("On failure", outlook.on_failure.as_str())) }
+        @if let Some(outlook) = record.recovery.outlook.filter(|_| !record.recovery.has_steps) { (fact("On failure", outlook.on_failure.as_str())) }
         @if let Some(step) = next_step(record, now) { (fact("Next", step)) }
         @if !record.labels.is_empty() { (fact("Labels", labels(record))) }
         (fact("Downstream key", html! { code { (record.downstream_key) } }))

@@ -27,6 +27,7 @@ pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
         Some((None, Some(until))) if until <= now => {
             "Needs a resolver or a person: the resend window has closed".to_owned()
         }
+        Some((None, _)) if record.recovery.has_steps => "Waits for one of its steps to be resolved".to_owned(),
         Some((None, _)) => "Needs a resolver or a person: no further attempt is allowed".to_owned(),
         None => "Needs a resolver or a person".to_owned(),
     };

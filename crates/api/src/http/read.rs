@@ -164,6 +164,8 @@ impl Message for wire::ClaimRequest {
             within: fields.opt_string_or_empty("within")?,
             never_retake: fields.opt_bool("never_retake")?,
             created_at: time(&mut fields, "created_at")?,
+            steps: fields.opt_bool("steps")?,
+            step_of: fields.opt_object("step_of")?.map(|of| Message::read(of).map(Box::new)).transpose()?,
         };
         fields.finish()?;
         Ok(message)
@@ -185,6 +187,7 @@ macro_rules! messages {
 }
 
 messages! {
+    StepOf { record: record, fence: |f| f.opt_u64_text("fence"), optional: |f| f.opt_bool("optional") }
     BeginRequest { record: record, fence: |f| f.opt_u64_text("fence"), lease_ms: |f| f.opt_u32("lease_ms") }
     RenewRequest { record: record, fence: |f| f.opt_u64_text("fence"), lease_ms: |f| f.opt_u32("lease_ms") }
     CheckpointRequest {

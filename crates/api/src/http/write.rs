@@ -149,6 +149,9 @@ impl ToJson for wire::ClaimAnswer {
             ("nested", self.nested.into()),
             ("held", text(self.held.as_ref())),
             ("proof", text(self.proof.as_ref())),
+            ("steps", self.steps.into()),
+            ("step", opt(self.step.as_deref())),
+            ("earlier_steps", if self.earlier_steps.is_empty() { Json::Null } else { list(&self.earlier_steps) }),
         ]));
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)
@@ -227,8 +230,24 @@ impl ToJson for wire::Record {
             ("has_kept_request", self.has_kept_request.into()),
             ("kept_request", text(self.kept_request.as_ref())),
             ("resend_ms_left", self.resend_ms_left.into()),
+            ("has_steps", self.has_steps.into()),
+            ("steps", if self.steps.is_empty() { Json::Null } else { list(&self.steps) }),
+            ("step_of", opt(self.step_of.as_ref())),
         ];
         Json::object(members.into_iter().chain(if_set(recovery)))
+    }
+}
+
+impl ToJson for wire::Step {
+    fn to_json(&self) -> Json {
+        Json::object([
+            ("record", opt(self.record.as_ref())),
+            ("state", word::<wire::State>(Some(self.state))),
+            ("optional", self.optional.into()),
+            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
+            ("next", word::<wire::Next>(self.next)),
+            ("reason", text(self.reason.as_ref())),
+        ])
     }
 }
 

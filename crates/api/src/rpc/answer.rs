@@ -21,6 +21,7 @@ use crate::{
         answer::*,
         recovery::{OpenKeysAnswer, RecordRecovery},
         request::{Checkpoint, OwnerKind},
+        steps::Step,
     },
 };
 
@@ -96,6 +97,9 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             nested: claim.recovery.nested.then_some(true),
             held: claim.recovery.held.map(str::to_owned),
             proof: claim.recovery.proof,
+            steps: claim.recovery.has_steps.then_some(true),
+            step: claim.recovery.step.map(|id| Box::new((*id).into())),
+            earlier_steps: claim.recovery.earlier_steps.into_iter().map(Into::into).collect(),
             ..wire::ClaimAnswer::default()
         };
         match claim.found {
@@ -163,7 +167,16 @@ impl From<OwnerAnswer> for wire::OwnerAnswer {
 
 impl From<Record> for wire::Record {
     fn from(record: Record) -> Self {
-        let RecordRecovery { service, outlook, has_kept_request, kept_request, resend_ms_left } = record.recovery;
+        let RecordRecovery {
+            service,
+            outlook,
+            has_kept_request,
+            kept_request,
+            resend_ms_left,
+            has_steps,
+            steps,
+            step_of,
+        } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
         wire::Record {
             record: Some(record.id.into()),
@@ -198,7 +211,17 @@ impl From<Record> for wire::Record {
             has_kept_request: has_kept_request.then_some(true),
             kept_request: kept_request.map(|text| String::from_utf8_lossy(&text.0).into_owned()),
             resend_ms_left: resend_ms_left.map(|ms| u32::try_from(ms).unwrap_or(u32::MAX)),
+            has_steps: has_steps.then_some(true),
+            steps: steps.into_iter().map(Into::into).collect(),
+            step_of: step_of.map(Into::into),
         }
+    }
+}
+
+impl From<Step> for wire::Step {
+    fn from(step: Step) -> Self {
+        let wire::Record { record, state, on_failure, next, reason, .. } = step.record.into();
+        Self { record, state, optional: step.is_optional, on_failure, next, reason }
     }
 }
 

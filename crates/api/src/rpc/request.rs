@@ -19,6 +19,7 @@ use crate::{
         former::Former,
         recovery::{ClaimRecovery, ProvenClaim},
         request::*,
+        steps::RequestOfStep,
     },
 };
 
@@ -184,16 +185,34 @@ fn formerly(own: &RecordName, given: Vec<wire::FormerIdentity>) -> Checked<Vec<F
     all.map_err(|refusal| Refusal::invalid(format!("formerly: {}", refusal.detail)))
 }
 
+/// Whether a claim has steps, and the request that it is a step of.
+fn steps(m: &mut wire::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>>)> {
+    let has_method = m.on_failure() != wire::OnFailure::Unspecified;
+    if m.steps() && (has_method || m.on_lapse() != wire::OnLapse::Unspecified || m.staged() || m.step_of.is_some()) {
+        return Err(Refusal::invalid(
+            "steps cannot be combined with on_failure, on_lapse, staged or step_of; remove them",
+        ));
+    }
+    let Some(of) = m.step_of.take() else { return Ok((m.steps(), None)) };
+    if !has_method || m.staged() || !m.formerly.is_empty() {
+        return Err(Refusal::invalid("step_of needs on_failure, and cannot be combined with staged or formerly"));
+    }
+    let checked = record(of.record).and_then(|record| Ok((record, fence(of.fence)?)));
+    let (record, fence) = checked.map_err(|refusal| Refusal::invalid(format!("step_of: {}", refusal.detail)))?;
+    Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional: of.optional.unwrap_or(false) }))))
+}
+
 impl TryFrom<wire::ClaimRequest> for ClaimRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::ClaimRequest) -> Checked<Self> {
-        let record = record(m.record)?;
+    fn try_from(mut m: wire::ClaimRequest) -> Checked<Self> {
+        let record = record(m.record.take())?;
         if let (Some(replay_s), Some(evidence_s)) = (m.replay_s, m.evidence_s)
             && evidence_s < replay_s
         {
             return Err(Refusal::invalid("evidence_s must not be below replay_s"));
         }
+        let (has_steps, step_of) = steps(&mut m)?;
         Ok(ClaimRequest {
             attempt_id: uuid("attempt_id", m.attempt_id)?,
             lease_ms: positive(m.lease_ms),
@@ -214,6 +233,8 @@ impl TryFrom<wire::ClaimRequest> for ClaimRequest {
                 within: uuid("within", m.within)?,
                 never_retake: m.never_retake.unwrap_or(false),
                 created_at: time("created_at", m.created_at)?,
+                has_steps,
+                step_of,
             },
             // Last, because it is the dear one.
             fingerprints: fingerprints(m.fingerprints, m.request, &m.ignore)?,

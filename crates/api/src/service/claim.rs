@@ -12,7 +12,7 @@ use semel_core::{
         former::is_moved,
         policy::{Effective, LowEntropyKeys},
         record::{ReasonTag, Standing, StateWord},
-        recovery::Recovery,
+        recovery::{Held, Recovery},
         state::State,
     },
     refusal::{Code, Refusal},
@@ -167,7 +167,8 @@ impl<L: Log> Claims<L> {
         };
         let (target, identities) = self.replica.identities(caller, request).await?;
         let created_at = self.replica.created_at(&target.record, request).await?;
-        let claim = Draft::of(&target, identities, request, not_after, created_at);
+        let mut claim = Draft::of(&target, identities, request, not_after, created_at);
+        claim.step_of(self.replica.step_of(caller, request, &target).await?);
         if to == Address::Holder {
             return Box::pin(self.address_to_holder(caller, target, claim)).await;
         }
@@ -439,11 +440,18 @@ impl<L: Log> Claims<L> {
                 }
                 answer::ClaimAnswer::Indeterminate { reason, .. } if is_other_user => reason.text = None,
                 answer::ClaimAnswer::Indeterminate { .. } if !is_moved || request.recovery.follows_answer() => {
-                    recovery.held = held;
+                    recovery.held = held.and_then(Held::word);
+                    if let Some(Held::Step(step)) = held {
+                        recovery.step = self.replica.step_id(caller, target, step).map(Box::new);
+                    }
                 }
                 answer::ClaimAnswer::New(new) => {
                     recovery.nested = new.repeated && request.recovery.within == Some(new.attempt_id);
                     recovery.on_failure = new.head.grant().and_then(|grant| Some(Recovery::of(grant)?.on_failure));
+                    recovery.has_steps = request.recovery.has_steps;
+                    if recovery.has_steps {
+                        recovery.earlier_steps = self.replica.required_steps(caller, target, &new.head);
+                    }
                     recovery.recovering = new.head.grant().is_some_and(|grant| grant.begun_before);
                     recovery.proof = (!recovery.nested).then(|| target.names.proof(request, new.fence));
                 }
@@ -459,7 +467,7 @@ impl<L: Log> Claims<L> {
     }
 
     /// Why the claim's `on_failure` did not let it take the record over.
-    async fn held_because(&self, caller: &Caller, request: &ClaimRequest, holder: &Target) -> Option<&'static str> {
+    async fn held_because(&self, caller: &Caller, request: &ClaimRequest, holder: &Target) -> Option<Held> {
         let (named, identities) = self.replica.identities(caller, request).await.ok()?;
         let mut claim = Draft::of(&named, identities, request, None, None);
         claim.address(caller, holder);

@@ -12,8 +12,9 @@ use semel_core::{
         command::{Claim, Fingerprints, RecordRef, Sealed},
         former::{Identities, Identity},
         late_report::LostReport,
-        recovery::ClaimOptions,
+        recovery::{ClaimOptions, Held},
         state::State,
+        steps::StepOf,
     },
     refusal::Refusal,
 };
@@ -80,9 +81,14 @@ impl<'a> Draft<'a> {
         (self.options.report, self.options.identities.within) = (Some(Box::new(report)), None);
     }
 
-    /// Why it may not take the addressed record over, as the answer words it.
-    pub(super) fn held_because(&self, state: &impl State) -> Option<&'static str> {
-        self.decoded().held_because(state, state.globals().time)?.word()
+    /// Makes it a step of a request.
+    pub(super) fn step_of(&mut self, request: Option<StepOf>) {
+        self.options.step_of = request;
+    }
+
+    /// Why it may not take the addressed record over.
+    pub(super) fn held_because(&self, state: &impl State) -> Option<Held> {
+        self.decoded().held_because(state, state.globals().time)
     }
 
     /// Addresses the claim to a record that one of its names led to.

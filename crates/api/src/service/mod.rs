@@ -33,6 +33,7 @@ pub mod recovery;
 mod replica;
 pub mod request;
 mod seen;
+pub mod steps;
 mod streams;
 mod tenants;
 #[cfg(test)]

@@ -62,7 +62,9 @@ pub(super) async fn get(
     let now = if planted!(FollowerJudgesLease) { now.max(replica.log.now()) } else { now };
     let (names, of, body) = (&target.names, &target.record, body.as_ref());
     let record = view::record(&globals, (names, of), &head, now, index, with_outcome, body)?;
-    record.ok_or_else(|| not_found(index))
+    let mut record = record.ok_or_else(|| not_found(index))?;
+    replica.add_steps(caller, &target, &mut record)?;
+    Ok(record)
 }
 
 pub(super) async fn history(

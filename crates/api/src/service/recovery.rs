@@ -8,6 +8,7 @@ use semel_core::{
 use super::{
     former::Former,
     request::{ClaimRequest, Payload},
+    steps::{RequestOfStep, Step},
 };
 
 /// What a claim says about recovery and about other attempts at its request.
@@ -29,13 +30,25 @@ pub struct ClaimRecovery {
     pub never_retake: bool,
     /// When its sender created the request.
     pub created_at: Option<Time>,
+    /// Whether its effects are steps.
+    pub has_steps: bool,
+    /// The request that it is a step of.
+    pub step_of: Option<Box<RequestOfStep>>,
 }
 
 impl ClaimRecovery {
     /// The options that need neither hashing nor encryption.
     pub(super) fn options(&self) -> ClaimOptions {
-        let Self { on_failure, resend_for_s, never_retake, .. } = *self;
-        ClaimOptions { on_failure, resend_for_s, never_retake, service: self.service.clone(), ..Default::default() }
+        let Self { on_failure, resend_for_s, never_retake, has_steps, .. } = *self;
+        let on_failure = if has_steps { Some(OnFailure::Retry) } else { on_failure };
+        ClaimOptions {
+            on_failure,
+            resend_for_s,
+            never_retake,
+            has_steps,
+            service: self.service.clone(),
+            ..Default::default()
+        }
     }
 
     /// Whether it has an option that a cluster below feature level 5 must not ignore.
@@ -73,10 +86,16 @@ pub struct AnswerRecovery {
     pub recovering: bool,
     /// The proof of a grant of the claim's own.
     pub proof: Option<String>,
+    /// The grant's request may have steps.
+    pub has_steps: bool,
+    /// The step that holds the request.
+    pub step: Option<Box<RecordId>>,
+    /// The required steps that earlier attempts have started.
+    pub earlier_steps: Vec<RecordId>,
 }
 
 /// What a record shows about recovery.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecordRecovery {
     /// The service that owns the record.
     pub service: Option<String>,
@@ -88,6 +107,12 @@ pub struct RecordRecovery {
     pub kept_request: Option<Payload>,
     /// For how long the investigating resolver may send the request again, ms.
     pub resend_ms_left: Option<u64>,
+    /// Whether its effects are steps.
+    pub has_steps: bool,
+    /// Those steps, where the call shows them.
+    pub steps: Vec<Step>,
+    /// The request that it is a step of, where the call shows it.
+    pub step_of: Option<RecordId>,
 }
 
 /// Most downstream keys in one request.

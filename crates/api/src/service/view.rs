@@ -14,6 +14,7 @@ use semel_core::{
         record::{self, BodyPlace, Head, Point, ReasonTag, Standing},
         recovery::{self, Ending, KEPT_REQUEST_FENCE, Outlook, Terms},
         state::{Globals, State},
+        steps::WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
@@ -110,7 +111,10 @@ pub(super) fn record(
     let was_released = terms.recovery.is_some_and(|recovery| recovery.ending == Ending::Released);
     let (doubt, why) = match standing {
         Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
-        Standing::Indeterminate { stored, .. } if was_released => (stored, Some(Reason("earlier_attempt".to_owned()))),
+        Standing::Indeterminate { stored, .. } if was_released => {
+            let is_own_doubt = terms.steps.is_none() && (terms.step_of.is_none() || grant.begun_before);
+            (stored, Some(Reason(if is_own_doubt { "earlier_attempt" } else { "unfinished" }.to_owned())))
+        }
         Standing::Indeterminate { tag, stored, .. } => {
             let text = stored.and_then(|stored| stored.reason.as_ref());
             (stored, Some(Reason(reason(names, of, tag, text)?)))
@@ -158,8 +162,8 @@ pub(super) fn record(
         labels,
         outcome: shown_outcome,
         completed_at: done.map(|done| done.completed.at),
-        replay_until: done.map(|done| done.replay_until),
-        evidence_until: done.map(|done| done.evidence_until),
+        replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
+        evidence_until: done.map(|done| done.evidence_until).filter(|end| *end < WHILE_OPEN),
         investigation: investigation.transpose()?,
         check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),
@@ -170,11 +174,12 @@ pub(super) fn record(
 
 fn recovery_of(
     (names, of): (&Names, &RecordRef),
-    Terms { service, request, .. }: Terms,
+    Terms { service, request, steps, .. }: Terms,
     outlook: Option<Outlook>,
     with_request: bool,
 ) -> Result<RecordRecovery, Refusal> {
     let open = |sealed| names.open_fenced(Field::OutcomeBody, of, KEPT_REQUEST_FENCE, sealed).map(Payload);
     let kept_request = request.as_ref().filter(|_| with_request).map(open).transpose()?;
-    Ok(RecordRecovery { service, outlook, has_kept_request: request.is_some(), kept_request, resend_ms_left: None })
+    let (has_kept_request, has_steps) = (request.is_some(), steps.is_some());
+    Ok(RecordRecovery { service, outlook, has_kept_request, kept_request, has_steps, ..RecordRecovery::default() })
 }

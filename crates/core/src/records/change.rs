@@ -7,6 +7,7 @@ use super::{
     command::{LapseRule, RecordRef},
     record::{Head, Row, Standing, StateWord, Stored},
     state::{Counters, Deadline, DeadlineKind, Event, SinceList, State},
+    steps,
 };
 use crate::id::{Position, Time};
 
@@ -127,6 +128,9 @@ pub(super) fn change(
     }
     let new = new.map(Arc::new);
     state.put_head(record, new.clone());
+    if let Some((old, new)) = old.zip(new.as_ref()) {
+        steps::follow(state, record, old, new, now);
+    }
     new
 }
 

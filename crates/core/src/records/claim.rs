@@ -20,6 +20,7 @@ use super::{
     record::{Completed, Grant, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing, Stored},
     recovery::{ClaimOptions, Declared, Held, RECOVERY_LEVEL, Recovery, Sender, Terms},
     state::State,
+    steps,
 };
 use crate::{
     id::{Position, Time},
@@ -55,6 +56,8 @@ enum Decided<'a> {
     Change(Change, Option<Declared>),
     /// The claim's names are reserved for this record before it is answered.
     Link(&'a Grant),
+    /// The record becomes a step of the claim's request before it is answered.
+    Adopt,
 }
 
 /// A claim with its extension decoded.
@@ -83,7 +86,7 @@ impl Request<'_> {
         Ok(match decided(state, self, head.as_ref(), &effective(state, record), now, true)? {
             Decided::Answer(answer) => Decision::Answer(answer),
             Decided::Replay(head, done) => Decision::Answer(replay(state, self.claim, head, done)?),
-            Decided::Change(..) | Decided::Link(_) => Decision::Propose,
+            Decided::Change(..) | Decided::Link(_) | Decided::Adopt => Decision::Propose,
         })
     }
 
@@ -91,8 +94,10 @@ impl Request<'_> {
     pub fn would_change(self, state: &impl State, now: Time) -> bool {
         let record = &self.claim.record;
         let (head, policy) = (late_report::read(state, record, now), effective(state, record));
-        matches!(decided(state, self, head.as_ref(), &policy, now, true), Ok(Decided::Change(..) | Decided::Link(_)))
-            && super::apply::open_tenant(state, &record.tenant).is_ok()
+        matches!(
+            decided(state, self, head.as_ref(), &policy, now, true),
+            Ok(Decided::Change(..) | Decided::Link(_) | Decided::Adopt)
+        ) && super::apply::open_tenant(state, &record.tenant).is_ok()
     }
 
     /// The record that the claim must be addressed to at `now`.
@@ -109,10 +114,12 @@ impl Request<'_> {
     }
 
     fn locate(self, state: &impl State, own: Option<&Arc<Head>>, now: Time) -> (Name, Relation) {
-        match self.options.report {
+        let (name, relation) = match self.options.report {
             Some(_) => self.options.identities.without_windows().locate(state, self.claim, own, now),
             None => self.options.identities.locate(state, self.claim, own, now),
-        }
+        };
+        let is_listed = || self.options.step_of.is_some_and(|of| of.is_listed(state, &self.claim.record, now));
+        (name, if relation == Relation::Conflict && is_listed() { Relation::Same } else { relation })
     }
 }
 
@@ -158,10 +165,13 @@ fn decided<'a>(
             let since = standing.since().unwrap_or(now);
             return Ok(Decided::Answer(ClaimAnswer::Conflict { state: standing.word(), since }));
         }
+        (_, Some(_)) if options.step_of.is_some_and(|of| may_link && of.must_adopt(state, &claim.record, now)) => {
+            return Ok(Decided::Adopt);
+        }
         _ => {}
     }
     let declared = || Declared::of(state, request, claim.record.operation, policy);
-    Ok(match standing {
+    let decided = match standing {
         Standing::InProgress { head: owned, grant, lapsed: false } => {
             let floor = state.globals().fence_floor;
             if planted!(AttemptIdIgnored) && grant.attempt_id == claim.attempt_id {
@@ -217,7 +227,11 @@ fn decided<'a>(
         }
         Standing::Absent { .. } if is_too_old(claim, policy, now) => too_old(),
         Standing::Absent { .. } => Decided::Change(Change::Fresh, declared()?),
-    })
+    };
+    if let (Decided::Change(..), Some(of)) = (&decided, &options.step_of) {
+        of.check(state, &claim.record, now)?;
+    }
+    Ok(decided)
 }
 
 fn replay(state: &impl State, claim: &Claim, head: &Head, done: &Completed) -> Result<ClaimAnswer, Refusal> {
@@ -302,7 +316,7 @@ struct Step<'a> {
 impl Step<'_> {
     fn claim(&self, state: &mut impl State) -> Result<ClaimAnswer, Refusal> {
         let (Request { claim, options }, now) = (self.request, self.moment.at);
-        let head = late_report::write_down(state, &claim.record, now);
+        let mut head = late_report::write_down(state, &claim.record, now);
         let mut may_link = true;
         let (change, declared) = loop {
             match decided(state, self.request, head.as_ref(), &self.policy, now, may_link)? {
@@ -313,13 +327,21 @@ impl Step<'_> {
                     quota::admit_link(state, self.request, grant, &self.policy, now)?;
                     options.identities.reserve(state, claim, head.as_ref(), grant, self.moment);
                 }
+                Decided::Adopt => {
+                    options.step_of.iter().for_each(|of| steps::adopt(state, of, &claim.record, self.moment));
+                    head = state.head(&claim.record);
+                }
             }
             may_link = false;
         };
-        let gap = quarantine::gap_for(state, self.request, head.as_deref(), now);
+        let gap = match &options.step_of {
+            Some(of) => of.gap(state, &claim.record.tenant, head.as_deref(), now),
+            None => quarantine::gap_for(state, self.request, head.as_deref(), now),
+        };
         let gap = gap.filter(|_| !matches!(change, Change::Recovery));
         let head = quota::admit(state, self.request, head, &self.policy, self.moment)?;
         let head = self.store(state, head.as_ref(), declared, &change, gap)?;
+        options.step_of.iter().for_each(|of| steps::enlist(state, of, &claim.record, self.moment));
         match &head.stored {
             Stored::InProgress(grant) => Ok(ClaimAnswer::New(Box::new(granted(&head, grant, false)))),
             // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
@@ -444,7 +466,7 @@ impl Step<'_> {
             evidence_s_wanted: claim.evidence_s,
             replay_s: replay_s.max(promised_replay_s),
             evidence_s: evidence_s.max(promised_evidence_s),
-            begun: (!claim.staged || recovered.is_some()).then_some(moment),
+            begun: (!(claim.staged || options.has_steps) || recovered.is_some()).then_some(moment),
             begun_before: acted.is_some(),
             checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
             actor: bundle::resolve(&claim.actor, &claim.id).clone(),

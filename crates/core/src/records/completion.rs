@@ -6,11 +6,12 @@ use super::{
     apply::effective,
     clocks::Clocks,
     command::{ProposedOutcome, RecordRef, TOMBSTONE_LEVEL},
-    compact,
+    compact, extension,
     policy::Oversize,
     record::{BodyPlace, Completed, Grant, Head, Moment, Outcome, Stored},
     recovery::Terms,
     state::{Globals, State},
+    steps::{self, WHILE_OPEN},
 };
 use crate::{
     id::Fence,
@@ -49,6 +50,10 @@ impl Completion<'_> {
     /// What the record keeps of the outcome, with the body inline. Both windows are fixed anew, never shorter.
     pub(super) fn prepare(self, state: &impl State) -> Result<Completed, Refusal> {
         let Self { grant, outcome, moment, .. } = self;
+        let terms = grant.labels.as_ref().is_some_and(extension::is_of_level_6).then(|| Terms::of(grant));
+        if let Some(steps) = terms.as_ref().and_then(|terms| terms.steps.as_ref()) {
+            steps.check_finished(state, &self.record.tenant, moment.at)?;
+        }
         let policy = effective(state, self.record);
         let too_large = outcome.body_bytes > policy.policy.outcome_bytes_max;
         if too_large && policy.policy.oversize == Oversize::Reject {
@@ -65,6 +70,9 @@ impl Completion<'_> {
         let evidence_s = if planted!(EvidenceDroppedEarly) { replay_s } else { evidence_s };
         // R27: both windows must last even if a late cluster time catches up meanwhile.
         let latest = moment.at.plus_ms(Clocks::of(state).certain_lag_ms());
+        // R32: the windows of a step are set when its request finishes.
+        let is_needed = terms.is_some_and(|terms| steps::is_needed(state, self.record, &terms, moment.at));
+        let end = |window_s| if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { latest.plus_s(window_s) };
         Ok(Completed {
             completed: moment,
             lapsed_at: self.head.lapsed_at(moment.at),
@@ -72,8 +80,8 @@ impl Completion<'_> {
             outcome: Some(Outcome { meta: outcome.meta.clone(), body, fence: self.fence }),
             digest: outcome.digest,
             body_bytes: outcome.body_bytes,
-            replay_until: latest.plus_s(replay_s),
-            evidence_until: latest.plus_s(evidence_s),
+            replay_until: end(replay_s),
+            evidence_until: end(evidence_s),
             forgotten: None,
         })
     }

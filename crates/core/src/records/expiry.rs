@@ -36,7 +36,7 @@ pub(super) fn shrink(state: &mut impl State, record: &RecordRef, head: &Arc<Head
         forgotten: done.forgotten.or(done.outcome.is_none().then_some(done.replay_until)),
         ..**done
     };
-    let grant = Terms::update(grant, |terms| terms.service = None);
+    let grant = Terms::update(grant, |terms| (terms.service, terms.steps, terms.step_of) = (None, None, None));
     rewrite(state, record, head, head.moved_to(head.version, compact::stored(&grant, done)), now);
 }
 

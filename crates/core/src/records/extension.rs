@@ -99,6 +99,11 @@ pub(super) fn is_extended(field: &Sealed) -> bool {
     field.key_id == KEY_ID
 }
 
+/// Whether a field has an extension that needs level 6. It is not decoded for that.
+pub(super) fn is_of_level_6(field: &Sealed) -> bool {
+    is_extended(field) && Tagged::level(&field.bytes.0) == PROOF_LEVEL
+}
+
 /// The extension and the usual content of an extended field.
 pub(super) fn split(field: &Sealed) -> Option<(Extension, Option<Sealed>)> {
     let (tagged, content): (Tagged, _) = is_extended(field).then(|| codec::decode(&field.bytes.0).ok())??;

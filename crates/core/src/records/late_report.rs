@@ -16,6 +16,7 @@ use super::{
     record::{Completed, Grant, Head, Moment, Outcome, Standing, Stored},
     recovery::Terms,
     state::{Globals, State},
+    steps::Steps,
 };
 use crate::{
     id::{Fence, Time},
@@ -63,7 +64,8 @@ pub(super) fn accept(
             let is_its = expired_since.is_none() && done.outcome.as_ref().is_some_and(|own| own.fence == fence);
             Ok((is_its && grant.is_same_digest(&done.digest, &outcome.digest)).then(|| head.clone()))
         }
-        Standing::InProgress { lapsed: false, .. } if grant.fence() != fence => {
+        // An attempt at a request with steps has no effect of its own, so a report need not wait for it.
+        Standing::InProgress { lapsed: false, .. } if grant.fence() != fence && Steps::of(grant).is_none() => {
             let mut terms = Terms::of(grant);
             if terms.waiting.is_none() && !planted!(WaitingReportDropped) {
                 terms.waiting = Some(Box::new(completion.prepare(state)?));

@@ -10,7 +10,7 @@
 //! answered · `apply` the driver · `claim`, `owner`, `reconcile` the transitions · `change` heads with their indexes
 //! and counters · `sweep` what is due · `compact`, `expiry` tombstones · [`quarantine`] lost writes ·
 //! [`recovery`] what follows a failed attempt · [`late_report`] successes of earlier attempts · [`clocks`] bounds on
-//! the real time · [`former`] renamed records ·
+//! the real time · [`former`] renamed records · [`steps`] requests and their steps ·
 //! [`extension`] fields added since feature level 5 · [`bundle`] fields that share a ciphertext ·
 //! [`token`] credentials · [`sealing`], [`rekey`], [`reseal`], [`closing`] the keys of a sealed
 //! cluster from their first day to their last · [`policy`] windows, limits, quotas · `audit` the chains · [`history`] the
@@ -67,6 +67,16 @@
 //! - R27 a window that must not be exceeded counts the most real time that may have passed, and a wait counts the least
 //! - R28 a name answers only for the user and the request that it was taken for
 //! - R29 if a lost attempt may have had another downstream key, nothing that goes by this one repeats or frees the request
+//!
+//! From feature level 6, for a request with steps:
+//!
+//! - R30 only the request's running attempt starts a step
+//! - R31 the request may run again at once, and only in steps. Once a step may have acted, nothing frees it; while none
+//!   may have, it needs no verdict
+//! - R32 a finished step keeps its result for as long as its request is open
+//! - R33 while a required step is running or held, the request gets no further attempt
+//! - R34 the request completes only when no required step is open
+//! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -106,6 +116,7 @@ pub mod sealing;
 #[cfg(test)]
 mod spec;
 pub mod state;
+pub mod steps;
 mod sweep;
 pub mod token;
 

@@ -15,8 +15,9 @@ use super::{
     policy::Effective,
     quota::over_quota,
     record::{Grant, Head, Indeterminate, Moment, Point, ReasonTag, Row, RowKind, Standing, StateWord, Stored},
-    recovery::{self, Ending, Recovery},
+    recovery::{self, Ending, Recovery, Terms},
     state::{AuditKind, State},
+    steps::{self, Steps},
 };
 use crate::{
     id::{Fence, Position, Time},
@@ -73,7 +74,19 @@ pub(super) fn apply(
     if fails && let Some(completed) = late_report::completed_by_waiting(state.globals(), &step.stored, moment) {
         return Ok(step.put(state, completed));
     }
+    let steps = || step.stored.grant().and_then(|grant| Some((Steps::of(grant)?, grant)));
     match &command.action {
+        // A request begins with its first step.
+        OwnerAction::Begin(lease_ms) if steps().is_some() => step.renew(state, *lease_ms),
+        OwnerAction::Checkpoint(_) if steps().is_some() && !matches!(step.stored.stored, Stored::Completed(_)) => {
+            Err(Refusal::invalid("a request with steps takes no checkpoint; return the value from a step instead"))
+        }
+        // R31: without a step, nothing is in doubt.
+        OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
+            if steps().is_some_and(|(steps, grant)| !steps.may_have_acted(state.globals(), grant)) =>
+        {
+            step.release(state, None)
+        }
         OwnerAction::Begin(lease_ms) => step.begin(state, *lease_ms),
         OwnerAction::Renew(lease_ms) => step.renew(state, *lease_ms),
         OwnerAction::Checkpoint(point) => step.checkpoint(state, point),
@@ -234,10 +247,14 @@ impl Step<'_> {
         let Some(grant) = self.stored.grant().filter(|_| !is_over) else {
             return Err(wrong_state(Standing::of(Some(&self.stored), self.now(), state.globals()).word()));
         };
-        if let Some(recovery) = Recovery::of(grant)
-            && (grant.begun_before || recovery.sent_until.is_some())
-            && !planted!(DoubtReleased)
-        {
+        let terms = Terms::of(grant);
+        let stays = |recovery: &Recovery| match &terms.steps {
+            Some(steps) => steps.may_have_acted(state.globals(), grant) && !planted!(StepsReleased),
+            // Nobody else will run an optional step again, so it waits in the queue.
+            None if steps::is_optional(state, self.record(), &terms, self.now()) => true,
+            None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(DoubtReleased),
+        };
+        if let Some(recovery) = terms.recovery.filter(stays) {
             return Ok(match recovery.ending {
                 Ending::Released => self.unchanged(state),
                 _ => self.release_attempt(state, grant, evidence),
@@ -264,7 +281,8 @@ impl Step<'_> {
         Ok(Answer::Changed(absent()))
     }
 
-    /// R16: the release speaks for this attempt alone. An earlier one or a resolver may have acted, so the record stays.
+    /// R16: the release speaks for this attempt alone. An earlier one, a resolver or a step may have acted, so the record
+    /// stays.
     fn release_attempt(&self, state: &mut impl State, grant: &Arc<Grant>, evidence: Option<&Sealed>) -> Answer {
         let grant = Recovery::update(grant, |recovery| recovery.ending = Ending::Released);
         let (since, tag) = (self.now(), ReasonTag::Owner);

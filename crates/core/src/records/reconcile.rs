@@ -20,6 +20,7 @@ use super::{
     },
     recovery::{self, RECOVERY_LEVEL, Recovery, ResolverOptions},
     state::{AuditKind, Globals, State},
+    steps::{Steps, WHILE_OPEN},
 };
 use crate::{
     id::{Fence, Position, Time},
@@ -157,6 +158,14 @@ pub(super) fn resolve(
             Head { cleared: at, ..completion.store(state)? }
         }
         Verdict::NoEffect(()) => {
+            // R31. With an empty list, a person may still vouch for the steps that a restore may have lost.
+            if Steps::of(&found.grant).is_some_and(|steps| !steps.started.is_empty() || options.is_automatic())
+                && !planted!(StepsResolvedAway)
+            {
+                let detail = "a step of this request may have taken effect, so the key can't be freed; run the request \
+                              again to finish it, or resolve its steps";
+                return Err(Refusal::new(Code::WrongState, detail));
+            }
             if (options.is_automatic() || options.basis.is_some())
                 && quarantine::may_have_run_elsewhere(state, &command.record, &found.stored, false, now)
             {
@@ -278,6 +287,10 @@ pub(super) fn forget(state: &mut impl State, command: &Forget, at: Position, now
     let stored = late_report::write_down(state, &command.record, now).ok_or_else(not_found)?;
     let (grant, done) = match Standing::of(Some(&stored), now, state.globals()) {
         Standing::Absent { .. } => return Err(not_found()),
+        Standing::Completed { done, .. } if done.replay_until >= WHILE_OPEN => {
+            let detail = "this step's request is still open and needs its result; finish the request, and forget that";
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
         // The first forget of an expired record is audited too, whether or not the sweep has deleted its outcome.
         Standing::Completed { grant, done, .. }
             if done.outcome.is_some() || (grant.is_compact() && done.forgotten.is_none()) =>

@@ -13,4 +13,5 @@ mod recovery;
 mod renaming;
 mod sealed_tokens;
 mod service;
+mod steps;
 mod tokens;

@@ -140,6 +140,6 @@ impl From<ClaimOfLevel5> for ClaimOptions {
             kept_schemes: claim.kept_schemes,
             read_only: claim.read_only,
         };
-        Self { on_failure, resend_for_s, service, request, never_retake, identities, created_at, report: None }
+        Self { on_failure, resend_for_s, service, request, never_retake, identities, created_at, ..Self::default() }
     }
 }

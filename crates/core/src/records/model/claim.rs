@@ -5,6 +5,7 @@ use super::{
     names::{Found, names},
     policy::Declared,
     record::{Doubtful, Method},
+    steps::Steps,
 };
 use crate::{
     id::Uuid,
@@ -25,8 +26,12 @@ const EARLIER_FENCES_MAX: usize = 64;
 
 impl Model {
     pub(super) fn claim(&mut self, claim: &Claim, options: &ClaimOptions, actual: &Said) -> Said {
-        let (holder, found) = self.holder(claim, options);
+        let (holder, mut found) = self.holder(claim, options);
         let of = &claim.record;
+        let is_listed = options.step_of.is_some_and(|step_of| self.is_listed(of, &step_of));
+        if found == Found::Conflict && is_listed {
+            found = Found::Same;
+        }
         if options.report.is_none() && claim.not_after.is_some_and(|not_after| self.now > not_after.0) {
             return Said::Refused(Code::Unavailable);
         }
@@ -43,17 +48,25 @@ impl Model {
             }
             self.reserve_for_record(claim, options);
         }
+        if let Some(step_of) = options.step_of.filter(|_| !is_listed && self.read(of).is_some())
+            && ![Found::Conflict, Found::Enclosing].contains(&found)
+            && self.may_start(of, Some(&step_of)).is_ok()
+        {
+            self.adopt(of, &step_of);
+        }
         self.answer(claim, options, found, actual).unwrap_or_else(|refused| refused)
     }
 
     fn answer(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, actual: &Said) -> Result<Said, Said> {
         let of = &claim.record;
         let declared = self.declared(claim, options, of.operation);
+        let may_start = self.may_start(of, options.step_of.as_ref());
         let Some((word, record)) = self.read(of) else {
             if self.is_too_old(claim, *actual == TOO_OLD) {
                 return Ok(TOO_OLD);
             }
             let declared = declared?;
+            may_start?;
             if self.is_over_quota(of, *actual == OVER_QUOTA) {
                 return Err(OVER_QUOTA);
             }
@@ -63,7 +76,8 @@ impl Model {
         match (found, &word) {
             (Found::Enclosing, _) => {
                 let outer = grant.method.map_or(OnFailure::Hold, |method| method.on_failure);
-                let is_ruled_out = outer != OnFailure::Hold && options.on_failure.is_some_and(|own| own != outer);
+                let is_ruled_out = (outer != OnFailure::Hold && options.on_failure.is_some_and(|own| own != outer))
+                    || options.has_steps != grant.steps.is_some();
                 Ok(if is_ruled_out { Said::Refused(Code::InvalidArgument) } else { granted(record, true) })
             }
             (Found::Conflict, _) => Ok(Said::Conflict { state: word.state(), since: record.since(&word) }),
@@ -73,12 +87,15 @@ impl Model {
             },
             (_, Word::Owned { .. }) if options.identities.read_only => Ok(self.wait(grant, grant.lease_ms.into())),
             (_, Word::Owned { .. }) if !grant.ever_begun() => {
-                Ok(self.grant(claim, options, declared?, Start::Takeover))
+                let declared = declared?;
+                may_start.map(|()| self.grant(claim, options, declared, Start::Takeover))
             }
             (_, Word::Owned { .. } | Word::Doubtful(_)) => {
                 let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
                 Ok(match (runs_at.filter(|_| !options.identities.read_only), &word) {
-                    (Some(at), _) if at <= self.now => self.grant(claim, options, declared, Start::Repeat),
+                    (Some(at), _) if at <= self.now => {
+                        may_start.map(|()| self.grant(claim, options, declared, Start::Repeat))?
+                    }
                     (Some(at), _) => self.wait(grant, at - self.now),
                     (None, Word::Doubtful(doubtful)) => self.in_doubt(doubtful),
                     (None, _) => self.in_doubt(&Doubtful::new(grant.deadline, ReasonTag::LeaseLapsed)),
@@ -88,7 +105,9 @@ impl Model {
                 if self.is_too_old(claim, *actual == TOO_OLD) {
                     return Ok(TOO_OLD);
                 }
-                self.start(claim, options, declared?, actual)
+                let declared = declared?;
+                may_start?;
+                self.start(claim, options, declared, actual)
             }
             _ => Ok(self.found(of, claim.attempt_id)),
         }
@@ -153,7 +172,7 @@ impl Model {
             });
             cleared < doubt.first && !is_new
         });
-        if !may_be_lost {
+        if !options.step_of.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some()) {
             return Ok(self.grant(claim, options, declared, Start::First));
         }
         let held = self.grant(claim, options, declared, Start::Lost);
@@ -189,6 +208,8 @@ impl Model {
         let of = &claim.record;
         let old = self.records.get(of).cloned();
         let mut grant = self.first_grant(claim, options, declared);
+        let step_of = options.step_of.filter(|_| start != Start::Reported);
+        let step_lost_since = step_of.and_then(|step_of| self.lost_since(of, &step_of));
         if let Some(before) = old.as_ref().filter(|_| matches!(start, Start::Takeover | Start::Repeat)) {
             (grant.attempt, grant.point) = (before.grant.attempt + 1, before.grant.point);
             if start == Start::Repeat {
@@ -207,6 +228,9 @@ impl Model {
         };
         let cleared = old.as_ref().map_or(0, |old| old.cleared);
         if let Some(mut old) = old {
+            if start == Start::Reported && !matches!(old.state, State::Gone { .. }) {
+                self.end_steps(&old.grant, self.now);
+            }
             old.end_attempt(self.now);
             (record.verdicts, record.events) = (old.verdicts, old.events);
         }
@@ -215,12 +239,13 @@ impl Model {
             let (grant, doubtful) = (&mut record.grant, Doubtful::new(self.now, ReasonTag::Restored));
             let gap_end = self.gap_end().filter(|_| start == Start::Lost);
             (grant.attempt, grant.deadline) = (0, gap_end.unwrap_or(self.now) + u64::from(grant.lease_ms));
-            let gap_start = self.doubt.and_then(|doubt| doubt.gap_start).unwrap_or(0);
+            let gap_start = step_lost_since.or(self.doubt.and_then(|doubt| doubt.gap_start)).unwrap_or(0);
             grant.method = grant.method.map(|method| Method { first_at: gap_start, ..method });
             said = self.in_doubt(&doubtful);
             (record.cleared, record.state) = (cleared, State::Doubtful(doubtful));
         }
         self.records.insert(of.clone(), record);
+        step_of.iter().for_each(|step_of| self.enlist(of, step_of));
         said
     }
 
@@ -241,7 +266,7 @@ impl Model {
             hold: declared.is_some()
                 || options.never_retake
                 || claim.on_lapse.unwrap_or(policy.on_lapse) == LapseRule::Hold,
-            begun_at: (!claim.staged).then_some(self.now),
+            begun_at: (!claim.staged && !options.has_steps).then_some(self.now),
             begun_before: false,
             replay_asked: claim.replay_s,
             evidence_asked: claim.evidence_s,
@@ -253,6 +278,8 @@ impl Model {
             owner: own.map_or(NameOwner::Named, |name| name.owner),
             has_other_names: self.level >= 6 && names.iter().any(|name| name.is_renamed || name.window_s.is_some()),
             earlier: Vec::new(),
+            steps: options.has_steps.then(Default::default),
+            step_of: options.step_of.map(|step_of| step_of.request.within(&of.tenant)),
         }
     }
 
@@ -261,6 +288,8 @@ impl Model {
         let old = &before.grant;
         (grant.begun_before, grant.owner, grant.service) = (true, old.owner, old.service.clone());
         grant.has_other_names |= old.has_other_names;
+        grant.steps = old.steps.clone().map(|steps| Steps { follows_loss: self.follows_loss(old), ..steps });
+        grant.step_of = grant.step_of.take().or(old.step_of.clone());
         grant.earlier.extend(old.earlier.iter().chain((self.level >= 6 && old.attempt > 0).then_some(&old.fence)));
         grant.earlier.drain(..grant.earlier.len().saturating_sub(EARLIER_FENCES_MAX));
         if grant.method.is_some() || (self.level >= 6 && !grant.prints.iter().any(|one| old.prints.contains(one))) {

@@ -12,6 +12,7 @@ mod reconcile;
 mod record;
 mod repeat;
 mod said;
+mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 

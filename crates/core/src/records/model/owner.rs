@@ -10,6 +10,7 @@ use crate::{
         policy::Oversize,
         record::{ReasonTag, StateWord},
         recovery::Ending,
+        steps::WHILE_OPEN,
     },
     refusal::Code,
 };
@@ -22,7 +23,20 @@ impl Model {
         let Some(word) = record.word(self.now, self.doubt).filter(|_| is_last && fence >= self.floor) else {
             return self.stale(command, &record, is_last);
         };
-        match (&command.action, record.state.clone()) {
+        let has_steps = record.grant.steps.is_some();
+        let action = match &command.action {
+            OwnerAction::Begin(lease_ms) if has_steps => &OwnerAction::Renew(*lease_ms),
+            OwnerAction::Checkpoint(_) if has_steps && !matches!(record.state, State::Done(_)) => {
+                return Said::Refused(Code::InvalidArgument);
+            }
+            OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
+                if has_steps && !self.has_acted(&record.grant) =>
+            {
+                &OwnerAction::Release(None)
+            }
+            action => action,
+        };
+        match (action, record.state.clone()) {
             (OwnerAction::Complete(outcome), State::Done(done)) if outcome.digest == done.outcome.digest => {
                 self.changed(&record)
             }
@@ -30,7 +44,7 @@ impl Model {
             (_, State::Done(_)) => Said::Refused(Code::WrongState),
             (OwnerAction::Complete(outcome), _) => self.complete(of, record, fence, outcome),
             (OwnerAction::Begin(_) | OwnerAction::Renew(_) | OwnerAction::Checkpoint(_), _) => match word {
-                Word::Owned { lapsed: false } => self.go_on(of, &command.action, record, actual),
+                Word::Owned { lapsed: false } => self.go_on(of, action, record, actual),
                 Word::Doubtful(doubtful) if doubtful.tag != ReasonTag::LeaseLapsed => Said::Refused(Code::WrongState),
                 _ => Said::Refused(Code::LeaseLapsed),
             },
@@ -93,7 +107,9 @@ impl Model {
                 let is_kept = matches!(word, Word::Completed);
                 (is_kept && done.fence == fence && done.outcome.digest == outcome.digest).then(|| self.changed(&record))
             }
-            (Word::Owned { lapsed: false }, State::Owned(waiting)) if record.grant.fence != fence => {
+            (Word::Owned { lapsed: false }, State::Owned(waiting))
+                if record.grant.fence != fence && record.grant.steps.is_none() =>
+            {
                 if waiting.is_none() {
                     let Some(done) = self.done(of, &record, fence, outcome) else {
                         return Some(Said::Refused(Code::OutcomeTooLarge));
@@ -160,9 +176,17 @@ impl Model {
     }
 
     fn release(&mut self, of: &RecordRef, mut record: Record, has_evidence: bool) -> Said {
+        let stays = match &record.grant {
+            grant if grant.steps.is_some() => self.has_acted(grant),
+            // R16: it speaks for this attempt alone.
+            grant => {
+                grant.begun_before
+                    || grant.method.is_some_and(|method| method.others_sent_until.is_some())
+                    || self.is_optional(of, grant)
+            }
+        };
         let grant = &mut record.grant;
-        // R16: it speaks for this attempt alone.
-        if let Some(method) = grant.method.filter(|method| grant.begun_before || method.others_sent_until.is_some()) {
+        if let Some(method) = grant.method.filter(|_| stays) {
             if method.ending == Ending::Released {
                 return self.changed(&record);
             }
@@ -181,10 +205,12 @@ impl Model {
 
     /// Completes the record with the outcome of this attempt.
     pub(super) fn complete(&mut self, of: &RecordRef, record: Record, fence: u64, outcome: &ProposedOutcome) -> Said {
-        match self.done(of, &record, fence, outcome) {
-            Some(done) => self.put(of, Record { state: State::Done(done), ..record }),
-            None => Said::Refused(Code::OutcomeTooLarge),
+        if self.has_open_step(&record.grant) {
+            return Said::Refused(Code::WrongState);
         }
+        let Some(done) = self.done(of, &record, fence, outcome) else { return Said::Refused(Code::OutcomeTooLarge) };
+        self.end_steps(&record.grant, done.replay_until);
+        self.put(of, Record { state: State::Done(done), ..record })
     }
 
     /// The outcome as it is recorded now. None if the policy refuses its size.
@@ -193,20 +219,22 @@ impl Model {
         let is_stored = outcome.body_bytes <= policy.outcome_bytes_max;
         let (replay_ms, evidence_ms) = self.windows_ms(of, grant.replay_asked, grant.evidence_asked);
         let lag_ms = at_least_zero(self.leads_now().1.least_ms);
+        let end = |ms| if self.is_needed(of, grant) { WHILE_OPEN.0 } else { self.now + ms + lag_ms };
         (is_stored || policy.oversize != Oversize::Reject).then(|| Done {
             at: self.now,
             outcome: outcome.clone(),
             fence,
             is_stored,
             has_lapsed: record.has_lapsed(self.now),
-            replay_until: self.now + replay_ms.max(grant.replay_ms) + lag_ms,
-            evidence_until: self.now + evidence_ms.max(grant.evidence_ms) + lag_ms,
+            replay_until: end(replay_ms.max(grant.replay_ms)),
+            evidence_until: end(evidence_ms.max(grant.evidence_ms)),
             forgotten: None,
         })
     }
 
     /// Leaves only the record's history.
     pub(super) fn free(&mut self, of: &RecordRef, mut record: Record, released: Option<u64>) -> Said {
+        self.strike(of, &record.grant);
         record.end_attempt(self.now);
         let state = State::Gone { until: self.now + record.grant.evidence_ms, released };
         self.put(of, Record { state, cleared: self.position, ..record })

@@ -47,7 +47,7 @@ impl Model {
         }
         let (policy, recovery) =
             (self.policy_of(&set.tenant, set.operation), self.recovery_of(&set.tenant, set.operation));
-        let lease_ms = self.default_lease_ms(&policy, OnFailure::Resend);
+        let lease_ms = self.default_lease_ms(&policy, true);
         let is_valid = policy.evidence_s >= policy.replay_s
             && policy.lease_ms_max >= policy.lease_ms_default
             && recovery.on_failure != Some(OnFailure::Receipt)
@@ -98,9 +98,8 @@ impl Model {
         wanted.min(policy.lease_ms_max).max(self.limits.lease_ms_min)
     }
 
-    fn default_lease_ms(&self, policy: &Policy, on_failure: OnFailure) -> u32 {
-        let may_overlap = matches!(on_failure, OnFailure::Resend | OnFailure::Receipt);
-        let is_short = may_overlap && policy.lease_ms_default == self.default_policy.lease_ms_default;
+    fn default_lease_ms(&self, policy: &Policy, is_brief: bool) -> u32 {
+        let is_short = is_brief && policy.lease_ms_default == self.default_policy.lease_ms_default;
         if is_short { policy.lease_ms_default.min(SHORT_LEASE_MS) } else { policy.lease_ms_default }
     }
 
@@ -123,7 +122,8 @@ impl Model {
             return invalid;
         }
         let Some(on_failure) = on_failure else { return Ok(None) };
-        let wanted = claim.lease_ms.filter(|ms| *ms > 0).unwrap_or(self.default_lease_ms(&policy, on_failure));
+        let is_brief = is_resend || on_failure == OnFailure::Receipt || options.has_steps || options.step_of.is_some();
+        let wanted = claim.lease_ms.filter(|ms| *ms > 0).unwrap_or(self.default_lease_ms(&policy, is_brief));
         let (lease_ms, window_s) =
             (self.lease_ms(&policy, Some(wanted)), options.resend_for_s.or(recovery.resend_for_s));
         if is_resend && !fits(window_s, &policy, lease_ms) {

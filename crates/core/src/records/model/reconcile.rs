@@ -9,6 +9,7 @@ use crate::{
         command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Verdict},
         record::{ReasonTag, StateWord},
         recovery::{Basis, OnFailure, ResolverOptions},
+        steps::WHILE_OPEN,
     },
     refusal::Code,
     services::selects,
@@ -99,6 +100,10 @@ impl Model {
     fn objection(&self, of: &RecordRef, record: &Record, resolver: &ResolverOptions) -> Option<Said> {
         let (method, refused) = (record.grant.method, Some(Said::Refused(Code::WrongState)));
         let goes_by_key = !resolver.services.is_empty() || resolver.basis.is_some();
+        let steps = record.grant.steps.as_ref();
+        if steps.is_some_and(|steps| !steps.started.is_empty() || !resolver.services.is_empty()) {
+            return refused;
+        }
         if goes_by_key && self.may_have_run_elsewhere(of, false) {
             return refused;
         }
@@ -124,8 +129,10 @@ impl Model {
         let Some((word, record)) = self.read(of) else { return Said::Refused(Code::NotFound) };
         let mut record = record.clone();
         match (word, &mut record.state) {
+            (_, State::Done(done)) if done.replay_until >= WHILE_OPEN.0 => Said::Refused(Code::WrongState),
             (Word::Completed, State::Done(done)) => {
                 done.forgotten = Some(self.now);
+                self.end_steps(&record.grant, self.now);
                 record.note(self.now, "forgotten", None);
                 self.put(of, record)
             }

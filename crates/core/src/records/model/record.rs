@@ -1,11 +1,11 @@
 //! What a record is, and how it reads at a moment.
 #![expect(missing_docs, reason = "most fields are those of the core's record")]
 
-use super::Doubt;
+use super::{Doubt, steps::Steps};
 use crate::{
     id::Uuid,
     records::{
-        command::{KeyedDigest, ProposedOutcome},
+        command::{KeyedDigest, ProposedOutcome, RecordRef},
         former::NameOwner,
         record::{ReasonTag, StateWord},
         recovery::{Ending, OnFailure},
@@ -37,6 +37,8 @@ pub struct Grant {
     pub has_other_names: bool,
     /// The fences of earlier attempts that may have acted.
     pub earlier: Vec<u64>,
+    pub steps: Option<Steps>,
+    pub step_of: Option<RecordRef>,
 }
 
 impl Grant {

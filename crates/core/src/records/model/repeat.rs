@@ -49,32 +49,61 @@ impl Model {
             let is_upgraded = self.doubt.is_some() && name.reserve && is_used(name.name.within(&of.tenant).operation);
             name.is_renamed || name.window_s.is_some() || is_upgraded
         });
-        let failures = old.failures + u32::from(old.ending != Ending::Released);
-        let limit =
-            |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
         if new.on_failure != old.on_failure
-            || new.on_failure == OnFailure::Hold
+            || options.has_steps != grant.steps.is_some()
             || services::differ(options.service.as_deref(), grant.service.as_deref())
-            || (new.on_failure != OnFailure::Retry && self.may_have_run_elsewhere(of, has_other_names))
-            || operations.iter().any(|operation| failures >= limit(*operation))
         {
             return Ok((None, None));
+        }
+        let method = Method { window_ms: old.window_ms.min(new.window_ms), ..old };
+        Ok((declared, self.runs_at(of, word, (method, lease_ms), &operations, has_other_names)))
+    }
+
+    /// From when a claim like the last one may take an indeterminate record over. None: it is held.
+    pub(super) fn next_attempt_at(&self, of: &RecordRef, word: &Word) -> Option<u64> {
+        let grant = &self.records[of].grant;
+        let inherited = self.recovery_of(&of.tenant, Some(of.operation)).on_failure;
+        let method = grant.method.filter(|method| !method.from_policy || inherited == Some(method.on_failure))?;
+        self.runs_at(of, word, (method, grant.lease_ms), &[of.operation], false)
+    }
+
+    /// From when the record's method allows an attempt with this lease, under the policies of these operations.
+    fn runs_at(
+        &self,
+        of: &RecordRef,
+        word: &Word,
+        (method, lease_ms): Declared,
+        operations: &[KeyedHash],
+        has_other_names: bool,
+    ) -> Option<u64> {
+        let record @ Record { grant, .. } = &self.records[of];
+        let failures = method.failures + u32::from(method.ending != Ending::Released);
+        let limit =
+            |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
+        let is_job = method.on_failure == OnFailure::Retry && grant.steps.is_none();
+        let has_finished_step =
+            self.steps_of(grant).any(|(.., word)| matches!(word, Word::Completed | Word::Expired { .. }));
+        if method.on_failure == OnFailure::Hold
+            || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
+            || (grant.steps.is_none() && operations.iter().any(|operation| failures >= limit(*operation)))
+        {
+            return None;
         }
 
         let (mut at, is_restored) = match word {
             Word::Doubtful(doubtful) => (doubtful.since, doubtful.tag == ReasonTag::Restored),
             _ => (grant.deadline, false),
         };
-        let may_be_running = old.ending == Ending::Unknown || is_restored || self.restored_at(grant).is_some();
-        if new.on_failure == OnFailure::Retry && may_be_running {
-            at = self.last_sent(record).map_or(at, |sent| sent + self.effect_ms(of, &operations));
+        let may_be_running = method.ending == Ending::Unknown || is_restored || self.restored_at(grant).is_some();
+        if is_job && may_be_running {
+            at = self.last_sent(record).map_or(at, |sent| sent + self.effect_ms(of, operations));
         }
-        if failures > 3 && old.ending != Ending::Released {
+        at = at.max(self.steps_ready_at(grant)?);
+        if failures > 3 && method.ending != Ending::Released {
             at = at.max(grant.since + (250 << (failures - 4).min(8)).min(60_000));
         }
-        let closes = self.window_closes(of, &operations, Method { window_ms: old.window_ms.min(new.window_ms), ..old });
-        let fits = closes.is_none_or(|closes| at.max(self.now) + u64::from(lease_ms) < closes);
-        Ok((declared, fits.then_some(at)))
+        let closes = self.window_closes(of, operations, method);
+        closes.is_none_or(|closes| at.max(self.now) + u64::from(lease_ms) < closes).then_some(at)
     }
 
     /// Whether a resolver may send the request again now.

@@ -11,6 +11,7 @@ use crate::{
         claim::Request,
         clocks::Clocks,
         command::{LapseRule, RecordRef},
+        former::Name,
         late_report::PROOF_LEVEL,
         policy::Effective,
         quarantine,
@@ -37,6 +38,8 @@ pub enum Held {
     AttemptsMax,
     /// R15.
     ResendWindow,
+    /// R33: this step is held.
+    Step(Name),
 }
 
 impl Held {
@@ -49,6 +52,7 @@ impl Held {
             Held::OtherName => Some("other_name"),
             Held::AttemptsMax => Some("attempts_max"),
             Held::ResendWindow => Some("resend_window"),
+            Held::Step(_) => Some("step"),
         }
     }
 }
@@ -115,8 +119,8 @@ impl<'a> Sender<'a> {
     /// A sender with the settings of the record's last attempt, such as a resolver.
     fn like(record: &'a RecordRef, grant: &Grant, terms: &Terms) -> Option<Self> {
         let Recovery { on_failure, resend_for_s, from_policy, .. } = terms.recovery?;
-        let (lease_ms, has_own_window) = (grant.lease_ms, terms.has_own_window);
-        let declared = Some(Declared { on_failure, resend_for_s, lease_ms, from_policy, has_own_window });
+        let (lease_ms, has_own_window, has_steps) = (grant.lease_ms, terms.has_own_window, terms.steps.is_some());
+        let declared = Some(Declared { on_failure, resend_for_s, lease_ms, from_policy, has_own_window, has_steps });
         Some(Self { record, declared, may_retake: false, service: None, operation: None, has_other_names: false })
     }
 
@@ -138,8 +142,9 @@ impl<'a> Sender<'a> {
 
         // R17. A repeat is safe only if both attempts keep the same promise, such as sending the downstream key.
         let method = self.declared.map_or(OnFailure::Hold, |declared| declared.on_failure);
-        if method != terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure) && !planted!(MethodLoosened)
-        {
+        let has_steps = self.declared.is_some_and(|declared| declared.has_steps);
+        let recorded = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
+        if (method, has_steps) != (recorded, terms.steps.is_some()) && !planted!(MethodLoosened) {
             return Held::MethodChanged.into();
         }
         let Some((declared, recovery)) = self.declared.zip(terms.recovery).filter(|_| method != OnFailure::Hold) else {
@@ -149,17 +154,24 @@ impl<'a> Sender<'a> {
             return Held::OtherService.into();
         }
         // R29. The provider and the receipts table know a request only by its downstream key.
-        if method != OnFailure::Retry
+        let (steps, tenant) = (terms.steps.as_ref(), &self.record.tenant);
+        if (method != OnFailure::Retry || has_steps)
             && quarantine::may_have_run_elsewhere(state, self.record, head, self.has_other_names, now)
+            && !steps.is_some_and(|steps| steps.has_finished_one(state, tenant, now))
         {
             return Held::OtherName.into();
         }
+        let steps_ready_at = match steps.map_or(Ok(since), |steps| steps.ready_at(state, tenant, now)) {
+            Ok(at) => at,
+            Err(step) => return Held::Step(step).into(),
+        };
 
         // R15. The whole attempt must fit into the time for which the provider remembers the key.
         let arrives_until = self.arrives_until(state, &terms);
         let resend_until = arrives_until.map(|until| Time(until.0.saturating_sub(declared.lease_ms.into())));
-        let running = (method == OnFailure::Retry).then(|| may_run_until(state, head, tag, recovery.ending, now));
-        let safe_at = running.flatten().map_or(since, |at| at.plus_ms(self.effect_ms(state)));
+        let must_not_overlap = method == OnFailure::Retry && !has_steps;
+        let running = must_not_overlap.then(|| may_run_until(state, head, tag, recovery.ending, now));
+        let safe_at = running.flatten().map_or(since.max(steps_ready_at), |at| at.plus_ms(self.effect_ms(state)));
         let runs_at = match self.backoff_ms(state, &recovery).map(|ms| safe_at.max(grant.granted.at.plus_ms(ms))) {
             None => Err(Held::AttemptsMax),
             Some(at) if resend_until.is_some_and(|until| at.max(now) >= until) => Err(Held::ResendWindow),
@@ -183,7 +195,11 @@ impl<'a> Sender<'a> {
     /// R20: the delay between the start of the last attempt and the next. None once the limit is reached.
     fn backoff_ms(&self, state: &impl State, recovery: &Recovery) -> Option<u64> {
         let failures = if planted!(AttemptsNotCounted) { 0 } else { recovery.failures() };
-        if self.policies(state).any(|policy| failures >= policy.attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT)) {
+        // Steps have their own limits. Their request has none, because no verdict could let it go on.
+        let is_limited = !self.declared.is_some_and(|declared| declared.has_steps);
+        if is_limited
+            && self.policies(state).any(|policy| failures >= policy.attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT))
+        {
             return None;
         }
         // An attempt without effect has already waited for its turn.

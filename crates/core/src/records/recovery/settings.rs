@@ -21,6 +21,7 @@ use crate::{
         policy::{Effective, Patch, PolicyLevel},
         record::Grant,
         state::State,
+        steps::StepOf,
     },
     refusal::Refusal,
 };
@@ -61,16 +62,30 @@ pub struct ClaimOptions {
     pub created_at: Option<Time>,
     /// With a report, the claim asks for no grant: it only says which request the outcome belongs to. Needs level 6.
     pub report: Option<Box<LostReport>>,
+    /// The request's effects are steps. Its method is then `retry`. Needs level 6.
+    pub has_steps: bool,
+    /// The request that this record is a step of. Needs level 6.
+    pub step_of: Option<StepOf>,
 }
 
 impl ClaimOptions {
     pub(in crate::records) fn needs_proof_level(&self) -> bool {
-        self.report.is_some() || self.identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named)
+        self.report.is_some()
+            || self.has_steps
+            || self.step_of.is_some()
+            || self.identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named)
     }
 
     /// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
     pub(in crate::records) fn check_enclosing(&self, grant: &Grant) -> Result<(), Refusal> {
-        let outer = Terms::of(grant).recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
+        let terms = Terms::of(grant);
+        if self.has_steps != terms.steps.is_some() {
+            return Err(Refusal::invalid(
+                "a request with steps must be claimed in one place only; leave this route out of the proxy or the \
+                 other middleware",
+            ));
+        }
+        let outer = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
         match self.on_failure {
             Some(own) if outer != own && outer != OnFailure::Hold => Err(Refusal::invalid(format!(
                 "on_failure is {own} here, but {outer} at the proxy in front; set the same on_failure and resend_for_s in both"
@@ -195,7 +210,7 @@ pub(in crate::records) fn set_policy(
     }
     let inherited = own.inherit(state, &set.tenant, set.operation, || level.overrides.on_lapse.is_some());
     if inherited.on_failure == Some(OnFailure::Resend) {
-        resend_window_s(inherited.resend_for_s, after, default_lease_ms(state, after, OnFailure::Resend))?;
+        resend_window_s(inherited.resend_for_s, after, default_lease_ms(state, after, true))?;
     }
     if own != before {
         state.put_recovery_policy(&set.tenant, set.operation, own);
@@ -214,6 +229,8 @@ pub(in crate::records) struct Declared {
     pub from_policy: bool,
     /// Whether the claim set `resend_for_s`, which then doesn't follow the policy.
     pub has_own_window: bool,
+    /// Whether the request's effects are steps.
+    pub has_steps: bool,
 }
 
 impl Declared {
@@ -233,14 +250,17 @@ impl Declared {
             return Err(Refusal::invalid("resend_for_s needs on_failure=resend; set both, or remove resend_for_s"));
         }
         let (Some(on_failure), Some(formed)) = (on_failure, &state.globals().formed) else { return Ok(None) };
-        let wanted = claim.lease_ms.filter(|ms| *ms > 0).unwrap_or_else(|| default_lease_ms(state, policy, on_failure));
+        // A request waits for its step, so that step's lease is short too.
+        let may_overlap = matches!(on_failure, OnFailure::Resend | OnFailure::Receipt);
+        let is_short = may_overlap || options.has_steps || options.step_of.is_some();
+        let wanted = claim.lease_ms.filter(|ms| *ms > 0).unwrap_or_else(|| default_lease_ms(state, policy, is_short));
         let lease_ms = policy.lease_ms(Some(wanted), &formed.limits);
         let resend_for_s = match on_failure {
             OnFailure::Resend => resend_window_s(options.resend_for_s.or(defaults.resend_for_s), policy, lease_ms)?,
             _ => 0,
         };
         let (from_policy, has_own_window) = (options.on_failure.is_none(), options.resend_for_s.is_some());
-        Ok(Some(Self { on_failure, resend_for_s, lease_ms, from_policy, has_own_window }))
+        Ok(Some(Self { on_failure, resend_for_s, lease_ms, from_policy, has_own_window, has_steps: options.has_steps }))
     }
 
     /// What both this and another operation's method allow.
@@ -253,11 +273,10 @@ impl Declared {
 }
 
 /// A short lease is safe where attempts may overlap. A policy that changes the default lease wins.
-fn default_lease_ms(state: &impl State, policy: &Effective, on_failure: OnFailure) -> u32 {
+fn default_lease_ms(state: &impl State, policy: &Effective, is_short: bool) -> u32 {
     let lease_ms = policy.policy.lease_ms_default;
     let is_unchanged = state.globals().formed.as_ref().is_some_and(|formed| formed.policy.lease_ms_default == lease_ms);
-    let may_overlap = matches!(on_failure, OnFailure::Resend | OnFailure::Receipt);
-    if may_overlap && is_unchanged { lease_ms.min(SHORT_LEASE_MS) } else { lease_ms }
+    if is_short && is_unchanged { lease_ms.min(SHORT_LEASE_MS) } else { lease_ms }
 }
 
 /// Rejects a resend window that is missing, or too short for any attempt to fit into it.

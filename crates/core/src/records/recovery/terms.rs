@@ -22,6 +22,7 @@ use crate::{
         record::{Completed, Grant},
         reseal::Place,
         state::Globals,
+        steps::Steps,
     },
 };
 
@@ -49,6 +50,10 @@ pub struct Terms {
     pub earlier_fences: Vec<Fence>,
     /// R25: the success of one of them, which counts once the running attempt fails.
     pub waiting: Option<Box<Completed>>,
+    /// The steps of a request that has them. Kept until the replay window ends.
+    pub steps: Option<Steps>,
+    /// The request of a step. Kept as long.
+    pub step_of: Option<Name>,
 }
 
 impl Terms {
@@ -77,6 +82,8 @@ impl Terms {
             owner: options.identities.owner_of(Name::of(&claim.record)),
             has_other_names: has_level && options.identities.has_other_names(),
             has_own_window: has_level && declared.is_some_and(|declared| declared.has_own_window),
+            steps: options.has_steps.then(Steps::default),
+            step_of: options.step_of.map(|of| of.request),
             ..Self::default()
         };
         let Some((grant, last_sent)) = earlier else { return first };
@@ -96,12 +103,15 @@ impl Terms {
             has_own_window: first.has_own_window && (before.has_own_window || before.recovery.is_none()),
             earlier_fences,
             waiting: None,
+            steps: before.steps.map(|steps| steps.after(globals, grant)).or(first.steps),
+            step_of: first.step_of.or(before.step_of),
         }
     }
 
     /// Drops what only an open record needs.
     pub(in crate::records) fn complete(&mut self) {
-        *self = Self { service: self.service.take(), owner: self.owner, ..Self::default() };
+        let Self { service, owner, steps, step_of, .. } = std::mem::take(self);
+        *self = Self { service, owner, steps, step_of, ..Self::default() };
     }
 
     pub(in crate::records) fn needs_proof_level(&self) -> bool {
@@ -114,12 +124,16 @@ impl Terms {
             has_own_window,
             earlier_fences,
             waiting,
+            steps,
+            step_of,
         } = self;
         *owner != NameOwner::Named
             || *has_other_names
             || *has_own_window
             || !earlier_fences.is_empty()
             || waiting.is_some()
+            || steps.is_some()
+            || step_of.is_some()
     }
 
     /// The `labels` of a grant with these terms.

@@ -66,14 +66,22 @@ struct Writer {
     level: u32,
     /// Whether claims have several names.
     names: bool,
+    /// Whether most claims are a request with steps, or its steps.
+    steps: bool,
     lines: Vec<Line>,
 }
 
 impl Writer {
     fn line(&mut self, (verb, key, more, step): &Seed) {
-        self.now += STEPS_MS[usize::from(*step) % STEPS_MS.len()];
-        let mut text = self.body(*verb, pick(*key, &["a", "a", "a", "b", "b", "c"]), more);
-        text.push_str(pick(more[7], &["", "", "", "", "", " op=refund", " tenant=globex"]));
+        // A request must live long enough to start steps.
+        let stays = self.steps && !step.is_multiple_of(3);
+        self.now += if stays { 0 } else { STEPS_MS[usize::from(*step) % STEPS_MS.len()] };
+        let has_steps = self.steps && self.level >= 6;
+        let key = pick(*key, if has_steps { &["a", "a", "s", "s", "t"] } else { &["a", "a", "a", "b", "b", "c"] });
+        let mut text = self.body(*verb, key, more);
+        if !has_steps {
+            text.push_str(pick(more[7], &["", "", "", "", "", " op=refund", " tenant=globex"]));
+        }
         text.push_str(&format!(" at={}ms", self.now));
         let line = Line::parse(&text);
         self.commands += u64::from(line.is_record_command());
@@ -151,6 +159,9 @@ impl Writer {
     }
 
     fn claim(&self, key: &str, more: &[u8; 8]) -> String {
+        if self.steps && self.level >= 6 && !more[7].is_multiple_of(12) {
+            return self.claim_with_steps(key, more);
+        }
         let first_sent = match more[5] % 12 {
             0 => format!(" first_sent={}ms", self.now - 9_999),
             1 => format!(" first_sent={}ms", self.now - 10_001),
@@ -162,8 +173,11 @@ impl Writer {
             5.. if more[3] > 80 => pick(more[3], &METHODS),
             _ => pick(more[3], &["", "", " staged", " on_lapse=retake", " on_lapse=retake staged", " on_lapse=hold"]),
         };
-        let names =
-            if self.names { pick(more[5] / 12, &NAMES[..if self.level >= 6 { NAMES.len() } else { 9 }]) } else { "" };
+        let names = if self.names && !["s", "t"].contains(&key) {
+            pick(more[5] / 12, &NAMES[..if self.level >= 6 { NAMES.len() } else { 9 }])
+        } else {
+            ""
+        };
         [
             format!("claim {key}{}", names.replace("KEY", key)),
             pick(more[0], &["", "", "", "", " fp=b", " fp=1:a,2:z", " fp=2:z"]).into(),
@@ -175,6 +189,19 @@ impl Writer {
             pick(more[6], &["", "", "", "", "", "", "", " not_after=8s"]).into(),
         ]
         .concat()
+    }
+
+    fn claim_with_steps(&self, key: &str, more: &[u8; 8]) -> String {
+        let part = match key {
+            "a" if self.names => format!("steps{}", pick(more[3], &["", " names=a,b renamed", " within=x"])),
+            "a" => "steps".to_owned(),
+            _ => {
+                let method = pick(more[3], &["hold", "hold", "receipt", "receipt", "resend resend_for=30s"]);
+                format!("of=a {} on_failure={method}{}", self.fence(more[5]), pick(more[6], &["", "", " optional"]))
+            }
+        };
+        let request = pick(more[0], &["", "", "", "", "", "", "", " fp=b"]);
+        format!("claim {key} {part}{request}{}{}", pick(more[1], &["", "", " id=x"]), pick(more[2], &[" lease=1s", ""]))
     }
 
     fn policy(&mut self, more: &[u8; 8]) -> String {
@@ -219,14 +246,15 @@ impl Writer {
 fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
     let seed = (any::<u8>(), any::<u8>(), any::<[u8; 8]>(), any::<u8>());
     let levels = prop::sample::select(vec![(1, 4), (5, 6), (6, 6), (6, 6)]);
-    (any::<[bool; 3]>(), levels, prop::collection::vec(seed, 1..60), 0..40_usize).prop_map(
-        |([quotas, restores, names], (level, upgraded), seeds, upgrade)| {
+    (any::<[bool; 4]>(), levels, prop::collection::vec(seed, 1..60), 0..40_usize).prop_map(
+        |([quotas, restores, names, steps], (level, upgraded), seeds, upgrade)| {
             let names = names && level >= 5;
             let effect = if level >= 5 { " effect_ms_max=3s" } else { "" };
             let policy = format!("policy replay_s=5s evidence_s=10s indeterminate_max=99{effect}");
             let lines = [format!("raise level={level}"), format!("{policy} tenant=globex"), policy];
             let lines = lines.iter().map(|line| Line::parse(line)).collect();
-            let mut writer = Writer { now: 0, commands: 0, quotas, restores, raised: false, level, names, lines };
+            let mut writer =
+                Writer { now: 0, commands: 0, quotas, restores, raised: false, level, names, steps, lines };
             // The cluster is upgraded at the start, on the way, or never.
             for (index, seed) in seeds.iter().enumerate() {
                 if index == upgrade {
@@ -300,6 +328,8 @@ fn shares(entry: &[Line], line: &Line) -> bool {
     let record = |line: &Line| (line.tenant().to_owned(), line.operation().to_owned(), line.key().to_owned());
     let command = |line: &Line| is_command(line) && line.is_record_command();
     command(line)
+        && line.value("of").is_none()
+        && !entry.iter().any(|before| command(before) && ["s", "t"].contains(&before.key()))
         && entry
             .iter()
             .all(|before| command(before) && before.value("at") == line.value("at") && record(before) != record(line))

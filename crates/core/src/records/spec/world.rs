@@ -21,7 +21,7 @@ use crate::{
             WritesEnded,
         },
         extension::Extension,
-        former::{Identities, Identity, NameOwner},
+        former::{Identities, Identity, Name, NameOwner},
         late_report::{self, LostReport},
         memory::MemoryState,
         model::Model,
@@ -29,6 +29,7 @@ use crate::{
         quarantine::restored_actor,
         recovery::{Basis, ClaimOptions, OnFailure, RecoveryPatch, ResolverOptions},
         state::State,
+        steps::StepOf,
     },
 };
 
@@ -333,7 +334,9 @@ impl World {
         let id = line.value("id").map_or_else(|| format!("drawn-{number}"), str::to_owned);
         self.names.attempts.insert(uuid(&id), id.clone());
         let options = ClaimOptions {
-            on_failure: line.value("on_failure").map(on_failure),
+            on_failure: line.value("on_failure").map(on_failure).or(line.flag("steps").then_some(OnFailure::Retry)),
+            has_steps: line.flag("steps"),
+            step_of: line.value("of").map(|request| self.step_of(line, request)),
             resend_for_s: line.length_s("resend_for"),
             service: line.value("service").map(str::to_owned),
             request: line.value("keep").map(sealed),
@@ -358,6 +361,14 @@ impl World {
             not_after: line.ms("not_after").map(|ms| self.time(ms)),
             actor: actor(line),
         }
+    }
+
+    /// The request of a step. `fence` is the request's, by default that of its last grant.
+    fn step_of(&self, line: &Line, request: &str) -> StepOf {
+        let fence = line.value("fence").unwrap_or("own");
+        let of = Line::parse(&format!("get {request} tenant={} op={} fence={fence}", line.tenant(), line.operation()));
+        let fence = Fence(self.position(&of, "fence").expect("it has a fence").0);
+        StepOf { request: Name::of(&reference(line, request)), fence, is_optional: line.flag("optional") }
     }
 
     fn resolve(&mut self, line: &Line, number: usize) -> Resolve {

@@ -1,0 +1,106 @@
+//! Steps in requests and answers. The rules are in [`semel_core::records::steps`].
+
+use semel_core::{
+    id::{Fence, RecordId},
+    records::{
+        command::RecordRef,
+        former::Name,
+        late_report::PROOF_LEVEL,
+        record::Head,
+        recovery::Terms,
+        state::State,
+        steps::{StepOf, Steps},
+    },
+    refusal::Refusal,
+};
+
+use super::{
+    Log,
+    answer::Record,
+    replica::{Replica, Target},
+    request::{ClaimRequest, RecordName},
+    view,
+};
+use crate::auth::{Caller, Method};
+
+/// The request that a claim is a step of. The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestOfStep {
+    pub(crate) record: RecordName,
+    pub(crate) fence: Fence,
+    pub(crate) is_optional: bool,
+}
+
+/// A step as its request shows it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Step {
+    /// Its record, without the outcome.
+    pub record: Record,
+    /// Whether the request may finish without it.
+    pub is_optional: bool,
+}
+
+impl<L: Log> Replica<L> {
+    /// Checks what a claim says about steps, and returns the request of a step.
+    pub(super) async fn step_of(
+        &self,
+        caller: &Caller,
+        claim: &ClaimRequest,
+        target: &Target,
+    ) -> Result<Option<StepOf>, Refusal> {
+        if (claim.recovery.has_steps || claim.recovery.step_of.is_some()) && !self.reaches_level(PROOF_LEVEL).await? {
+            return Err(Refusal::invalid("this cluster does not support steps yet; upgrade every node to 0.4.0 first"));
+        }
+        let Some(of) = &claim.recovery.step_of else { return Ok(None) };
+        let request = self.authorize(caller, Method::Claim, of.record.clone())?;
+        // Every attempt must arrive at the same name, and no other request may.
+        let prefix = target.names.downstream_key(&request);
+        let RecordId { tenant, principal, key, .. } = &target.id;
+        if request.tenant != *tenant || !principal.as_str().is_empty() || !key.as_str().starts_with(&prefix) {
+            return Err(Refusal::invalid(
+                "a step's key must start with the downstream key of the record in step_of, and it takes no principal",
+            ));
+        }
+        let request = Name::of(&Target::under(target.names.clone(), request).record);
+        Ok(Some(StepOf { request, fence: of.fence, is_optional: of.is_optional }))
+    }
+
+    /// Adds a request's steps, or a step's request, as far as the caller may see their operations.
+    pub(super) fn add_steps(&self, caller: &Caller, target: &Target, record: &mut Record) -> Result<(), Refusal> {
+        let head = self.records.read().head(&target.record);
+        let Some(terms) = head.and_then(|head| Some(Terms::of(head.grant()?))) else { return Ok(()) };
+        let within = |name: Name| name.within(&target.record.tenant);
+        for step in terms.steps.iter().flat_map(|steps| &steps.started) {
+            let shown = self.related(caller, target, &within(step.name))?;
+            record.recovery.steps.extend(shown.map(|record| Step { record, is_optional: step.is_optional }));
+        }
+        if let Some(request) = terms.step_of {
+            record.recovery.step_of = self.related(caller, target, &within(request))?.map(|request| request.id);
+        }
+        Ok(())
+    }
+
+    /// The identity of the step that holds a request.
+    pub(super) fn step_id(&self, caller: &Caller, request: &Target, step: Name) -> Option<RecordId> {
+        Some(self.related(caller, request, &step.within(&request.record.tenant)).ok()??.id)
+    }
+
+    /// The required steps that a request's head lists.
+    pub(super) fn required_steps(&self, caller: &Caller, request: &Target, head: &Head) -> Vec<RecordId> {
+        let started = head.grant().and_then(|grant| Steps::of(grant)).unwrap_or_default().started;
+        let required = started.into_iter().filter(|step| !step.is_optional);
+        required.filter_map(|step| self.step_id(caller, request, step.name)).collect()
+    }
+
+    /// Another record of the target's tenant, if it exists and the caller may see its operation.
+    fn related(&self, caller: &Caller, target: &Target, other: &RecordRef) -> Result<Option<Record>, Refusal> {
+        let (globals, loaded) = {
+            let state = self.records.read();
+            (state.globals().clone(), view::Loaded::read(&*state, other))
+        };
+        let Some(loaded) = loaded else { return Ok(None) };
+        let record =
+            view::record(&globals, (&target.names, other), &loaded, globals.time, globals.position, false, None)?;
+        Ok(record.filter(|record| caller.allows(&record.id.operation)))
+    }
+}

@@ -1,0 +1,161 @@
+//! Requests and their steps.
+
+use super::{Done, Grant, Model, Record, Said, State, Word};
+use crate::{
+    records::{
+        command::RecordRef,
+        steps::{STEPS_MAX, StepOf, WHILE_OPEN},
+    },
+    refusal::Code,
+};
+
+/// A request's steps, each with whether it is optional.
+#[derive(Clone, Debug, Default)]
+pub struct Steps {
+    pub(super) started: Vec<(RecordRef, bool)>,
+    /// An attempt may have been lost, with steps of its own.
+    pub(super) follows_loss: bool,
+}
+
+impl Steps {
+    fn has(&self, step: &RecordRef) -> bool {
+        self.started.iter().any(|(one, _)| one == step)
+    }
+}
+
+impl Model {
+    /// The grant of a step's request, if the claim comes from its running attempt.
+    fn running_request(&self, step: &RecordRef, of: &StepOf) -> Result<&Grant, Code> {
+        let (word, record) = self.read(&of.request.within(&step.tenant)).ok_or(Code::StaleFence)?;
+        match word {
+            _ if record.grant.fence != of.fence.0 || of.fence.0 < self.floor => Err(Code::StaleFence),
+            Word::Owned { lapsed: false } if record.grant.steps.is_some() => Ok(&record.grant),
+            Word::Owned { lapsed: false } => Err(Code::InvalidArgument),
+            Word::Owned { .. } | Word::Doubtful(_) => Err(Code::LeaseLapsed),
+            Word::Completed | Word::Expired { .. } => Err(Code::StaleFence),
+        }
+    }
+
+    pub(super) fn is_listed(&self, step: &RecordRef, of: &StepOf) -> bool {
+        self.running_request(step, of).is_ok_and(|grant| grant.steps.iter().any(|steps| steps.has(step)))
+    }
+
+    /// Refuses a step that may not start.
+    pub(super) fn may_start(&self, step: &RecordRef, of: Option<&StepOf>) -> Result<(), Said> {
+        let Some(of) = of else { return Ok(()) };
+        let grant = self.running_request(step, of).map_err(Said::Refused)?;
+        let is_full = grant.steps.iter().any(|steps| steps.started.len() >= STEPS_MAX && !steps.has(step));
+        if is_full { Err(Said::Refused(Code::InvalidArgument)) } else { Ok(()) }
+    }
+
+    /// If a restore may have lost an attempt at this step: the earliest time at which that began.
+    pub(super) fn lost_since(&self, step: &RecordRef, of: &StepOf) -> Option<u64> {
+        let grant = self.running_request(step, of).ok()?;
+        let is_known = self.records.get(step).is_some_and(|record| record.cleared >= self.floor);
+        (grant.steps.as_ref()?.follows_loss && !is_known).then_some(grant.method?.first_at)
+    }
+
+    pub(super) fn enlist(&mut self, step: &RecordRef, of: &StepOf) {
+        let request = of.request.within(&step.tenant);
+        let mut record = self.records[&request].clone();
+        let started = &mut record.grant.steps.as_mut().expect("it may start steps").started;
+        match started.iter_mut().find(|(one, _)| one == step) {
+            Some((_, is_optional)) if *is_optional == of.is_optional => return,
+            Some((_, is_optional)) => *is_optional = of.is_optional,
+            None => started.push((step.clone(), of.is_optional)),
+        }
+        record.grant.begun_at.get_or_insert(self.now);
+        self.put(&request, record);
+    }
+
+    /// A record that exists becomes a step.
+    pub(super) fn adopt(&mut self, step: &RecordRef, of: &StepOf) {
+        let (now, record) = (self.now, self.records.get_mut(step).expect("it exists"));
+        record.grant.step_of = Some(of.request.within(&step.tenant));
+        if let Some(done) = result(record).filter(|done| done.forgotten.is_none() && now < done.replay_until) {
+            (done.replay_until, done.evidence_until) = (WHILE_OPEN.0, WHILE_OPEN.0);
+        }
+        self.enlist(step, of);
+    }
+
+    /// Whether this is a step of a request that can still run.
+    pub(super) fn is_needed(&self, step: &RecordRef, grant: &Grant) -> bool {
+        let request = grant.step_of.as_ref().and_then(|request| self.read(request));
+        request.is_some_and(|(word, record)| is_open(&word) && record.grant.steps.iter().any(|steps| steps.has(step)))
+    }
+
+    pub(super) fn is_optional(&self, step: &RecordRef, grant: &Grant) -> bool {
+        let request = grant.step_of.as_ref().and_then(|request| self.read(request));
+        let Some((_, record)) = request.filter(|(word, _)| is_open(word)) else { return grant.step_of.is_some() };
+        record.grant.steps.iter().any(|steps| steps.started.contains(&(step.clone(), true)))
+    }
+
+    /// Whether a restore may have lost steps of this request.
+    pub(super) fn follows_loss(&self, grant: &Grant) -> bool {
+        grant.steps.iter().any(|steps| steps.follows_loss) || grant.attempt == 0 || grant.fence < self.floor
+    }
+
+    /// Whether a request with steps may have had an effect.
+    pub(super) fn has_acted(&self, grant: &Grant) -> bool {
+        self.follows_loss(grant) || grant.steps.iter().any(|steps| !steps.started.is_empty())
+    }
+
+    /// The steps of a request that exist, each with whether it is optional.
+    pub(super) fn steps_of<'a>(&'a self, grant: &'a Grant) -> impl Iterator<Item = (&'a RecordRef, bool, Word)> {
+        let started = grant.steps.iter().flat_map(|steps| &steps.started);
+        started.filter_map(|(step, is_optional)| Some((step, *is_optional, self.read(step)?.0)))
+    }
+
+    pub(super) fn has_open_step(&self, grant: &Grant) -> bool {
+        self.steps_of(grant).any(|(_, is_optional, word)| !is_optional && is_open(&word))
+    }
+
+    /// From when the required steps let their request run. None: one of them is held.
+    pub(super) fn steps_ready_at(&self, grant: &Grant) -> Option<u64> {
+        let required = self.steps_of(grant).filter(|(_, is_optional, _)| !is_optional);
+        required.fold(Some(0), |ready_at, (step, _, word)| match word {
+            Word::Owned { lapsed: false } => Some(ready_at?.max(self.records[step].grant.deadline)),
+            Word::Doubtful(_) => Some(ready_at?.max(self.next_attempt_at(step, &word)?)),
+            _ => ready_at,
+        })
+    }
+
+    /// The results of a request's steps end at this time.
+    pub(super) fn end_steps(&mut self, grant: &Grant, until: u64) {
+        for (step, _) in grant.steps.iter().flat_map(|steps| &steps.started) {
+            if let Some(done) = self.records.get_mut(step).and_then(result) {
+                (done.replay_until, done.evidence_until) =
+                    (done.replay_until.min(until), done.evidence_until.min(until));
+            }
+        }
+    }
+
+    /// A step was freed. Its request is as if that step had never started.
+    pub(super) fn strike(&mut self, step: &RecordRef, grant: &Grant) {
+        let Some(request) = grant.step_of.as_ref().filter(|_| self.is_needed(step, grant)) else { return };
+        let mut record = self.records[request].clone();
+        record.grant.steps.iter_mut().for_each(|steps| steps.started.retain(|(one, _)| one != step));
+        if self.has_acted(&record.grant) {
+            self.put(request, record);
+        } else if matches!(record.state, State::Owned(_)) {
+            (record.grant.begun_at, record.grant.begun_before) = (None, false);
+            self.put(request, record);
+        } else {
+            let fence = record.grant.fence;
+            record.note(self.now, "released", None);
+            self.free(request, record, Some(fence));
+        }
+    }
+}
+
+fn is_open(word: &Word) -> bool {
+    matches!(word, Word::Owned { .. } | Word::Doubtful(_))
+}
+
+/// A step's result, whether it is recorded or waits.
+fn result(record: &mut Record) -> Option<&mut Done> {
+    match &mut record.state {
+        State::Done(done) | State::Owned(Some(done)) => Some(done),
+        _ => None,
+    }
+}

@@ -1,0 +1,77 @@
+//! Steps on a real node: what the API accepts, and what it and the console show.
+
+use serde_json::{Value, json};
+
+use crate::{node::Running, recovery::assert_has};
+
+fn request() -> Value {
+    json!({"operation": "checkout", "principal": "ann", "key": "k"})
+}
+
+async fn claim_request(node: &Running) -> Value {
+    node.call("claim", json!({"record": request(), "request": 1, "steps": true, "lease_ms": 600_000})).await
+}
+
+fn step(grant: &Value, name: &str, optional: bool) -> Value {
+    json!({
+        "record": {"operation": name, "key": grant["downstream_key"]},
+        "request": 1,
+        "on_failure": "hold",
+        "lease_ms": 600_000,
+        "step_of": {"record": request(), "fence": grant["fence"], "optional": optional},
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_step_is_named_and_its_request_goes_on_once_it_is_resolved() {
+    let node = Running::start().await;
+    let grant = claim_request(&node).await;
+    assert_has(&grant, json!({"answer": "new", "steps": true}));
+    let (mail, ship) = (step(&grant, "mail", true), step(&grant, "<ship>", false));
+    let fence = node.call("claim", mail.clone()).await["fence"].clone();
+    node.call("release", json!({"record": mail["record"], "fence": fence, "evidence": "refused"})).await;
+    let fence = node.call("claim", ship.clone()).await["fence"].clone();
+    let held = node.call("suspend", json!({"record": ship["record"], "fence": fence, "reason": "timeout"})).await;
+    node.call("release", json!({"record": request(), "fence": grant["fence"]})).await;
+
+    let blocked = claim_request(&node).await;
+    assert_has(&blocked, json!({"answer": "indeterminate", "held": "step"}));
+    assert_eq!(blocked["step"]["operation"], "<ship>");
+    let record = node.call("get", json!({"record": request()})).await;
+    assert_has(&record, json!({"has_steps": true, "next": "resolve", "reason": "unfinished"}));
+    assert_has(&record["steps"][0], json!({"optional": true, "state": "indeterminate", "reason": "unfinished"}));
+    assert_has(&record["steps"][1], json!({"optional": false, "next": "resolve", "reason": "timeout"}));
+    assert_eq!(node.call("get", json!({"record": ship["record"]})).await["step_of"]["principal"], "ann");
+    let page = node.node.admin("/console/record?operation=checkout&principal=ann&key=k").await.1;
+    for part in ["&lt;ship&gt;", "(optional)", "Waits for one of its steps"] {
+        assert!(page.contains(part), "{part} in {page}");
+    }
+
+    let verdict = json!({"record": ship["record"], "version": held["version"], "verdict": "completed", "outcome": {"status": 0}, "evidence": "shipped"});
+    node.call("resolve", verdict).await;
+    assert_eq!(node.call("get", json!({"record": ship["record"]})).await["replay_until"], Value::Null);
+    let second = claim_request(&node).await;
+    assert_has(&second, json!({"answer": "new", "attempt": 2}));
+    assert_eq!(node.call("claim", step(&second, "<ship>", false)).await["answer"], "completed");
+    assert_eq!(node.call("claim", step(&grant, "late", false)).await["code"], "stale_fence");
+    node.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_step_must_be_named_after_its_request_and_declare_its_method() {
+    let node = Running::start().await;
+    let grant = claim_request(&node).await;
+    for (member, value, fix) in [
+        ("record", json!({"operation": "mail", "key": "other"}), "downstream key"),
+        ("on_failure", Value::Null, "needs on_failure"),
+        ("staged", json!(true), "staged"),
+        ("steps", json!(true), "cannot be combined"),
+        ("step_of", json!({"record": request()}), "fence"),
+    ] {
+        let mut claim = step(&grant, "mail", false);
+        claim[member] = value;
+        let refused = node.call("claim", claim).await;
+        assert!(refused["detail"].as_str().is_some_and(|detail| detail.contains(fix)), "{member}: {refused}");
+    }
+    node.node.stop().await;
+}
