@@ -18,6 +18,7 @@ mod r11_monotonic;
 mod r13_windows_kept;
 mod r14_outcomes_deleted;
 mod r15_r29_recovery;
+mod r30_r32_steps;
 
 use std::collections::BTreeMap;
 
@@ -100,6 +101,7 @@ pub const ALL: &[(&str, Invariant)] = &[
     ("R14", r14_outcomes_deleted::check),
     ("R1", r01_one_effect::check),
     ("R15 to R29", r15_r29_recovery::check),
+    ("R30 to R32", r30_r32_steps::check),
 ];
 
 /// Checks all of them; the first that is broken.

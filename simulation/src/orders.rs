@@ -90,6 +90,17 @@ pub struct Inquiry {
     pub is_by_receipt: bool,
 }
 
+/// What an order is to a request with steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Part {
+    /// It has nothing to do with one.
+    #[default]
+    Whole,
+    Request,
+    /// A step of the request with this old name.
+    Step(Box<Name>),
+}
+
 /// Everything that happened outside the cluster under one key.
 #[derive(Clone, Debug, Default)]
 pub struct Order {
@@ -113,6 +124,7 @@ pub struct Order {
     pub foreign_fences: Vec<u64>,
     /// Resolvers leave it alone until then.
     pub resolve_from: u64,
+    pub part: Part,
     pub requests: Vec<Request>,
     /// The downstream key and commit time of each fence row, by its fence.
     pub fence_rows: BTreeMap<u64, (String, u64)>,

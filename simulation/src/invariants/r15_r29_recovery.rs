@@ -20,8 +20,8 @@ use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
 use crate::{
     log::Step,
     orders::{
-        ATTEMPTS_MAX, CLOCK_SLACK_MS, EVIDENCE_MS, FORGED_FENCE, Kind, NEW_SCHEME, OLD_SCHEME, Order, Request, TENANT,
-        covered, new_name,
+        ATTEMPTS_MAX, CLOCK_SLACK_MS, EVIDENCE_MS, FORGED_FENCE, Kind, NEW_SCHEME, OLD_SCHEME, Order, Part, Request,
+        TENANT, covered, new_name,
     },
 };
 
@@ -51,7 +51,8 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         }
     }
     let shared = by_record.remove(&None).unwrap_or_default();
-    for (name, order) in &evidence.orders {
+    // A request with steps has no effect of its own.
+    for (name, order) in evidence.orders.iter().filter(|(_, order)| order.part != Part::Request) {
         let mut timeline = by_record.remove(&names.record(name)).unwrap_or_default();
         let renamed = names.record(&new_name(name));
         timeline.extend(by_record.remove(&renamed).unwrap_or_default());

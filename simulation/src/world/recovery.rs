@@ -2,10 +2,11 @@
 //!
 //! It uses the HTTP API, so that only the store stands between a retry and a second effect. `caller` claims an order,
 //! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`]. Beside
-//! them, `users` sends the same keys for several principals.
+//! them, `users` sends the same keys for several principals, and `checkout` sends requests with steps.
 
 mod attempt;
 mod caller;
+mod checkout;
 mod resolver;
 mod users;
 
@@ -71,7 +72,12 @@ const INVITE: Operation = Operation { name: "invite", ..DEPOSIT };
 const CLICK: Operation = Operation { name: orders::CLICK, ..PAY };
 /// Jobs under `retry` that run long enough to outlast a restore.
 const EXPORT: Operation = Operation { name: "export", lease_ms: 6_000, effect_ms_max: 10_000, ..PAY };
-const OPERATIONS: [Operation; 6] = [PAY, DEPOSIT, REFUND, INVITE, CLICK, EXPORT];
+/// A request with the three steps below. Without restores, a new release renames it.
+const CHECKOUT: Operation = Operation { name: "checkout", lease_ms: 1_500, ..PAY };
+const ROW: Operation = Operation { name: "row", ..PAY };
+const CHARGE: Operation = Operation { name: "charge", ..PAY };
+const MAIL: Operation = Operation { name: "mail", ..PAY };
+const OPERATIONS: [Operation; 9] = [PAY, DEPOSIT, REFUND, INVITE, CLICK, EXPORT, ROW, CHARGE, MAIL];
 
 impl Operation {
     /// The longest that a request may take, so that a lookup shows it within `effect_ms_max`.
@@ -120,6 +126,9 @@ impl Shop {
                 export = spawn_local(caller::place_order(Rc::clone(&self), EXPORT));
             }
             spawn_local(caller::place_order(Rc::clone(&self), self.choose(&operations)));
+            if self.one_in(2) {
+                spawn_local(checkout::place(Rc::clone(&self)));
+            }
             pause(self.draw(ORDER_INTERVAL_MS)).await;
         }
     }

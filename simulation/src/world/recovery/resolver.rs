@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use super::{OPERATIONS, Operation, SERVICES, Shop, number, pause, record_in, text};
+use super::{OPERATIONS, Operation, SERVICES, Shop, checkout, number, pause, record_in, text};
 use crate::{
     history::Name,
     orders::{Inquiry, Kind, Request, TENANT, old_name},
@@ -16,8 +16,12 @@ pub async fn run(shop: Rc<Shop>) {
     while shop.goes_on() {
         pause(shop.draw(1_000..4_000)).await;
         let page = shop.post("list", json!({"tenant": TENANT, "state": "indeterminate"})).await.unwrap_or_default();
-        for name in page["records"].as_array().into_iter().flatten().filter_map(record_in) {
-            if !shop.orders.borrow().contains_key(&old_name(&name)) {
+        for record in page["records"].as_array().into_iter().flatten() {
+            let Some(name) = record_in(record).filter(|name| shop.orders.borrow().contains_key(&old_name(name))) else {
+                continue;
+            };
+            if record["has_steps"] == true {
+                checkout::finish(&shop, &old_name(&name), record).await;
                 continue;
             }
             let operation = OPERATIONS.into_iter().find(|one| old_name(&name).operation == one.name);
