@@ -62,7 +62,7 @@ class Session:
         self.gateway = Gateway(node.ports["client"])
         self.operation = f"{driver.name}-{uuid.uuid4().hex}"
         self.token_file = node.box.dir / f"{self.operation}.token"
-        self._node = node
+        self.node = node
         self._client: Json | None = None
 
     async def perform(self, play: Play) -> None:
@@ -148,7 +148,7 @@ class Session:
 
     async def record(self, key: str) -> Json:
         """What the node holds."""
-        record = await asyncio.to_thread(self._node.api, "get", {"record": {"operation": self.operation, "key": key}})
+        record = await asyncio.to_thread(self.node.api, "get", {"record": {"operation": self.operation, "key": key}})
         return {"state": "absent"} if record.get("code") == "not_found" else record
 
     async def states(self, *keys: str) -> list[str]:

@@ -239,6 +239,12 @@ const HeldAttemptsMax = "it has failed as often as the policy's attempts_max all
 const HeldResendWindow = "its resend_for window has closed"
 const HeldOtherService = "it belongs to another service"
 const HeldOtherName = "the store was restored, and it may have run under another downstream key"
+const HeldStep = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on"
+
+// Why the outcome of a request with steps is not recorded.
+
+const StepOpen = "a required step has no result; let its error propagate, or return a refusal from the step as its result"
+const StepSkipped = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step"
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 
@@ -364,6 +370,14 @@ var ProblemIndeterminate = ProblemText{
 var ProblemReceiptMissing = ProblemText{
 	"outcome_indeterminate", 409, "unknown",
 	"the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
+}
+var ProblemUnfinished = ProblemText{
+	"outcome_indeterminate", 503, "unknown",
+	"the request has not finished all its steps; retry it with the same key",
+}
+var ProblemPrincipalMissing = ProblemText{
+	"invalid_argument", 401, "none",
+	"this route needs to know its caller; sign in, and retry with the same key",
 }
 var ProblemInterrupted = ProblemText{
 	"outcome_indeterminate", 502, "unknown", "the request was interrupted and may have taken effect",

@@ -213,6 +213,11 @@ export const HELD_ATTEMPTS_MAX: string = "it has failed as often as the policy's
 export const HELD_RESEND_WINDOW: string = "its resend_for window has closed";
 export const HELD_OTHER_SERVICE: string = "it belongs to another service";
 export const HELD_OTHER_NAME: string = "the store was restored, and it may have run under another downstream key";
+export const HELD_STEP: string = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on";
+
+// Why the outcome of a request with steps is not recorded.
+export const STEP_OPEN: string = "a required step has no result; let its error propagate, or return a refusal from the step as its result";
+export const STEP_SKIPPED: string = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step";
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 export const STRIPE_KEY_REUSED_STATUS: number = 400;
@@ -347,6 +352,14 @@ export const PROBLEM_INDETERMINATE: ProblemText = {
 export const PROBLEM_RECEIPT_MISSING: ProblemText = {
   code: "outcome_indeterminate", status: 409, effect: "unknown",
   detail: "the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
+};
+export const PROBLEM_UNFINISHED: ProblemText = {
+  code: "outcome_indeterminate", status: 503, effect: "unknown",
+  detail: "the request has not finished all its steps; retry it with the same key",
+};
+export const PROBLEM_PRINCIPAL_MISSING: ProblemText = {
+  code: "invalid_argument", status: 401, effect: "none",
+  detail: "this route needs to know its caller; sign in, and retry with the same key",
 };
 export const PROBLEM_INTERRUPTED: ProblemText = {
   code: "outcome_indeterminate", status: 502, effect: "unknown",

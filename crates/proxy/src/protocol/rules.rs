@@ -237,6 +237,14 @@ pub(crate) const HELD_RESEND_WINDOW: &str = "its resend_for window has closed";
 pub(crate) const HELD_OTHER_SERVICE: &str = "it belongs to another service";
 #[rustfmt::skip]
 pub(crate) const HELD_OTHER_NAME: &str = "the store was restored, and it may have run under another downstream key";
+#[rustfmt::skip]
+pub(crate) const HELD_STEP: &str = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on";
+
+// Why the outcome of a request with steps is not recorded.
+#[rustfmt::skip]
+pub(crate) const STEP_OPEN: &str = "a required step has no result; let its error propagate, or return a refusal from the step as its result";
+#[rustfmt::skip]
+pub(crate) const STEP_SKIPPED: &str = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step";
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 pub(crate) const STRIPE_KEY_REUSED_STATUS: u16 = 400;
@@ -390,6 +398,16 @@ pub(crate) const PROBLEM_INDETERMINATE: ProblemText = ProblemText {
 pub(crate) const PROBLEM_RECEIPT_MISSING: ProblemText = ProblemText {
     code: "outcome_indeterminate", status: 409, effect: "unknown",
     detail: "the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
+};
+#[rustfmt::skip]
+pub(crate) const PROBLEM_UNFINISHED: ProblemText = ProblemText {
+    code: "outcome_indeterminate", status: 503, effect: "unknown",
+    detail: "the request has not finished all its steps; retry it with the same key",
+};
+#[rustfmt::skip]
+pub(crate) const PROBLEM_PRINCIPAL_MISSING: ProblemText = ProblemText {
+    code: "invalid_argument", status: 401, effect: "none",
+    detail: "this route needs to know its caller; sign in, and retry with the same key",
 };
 #[rustfmt::skip]
 pub(crate) const PROBLEM_INTERRUPTED: ProblemText = ProblemText {

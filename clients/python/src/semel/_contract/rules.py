@@ -218,6 +218,11 @@ HELD_ATTEMPTS_MAX: Final[str] = "it has failed as often as the policy's attempts
 HELD_RESEND_WINDOW: Final[str] = "its resend_for window has closed"
 HELD_OTHER_SERVICE: Final[str] = "it belongs to another service"
 HELD_OTHER_NAME: Final[str] = "the store was restored, and it may have run under another downstream key"
+HELD_STEP: Final[str] = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on"
+
+# Why the outcome of a request with steps is not recorded.
+STEP_OPEN: Final[str] = "a required step has no result; let its error propagate, or return a refusal from the step as its result"
+STEP_SKIPPED: Final[str] = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step"
 
 # Stripe's SDKs raise their IdempotencyError only for this status.
 STRIPE_KEY_REUSED_STATUS: Final[int] = 400
@@ -340,6 +345,14 @@ PROBLEM_INDETERMINATE: Final[ProblemText] = ProblemText(
 PROBLEM_RECEIPT_MISSING: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 409, "unknown",
     "the first request with this key may have taken effect; it is not run again, because its route declares a receipt but writes without one",
+)
+PROBLEM_UNFINISHED: Final[ProblemText] = ProblemText(
+    "outcome_indeterminate", 503, "unknown",
+    "the request has not finished all its steps; retry it with the same key",
+)
+PROBLEM_PRINCIPAL_MISSING: Final[ProblemText] = ProblemText(
+    "invalid_argument", 401, "none",
+    "this route needs to know its caller; sign in, and retry with the same key",
 )
 PROBLEM_INTERRUPTED: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 502, "unknown", "the request was interrupted and may have taken effect",

@@ -198,6 +198,15 @@ final class Rules {
     static final String HELD_OTHER_SERVICE = "it belongs to another service";
     static final String HELD_OTHER_NAME = "the store was restored, and it may have run under another downstream "
         + "key";
+    static final String HELD_STEP = "the request waits for its step `{value}`, which may have taken effect;"
+        + " once that is resolved, a retry goes on";
+
+    // Why the outcome of a request with steps is not recorded.
+    static final String STEP_OPEN = "a required step has no result; let its error propagate, or return a "
+        + "refusal from the step as its result";
+    static final String STEP_SKIPPED = "the handler ended without reaching its step `{value}`, which an "
+        + "earlier attempt has started; move checks that this step's effect "
+        + "changes into the step";
 
     // Stripe's SDKs raise their IdempotencyError only for this status.
     static final int STRIPE_KEY_REUSED_STATUS = 400;
@@ -297,6 +306,13 @@ final class Rules {
         "outcome_indeterminate", 409, "unknown",
         "the first request with this key may have taken effect; it is not run "
             + "again, because its route declares a receipt but writes without one");
+    static final ProblemText PROBLEM_UNFINISHED = new ProblemText(
+        "outcome_indeterminate", 503, "unknown",
+        "the request has not finished all its steps; retry it with the same key");
+    static final ProblemText PROBLEM_PRINCIPAL_MISSING = new ProblemText(
+        "invalid_argument", 401, "none",
+        "this route needs to know its caller; sign in, and retry with the same "
+            + "key");
     static final ProblemText PROBLEM_INTERRUPTED = new ProblemText(
         "outcome_indeterminate", 502, "unknown", "the request was interrupted and may have taken effect");
     static final ProblemText PROBLEM_NOT_RECORDED = new ProblemText(
