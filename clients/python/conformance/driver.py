@@ -19,6 +19,7 @@ from unittest import mock
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 
 import semel
+from plans import Plan
 from semel._transport import thread_sharing
 from semel._transport.bridge import run_blocking
 
@@ -105,6 +106,8 @@ def reporting_errors(run: Command) -> Iterator[None]:
         result = RESULTS.get(type(error), "failed" if run["op"] == "try" and error not in errors else other)
         errors.add(error)
         members = {"code": error.code, "effect": error.effect} if isinstance(error, semel.SemelError) else {}
+        if isinstance(error, semel.Indeterminate) and error.step:
+            members["step"] = error.step["operation"]
         emit("done", id=run["id"], result=result, detail=repr(error), **members)
 
 
@@ -121,6 +124,8 @@ def serve(client: semel.Client) -> None:
             if run["op"] == "close":
                 client.close()
                 return emit("done", id=run["id"], result="closed")
+            if "plan" in run:
+                return run_blocking(Plan(run, emit, obey).run(client))
             if run["op"] == "try":
                 return emit("done", id=run["id"], result="answered", answer=client.transport.post(*attempt(run)))
             if run.get("on_failure") != "receipt":
@@ -155,7 +160,7 @@ def serve(client: semel.Client) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close"):
+        if command["op"] in ("run", "try", "close", "steps", "finish"):
             inboxes[command["id"]] = queue.Queue()
             threads[command["id"]] = threading.Thread(target=call, args=(command,), daemon=True)
             threads[command["id"]].start()
@@ -171,7 +176,7 @@ def serve(client: semel.Client) -> None:
         else:
             inboxes[command["id"]].put(command)
 
-    emit("ready", cancel=False, connect=True, report_bytes_max=True, fails_fast=True)
+    emit("ready", cancel=False, connect=True, report_bytes_max=True, fails_fast=True, steps=True)
     for command in map(json.loads, sys.stdin.buffer):
         dispatch(command)
 
@@ -189,6 +194,8 @@ async def serve_async(client: semel.AsyncClient) -> None:
             if run["op"] == "close":
                 await client.aclose()
                 return emit("done", id=run["id"], result="closed")
+            if "plan" in run:
+                return await Plan(run, emit, obey).run(client)
             if run["op"] == "try":
                 path, body, until = attempt(run)
                 answer = await client._transport.post(path, body, until, until)
@@ -216,7 +223,7 @@ async def serve_async(client: semel.AsyncClient) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close"):
+        if command["op"] in ("run", "try", "close", "steps", "finish"):
             inboxes[command["id"]] = asyncio.Queue()
             tasks[command["id"]] = asyncio.create_task(call(command))
         elif command["op"] == "connect":
@@ -232,7 +239,7 @@ async def serve_async(client: semel.AsyncClient) -> None:
         else:
             inboxes[command["id"]].put_nowait(command)
 
-    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True, fails_fast=True)
+    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True, fails_fast=True, steps=True)
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):
         if (command := json.loads(line))["op"] == "together":
             await together(command["commands"])

@@ -136,6 +136,11 @@ def test_vectors(function):
     assert {case["name"]: run(function, case) for case in cases} == {case["name"]: case["expect"] for case in cases}
 
 
+def test_routes_with_steps():
+    for case in load("steps"):
+        assert run(case["function"], case) == case["expect"], case["name"]
+
+
 def test_scheme_2_is_unchanged():
     for case in json.loads((ROOT / "tests/vectors/fingerprint-v2.json").read_bytes())["requests"]:
         request = {**case, "headers": case["headers"].items(), **body_member(bytes(case.get("body_bytes", ())))}

@@ -12,6 +12,8 @@
 
 from pkgutil import extend_path as _extend_path
 
+from ._claims.finishing import Abandoned
+from ._claims.steps import AsyncSteps, Steps
 from ._telemetry import Event
 from ._values.recovery import downstream_uuid
 from .aio import AsyncClaim, AsyncClient, AsyncOnce
@@ -48,9 +50,11 @@ __path__ = _extend_path(__path__, __name__)
 __version__ = "0.4.0"
 
 __all__ = [
+    "Abandoned",
     "AsyncClaim",
     "AsyncClient",
     "AsyncOnce",
+    "AsyncSteps",
     "Claim",
     "Client",
     "ClusterChanged",
@@ -77,6 +81,7 @@ __all__ = [
     "Refused",
     "RefusedAtLast",
     "SemelError",
+    "Steps",
     "TimedOut",
     "Unreachable",
     "Unrecorded",

@@ -106,3 +106,9 @@ def result_of(value: Any) -> Done:
 def not_stored(status: int = 200) -> Outcome:
     """Completes a key without a result: a retry gets `NotStored`."""
     return Outcome(status, headers={NOT_STORED: "true"})
+
+
+def unwrap(done: Done) -> Any:
+    """What the handler returned: its value, or the `Outcome` that it built."""
+    headers = done.outcome.headers
+    return done.value if headers.get(VALUE) == "1" or NOT_STORED in headers else done.outcome

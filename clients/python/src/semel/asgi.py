@@ -53,19 +53,20 @@ class IdempotencyMiddleware:
         if scope["type"] != "http":
             return await self.app(scope, receive, send)
         incoming = FromScope(scope)
+        engine = self._engine.at(incoming)
         try:
-            if not self._engine.applies(incoming):
+            if not engine.applies(incoming):
                 return await self.app(scope, receive, send)
-            async with self._engine.buffered(incoming, asgi_body(receive)) as body:
-                admitted = await self._engine.admit(incoming, body)
+            async with engine.buffered(incoming, asgi_body(receive)) as body:
+                admitted = await engine.admit(incoming, body)
                 if admitted is None:
                     await self.app(scope, starting_with(body, receive), send)
                 elif isinstance(admitted, Response):
                     await admitted.to_asgi(send)
                 else:
-                    await self._run(scope, admitted, Channel(self._engine, admitted, scope, receive, send), body)
+                    await self._run(scope, admitted, Channel(engine, admitted, scope, receive, send), body)
         except Problem as problem:
-            await self._engine.refuse(problem).to_asgi(send)
+            await engine.refuse(problem).to_asgi(send)
 
     async def _run(self, scope: Message, recorder: Recorder, channel: Channel, body: bytes) -> None:
         try:

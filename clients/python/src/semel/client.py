@@ -19,7 +19,9 @@ from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, S
 from ._claims.ambient import uncommitted
 from ._claims.asynchronous import AsyncRunner
 from ._claims.decorator import decorator, refuse_generator
+from ._claims.finishing import OLDER_THAN_S, Abandoned, finish
 from ._claims.lease import Renewals
+from ._claims.steps import Steps, in_steps
 from ._results import NOT_STORED, Done
 from ._telemetry import Event, Telemetry, code_of
 from ._transport.blocking import Transport
@@ -181,6 +183,8 @@ class Client:
         reserve_former: bool = True,
         never_retake: bool = False,
         created_at: Union[datetime, float, str, None] = None,
+        _steps: bool = False,
+        _step_of: Optional[Mapping[str, Any]] = None,
     ) -> Once:
         """Claims a record, to be driven by hand: the guard is staged, and `begin` comes before the first effect. Its lease
         is renewed in the background until it is reported or closed.
@@ -228,6 +232,8 @@ class Client:
                 created_at=created_at,
                 replay_s=replay_s,
                 evidence_s=evidence_s,
+                _steps=_steps,
+                _step_of=_step_of,
             )
         )
         if answer.get("answer") == "new":
@@ -265,6 +271,8 @@ class Client:
             if answer.get("recovering") and not begun:
                 # The record is begun, but this attempt is not: its `begin` checks the resend window.
                 answer = {**answer, "phase": "staged"}
+            if answer.get("steps"):
+                answer["phase"] = "begun"  # The store begins it with its first step.
             if answer.get("answer") != "new":
                 self._telemetry.emit("run", "run", record.get("operation"), _result_of(answer), sent_at)
             return record, answer, sent_at
@@ -293,16 +301,16 @@ class Client:
         with once.claim:
             yield once
 
-    def run(
-        self, operation: str, key: str, handler: Callable[[Claim], Union[Outcome, Any]], **options: Any
-    ) -> Done:
+    def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done:
         """Calls the handler if, and only if, the key is this attempt's. What it returns, an `Outcome` or a value, is
-        recorded before this returns. Options are those of `claim`.
+        recorded before this returns. Options are those of `claim`. The handler gets the `Claim`, or with `steps=True` the
+        request's `Steps`.
 
         Raises `NoEffect` as the handler did; `Unrecorded` with the outcome, if it happened and could not be recorded; what
         the handler raised, and then the record is indeterminate. Anything else means that the handler did not run.
         """
         _check_plain(handler)
+        handler = in_steps(Steps, handler, options)
         with self.once(operation, key, **options) as once:
             if once.claim is not None:
                 return run_blocking(once.claim._record(handler(once.claim)))
@@ -320,9 +328,22 @@ class Client:
 
         It takes plain and `async def` functions. `key` and `request` are called with the function's arguments and return
         the key and the request to fingerprint; the default request is all arguments except `self`. A function with a
-        parameter `claim` gets the claim. The call returns `Done.value`, or the `Outcome` if the function returned one.
+        parameter `claim` gets the claim. With `steps=True` it has a parameter `steps` instead.
+        The call returns `Done.value`, or the `Outcome` if the function returned one.
         """
         return decorator(AsyncRunner(self), operation, key, request, options)
+
+    def finish(
+        self, operation: str, function: Callable[[Abandoned, Steps], Any], *, older_than_s: float = OLDER_THAN_S
+    ) -> int:
+        """Finishes the requests of this operation that stopped between their steps and were not retried. Call it now and
+        then, from any number of processes. Returns how many it has finished.
+
+        `function(abandoned, steps)` runs the same steps as the handler, and returns what a retry should get. The requests
+        need `keep_request=True`, and the token needs the permissions `reconcile` and `read_outcomes`.
+        """
+        _check_plain(function)
+        return run_blocking(finish(self, self, Steps, operation, function, older_than_s))
 
     # Ending.
 

@@ -85,6 +85,7 @@ class IdempotencyMiddleware:
             return await resolved(self._get_response(native))
         native._semel_plan = plan
         engine, has_default_principal = self._engine_for(plan.options)
+        engine = engine.at(incoming)
         incoming.outer_principal = b"" if has_default_principal else None
         if view is None and self._is_for_rest_only:
             plan.is_skipped = True
@@ -159,6 +160,8 @@ def _configured(overrides: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
         options.pop("resend_for_s", None)
     if overrides.get("on_failure") == "receipt":
         options.pop("required", None)
+    if overrides.get("steps"):
+        options.update(on_failure=None, resend_for_s=None, required=None)
     options.update(overrides)
     if isinstance(principal := options.get("principal"), str) and "." in principal:
         options["principal"] = import_string(principal)

@@ -32,7 +32,8 @@ def idempotent(**options: Any) -> Callable[[V], V]:
         raise ConfigurationError('@idempotent needs "semel.drf.IdempotencyMiddleware" in MIDDLEWARE')
     if "client" in options:
         raise ConfigurationError("client: set it in the SEMEL setting")
-    methods = Options(django._configured(options)[1], is_route=True).settings.methods
+    given = django._configured(options)[1]
+    methods = Options({**given, "principal": given.get("principal") or rest.user_id}, is_route=True).settings.methods
     if "methods" in options and not set(methods) <= set(WRITE_METHODS):
         raise ConfigurationError(f"methods: a view can list only {', '.join(WRITE_METHODS)}")
     rest.hook()

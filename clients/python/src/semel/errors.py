@@ -249,10 +249,15 @@ class Indeterminate(NotOwned):
     def __init__(self, answer: Mapping[str, Any]) -> None:
         #: The owner's words, `lease_lapsed` or `restored`.
         self.reason = str(answer.get("reason"))
-        #: Why `on_failure` did not let it run: `method_changed`, `attempts_max`, `resend_window`, `other_service` or `other_name`.
+        #: Why `on_failure` did not let it run: `method_changed`, `attempts_max`, `resend_window`, `other_service`,
+        #: `other_name` or `step`.
         self.held: Optional[str] = answer.get("held")
         advice = "the key is blocked until `semel reconcile` or `semel resolve` settles it"
-        if self.held:
+        #: If `held` is `step`: the record of the step that must be resolved.
+        self.step: Optional[Mapping[str, Any]] = answer.get("step")
+        if self.step:
+            advice = rules.HELD_STEP.replace("{value}", self.step["operation"])
+        elif self.held:
             advice = f"{_HELD.get(self.held, 'it is held')} ({self.held}), so {advice}"
         if answer.get("next") == "retry":
             advice = "retry with the same key"
@@ -282,16 +287,17 @@ class NotStored(NotOwned):
 
 _OWNERSHIP = frozenset(("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable"))
 _UNKNOWN_OPTION = re.compile(
-    r"\b(on_failure|resend_for_s|attempts_max|services?|kept_request|resend|basis|ended|formerly|within|never_retake|created_at): unknown field"
+    r"\b(on_failure|resend_for_s|attempts_max|services?|kept_request|resend|basis|ended|formerly|within|never_retake|created_at|steps|step_of): unknown field"
 )
-_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|upgrade every node)\b")
+_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|steps|upgrade every node)\b")
 
 
 def refused(problem: Mapping[str, Any]) -> Refused:
     """The refusal that a problem, or a batch's `refused`, tells."""
     code, detail = problem.get("code"), str(problem.get("detail"))
     if code == "invalid_argument" and (unknown := _UNKNOWN_OPTION.search(detail)):
-        detail = f"the server does not support {unknown[1]}; upgrade every node to 0.3.0 first"
+        release = "0.4.0" if unknown[1].startswith("step") else "0.3.0"
+        detail = f"the server does not support {unknown[1]}; upgrade every node to {release} first"
     if code == "invalid_argument" and _REFUSED_OPTION.search(detail):
         return _SettingRefused({**problem, "detail": detail})
     return OwnershipLost(problem) if problem.get("code") in _OWNERSHIP else Refused(problem)

@@ -15,6 +15,7 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.routing import APIRoute
 
 from ._claims.decorator import refuse_generator
+from ._claims.steps import AsyncSteps, Steps
 from ._contract.problems import Problem
 from ._middleware.channel import draining
 from ._middleware.engine import Engine, async_client
@@ -54,9 +55,12 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
 def idempotent(**options: Any) -> Callable[[F], F]:
     """Runs the function directly below it at most once for each key. Takes the options of the middleware.
 
-    `principal` can also be `Depends(...)`, whose value is the user's id or has it as `id`.
+    `principal` can also be `Depends(...)`, whose value is the user's id or has it as `id`. With `steps=True`, the
+    function's parameter `steps` gets a `Steps`, or an `AsyncSteps` if the function is async.
     """
     user = options.pop("principal") if isinstance(options.get("principal"), params.Depends) else Depends(_scope_user)
+    if options.get("steps") and options.get("principal") is None and user.dependency is _scope_user:
+        raise ConfigurationError('principal: a route with steps needs Depends(...) for its user, or "anonymous"')
     if options.get("principal") is None:
         options["principal"] = _user_id
     parsed = Options({"methods": WRITE_METHODS, **options}, is_route=True)
@@ -73,6 +77,8 @@ def idempotent(**options: Any) -> Callable[[F], F]:
             scope["semel.user"] = semel_user
             if scope["semel.exchange"] and (response := await scope["semel.exchange"].admit()):
                 return response
+            if parsed.settings.steps:
+                kwargs["steps"] = (AsyncSteps if is_async else Steps).of(scope)
             return await (function(*args, **kwargs) if is_async else run_in_threadpool(function, *args, **kwargs))
 
         signature = inspect.signature(function)
@@ -80,7 +86,10 @@ def idempotent(**options: Any) -> Callable[[F], F]:
             inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default)
             for name, default in (("semel_request", Depends(_request)), ("semel_user", user))
         ]
-        parameters = sorted([*signature.parameters.values(), *added], key=lambda parameter: parameter.kind)
+        own = dict(signature.parameters)
+        if parsed.settings.steps and own.pop("steps", None) is None:
+            raise ConfigurationError("with steps=True, the function needs a parameter called `steps`")
+        parameters = sorted([*own.values(), *added], key=lambda parameter: parameter.kind)
         vars(endpoint).update(
             __signature__=signature.replace(parameters=parameters), _semel_options=parsed, _semel_blocks=not is_async
         )

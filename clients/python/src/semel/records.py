@@ -156,6 +156,8 @@ class Commands(Generic[R]):
         never_retake: bool = False,
         created_at: Union[datetime, float, str, None] = None,
         _withdraws: bool = False,
+        _steps: bool = False,
+        _step_of: Optional[Mapping[str, Any]] = None,
     ) -> R:
         """May I? The answer's `answer` is `new`, `completed`, `in_progress`, `conflict`, `indeterminate` or `expired`.
         Without an attempt id one is made, so that every try is one and the same claim. If the answer has a `record`,
@@ -176,6 +178,8 @@ class Commands(Generic[R]):
             kept_request=kept_request,
             formerly=list(formerly) or None,
             within=within,
+            steps=_steps or None,
+            step_of=_step_of,
             never_retake=never_retake or None,
             labels=None if labels is None else dict(labels),
             first_sent_at=first_sent_at,

@@ -40,18 +40,21 @@ class IdempotencyMiddleware:
         query = environ.get("QUERY_STRING", "").encode("latin-1")
         decoded = legacy.Request(environ["REQUEST_METHOD"].upper(), root + path, root, query, wsgi_headers(environ))
         incoming = FromEnviron(environ, environ, decoded)
+        engine = self._engine.at(incoming)
         try:
-            if not self._engine.applies(incoming):
+            if not engine.applies(incoming):
                 return self.app(environ, start_response)
-            return run_blocking(self._protect(incoming, start_response))
+            return run_blocking(self._protect(engine, incoming, start_response))
         except Problem as problem:
-            return self._engine.refuse(problem).to_wsgi(start_response)
+            return engine.refuse(problem).to_wsgi(start_response)
 
-    async def _protect(self, incoming: FromEnviron, start_response: Callable[..., Any]) -> Iterable[bytes]:
+    async def _protect(
+        self, engine: Engine, incoming: FromEnviron, start_response: Callable[..., Any]
+    ) -> Iterable[bytes]:
         environ = incoming.native
-        async with self._engine.buffered(incoming, wsgi_body(environ)) as body:
+        async with engine.buffered(incoming, wsgi_body(environ)) as body:
             environ.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))})
-            admitted = await self._engine.admit(incoming, body)
+            admitted = await engine.admit(incoming, body)
             environ["wsgi.input"] = io.BytesIO(body)  # A `principal` function may have read the first.
             if admitted is None:
                 return self.app(environ, start_response)

@@ -16,10 +16,12 @@ from .._values.recovery import check_recovery
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import MISSING, Answer, Commands, _services, given, record_id
+from . import finishing
 from .answers import replayed_outcome
 from .decorator import F, decorator, refuse_generator
 from .owner import Owner
 from .session import ClaimSession
+from .steps import AsyncSteps, in_steps
 
 T = TypeVar("T")
 
@@ -67,9 +69,10 @@ class AsyncRunner:
         async with once.claim:
             yield once
 
-    async def run(self, operation: str, key: str, handler: Callable[[AsyncClaim], Any], **options: Any) -> Done:
+    async def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done:
         """Awaits the handler if the key is new, and records its result. See `Client.run`."""
         refuse_generator(handler)
+        handler = in_steps(AsyncSteps, handler, options)
         check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:
@@ -88,6 +91,16 @@ class AsyncRunner:
     ) -> Callable[[F], F]:
         """A decorator that runs the function at most once for each key. See `Client.idempotent`."""
         return decorator(self, operation, key, request, options)
+
+    async def finish(
+        self,
+        operation: str,
+        function: Callable[[finishing.Abandoned, AsyncSteps], Any],
+        *,
+        older_than_s: float = finishing.OLDER_THAN_S,
+    ) -> int:
+        """Finishes the requests with steps that nobody has retried. See `Client.finish`."""
+        return await finishing.finish(self, self.blocking, AsyncSteps, operation, function, older_than_s)
 
     def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that `aclose` waits for."""
@@ -118,7 +131,7 @@ class AsyncClaim(Owner):
 
     def __init__(self, client: AsyncRunner, record: dict[str, Any], grant: Answer, sent_at: float) -> None:
         super().__init__(client.blocking, client.records, asyncio.Lock(), record, grant, sent_at)
-        self._spawn = client._spawn
+        self._runner, self._spawn = client, client._spawn
 
     async def begin(self) -> None:
         """Says that an effect is about to start. If this raises, start nothing."""

@@ -5,14 +5,13 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import typing
 import warnings
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, cast
 
-from .._results import NOT_STORED, VALUE, Done
+from .._results import Done, unwrap
 from .._values.arguments import Parameters
-from .._values.codec import register
+from .._values.codec import register_result_of
 from .._values.recovery import check_recovery, check_time_function
 from ..errors import ConfigurationError
 from .session import ClaimSession
@@ -53,16 +52,19 @@ def decorator(
 
     def decorate(function: F) -> F:
         refuse_generator(function)
-        parameters = Parameters(function)
+        given_name = "steps" if options.get("steps") else "claim"
+        parameters = Parameters(function, given_name)
+        if given_name == "steps" and not parameters.takes_claim:
+            raise ConfigurationError("with steps=True, the function needs a parameter called `steps`")
         name = getattr(function, "__qualname__", operation)
         if request is None and (parameters.is_empty or _reads_flask_request(function)):
             warnings.warn(_NO_REQUEST.format(name), stacklevel=2)
-        if not register(_return_type(function)):
+        if not register_result_of(function):
             warnings.warn(f"{name} returns a type that cannot be stored: retries will raise NotStored", stacklevel=2)
 
         def prepare(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
             def handler(claim: object) -> Any:
-                return function(*args, **kwargs, claim=claim) if parameters.takes_claim else function(*args, **kwargs)
+                return function(*args, **kwargs, **({given_name: claim} if parameters.takes_claim else {}))
 
             bound = parameters.bind(args, kwargs)
             call = {"key": _apply(key, args, kwargs, bound), "handler": handler}
@@ -77,10 +79,10 @@ def decorator(
             return {**call, "fingerprint": parameters.fingerprints(args, kwargs, bound, ignore)}
 
         def run(*args: Any, **kwargs: Any) -> Any:
-            return _unwrap(client.blocking.run(operation, **prepare(args, kwargs), **options))
+            return unwrap(client.blocking.run(operation, **prepare(args, kwargs), **options))
 
         async def run_async(*args: Any, **kwargs: Any) -> Any:
-            return _unwrap(await client.run(operation, **prepare(args, kwargs), **options))
+            return unwrap(await client.run(operation, **prepare(args, kwargs), **options))
 
         is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
         wrapper: Any = functools.wraps(function)(run_async if is_async else run)
@@ -104,18 +106,6 @@ def _apply(
             with contextlib.suppress(TypeError, LookupError):
                 return function(**bound.arguments)
         raise
-
-
-def _unwrap(done: Done) -> Any:
-    headers = done.outcome.headers
-    return done.value if headers.get(VALUE) == "1" or NOT_STORED in headers else done.outcome
-
-
-def _return_type(function: Callable[..., Any]) -> Any:
-    try:
-        return typing.get_type_hints(function).get("return")
-    except Exception:  # An annotation may name something that is not defined yet.
-        return None
 
 
 def _reads_flask_request(function: Callable[..., Any]) -> bool:

@@ -9,8 +9,9 @@ import threading
 import time
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import Any
+from typing import Any, NoReturn
 
+from .._contract import rules
 from .._results import UNSTORABLE, Done, not_stored, result_of
 from .._telemetry import code_of, continuing
 from .._transport.bridge import resolved, run_blocking
@@ -24,6 +25,7 @@ from ..outcome import Outcome
 from ..records import Answer, Commands, statement
 from . import ambient
 from .lease import Lease, SuspendWatch
+from .progress import Progress
 from .session import ClaimSession
 
 log = logging.getLogger("semel")
@@ -109,6 +111,7 @@ class Owner:
         # A proxy in front owns the record and its lease, so this claim sends nothing.
         self._is_nested = grant.get("nested") is True
         self._proof = proof_of(grant)
+        self._progress = Progress(grant) if grant.get("steps") else None
         self._records = records
         # Serializes this owner's commands, so that a retry never overtakes a later command.
         self._order = order
@@ -214,16 +217,25 @@ class Owner:
     ) -> Outcome:
         if isinstance(outcome, int):
             outcome = Outcome(outcome, body.encode() if isinstance(body, str) else body or b"", content_type)
+        if self._progress and (skipped := self._progress.skipped):
+            await self._leave_unfinished(rules.STEP_SKIPPED.replace("{value}", skipped))
         if self._waits_for_commit and (connections := ambient.open_connections()):
             return self._complete_after_commit(connections, outcome)
         try:
             await self._report("complete", outcome=outcome)
         except SemelError as error:
+            if self._progress and error.code == "wrong_state":
+                await self._leave_unfinished(rules.STEP_OPEN)
             if not (may_omit and error.code in UNSTORABLE):
                 self._count("unrecorded")
             raise Unrecorded(outcome, error) from error
         self.outcome = outcome
         return outcome
+
+    async def _leave_unfinished(self, reason: str) -> NoReturn:
+        """Ends an attempt whose outcome would not cover all of the request's steps."""
+        await self._suspend(reason, ended=True)
+        raise Indeterminate({"reason": reason, "next": "retry", "retry_after_ms": rules.DEFAULT_RETRY_AFTER_MS})
 
     def _complete_after_commit(self, connections: list[Any], outcome: Outcome) -> Outcome:
         """A rollback is a failure, and no release: the handler may also have had effects outside the database."""

@@ -28,6 +28,8 @@ class Answer(NamedTuple):
     retry_after_ms: int | None = None
     #: The time since the `since` of `in_progress`.
     age_ms: int = 0
+    #: The name of the step that holds the request.
+    step: str = ""
 
 
 def respond(settings: Settings, request: Request, resolved: Resolved, answer: Answer) -> Response:
@@ -56,7 +58,9 @@ def _problem(answer: Answer, binds: bool) -> Problem:
         return Problem(rules.PROBLEM_IN_PROGRESS, retry_after_ms=hint if after is None else min(hint, after))
     if kind == "indeterminate":
         text = rules.PROBLEM_INDETERMINATE
-        if reason in _HELD:
+        if answer.step:
+            text = text._replace(detail=rules.HELD_STEP.replace("{value}", answer.step))
+        elif reason in _HELD:
             text = text._replace(detail=f"{text.detail}; {_HELD[reason]}")
         return Problem(text, retry_after_ms=after or rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS, needs_operator=True)
     if kind in CALLER_ERRORS:

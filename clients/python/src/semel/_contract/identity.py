@@ -98,7 +98,9 @@ def identify(
     if resolved.tenant and not TENANT.fullmatch(resolved.tenant):
         raise Problem(rules.PROBLEM_TENANT_INVALID)
     binds = binds_credentials(settings, resolved)
-    found = credentials(settings, request) if binds else []
+    if settings.steps and callable(settings.principal) and binds:
+        raise Problem(rules.PROBLEM_PRINCIPAL_MISSING)
+    found = credentials(settings, request) if binds else _accounts(settings, request)
     fingerprint_with = fingerprinter(settings, request, body)
     fingerprint = fingerprint_with(found)
 
@@ -122,6 +124,10 @@ def identify(
         for each in (name.operation, *settings.formerly):
             formerly.append(Former(content._replace(operation=each), window_s=settings.duplicate_window))
 
+    if settings.was_anonymous and principal:
+        anonymous = fingerprint_with(credentials(settings, request))
+        formerly.append(Former(canonical._replace(principal=None), [anonymous], shared=True, optional=True))
+
     if settings.upgrade != "done":
         reserve = settings.upgrade == "rolling"
         old_key = keys.former(settings, request, body, key)
@@ -144,6 +150,14 @@ def _derived_operations(settings: Settings, request: Request, current: str) -> l
         if one not in (current, *settings.formerly, *derived):
             derived.append(one)
     return derived
+
+
+def _accounts(settings: Settings, request: Request) -> list[Field]:
+    """With steps, one user's requests for two accounts are different requests."""
+    if not settings.steps or settings.shared:
+        return []
+    counted = {f"header:{name}".encode() for name in account_headers(settings, request)}
+    return [entry for entry in credentials(settings, request) if entry[0] in counted]
 
 
 def _account_suffix(settings: Settings, request: Request) -> str:

@@ -76,7 +76,7 @@ def _fixed_or_function(fixed: Parser) -> Parser:
 
 def _principal(value: Any) -> Any:
     # A bare string, such as a header's name, would make all callers one user.
-    expected = 'a function that returns the id of the caller, {"fixed": NAME} or "shared"'
+    expected = 'a function that returns the id of the caller, {"fixed": NAME}, "anonymous" or "shared"'
     _expect(not isinstance(value, str), expected, value)
     return _fixed_or_function(_text(f"[ -~]{{1,{rules.NAME_PRINCIPAL_BYTES_MAX}}}", expected))(value)
 
@@ -136,6 +136,7 @@ _PARSERS: dict[str, Parser] = {
     "wait_ms_max": _number(0, rules.LIMIT_WAIT_MS),
     "on_failure": _choice(rules.CHOICE_ON_FAILURE),
     "resend_for_s": _number(1, RESEND_FOR_S_MAX),
+    "steps": _flag,
     "service": _text(
         f"[!-)+-~]{{1,{rules.LIMIT_SERVICE_BYTES}}}",
         f"1 to {rules.LIMIT_SERVICE_BYTES} printable ASCII characters without spaces or *",
@@ -158,15 +159,15 @@ def parse(options: Mapping[str, Any]) -> Settings:
         if option not in _PARSERS:
             similar = difflib.get_close_matches(option, list(_PARSERS), 1)
             raise OptionError(option, "unknown option; " + (f"did you mean {similar[0]}?" if similar else "remove it"))
-        if option == "principal" and value == "shared":
-            given["shared"] = True
+        if option == "principal" and value in ("shared", "anonymous"):
+            given[value] = True
         elif value is not None:
             try:
                 given[option] = _PARSERS[option](value)
             except ValueError as error:
                 raise OptionError(option, str(error)) from None
     settings = Settings(**{**_implied(given), **given})
-    for check in (_key_conflicts, _fingerprint_conflicts, _response_conflicts, _recovery_conflicts):
+    for check in (_key_conflicts, _fingerprint_conflicts, _response_conflicts, _recovery_conflicts, _step_conflicts):
         if conflict := next(check(settings), None):
             raise OptionError(*conflict)
     return settings
@@ -181,6 +182,9 @@ def _implied(given: Mapping[str, Any]) -> dict[str, Any]:
         implied.update(key=preset.key, subscriber_headers=preset.subscriber_headers, fingerprint="none")
         implied["wait_s"] = rules.DEFAULT_WEBHOOK_WAIT_S
         implied["replay_s"] = min(rules.DEFAULT_WEBHOOK_REPLAY_S, given.get("evidence_s", rules.LIMIT_WINDOW_S))
+    if given.get("steps"):
+        implied.update(upgrade="done", was_anonymous=given.get("upgrade") != "done")
+        implied["key"] = "optional" if given.get("duplicate_window") else "required"
     return implied
 
 
@@ -245,3 +249,15 @@ def _recovery_conflicts(settings: Settings) -> Iterator[tuple[str, str]]:
             "keep_request",
             "keeps only the requests of known callers; set a principal function, or keep_anonymous=True",
         )
+
+
+def _step_conflicts(settings: Settings) -> Iterator[tuple[str, str]]:
+    if not settings.steps:
+        return
+    for option in ("on_failure", "resend_for_s"):
+        if getattr(settings, option):
+            yield option, "does not apply with steps, because each step has its own; remove it"
+    if settings.key == "ignore" or (settings.key == "optional" and not settings.duplicate_window):
+        yield "key", "a route with steps needs a key for every request; remove it"
+    if not (settings.principal or settings.anonymous or settings.shared or settings.preset):
+        yield "principal", 'a route with steps needs a function that returns the id of the caller, or "anonymous"'

@@ -65,7 +65,7 @@ class Identified(NamedTuple):
 
 
 class Engine:
-    """An adapter calls `applies`, `buffered` and `admit`, and answers a `Problem` from any of them with `refuse`."""
+    """An adapter calls `at`, `applies`, `buffered` and `admit`, and answers a `Problem` with `refuse`."""
 
     def __init__(
         self,
@@ -87,7 +87,15 @@ class Engine:
         self._parsing = threading.Lock()
         self._lock = threading.Lock()
         self._buffered = 0
+        self._with_steps = options.with_steps and Engine(
+            self.client, options.with_steps, is_async=is_async, in_thread=in_thread
+        )
         self._promise = ReceiptPromise() if self._settings.on_failure == "receipt" else None
+
+    def at(self, incoming: Incoming) -> Engine:
+        """The engine for this request, whose path may be listed in `steps`."""
+        is_listed = self._options.has_steps_at(incoming.decoded.path, incoming.decoded.root)
+        return self._with_steps if self._with_steps and is_listed else self
 
     def applies(self, incoming: Incoming) -> bool:
         """Whether the request has a key, or may have one in its body. Any other passes untouched."""
@@ -274,6 +282,7 @@ class Engine:
             resend_for_s=settings.resend_for_s,
             service=settings.service,
             kept_request=kept,
+            _steps=settings.steps,
         )
         if answer.get("answer") != "new":
             return _from_wire(answer)
@@ -301,7 +310,8 @@ def _from_wire(answer: Answer) -> answers.Answer:
     if since := answer.get("since"):
         age_s = time.time() - datetime.fromisoformat(since.replace("Z", "+00:00")).timestamp()
     reason = answer.get("held" if kind == "indeterminate" else "reason") or ""
-    return answers.Answer(kind, outcome, reason, answer.get("retry_after_ms"), int(age_s * 1000))
+    step = (answer.get("step") or {}).get("operation", "")
+    return answers.Answer(kind, outcome, reason, answer.get("retry_after_ms"), int(age_s * 1000), step)
 
 
 def _failure(error: SemelError) -> answers.Answer:

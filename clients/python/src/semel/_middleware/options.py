@@ -25,7 +25,11 @@ _PYTHON_NAMES = {
     "duplicate_window": "duplicate_window_s",
     "wait_ms_max": "wait_s_max",
 }
-_KNOWN = {"key_header", *(_PYTHON_NAMES.get(field.name, field.name) for field in fields(Settings))} - {"shared"}
+_KNOWN = {"key_header", *(_PYTHON_NAMES.get(field.name, field.name) for field in fields(Settings))} - {
+    "shared",
+    "anonymous",
+    "was_anonymous",
+}
 
 # Release 0.2.0 accepted larger numbers, longer lists and two more `record_headers`. Such programs must still start.
 _CEILINGS = {
@@ -44,9 +48,20 @@ class Options:
 
     def __init__(self, arguments: Mapping[str, Any], *, is_route: bool = False) -> None:
         given = {name: _normal(name, value) for name, value in arguments.items()}
+        #: The options of the paths that `steps` lists.
+        self.with_steps: Options | None = None
+        self._step_paths: list[re.Pattern[str]] = []
+        if isinstance(paths := given.get("steps"), list):
+            self._step_paths = [path_pattern(str(path), "steps") for path in paths]
+            own = {**arguments, "steps": True, "on_failure": None, "resend_for_s": None, "required": None}
+            self.with_steps, given["steps"] = Options(own, is_route=True), None
+        elif given.get("steps") and not is_route:
+            raise OptionError("steps", 'list the paths whose handlers use steps, such as ["/checkout"]')
         # A receipt is a promise about one handler, so it cannot be made for a whole application.
         check_recovery(given, allow_receipt=is_route)
         if has_receipt := given.get("on_failure") == "receipt":
+            if given.get("steps"):
+                raise OptionError("on_failure", "does not apply with steps, because each step has its own; remove it")
             if given.get("required") not in (None, True):
                 raise OptionError("required", 'on_failure="receipt" needs a key for every request; remove it')
             given.update(on_failure=None, required=None if given.get("duplicate_window_s") else True)
@@ -64,9 +79,16 @@ class Options:
 
     def at(self, path: str, root: str) -> Settings:
         """The settings for a decoded path. `required` may list it with or without the mount prefix `root`."""
-        paths = (path, path.removeprefix(root))
-        is_listed = any(pattern.fullmatch(canonical_path(one)) for pattern in self._required_paths for one in paths)
-        return self._requiring if is_listed else self.settings
+        return self._requiring if _is_listed(self._required_paths, path, root) else self.settings
+
+    def has_steps_at(self, path: str, root: str) -> bool:
+        return _is_listed(self._step_paths, path, root)
+
+
+def _is_listed(patterns: list[re.Pattern[str]], path: str, root: str) -> bool:
+    return any(
+        pattern.fullmatch(canonical_path(one)) for pattern in patterns for one in (path, path.removeprefix(root))
+    )
 
 
 def _normal(name: str, value: Any) -> Any:
@@ -111,10 +133,10 @@ def _parse(options: Mapping[str, Any]) -> Settings:
     return replace(settings, **whole)
 
 
-def path_pattern(template: str) -> re.Pattern[str]:
+def path_pattern(template: str, option: str = "required") -> re.Pattern[str]:
     """Matches canonical paths. `{id}`, `<int:id>` and `:id` stand for one segment; `*` for any text."""
     if not template.startswith("/") or re.search(r"[\s?(\[\\]", template):
-        raise ConfigurationError(f"required: {template!r} is not a path such as /orders/{{id}} or /payments/*")
+        raise ConfigurationError(f"{option}: {template!r} is not a path such as /orders/{{id}} or /payments/*")
     path = re.sub(r"\{\*\w*\}|\{\w+:path\}|<path:\w+>", "*", canonical_path(template))
     literals = re.split(r"\{[^/}]*\}|<[^/>]*>|(?<=/):\w+", path.removesuffix("/*"))
     rest = "(/.*)?" if path.endswith("/*") else ""

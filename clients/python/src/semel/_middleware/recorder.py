@@ -17,7 +17,7 @@ from .._contract.settings import Settings
 from .._transport.bridge import run_blocking
 from .._transport.reports import is_final
 from ..aio import AsyncClaim
-from ..errors import Unrecorded
+from ..errors import Indeterminate, Unrecorded
 from .exceptions import is_deliberate
 from .promise import ReceiptPromise
 
@@ -185,6 +185,9 @@ class Recorder:
         outcome = outcomes.record(self._settings, self._request, self._status, self._headers, body)
         try:
             await self.claim._complete_or_omit(outcome)
+        except Indeterminate as error:
+            log.error("%s answered %d, which is not recorded: %s", self.claim.record["operation"], self._status, error)
+            raise Problem(rules.PROBLEM_UNFINISHED) from error
         except Unrecorded as error:
             if self.claim._receipt_decides and not is_final(error.source):
                 return  # The report is queued. If it is lost too, a retry reads the receipt.

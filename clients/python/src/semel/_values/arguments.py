@@ -113,22 +113,23 @@ def _normalize(value: Any, depth: int, left_out: list[str] | None = None) -> Any
 class Parameters:
     """The parameters of a decorated function, as its callers see them."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        code = getattr(function, "__code__", None)
-        self.takes_claim = code is not None and "claim" in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    def __init__(self, function: Callable[..., Any], given: str = "claim") -> None:
+        """`given` names the parameter that gets the claim or the steps."""
+        code, self._given = getattr(function, "__code__", None), given
+        self.takes_claim = code is not None and given in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         try:
             self._actual = inspect.signature(function, follow_wrapped=False)
             declared = inspect.signature(function)
         except ValueError:  # Some built-in functions have no signature.
             self._actual = declared = inspect.signature(lambda *args, **kwargs: None)
-        visible = [one for one in declared.parameters.values() if not (self.takes_claim and one.name == "claim")]
+        visible = [one for one in declared.parameters.values() if not (self.takes_claim and one.name == given)]
         self.signature = declared.replace(parameters=visible)
         self._receiver = visible[0].name if visible and visible[0].name in ("self", "cls") else None
         self.is_empty = all(one.name == self._receiver for one in visible)
 
     def bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> inspect.BoundArguments | None:
         """Raises `TypeError` for an invalid call. None if another decorator changes the function's signature."""
-        self._actual.bind(*args, **kwargs, **({"claim": None} if self.takes_claim else {}))
+        self._actual.bind(*args, **kwargs, **({self._given: None} if self.takes_claim else {}))
         try:
             bound = self.signature.bind(*args, **kwargs)
         except TypeError:

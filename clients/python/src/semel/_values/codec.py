@@ -97,6 +97,14 @@ def register(annotation: Any) -> bool:
     return type(annotation) is not type or issubclass(annotation, (dict, *supported)) or bool(field_names(annotation))
 
 
+def register_result_of(function: Callable[..., Any]) -> bool:
+    """`register` for the type that a function says it returns."""
+    try:
+        return register(typing.get_type_hints(function).get("return"))
+    except Exception:  # An annotation may name something that is not defined yet.
+        return True
+
+
 def _name(kind: type) -> str:
     name = f"{kind.__module__}:{kind.__qualname__}"
     _known[name] = kind

@@ -47,6 +47,13 @@ class Joined(abc.ABC, Generic[Tx]):
     async def after_end(self, settle: Settle) -> None:
         """Arranges for `settle` to run once the outermost transaction has ended, in whatever way."""
 
+    def committing(self) -> AbstractAsyncContextManager[None]:
+        """Ends the application's transaction with the block."""
+        raise ConfigurationError(
+            "a transaction step must commit by itself; call it outside the open transaction (in Django, outside "
+            "atomic(), and mark the view non_atomic_requests)"
+        )
+
     async def outside(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs work that needs transactions of its own."""
         return await work

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import enum
 import inspect
 import logging
@@ -134,7 +135,8 @@ class ReceiptProtocol(Generic[Tx]):
             return _replay(once.outcome, joined)
         claim: Owner = once.claim
         claim._watch, claim._waits_for_commit = watch, False
-        claim._receipt_decides = True
+        # A request can't finish before the store has its steps.
+        claim._receipt_decides = "_step_of" not in options
         attempt = Attempt(claim.downstream_key, int(claim.fence), fingerprints)
         entered = returned = False
 
@@ -172,6 +174,16 @@ class ReceiptProtocol(Generic[Tx]):
             claim._stop_renewing()
             raise
         return _stored(done)
+
+    async def _step(
+        self, client: Any, name: str, key: str, handler: Callable[[Tx], Any], options: dict[str, Any]
+    ) -> Done:
+        """A transaction step. It commits before it returns, because later steps rely on its result."""
+        bound = copy.copy(self)
+        bound._optional_client = client
+        joined = self._database._join(options["session"])
+        async with joined.committing() if joined else contextlib.AsyncExitStack():
+            return await bound._run(name, key, lambda tx, _: handler(tx), options, strict=True)
 
     async def _run_joined(
         self, joined: Joined[Tx], claim: Owner, attempt: Attempt, work: Callable[[Tx], Any], strict: bool

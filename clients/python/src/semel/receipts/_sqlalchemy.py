@@ -178,6 +178,21 @@ class _JoinedSession(Joined[Any]):
         if self._wants_commit:
             await resolved(self._session.commit())
 
+    @asynccontextmanager
+    async def committing(self) -> AsyncIterator[None]:
+        session = self._blocking
+        if session._trans_context_manager or session.in_nested_transaction() or not _owns_transaction(session):
+            raise ConfigurationError(
+                "a transaction step commits its session; call it outside `with session.begin()`, or pass no session"
+            )
+        try:
+            yield
+            if session.info.get("semel.receipts"):
+                await resolved(self._session.commit())
+        finally:
+            if session.info.get("semel.receipts"):
+                await resolved(self._session.rollback())
+
     def replay(self, done: Done) -> Done:
         if self._session is not self._blocking or TYPES not in done.outcome.headers:
             return done  # An async session can't load lazily.

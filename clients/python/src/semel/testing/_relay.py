@@ -97,6 +97,10 @@ class _Handler(BaseHTTPRequestHandler):
         commands = [pair for item in body["items"] for pair in item.items()] if call == "batch" else [(call, body)]
         for verb, command in commands:
             scene.enter(command if verb in _WITH_TENANT else command.get("record"))
+            if request := command.get("step_of"):
+                scene.enter(request["record"])
+                if request["fence"] in scene.crashed:
+                    return self._answer(409, json.dumps(_CRASHED).encode())
         if commands and all(verb in _REPORTS for verb, _ in commands) and scene.loses([one for _, one in commands]):
             for _, command in commands:
                 owner = {"record": command["record"], "fence": command["fence"]}
