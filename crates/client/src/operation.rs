@@ -97,7 +97,7 @@ impl Operation {
         self
     }
 
-    /// How long the claim stays valid without a renewal. Default: the policy's, or 5 s under `resend` and `receipt`, and with steps.
+    /// How long the claim stays valid without a renewal. Default: the policy's, or 5 s under `resend` and `receipt`.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.request.lease_ms = Some(ms(lease));
         self
