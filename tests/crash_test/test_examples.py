@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 
 import pytest
 from conftest import read_report
@@ -47,7 +48,9 @@ def language(request):
 def test_an_example_application_raises_no_alarm(shop, language, seed):
     box = shop.box
     database, redis = start_postgres(box), start_redis(box)
+    box.serve(provider := box.port(), sys.executable, APPS / "provider.py", provider)
     box.env |= {
+        "PROVIDER_URL": f"http://127.0.0.1:{provider}",
         "DATABASE_URL": database,
         "SPRING_DATASOURCE_URL": f"jdbc:postgresql://{database.partition('@')[2]}?user=postgres",
         "REDIS_URL": redis,
