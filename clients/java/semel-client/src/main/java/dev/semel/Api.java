@@ -14,6 +14,7 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
 
@@ -26,6 +27,8 @@ final class Api {
     private static final int MAX_BACKOFF_DOUBLINGS = 6;
 
     private final Transport transport;
+    private final Outage outage;
+    private final BooleanSupplier isExitOverdue;
     private final long callNanos;
     private final long attemptNanos;
     private final long reportNanos;
@@ -33,10 +36,13 @@ final class Api {
     private final Telemetry telemetry;
     private final long clockOffsetMillis = Lease.clockOffsetMillis();
 
-    Api(Transport transport, Telemetry telemetry, Duration call, Duration attempt, Duration report) {
+    Api(Transport transport, Outage outage, BooleanSupplier isExitOverdue, Telemetry telemetry,
+            Duration call, Duration attempt, Duration report) {
         this.budget = new AtomicInteger(MAX_BUDGET);
         this.telemetry = telemetry;
         this.transport = transport;
+        this.outage = outage;
+        this.isExitOverdue = isExitOverdue;
         this.callNanos = call.toNanos();
         this.attemptNanos = attempt.toNanos();
         this.reportNanos = report.toNanos();
@@ -46,12 +52,17 @@ final class Api {
         this.budget = shared.budget;
         this.telemetry = telemetry;
         this.transport = shared.transport;
+        this.outage = shared.outage;
+        this.isExitOverdue = shared.isExitOverdue;
         this.callNanos = shared.callNanos;
         this.attemptNanos = shared.attemptNanos;
         this.reportNanos = shared.reportNanos;
     }
 
-    /** One of {@link #once}, {@link #call} and {@link #report}. */
+    /** Decides when a call stops trying. */
+    private enum Kind { CALL, CLAIM, REPORT }
+
+    /** {@link #call} or one of its variants. */
     interface Sender {
         JsonNode send(String verb, JsonNode body);
     }
@@ -70,16 +81,26 @@ final class Api {
     }
 
     JsonNode once(String verb, JsonNode body) {
-        return observed(verb, 0, false, left -> post(verb, body).send(attemptNanos));
+        return observed(verb, 0, Kind.CALL, left -> post(verb, body).send(attemptNanos));
+    }
+
+    JsonNode onceUnlessDown(String verb, JsonNode body) {
+        outage.refuseIfDown();
+        return once(verb, body);
     }
 
     JsonNode call(String verb, JsonNode body) {
-        return observed(verb, callNanos, false, post(verb, body));
+        return observed(verb, callNanos, Kind.CALL, post(verb, body));
+    }
+
+    /** Like a claim, this fails at once while the store is down. */
+    JsonNode callFailingFast(String verb, JsonNode body) {
+        return observed(verb, callNanos, Kind.CLAIM, post(verb, body));
     }
 
     /** Sends an owner's report. Nobody else knows the outcome, so it gets more time and outlasts an interrupt. */
     JsonNode report(String verb, JsonNode body) {
-        return observed(verb, reportNanos, true, post(verb, body));
+        return observed(verb, reportNanos, Kind.REPORT, post(verb, body));
     }
 
     /**
@@ -88,12 +109,12 @@ final class Api {
      */
     JsonNode claim(ObjectNode body, long waitUntil, AtomicBoolean inDoubt) {
         Supplier<JsonNode> claim = () -> {
-            long wait = waitUntil - System.nanoTime();
+            long wait = waitLeft(waitUntil);
             ObjectNode copy = Wire.object().setAll(body);
             return copy.put(wait > 0 ? "wait_ms" : "ttl_ms", (wait > 0 ? wait : attemptNanos) / 1_000_000);
         };
-        return observed("claim", callNanos + Math.max(0, waitUntil - System.nanoTime()), false, left -> {
-            long wait = Math.max(0, waitUntil - System.nanoTime());
+        return observed("claim", callNanos + Math.max(0, waitUntil - System.nanoTime()), Kind.CLAIM, left -> {
+            long wait = waitLeft(waitUntil);
             try {
                 return transport.post("claim", claim, telemetry.headers(), Math.min(left, attemptNanos + wait));
             } catch (InterruptedException e) {
@@ -106,6 +127,11 @@ final class Api {
         });
     }
 
+    /** A probe that the server held would keep other claims out, although the store is back. */
+    private long waitLeft(long waitUntil) {
+        return outage.isDown() ? 0 : Math.max(0, waitUntil - System.nanoTime());
+    }
+
     /** Sends a batch and retries its items separately. An item that still fails holds a {@code refused} member. */
     List<JsonNode> batch(List<? extends JsonNode> items, boolean isReport) {
         if (items.isEmpty()) {
@@ -113,7 +139,8 @@ final class Api {
         }
         JsonNode[] answers = new JsonNode[items.size()];
         try {
-            observed("batch", isReport ? reportNanos : callNanos, isReport, left -> sendPending(items, answers, left));
+            observed("batch", isReport ? reportNanos : callNanos, isReport ? Kind.REPORT : Kind.CALL,
+                    left -> sendPending(items, answers, left));
         } catch (SemelException e) {
             if (Arrays.asList(answers).contains(null)) {
                 throw e;
@@ -150,10 +177,10 @@ final class Api {
         return left -> transport.post(verb, () -> body, telemetry.headers(), Math.min(left, attemptNanos));
     }
 
-    private JsonNode observed(String verb, long timeoutNanos, boolean isReport, Attempt attempt) {
+    private JsonNode observed(String verb, long timeoutNanos, Kind kind, Attempt attempt) {
         long start = System.nanoTime();
         try {
-            JsonNode answer = retry(timeoutNanos, isReport, attempt);
+            JsonNode answer = admitted(timeoutNanos, kind, attempt);
             telemetry.emit("call", verb, "ok", start);
             return answer;
         } catch (SemelException e) {
@@ -162,11 +189,30 @@ final class Api {
         }
     }
 
-    private JsonNode retry(long timeoutNanos, boolean isReport, Attempt attempt) {
+    private JsonNode admitted(long timeoutNanos, Kind kind, Attempt attempt) {
+        boolean isProbe;
+        try {
+            isProbe = kind == Kind.CLAIM && outage.admit();
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            throw new AbortedException(e, Effect.NONE);
+        }
+        try {
+            return retry(timeoutNanos, kind, isProbe, attempt);
+        } finally {
+            if (isProbe) {
+                outage.endProbe();
+            }
+        }
+    }
+
+    private JsonNode retry(long timeoutNanos, Kind kind, boolean isProbe, Attempt attempt) {
+        boolean isReport = kind == Kind.REPORT;
         long deadline = System.nanoTime() + timeoutNanos;
         boolean interrupted = isReport && Thread.interrupted();
         boolean inDoubt = false;
         long pause = 0;
+        int errors = 0;
         int failures = 0;
         try {
             while (true) {
@@ -183,12 +229,18 @@ final class Api {
                     }
                 } catch (SemelException e) {
                     inDoubt |= e.effect() == Effect.UNKNOWN;
-                    long bound = MIN_BACKOFF_NANOS << Math.min(failures++, MAX_BACKOFF_DOUBLINGS);
-                    pause = e.retryAfter().orElse(Duration.ZERO).toNanos()
+                    long bound = MIN_BACKOFF_NANOS << Math.min(errors++, MAX_BACKOFF_DOUBLINGS);
+                    failures += Outage.isFailure(e) ? 1 : 0;
+                    // A probe's few tries are free, because the outage may have emptied the budget.
+                    boolean probesNext = isProbe && Outage.isFailure(e) && outage.isDown();
+                    pause = probesNext ? 0 : e.retryAfter().orElse(Duration.ZERO).toNanos()
                             + ThreadLocalRandom.current().nextLong(bound);
                     boolean hasTime = deadline - System.nanoTime() > pause + MIN_BACKOFF_NANOS;
+                    boolean isOver = kind == Kind.CLAIM && outage.endsClaim(failures)
+                            || isReport && isExitOverdue.getAsBoolean();
                     // A verdict that came too early needs fresh evidence, not a repeat.
-                    if (!e.retryable() || e.code().equals("owner_may_act") || !hasTime || !(isReport || withdraw())) {
+                    if (!e.retryable() || e.code().equals("owner_may_act") || !hasTime || isOver
+                            || !(isReport || probesNext || withdraw())) {
                         throw inDoubt ? withUnknownEffect(e) : e;
                     }
                 }

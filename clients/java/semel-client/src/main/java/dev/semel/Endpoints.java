@@ -38,6 +38,10 @@ final class Endpoints {
         }
     }
 
+    int size() {
+        return nodes.size();
+    }
+
     URI current() {
         return nodes.get(current.get());
     }

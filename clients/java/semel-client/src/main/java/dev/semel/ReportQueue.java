@@ -28,12 +28,16 @@ final class ReportQueue {
     private static final long MIN_BACKOFF_MILLIS = 20;
     private static final long MAX_BACKOFF_MILLIS = 1000;
     private static final long DRAIN_POLL_MILLIS = 10;
+    /** What a drain still gets when the JVM's exit has used up the drain timeout. */
+    private static final long LAST_DRAIN_NANOS = 1_000_000_000;
 
     private final int maxReports;
     private final Duration drainTimeout;
     private final Map<Claim, Thread> owners = new ConcurrentHashMap<>();
     private final Set<Report> inForeground = ConcurrentHashMap.newKeySet();
     private final BlockingQueue<Boolean> wakeUp = new ArrayBlockingQueue<>(1);
+    /** Null until the JVM starts to exit. */
+    private volatile Long exitStartedAt;
     // Guarded by this.
     private final Set<Report> queued = new LinkedHashSet<>();
     private long bytes;
@@ -56,7 +60,7 @@ final class ReportQueue {
     /** Precedes a claim: sends that key's queued report, and throws while the queue is full. */
     void admit(RecordId id) {
         for (Report report : find(report -> report.claim().isFor(id), MAX_CONCURRENT)) {
-            SemelException error = attempt(report, report.claim().api()::call);
+            SemelException error = attempt(report, report.claim().api()::callFailingFast);
             if (error != null) {
                 throw error instanceof AbortedException ? error : new UnavailableException(
                         "this key's last report is not recorded yet", Effect.NONE, Duration.ZERO, error);
@@ -70,9 +74,13 @@ final class ReportQueue {
 
     /** Sends a report on the caller's thread. If this throws, the report is queued or was refused for good. */
     void send(Report report) {
+        send(report, report.claim().api()::report);
+    }
+
+    void send(Report report, Api.Sender sender) {
         inForeground.add(report);
         try {
-            report.send(report.claim().api()::report);
+            report.send(sender);
         } catch (SemelException e) {
             failed(report, e);
             throw e;
@@ -114,12 +122,27 @@ final class ReportQueue {
         return queued.size() >= maxReports || bytes >= MAX_BYTES;
     }
 
+    /** From now on all waits share one drain timeout. A framework stops its server first, and then calls close. */
+    void startExit() {
+        exitStartedAt = System.nanoTime();
+    }
+
+    boolean isExitOverdue() {
+        return exitStartedAt != null && drainNanosLeft() <= 0;
+    }
+
+    private long drainNanosLeft() {
+        return drainTimeout.toNanos() - (exitStartedAt == null ? 0 : System.nanoTime() - exitStartedAt);
+    }
+
     /** Waits for the queue and for the owners whose thread is not blocked by this drain, and logs what is left. */
-    void drain(long since, Predicate<Thread> isBlocked, Consumer<String> log) {
+    void drain(Predicate<Thread> isBlocked, Consumer<String> log) {
+        long since = System.nanoTime();
+        long limit = Math.max(drainNanosLeft(), Math.min(LAST_DRAIN_NANOS, drainTimeout.toNanos()));
         wake();
         try {
             while ((!owners.values().stream().allMatch(isBlocked) || size() > 0)
-                    && System.nanoTime() - since < drainTimeout.toNanos()) {
+                    && System.nanoTime() - since < limit) {
                 Thread.sleep(DRAIN_POLL_MILLIS);
             }
         } catch (InterruptedException e) {
@@ -132,7 +155,7 @@ final class ReportQueue {
     }
 
     void close() {
-        drain(System.nanoTime(), Thread.currentThread()::equals, Log::warn);
+        drain(Thread.currentThread()::equals, Log::warn);
         all().stream().filter(this::remove).forEach(report -> report.emit("dropped"));
         if (owners.isEmpty() && size() == 0) {
             ShutdownHook.remove(this);

@@ -244,7 +244,7 @@ public final class SemelClient implements AutoCloseable {
         RecordId unused = new RecordId(tenant, null, "semel.health", "health");
         reports.admit(unused);
         try {
-            api.call("get", unused.command());
+            api.callFailingFast("get", unused.command());
         } catch (SemelException e) {
             // A token may be limited to other operations.
             if (!Set.of("not_found", "forbidden").contains(e.code())) {

@@ -204,10 +204,12 @@ public final class SemelClientBuilder {
         ReportQueue reports = new ReportQueue(reportsMax, drainTimeout);
         ShutdownHook.add(reports);
         Sharing sharing = new Sharing(connections, shareRequests, sharingTiming);
-        Transport transport = new Transport(sharing, nodes, bearer, pin, reports::wake);
+        Outage outage = new Outage(nodes.size(), apiCallTimeout);
+        Transport transport = new Transport(sharing, nodes, bearer, pin, outage, reports::wake);
         Telemetry telemetry = new Telemetry(List.copyOf(hooks), traceContext, "", Map.of(), System.nanoTime());
         Duration attempt = Objects.requireNonNullElse(apiCallAttemptTimeout, apiCallTimeout.dividedBy(3));
-        Api api = new Api(transport, telemetry, apiCallTimeout, attempt, reportTimeout);
+        Api api = new Api(transport, outage, reports::isExitOverdue, telemetry,
+                apiCallTimeout, attempt, reportTimeout);
         return new SemelClient(pin, api, reports, codec, tenant, service, failureDetails);
     }
 }

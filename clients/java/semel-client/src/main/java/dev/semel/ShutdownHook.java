@@ -41,9 +41,9 @@ final class ShutdownHook {
     }
 
     private static void drain() {
-        long start = System.nanoTime();
+        queues().forEach(ReportQueue::startExit);
         // Logging frameworks stop in hooks of their own.
-        queues().forEach(queue -> queue.drain(start, ShutdownHook::isExiting, System.err::println));
+        queues().forEach(queue -> queue.drain(ShutdownHook::isExiting, System.err::println));
     }
 
     private static boolean isExiting(Thread thread) {

@@ -20,17 +20,32 @@ final class Transport {
     private final Endpoints endpoints;
     private final Token token;
     private final ClusterPin pin;
+    private final Outage outage;
     private final Runnable onSuccess;
 
-    Transport(Sharing sharing, Endpoints endpoints, Token token, ClusterPin pin, Runnable onSuccess) {
+    Transport(Sharing sharing, Endpoints endpoints, Token token, ClusterPin pin, Outage outage, Runnable onSuccess) {
         this.sharing = sharing;
         this.endpoints = endpoints;
         this.token = token;
         this.pin = pin;
+        this.outage = outage;
         this.onSuccess = onSuccess;
     }
 
     JsonNode post(String verb, Supplier<JsonNode> body, Map<String, String> trace, long timeoutNanos)
+            throws InterruptedException {
+        long startedAt = System.nanoTime();
+        try {
+            return exchange(verb, body, trace, timeoutNanos);
+        } catch (SemelException e) {
+            if (Outage.isFailure(e)) {
+                outage.failed(startedAt);
+            }
+            throw e;
+        }
+    }
+
+    private JsonNode exchange(String verb, Supplier<JsonNode> body, Map<String, String> trace, long timeoutNanos)
             throws InterruptedException {
         URI node = endpoints.current();
         String bearer = token == null ? null : token.get();
@@ -56,17 +71,22 @@ final class Transport {
         boolean successful = status == 200 && json.isObject();
         checkCluster(node, response.headers(), successful);
         if (successful) {
+            outage.answered();
             onSuccess.run();
             return json;
         }
         if (response.isRefusal()) {
             SemelException error = Wire.error(json);
             if (json.hasNonNull("leader") && target.noForward()) {
-                endpoints.prefer(json.path("leader").path("endpoint").asText());
-                throw new UnavailableException(node + " is not the leader", error.effect(), Duration.ZERO, null);
+                String leader = json.path("leader").path("endpoint").asText();
+                endpoints.prefer(leader);
+                throw new UnavailableException(
+                        node + " is not the leader", error.effect(), Duration.ZERO, new Outage.Redirect(leader));
             }
             if (error instanceof UnavailableException) {
                 endpoints.failed(node);
+            } else {
+                outage.answered();
             }
             throw error;
         }

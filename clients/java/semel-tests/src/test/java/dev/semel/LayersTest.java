@@ -14,8 +14,8 @@ class LayersTest {
             ValueComparison Wire exception.*
             """;
     private static final String TRANSPORT = """
-            Api Background BoundedBody ClusterPin Connections CredentialFiles Endpoints Outgoing Reply SemelEvent
-            Sharing Telemetry Token Transport
+            Api Background BoundedBody ClusterPin Connections CredentialFiles Endpoints Outage Outgoing Reply
+            SemelEvent Sharing Telemetry Token Transport
             """;
     private static final String CLAIMS = """
             AmbientConnections AmbientTransaction Claim ClaimAnswer ClaimBatch ClaimResult Handler JoinedSteps

@@ -21,7 +21,8 @@ record StoreAnswer(String kind, String reason, long retryAfterMillis, long ageMi
             "method_changed", Rules.HELD_METHOD_CHANGED,
             "attempts_max", Rules.HELD_ATTEMPTS_MAX,
             "resend_window", Rules.HELD_RESEND_WINDOW,
-            "other_service", Rules.HELD_OTHER_SERVICE);
+            "other_service", Rules.HELD_OTHER_SERVICE,
+            "other_name", Rules.HELD_OTHER_NAME);
     private static final Set<String> ALREADY_RAN =
             Set.of(Rules.PROBLEM_EXPIRED.code(), Rules.PROBLEM_NOT_STORED.code());
 

@@ -63,6 +63,18 @@ class ContractTest {
     }
 
     @Test
+    void everyReasonToHoldAKeyHasItsAdvice() throws Exception {
+        ObjectNode held = JSON.readTree(ROOT.resolve("conformance/http/rules.json").toFile()).withObject("/held");
+        // The filter claims no request with steps.
+        held.remove(List.of("about", "step"));
+        for (Map.Entry<String, JsonNode> advice : held.properties()) {
+            JsonNode vector =
+                    JSON.valueToTree(Map.of("answer", Map.of("kind", "indeterminate", "reason", advice.getKey())));
+            assertThat(run("answer", vector).at("/json/detail").asText()).endsWith(advice.getValue().asText());
+        }
+    }
+
+    @Test
     void scheme2IsUnchanged() throws Exception {
         JsonNode requests = JSON.readTree(ROOT.resolve("tests/vectors/fingerprint-v2.json").toFile()).get("requests");
         assertThat(requests).isNotEmpty();
