@@ -47,6 +47,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private volatile boolean begun;
     private volatile boolean lost;
     private volatile boolean gaveDownstreamKey;
+    private volatile boolean usesReceipt;
+    private volatile boolean hasCommittedReceipt;
     private volatile boolean renewing;
     private volatile Lease deferral;
     private volatile Future<?> renewal;
@@ -179,9 +181,12 @@ public final class Claim implements ClaimResult, AutoCloseable {
     public void complete(Outcome outcome) {
         requireNonNull(outcome, "outcome");
         try {
-            finish("ran", completion(outcome));
+            finish("ran", completion(outcome), hasCommittedReceipt);
         } catch (SemelException e) {
-            throw new UnrecordedException(outcome, e);
+            // The report is queued. If it is lost too, a retry reads the receipt.
+            if (!hasCommittedReceipt || Report.isFinal(e)) {
+                throw new UnrecordedException(outcome, e);
+            }
         }
     }
 
@@ -321,6 +326,16 @@ public final class Claim implements ClaimResult, AutoCloseable {
         }
     }
 
+    /** A retry reads the receipts table, so the caller of a failed attempt waits for only one try of its report. */
+    void useReceipt() {
+        usesReceipt = onFailure().equals(Optional.of(OnFailure.RECEIPT));
+    }
+
+    /** From now on the same holds for the outcome. */
+    void receiptCommitted() {
+        hasCommittedReceipt = usesReceipt;
+    }
+
     boolean gaveDownstreamKey() {
         return gaveDownstreamKey;
     }
@@ -417,14 +432,18 @@ public final class Claim implements ClaimResult, AutoCloseable {
         }
     }
 
-    /** An owner reports once. If the answer is lost, a different report could contradict the first. */
     private void finish(String result, Report report) {
+        finish(result, report, usesReceipt);
+    }
+
+    /** An owner reports once. If the answer is lost, a different report could contradict the first. */
+    private void finish(String result, Report report, boolean triesOnce) {
         if (!open.getAndSet(false)) {
             throw new IllegalStateException("This claim was already completed, released or suspended");
         }
         try {
             if (!isNested()) {
-                client.reports().send(report);
+                client.reports().send(report, triesOnce ? api::onceUnlessDown : api::report);
             }
             api.telemetry().endRun(result);
         } catch (SemelException e) {

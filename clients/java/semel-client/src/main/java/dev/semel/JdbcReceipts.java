@@ -23,9 +23,9 @@ import java.util.stream.Stream;
 import javax.sql.DataSource;
 
 /**
- * Exactly one effect in your own PostgreSQL, MySQL or MariaDB database. The change and its receipt commit in one
- * transaction, so the database can always say whether it happened, and a retry settles any crash. An open Spring
- * transaction on the same data source is joined.
+ * Exactly one effect in your own PostgreSQL, MySQL or MariaDB database, or H2 in tests. The change and its receipt
+ * commit in one transaction, so the database can always say whether it happened, and a retry settles any crash. An open
+ * Spring transaction on the same data source is joined.
  *
  * <p>The transaction must be the operation's whole effect. Put anything else, such as mail, in an outbox row.
  */
@@ -175,6 +175,12 @@ public final class JdbcReceipts implements Resolver {
             throw new ConfigurationException("JdbcReceipts sets RECEIPT itself. Remove onFailure and resendFor.");
         }
         return client.prepare(request).put("on_failure", "receipt").without("on_lapse");
+    }
+
+    /** Like {@link #run}, with the handler in a {@link StrictScope}. Released programs may rely on a second writer. */
+    <T> RunResult<T> runStrict(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
+            throws SQLException {
+        return run(request, type, claim -> db -> new StrictScope(dataSource, db).run(handler.apply(claim)));
     }
 
     <T> RunResult<T> run(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)

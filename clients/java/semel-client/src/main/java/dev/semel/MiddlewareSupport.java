@@ -6,11 +6,13 @@ import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import java.lang.reflect.Type;
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.function.Supplier;
+import javax.sql.DataSource;
 
 /** What the filter and the starter need from the client. Not for applications: it may change in any release. */
 public final class MiddlewareSupport {
@@ -83,6 +85,18 @@ public final class MiddlewareSupport {
             JdbcReceipts receipts, RunRequest request, Type type, Handler<Object, SQLException> handler)
             throws SQLException {
         return receipts.run(request, receipts.codec().resultType(type), claim -> connection -> handler.handle(claim));
+    }
+
+    /** Like {@link #runWithReceipt}, but {@link #strictConnection} answers while the handler runs. */
+    public static RunResult<Object> runWithStrictReceipt(
+            JdbcReceipts receipts, RunRequest request, Type type, Handler<Object, SQLException> handler)
+            throws SQLException {
+        return receipts.runStrict(request, receipts.codec().resultType(type), claim -> db -> handler.handle(claim));
+    }
+
+    /** The connection that this data source must hand out now, so that its caller joins a strict receipt. */
+    public static Optional<Connection> strictConnection(DataSource source) {
+        return StrictScope.connectionFor(source);
     }
 
     /** The receipts that join transactions on this thread, until this is closed. */

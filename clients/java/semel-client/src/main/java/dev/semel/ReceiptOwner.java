@@ -16,8 +16,11 @@ import java.util.concurrent.atomic.AtomicBoolean;
 /** Runs the handler of a granted claim between the lock on its receipt and the commit. */
 record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
     private static final int MAX_ATTEMPTS = 5;
-    private static final String SERIALIZATION_OR_DEADLOCK = "40001|40P01";
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
+
+    ReceiptOwner {
+        claim.useReceipt();
+    }
 
     /** The transaction may have committed. Only its receipt can tell. */
     static final class CommitUnknown extends SQLException {
@@ -48,7 +51,7 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
                 claim.suspendEnded(e.getMessage());
                 throw e;
             } catch (SQLException | RuntimeException e) {
-                if (attempt == MAX_ATTEMPTS || !hasState(e, SERIALIZATION_OR_DEADLOCK)) {
+                if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e)) {
                     String evidence = Claim.provesNoEffect(e) ? e.getMessage() : e.getClass().getName();
                     Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence));
                     throw e;
@@ -115,6 +118,7 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
                 ReceiptTable.Row row = receipts.table().read(db, claim.downstreamKey());
                 if (row.outcome() != null && row.fingerprint().equals(fingerprint)) {
                     JoinedSteps.returned(claim.id());
+                    claim.receiptCommitted();
                     claim.complete(row.outcome());
                     return;
                 }
@@ -167,18 +171,12 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
 
     /** A plain SQLException would say "rolled back", but an earlier attempt may have committed. */
     private SQLException unreadable(SQLException error) {
-        if (!claim.isRecovering() || hasState(error, SERIALIZATION_OR_DEADLOCK)) {
+        if (!claim.isRecovering() || Conflicts.isConflict(error)) {
             return error;
         }
         IndeterminateException doubt = new IndeterminateException("could not read the receipt", RETRY_DELAY, false);
         doubt.addSuppressed(error);
         throw doubt;
-    }
-
-    /** Matches the SQLSTATE, also inside the unchecked wrappers of JdbcTemplate and JPA. */
-    private static boolean hasState(Exception error, String pattern) {
-        return Claim.causes(error).filter(SQLException.class::isInstance).limit(1)
-                .anyMatch(sql -> String.valueOf(((SQLException) sql).getSQLState()).matches(pattern));
     }
 
     /** The connection as a handler gets it. Ending the transaction would separate the effect from its receipt. */
@@ -210,6 +208,9 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
         private OpenReceipt(Transaction transaction, Outcome earlier) {
             this.transaction = transaction;
             this.earlier = earlier;
+            if (earlier != null) {
+                claim.receiptCommitted();
+            }
         }
 
         @Override
@@ -224,12 +225,12 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
             try {
                 transaction.commit();
             } catch (SQLException | RuntimeException e) {
-                // Serialization failures, deadlocks and deferred constraints are certain rollbacks.
-                if (hasState(e, SERIALIZATION_OR_DEADLOCK + "|23...")) {
+                if (Conflicts.refusedCommit(e)) {
                     throw e;
                 }
                 throw new CommitUnknown(e);
             }
+            claim.receiptCommitted();
         }
 
         @Override

@@ -15,11 +15,12 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Set;
 
-/** The statements on the receipts table, for PostgreSQL and for MySQL and MariaDB. */
+/** The statements on the receipts table, for PostgreSQL, for MySQL and MariaDB, and for H2 in any mode. */
 final class ReceiptTable {
     /** Written before the handler runs. If the handler commits by itself, this keeps the key from running again. */
     private static final byte[] PROVISIONAL = Wire.bytes(Outcome.notStored(200).toJson());
     private static final String COLUMNS = "fence, fingerprint, outcome";
+    private static final String DUPLICATE_KEY = "23505";
 
     private final String name;
     private final Duration lockTimeout;
@@ -32,13 +33,15 @@ final class ReceiptTable {
         this.idleTimeout = idleTimeout;
     }
 
+    private enum Dialect { POSTGRES, MYSQL, H2 }
+
     /** Without an outcome it is a fence row, which stops owners with a smaller fence. */
     record Row(long fence, String fingerprint, Outcome outcome) {
     }
 
     /** Only for a transaction that is not the application's. */
     void configure(Connection db) throws SQLException {
-        if (!isMySql(db)) {
+        if (dialect(db) == Dialect.POSTGRES) {
             // Semel must never record an outcome whose commit a database crash could lose.
             execute(db, "SET LOCAL lock_timeout = " + lockTimeout.toMillis()
                     + "; SET LOCAL idle_in_transaction_session_timeout = " + idleTimeout.toMillis()
@@ -48,7 +51,12 @@ final class ReceiptTable {
     }
 
     void create(Connection db) throws SQLException {
-        if (isMySql(db)) {
+        if (dialect(db) == Dialect.H2) {
+            execute(db, "CREATE TABLE IF NOT EXISTS " + name + " (id varchar(64) PRIMARY KEY, fence bigint NOT NULL,"
+                    + " fingerprint varbinary(32), outcome varbinary, touched_at timestamp with time zone NOT NULL)");
+            return;
+        }
+        if (dialect(db) == Dialect.MYSQL) {
             execute(db, "CREATE TABLE IF NOT EXISTS " + name
                     + " (id varchar(64) CHARACTER SET ascii COLLATE ascii_bin PRIMARY KEY, fence bigint NOT NULL,"
                     + " fingerprint varbinary(32), outcome longblob, touched_at datetime(6) NOT NULL) ENGINE=InnoDB");
@@ -64,13 +72,31 @@ final class ReceiptTable {
     /** Creates the row if it is missing, locks it and reads it. A plain SELECT would miss an uncommitted owner. */
     Row lock(Connection db, String id) throws SQLException {
         String insert = "INSERT INTO " + name + " (id, fence, touched_at) VALUES (?, 0, " + now(db) + ")";
-        if (!isMySql(db)) {
+        if (dialect(db) == Dialect.POSTGRES) {
             return row(db, insert + " ON CONFLICT (id) DO UPDATE SET touched_at = now() RETURNING " + COLUMNS, id);
         }
-        requireInnoDb(db);
-        execute(db, insert + " ON DUPLICATE KEY UPDATE touched_at = " + now(db), id);
+        if (dialect(db) == Dialect.H2) {
+            upsertOnH2(db, insert, id);
+        } else {
+            requireInnoDb(db);
+            execute(db, insert + " ON DUPLICATE KEY UPDATE touched_at = " + now(db), id);
+        }
         // Without FOR UPDATE, REPEATABLE READ may answer from an older snapshot.
         return row(db, "SELECT " + COLUMNS + " FROM " + name + " WHERE id = ? FOR UPDATE", id);
+    }
+
+    /** H2's MERGE fails on a row that is inserted meanwhile. A failed statement leaves its transaction usable. */
+    private void upsertOnH2(Connection db, String insert, String id) throws SQLException {
+        try {
+            execute(db, insert, id);
+        } catch (SQLException e) {
+            if (!DUPLICATE_KEY.equals(e.getSQLState())) {
+                throw e;
+            }
+            if (execute(db, "UPDATE " + name + " SET touched_at = " + now(db) + " WHERE id = ?", id) != 1) {
+                throw new SQLTransactionRollbackException("The receipt changed during this transaction", "40001", e);
+            }
+        }
     }
 
     Row read(Connection db, String id) throws SQLException {
@@ -88,8 +114,7 @@ final class ReceiptTable {
                 + " WHERE id = ? AND fence = ? AND outcome = ?",
                 Wire.bytes(outcome.toJson()), claim.downstreamKey(), claim.fence(), PROVISIONAL);
         if (written != 1) {
-            throw new SQLTransactionRollbackException(
-                    "The transaction was rolled back inside the handler. Let database errors propagate.", "40000");
+            throw new Conflicts.EndedInHandler();
         }
     }
 
@@ -106,7 +131,7 @@ final class ReceiptTable {
     int deleteIfOlderThan(Connection db, Duration age, Set<String> ids) throws SQLException {
         String select = "SELECT id FROM " + name + " WHERE " + isOlder(db, age) + " AND id ";
         String delete = "DELETE FROM " + name + " WHERE id ";
-        if (!isMySql(db)) {
+        if (dialect(db) == Dialect.POSTGRES) {
             return execute(db, delete + "IN (" + select + "= ANY (?) FOR UPDATE SKIP LOCKED)",
                     db.createArrayOf("varchar", ids.toArray()));
         }
@@ -137,26 +162,36 @@ final class ReceiptTable {
         }
     }
 
-    private static boolean isMySql(Connection db) throws SQLException {
+    private static Dialect dialect(Connection db) throws SQLException {
         String product = db.getMetaData().getDatabaseProductName();
-        if (!List.of("PostgreSQL", "MySQL", "MariaDB").contains(product)) {
-            throw new SQLFeatureNotSupportedException("Receipts need PostgreSQL, MySQL or MariaDB, not " + product);
-        }
-        return !product.equals("PostgreSQL");
+        return switch (product) {
+            case "PostgreSQL" -> Dialect.POSTGRES;
+            case "MySQL", "MariaDB" -> Dialect.MYSQL;
+            case "H2" -> Dialect.H2;
+            default -> throw new SQLFeatureNotSupportedException(
+                    "Receipts need PostgreSQL, MySQL, MariaDB or H2, not " + product);
+        };
     }
 
     private static String now(Connection db) throws SQLException {
-        return isMySql(db) ? "UTC_TIMESTAMP(6)" : "now()";
+        return switch (dialect(db)) {
+            case POSTGRES -> "now()";
+            case MYSQL -> "UTC_TIMESTAMP(6)";
+            case H2 -> "CURRENT_TIMESTAMP";
+        };
     }
 
     private static String isOlder(Connection db, Duration age) throws SQLException {
-        return "touched_at < " + now(db) + " - " + (isMySql(db)
-                ? "INTERVAL " + age.toMillis() + "000 MICROSECOND" : age.toMillis() + " * interval '1 millisecond'");
+        return "touched_at < " + now(db) + " - " + switch (dialect(db)) {
+            case POSTGRES -> age.toMillis() + " * interval '1 millisecond'";
+            case MYSQL -> "INTERVAL " + age.toMillis() + "000 MICROSECOND";
+            case H2 -> age.toMillis() + " * INTERVAL '0.001' SECOND";
+        };
     }
 
     private Row row(Connection db, String sql, String id) throws SQLException {
         try (PreparedStatement statement = db.prepareStatement(sql);
-                ResultSet row = bind(limit(statement), id).executeQuery()) {
+                ResultSet row = bind(limit(db, statement), id).executeQuery()) {
             if (!row.next()) {
                 return new Row(0, "", null);
             }
@@ -181,14 +216,17 @@ final class ReceiptTable {
 
     private int execute(Connection db, String sql, Object... values) throws SQLException {
         try (PreparedStatement statement = db.prepareStatement(sql)) {
-            bind(limit(statement), values).execute();
+            bind(limit(db, statement), values).execute();
             return statement.getUpdateCount();
         }
     }
 
     /** Bounds the wait for a lock without changing the session's settings. */
-    private PreparedStatement limit(PreparedStatement statement) throws SQLException {
-        statement.setQueryTimeout((int) lockTimeout.toSeconds() + 1);
+    private PreparedStatement limit(Connection db, PreparedStatement statement) throws SQLException {
+        // H2 would keep the limit for the whole session. Its own LOCK_TIMEOUT applies.
+        if (dialect(db) != Dialect.H2) {
+            statement.setQueryTimeout((int) lockTimeout.toSeconds() + 1);
+        }
         return statement;
     }
 

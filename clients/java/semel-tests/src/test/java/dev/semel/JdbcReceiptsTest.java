@@ -135,6 +135,19 @@ class JdbcReceiptsTest {
     }
 
     @Test
+    void aSwallowedSerializationFailureRunsAgain() throws SQLException {
+        AtomicBoolean failed = new AtomicBoolean();
+        receipts.runOnce(request.build(), Void.class, connection -> {
+            insert(connection, failed.get() ? "second" : "first");
+            if (!failed.getAndSet(true)) {
+                assertThrows(RuntimeException.class, () -> sql.execute("DO 'BEGIN RAISE serialization_failure; END'"));
+            }
+            return null;
+        });
+        assertThat(orders()).containsExactly("second");
+    }
+
+    @Test
     void concurrentRetriesSettleACrashWithOneEffect() throws Exception {
         Fixtures.abandon(request.onFailure(OnFailure.RECEIPT).build());
         ExecutorService threads = Executors.newCachedThreadPool();

@@ -234,9 +234,20 @@ class SpringBootTest {
         assertStartupFails("semel.http.lease needs a unit", Map.of("semel.http.lease", "30"));
     }
 
-    private static void assertStartupFails(String message, Map<String, Object> properties) {
+    @Test
+    void onlyTheAnnotationThatWritesAReceiptCanPromiseOne() {
+        IdempotencyFilterCustomizer promise = filter -> filter.onFailure(OnFailure.RECEIPT);
+        assertStartupFails("the filter writes no receipt", Map.of(), promise);
+        assertStartupFails("semel.http.on-failure", Map.of("semel.http.on-failure", "receipt"));
+        RunRequest customized = Fixtures.request("promise").onFailure(OnFailure.RECEIPT).build();
+        assertThatThrownBy(() -> MiddlewareSupport.prepare(Fixtures.client(), customized))
+                .hasMessageContaining("JdbcReceipts");
+    }
+
+    private static void assertStartupFails(String message, Map<String, Object> properties, Object... beans) {
         try (AnnotationConfigServletWebApplicationContext web = new AnnotationConfigServletWebApplicationContext()) {
             web.getEnvironment().getPropertySources().addFirst(new MapPropertySource("test", properties));
+            List.of(beans).forEach(bean -> web.getBeanFactory().registerSingleton(bean.toString(), bean));
             web.register(KeepsCredential.class, RequestMappingHandlerMapping.class, SemelAutoConfiguration.class);
             assertThatThrownBy(web::refresh).hasStackTraceContaining(message);
         }

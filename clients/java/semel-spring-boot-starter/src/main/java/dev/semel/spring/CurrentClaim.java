@@ -13,7 +13,8 @@ public final class CurrentClaim {
     /** The claim of the innermost {@link Idempotent} method on this thread. Throws if there is none. */
     public static Claim get() {
         Claim claim = CURRENT.get();
-        Assert.state(claim != null, "No @Idempotent method is running with a key on this thread");
+        Assert.state(claim != null, "No @Idempotent method is running with a key on this thread. With MockMvc, "
+                + "use @SpringBootTest and @AutoConfigureMockMvc: @WebMvcTest and standaloneSetup lack semelFilter.");
         return claim;
     }
 

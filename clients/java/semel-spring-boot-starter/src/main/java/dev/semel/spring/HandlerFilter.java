@@ -35,6 +35,7 @@ import org.springframework.web.util.ServletRequestPathUtils;
 /** Finds the handler that a request will reach, and applies an {@link IdempotencyFilter} if it is annotated. */
 final class HandlerFilter implements Filter, HandlerInterceptor {
     private static final String FILTER_ATTRIBUTE = HandlerFilter.class.getName();
+    private static final String PASSED_ATTRIBUTE = FILTER_ATTRIBUTE + ".passed";
     private static final String VARIABLES_ATTRIBUTE = FILTER_ATTRIBUTE + ".variables";
     private static final List<String> METHODS = List.of("POST", "PUT", "PATCH", "DELETE");
     private static final Log LOG = LogFactory.getLog(HandlerFilter.class);
@@ -61,6 +62,7 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
     @Override
     public void doFilter(ServletRequest request, ServletResponse response, FilterChain chain)
             throws IOException, ServletException {
+        request.setAttribute(PASSED_ATTRIBUTE, true);
         if (request.getDispatcherType() == DispatcherType.REQUEST) {
             findRoute((HttpServletRequest) request)
                     .map(route -> filters.computeIfAbsent(route, this::createFilter))
@@ -83,7 +85,14 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
     /** Fails closed if a request reaches an annotated handler by a way that the filter did not foresee. */
     @Override
     public boolean preHandle(HttpServletRequest request, HttpServletResponse response, Object handler) {
-        Assert.state(annotation(handler) == null || request.getAttribute(FILTER_ATTRIBUTE) != null,
+        if (annotation(handler) == null) {
+            return true;
+        }
+        Assert.state(request.getAttribute(PASSED_ATTRIBUTE) != null,
+                () -> handler + " is @Idempotent, but the request did not pass the servlet filter semelFilter. "
+                        + "With MockMvc, use @AutoConfigureMockMvc and leave addFilters on, or call addFilters("
+                        + "context.getBean(\"semelFilter\", FilterRegistrationBean.class).getFilter()) on its builder");
+        Assert.state(request.getAttribute(FILTER_ATTRIBUTE) != null,
                 () -> handler + " is @Idempotent, so it must be requested with one of " + METHODS
                         + ", and not through a forward or a later filter that rewrites the path");
         return true;

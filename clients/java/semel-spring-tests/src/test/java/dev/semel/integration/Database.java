@@ -12,8 +12,11 @@ final class Database {
     private Database() {
     }
 
-    /** Returns its URL for the driver {@code postgresql}, {@code mariadb} or {@code mysql}. */
+    /** Returns its URL for the driver {@code postgresql}, {@code mariadb} or {@code mysql}, or {@code h2} in memory. */
     static String create(String driver) {
+        if (driver.equals("h2")) {
+            return "jdbc:h2:mem:" + UUID.randomUUID();
+        }
         String server = System.getenv(driver.equals("postgresql") ? "SEMEL_TEST_POSTGRES" : "SEMEL_TEST_MYSQL");
         URI uri = URI.create(requireNonNull(server, "run under scripts/with-postgres and scripts/with-mysql"));
         String url = "jdbc:" + driver + "://" + uri.getHost() + ":" + uri.getPort() + "%s?user=" + uri.getUserInfo();

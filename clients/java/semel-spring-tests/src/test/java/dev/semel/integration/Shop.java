@@ -277,6 +277,9 @@ class Shop implements WebMvcConfigurer {
         @Idempotent(onFailure = OnFailure.RECEIPT)
         @PostAuthorize("!@denies.test('result')")
         Purchase order() {
+            if (DENYING.remove("start")) {
+                await().until(() -> !DENYING.contains("end"));
+            }
             return orders.save();
         }
     }

@@ -3,6 +3,7 @@ package dev.semel.integration;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.awaitility.Awaitility.await;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.Claim;
@@ -47,7 +48,7 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Runs on PostgreSQL, and through its subclass on MariaDB. */
+/** Runs on PostgreSQL, and through its subclasses on MariaDB and H2. */
 class TransactionsTest extends ShopFixture {
     static final Runnable NOTHING = () -> { };
     static final Runnable FAIL = () -> Integer.parseInt("fails");
@@ -197,6 +198,20 @@ class TransactionsTest extends ShopFixture {
         assertThat(retry.body()).contains("id").isEqualTo(post("/orders", "ann").body());
         assertThat(rows()).isOne();
         assertThat(post("/orders", "bob").body()).contains("id").isEqualTo(post("/orders", "bob").body());
+    }
+
+    @Test
+    void aRouteThatCommitsAnswersAlthoughTheStoreIsDown() throws Exception {
+        Shop.DENYING.addAll(List.of("start", "end"));
+        CompletableFuture<HttpResponse<String>> first =
+                HTTP.sendAsync(request("/orders", "ann"), HttpResponse.BodyHandlers.ofString());
+        await().until(() -> !Shop.DENYING.contains("start"));
+        semel.storeDown(() -> {
+            Shop.DENYING.clear();
+            assertThat(first.get().statusCode()).isEqualTo(201);
+        });
+        assertThat(post("/orders", "ann").body()).isEqualTo(first.get().body());
+        assertThat(rows()).isOne();
     }
 
     @Test
