@@ -16,6 +16,22 @@ import { startKit } from './server.js';
 const kit = await startKit();
 const semel = kit.client;
 
+it('takes the store for down after refusals that must not be repeated, and probes it', async (t) => {
+  const { now } = performance;
+  let [skewMs, claims] = [0, 0];
+  t.mock.method(performance, 'now', () => now.call(performance) + skewMs);
+  const client = kit.connect({ fetch: intercept((_, send) => send().finally(() => claims++)) });
+  const refused = () => assert.rejects(client.run(fresh(), mustNotRun), { code: 'unavailable' });
+  await kit.storeDown(async () => {
+    await refused();
+    skewMs = 4000;
+    await refused();
+    await Promise.all([refused(), refused(), refused()]);
+  });
+  assert.equal(claims, 3);
+  assert.equal((await client.run(fresh(), () => 7)).value, 7);
+});
+
 describe('background reports', () => {
   it('records the rows of an import after an outage', async () => {
     const [client, row, up] = [kit.connect({ drainTimeoutMs: 60_000 }), fresh(), gate()];

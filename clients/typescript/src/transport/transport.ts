@@ -272,10 +272,10 @@ export class Transport {
       const error = fromRefusal(refusal);
       if (refusal.leader) this.#endpoints.follow(refusal.leader.endpoint, endpoint);
       else if (error instanceof UnavailableError) this.#endpoints.failed(endpoint);
-      const giveUp = refusal.code === 'unavailable' && refusal.retryable === false;
       // A refusal that must not be repeated, such as the test kit's, keeps nobody waiting.
-      if (refusal.leader || giveUp) return { error, retryNow: Boolean(refusal.leader), giveUp };
-      return { error, store: ['unavailable', 'result_unknown'].includes(refusal.code) ? 'down' : 'up' };
+      const giveUp = refusal.code === 'unavailable' && refusal.retryable === false;
+      if (refusal.leader) return { error, retryNow: true, giveUp };
+      return { error, giveUp, store: ['unavailable', 'result_unknown'].includes(refusal.code) ? 'down' : 'up' };
     }
     // A load balancer or another service answered. Its 404 says nothing about a record.
     this.#endpoints.failed(endpoint);
