@@ -144,15 +144,19 @@ func (c *Claim) beginRequest() ownerRequest {
 	return request
 }
 
-// begin starts the lease. A claim that was not staged needs no call for that, unless its answer came late.
-func (c *Claim) begin(ctx context.Context, staged bool, claimedAt time.Time) error {
-	if !staged && ctx.Err() == nil && untilByEitherClock(claimedAt.Add(c.lease/renewalsPerLease)) > 0 {
+// begin starts the lease. A claim that was not staged needs no call for that, unless its answer came late. A request
+// with steps then only renews, because it begins with its first step.
+func (c *Claim) begin(ctx context.Context, claimed claimRequest, claimedAt time.Time) error {
+	if !claimed.Staged && ctx.Err() == nil && untilByEitherClock(claimedAt.Add(c.lease/renewalsPerLease)) > 0 {
 		c.extend(claimedAt, c.lease)
 		return nil
 	}
 	var answer ownerAnswer
-	sentAt := time.Now()
-	if err := c.client.call(ctx, "begin", c.beginRequest(), &answer); err != nil {
+	verb, sentAt := "begin", time.Now()
+	if claimed.Steps {
+		verb = "renew"
+	}
+	if err := c.client.call(ctx, verb, c.beginRequest(), &answer); err != nil {
 		return err
 	}
 	c.extend(sentAt, millis(answer.LeaseMS))
@@ -250,7 +254,7 @@ func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error)
 		return &failure
 	}
 	if !freed {
-		const message = "the handler failed without effect, but an earlier attempt may have had one (retry with the same key)"
+		const message = "the handler failed without effect, but an earlier attempt or step may have had one (retry with the same key)"
 		return &Error{Code: CodeNoEffect, Message: message, StillOpen: true, Err: err, record: c.grant.Record}
 	}
 	return &Error{Code: CodeNoEffect, Message: "the handler failed without effect", Err: err}

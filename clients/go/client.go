@@ -1,9 +1,10 @@
 // Package semel is the Go client of Semel, a replicated idempotency store. It makes retries safe: a request takes
 // effect at most once, and every retry gets the first result.
 //
-// [Run] protects a function, [Consume] a message handler and [Import] a bulk load. [Client.WithRecovery] says what a retry
-// does after a failure, and [NewResolverHandler] settles keys whose outcome is unknown. Package semelhttp has net/http
-// middleware, and package semelsql runs a database transaction exactly once.
+// [Run] protects a function, [Consume] a message handler and [Import] a bulk load. [RunSteps] is for a function with
+// several effects. [Client.WithRecovery] says what a retry does after a failure, and [NewResolverHandler] settles keys
+// whose outcome is unknown. Package semelhttp has net/http middleware, and package semelsql runs a database transaction
+// exactly once.
 package semel
 
 import (
@@ -33,6 +34,7 @@ type Client struct {
 	recovery               *Recovery
 	renames                *rename
 	createdAt              time.Time
+	stepOf                 *stepOf // set on the client of one step
 	settings               *settings
 	reports                *reportQueue
 }
@@ -117,24 +119,39 @@ func (c *Client) do(
 	c.reports.track(claim)
 	defer c.reports.untrack(claim)
 	defer claim.end(nil)
+	if request.Steps && (claim.nested || !answer.Steps) {
+		if claim.abandon(); claim.nested {
+			return result, misconfigured("a route with steps must not be handled by semel proxy or other middleware as well")
+		}
+		return result, misconfigured("the server does not support steps; " + stepsUpgradeAdvice)
+	}
 	if claim.nested && options.HTTP != nil {
 		options.HTTP.Nested = true
 		result.Value, err = handler(ctx, claim)
 		return result, err
 	}
-	if err := claim.begin(ctx, request.Staged, claimedAt); err != nil {
+	if err := claim.begin(ctx, request, claimedAt); err != nil {
 		claim.abandon()
 		return result, err
 	}
-	err = claim.invoke(ctx, func(ctx context.Context) (err error) {
+	invoke := func(ctx context.Context) (err error) {
 		result.Value, err = handler(ctx, claim)
 		return err
-	})
-	if err != nil {
+	}
+	var steps *stepAttempt
+	if request.Steps {
+		steps = newStepAttempt(claim, answer.EarlierSteps)
+		invoke = steps.around(invoke)
+	}
+	if err := claim.invoke(ctx, invoke); err != nil {
 		return Result[Outcome]{}, err
 	}
-	isDurable := options.Durable || options.HTTP != nil && options.HTTP.Durable
-	if err = claim.complete(result.Value, isDurable); options.HTTP != nil {
+	if steps != nil {
+		err = steps.complete(claim, result.Value)
+	} else {
+		err = claim.complete(result.Value, options.Durable || options.HTTP != nil && options.HTTP.Durable)
+	}
+	if options.HTTP != nil {
 		options.HTTP.Queued = isTemporary(details(err).Err)
 	}
 	return result, err
@@ -158,13 +175,18 @@ func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, err
 	if recovery.OnFailure != "" && p.OnLapse != "" {
 		return claimRequest{}, misconfigured("Recovery.OnFailure replaces Params.OnLapse; remove OnLapse")
 	}
+	if options.Steps && (recovery.OnFailure != "" || p.OnLapse != "") {
+		return claimRequest{}, misconfigured("OnFailure and OnLapse do not apply with steps, because each step has its own; remove them")
+	}
 	p.Tenant = cmp.Or(p.Tenant, c.tenant)
 	fingerprints, kept, err := p.identify(recovery.KeepRequest && options.HTTP == nil)
 	request := claimRequest{
 		Record:       p.ID(),
 		Fingerprints: fingerprints,
 		AttemptID:    newUUID(),
-		Staged:       true,
+		Staged:       !options.Steps && c.stepOf == nil,
+		Steps:        options.Steps,
+		StepOf:       c.stepOf,
 		LeaseMS:      inUnits(p.Lease, time.Millisecond),
 		OnLapse:      p.OnLapse,
 		Labels:       p.Labels,
@@ -219,9 +241,9 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 }
 
 // postClaim makes one attempt. An unstaged claim whose grant nobody hears of becomes indeterminate, so it is not
-// canceled on its way, and its repeats are staged.
+// canceled on its way, and its repeats are staged. The store stages a request with steps by itself.
 func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *claimRequest, answer *claimAnswer) *Error {
-	if request.Staged {
+	if request.Staged || request.Steps {
 		return c.transport.post(ctx, timeout, "claim", request, answer)
 	}
 	ctx, cancel := call.KeepDeadline(ctx)

@@ -33,6 +33,9 @@ type command struct {
 	ReserveFormer *bool `json:"reserve_former"`
 	Staged        *bool
 
+	Plan       []planItem
+	Afterwards *planItem
+
 	// The members of connect.
 	Env            map[string]string
 	DeadlineMS     int64 `json:"deadline_ms"`
@@ -86,7 +89,8 @@ func drive(deadlineMS string) {
 	if d.client, err = semel.NewClient(semel.Config{Timeout: timeout, RecordTimeout: timeout}); err != nil {
 		log.Fatal(err)
 	}
-	emit(event{"event": "ready", "cancel": true, "connect": true, "knows_unsent": true, "report_bytes_max": true, "fails_fast": true})
+	emit(event{"event": "ready", "cancel": true, "connect": true, "knows_unsent": true, "report_bytes_max": true, "fails_fast": true,
+		"steps": true})
 	for input := json.NewDecoder(os.Stdin); ; {
 		var c command
 		if err := input.Decode(&c); err == io.EOF {
@@ -100,7 +104,7 @@ func drive(deadlineMS string) {
 
 func (d *driver) dispatch(c command) {
 	switch c.Op {
-	case "run", "try", "close":
+	case "run", "try", "close", "steps", "finish":
 		ctx, cancel := context.WithCancel(context.Background())
 		s := started{cancel, make(chan command, 1), make(chan struct{})}
 		d.started[c.ID] = s
@@ -222,6 +226,9 @@ func perform(ctx context.Context, client *semel.Client, c command, ending <-chan
 		Request:   c.Request,
 		Lease:     ms(c.LeaseMS),
 		Wait:      ms(c.WaitMS),
+	}
+	if c.Op != "run" {
+		return followPlan(ctx, client, c, params), nil
 	}
 	// The handler watches the caller's context and not its own, so that it outlives a lost lease.
 	result, err := semel.Run(ctx, client, params, func(_ context.Context, claim *semel.Claim) (any, error) {

@@ -39,7 +39,8 @@ const (
 	CodeClusterChanged Code = "cluster_changed"
 	// CodeInvalidArgument means that a setting or parameter is wrong.
 	CodeInvalidArgument Code = "invalid_argument"
-	// CodeMisconfigured means that a [Recovery] or [Rename] setting is wrong, or that the server is too old for it.
+	// CodeMisconfigured means that a [Recovery] or [Rename] setting is wrong, that a step is misplaced, or that the
+	// server is too old.
 	CodeMisconfigured Code = "misconfigured"
 	// CodeNotFound means that there is no such record.
 	CodeNotFound Code = "not_found"
@@ -70,7 +71,7 @@ type Error struct {
 	redirected   bool
 	skipsBackoff bool
 	sign         sign
-	record       RecordID
+	record, step RecordID
 	held         string
 }
 
@@ -87,8 +88,11 @@ const (
 func (e *Error) Record() RecordID { return e.record }
 
 // Held says why [OnFailure] did not let a retry of an indeterminate key run: "method_changed", "attempts_max",
-// "resend_window", "other_service" or "other_name". Otherwise it is empty.
+// "resend_window", "other_service", "other_name" or "step". Otherwise it is empty.
 func (e *Error) Held() string { return e.held }
+
+// Step names the step that must be resolved if [Error.Held] is "step". Otherwise it is zero.
+func (e *Error) Step() RecordID { return e.step }
 
 func (e *Error) Error() string {
 	if e.Err == nil {

@@ -15,6 +15,11 @@ func (c *Client) Attempt(ctx context.Context, timeout time.Duration, verb string
 	return nil
 }
 
+// FinishNow is Finish for requests of any age.
+func FinishNow[T any](ctx context.Context, c *Client, operation string, f func(context.Context, *Abandoned) (T, error)) (int, error) {
+	return finishOlder(ctx, c, operation, 0, f)
+}
+
 // HoldForever turns off the timer that sends held calls.
 func (c *Client) HoldForever() { c.transport.sharing.hold = time.Hour }
 

@@ -46,24 +46,29 @@ func get[T any](ctx context.Context, c *Client, request getRequest) (*T, error) 
 
 // List iterates over records, fetching pages as needed. An error ends the sequence.
 func (c *Client) List(ctx context.Context, params ListParams) iter.Seq2[*Record, error] {
-	return list[Record](ctx, c, params, nil)
+	return list[Record](ctx, c, listQuery{ListParams: params})
 }
 
 // ListDetails is like [Client.List], and also says how each record recovers. It can filter by up to 16 services, where ""
 // stands for no service and a trailing * matches any suffix.
 func (c *Client) ListDetails(ctx context.Context, params ListParams, services ...string) iter.Seq2[*RecordDetails, error] {
-	return list[RecordDetails](ctx, c, params, services)
+	return list[RecordDetails](ctx, c, listQuery{ListParams: params, Services: services})
 }
 
-func list[T any](ctx context.Context, c *Client, params ListParams, services []string) iter.Seq2[*T, error] {
-	params.Tenant = cmp.Or(params.Tenant, c.tenant)
+type listQuery struct {
+	ListParams
+	Services    []string `json:"services,omitempty"`
+	OlderThanMS int64    `json:"older_than_ms,omitempty"`
+}
+
+func list[T any](ctx context.Context, c *Client, query listQuery) iter.Seq2[*T, error] {
+	query.Tenant = cmp.Or(query.Tenant, c.tenant)
 	return func(yield func(*T, error) bool) {
 		request := struct {
-			ListParams
-			Services []string `json:"services,omitempty"`
-			PageSize int      `json:"page_size"`
-			Cursor   string   `json:"cursor,omitempty"`
-		}{ListParams: params, Services: services, PageSize: listPageSize}
+			listQuery
+			PageSize int    `json:"page_size"`
+			Cursor   string `json:"cursor,omitempty"`
+		}{listQuery: query, PageSize: listPageSize}
 		for {
 			var page struct {
 				Records []*T   `json:"records"`

@@ -42,6 +42,14 @@ func (c *Client) WithRecovery(recovery Recovery) (*Client, error) {
 	return &derived, nil
 }
 
+// withMethod returns a client for a claim under an exact name, which keeps only the settings that say whose it is.
+func (c *Client) withMethod(method Recovery) *Client {
+	method.Service, method.Adopt = c.recovery.Service, c.recovery.Adopt
+	derived := *c
+	derived.recovery, derived.renames, derived.createdAt = &method, nil, time.Time{}
+	return &derived
+}
+
 // Recovery returns a copy of the client's settings. A nil client has none.
 func (c *Client) Recovery() Recovery {
 	if c == nil || c.recovery == nil {

@@ -30,20 +30,24 @@ func Run[T any](
 			return Outcome{}, err
 		}
 		result.Value = value
-		outcome, err := JSONOutcome(&value)
-		if err == nil {
-			err = jsonvalue.CheckReplay(&value, outcome.Body, outcome.Headers)
-		}
-		if err != nil {
-			claim.warn("the value does not survive JSON, so retries will not get it", "error", err)
-			return NotStored(), nil
-		}
-		return outcome, nil
+		return outcomeOf(claim, &value), nil
 	})
 	if !raw.Replayed {
 		return result, err
 	}
 	return Decode[T](raw)
+}
+
+func outcomeOf[T any](claim *Claim, value *T) Outcome {
+	outcome, err := JSONOutcome(value)
+	if err == nil {
+		err = jsonvalue.CheckReplay(value, outcome.Body, outcome.Headers)
+	}
+	if err != nil {
+		claim.warn("the value does not survive JSON, so retries will not get it", "error", err)
+		return NotStored()
+	}
+	return outcome
 }
 
 // Decode reads the JSON body of a result of [Client.Do].

@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	maxStatementBytes = 1024
-	notStoredMessage  = "the operation has completed, but its value was not stored"
-	upgradeAdvice     = call.UpgradeAdvice + " to 0.3.0 first"
+	maxStatementBytes  = 1024
+	notStoredMessage   = "the operation has completed, but its value was not stored"
+	upgradeAdvice      = call.UpgradeAdvice + " to 0.3.0 first"
+	stepsUpgradeAdvice = call.UpgradeAdvice + " to 0.4.0 first"
 )
 
 type claimRequest struct {
@@ -46,6 +47,15 @@ type claimRequest struct {
 	Formerly     []contract.Former         `json:"formerly,omitempty"`
 	Within       string                    `json:"within,omitempty"`
 	NeverRetake  bool                      `json:"never_retake,omitempty"`
+	Steps        bool                      `json:"steps,omitempty"`
+	StepOf       *stepOf                   `json:"step_of,omitempty"`
+}
+
+// stepOf names the attempt of a request that a claim is a step of.
+type stepOf struct {
+	Record   RecordID `json:"record"`
+	Fence    uint64   `json:"fence,string"`
+	Optional bool     `json:"optional,omitempty"`
 }
 
 type claimAnswer struct {
@@ -68,6 +78,9 @@ type claimAnswer struct {
 	Nested        bool        `json:"nested"`
 	Held          string      `json:"held"`
 	Proof         string      `json:"proof"`
+	Steps         bool        `json:"steps"`
+	EarlierSteps  []RecordID  `json:"earlier_steps"`
+	Step          RecordID    `json:"step"`
 }
 
 // proof returns nil if the server gave none.
@@ -86,7 +99,7 @@ func (a *claimAnswer) record(request claimRequest) RecordID { return cmp.Or(a.Re
 // result interprets any answer but "new".
 func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 	err := &Error{Code: Code(a.Answer), RetryAfter: millis(a.RetryAfterMS), Since: a.Since, Reason: a.Reason}
-	err.record, err.held = a.record(request), a.Held
+	err.record, err.held, err.step = a.record(request), a.Held, a.Step
 	switch err.Code {
 	case "completed":
 		if a.Outcome != nil && !a.NotStored && a.Outcome.Headers[notStoredHeader] == "" {
@@ -98,6 +111,10 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 	case CodeInProgress:
 		err.Message = "another attempt with this key is in progress, or the next one has to wait; retry later"
 	case CodeIndeterminate:
+		if a.Step.Operation != "" {
+			err.Message = contract.HeldStepText(a.Step.Operation)
+			break
+		}
 		err.Message = fmt.Sprintf("an earlier attempt may have taken effect (%q); resolve the key first", a.Reason)
 		if err.record.Operation != request.Record.Operation {
 			err.Message += fmt.Sprintf(", under the operation %q", err.record.Operation)
@@ -146,11 +163,13 @@ type getRequest struct {
 // A recordAnswer is the answer to get or investigate.
 type recordAnswer struct {
 	RecordDetails
-	AttemptID     string    `json:"attempt_id"`
-	OnLapse       OnLapse   `json:"on_lapse"`
-	KeptRequest   string    `json:"kept_request"`
-	Investigation *struct{} `json:"investigation"`
-	OwnerMayActMS uint32    `json:"owner_may_act_ms"`
+	AttemptID     string     `json:"attempt_id"`
+	OnLapse       OnLapse    `json:"on_lapse"`
+	KeptRequest   string     `json:"kept_request"`
+	Investigation *struct{}  `json:"investigation"`
+	OwnerMayActMS uint32     `json:"owner_may_act_ms"`
+	HasSteps      bool       `json:"has_steps"`
+	Steps         []struct{} `json:"steps"`
 }
 
 func (a *recordAnswer) request() json.RawMessage {
@@ -181,8 +200,8 @@ type problem struct {
 // The server calls a wrong setting an invalid argument too, but it is no fault of the request at hand.
 var (
 	unknownSetting = regexp.MustCompile(
-		`\b(on_failure|resend_for_s|services?|kept_request|basis|formerly|within|never_retake|created_at): unknown field`)
-	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|upgrade every node)\b`)
+		`\b(on_failure|resend_for_s|services?|kept_request|basis|formerly|within|never_retake|created_at|steps|step_of): unknown field`)
+	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|steps|upgrade every node)\b`)
 )
 
 func (p *problem) toError() *Error {
@@ -199,7 +218,11 @@ func (p *problem) toError() *Error {
 		err.Code, err.Message = CodeUnavailable, "the store is unavailable: "+p.Detail
 	case CodeInvalidArgument:
 		if match := unknownSetting.FindStringSubmatch(p.Detail); match != nil {
-			err.Code, err.Message = CodeMisconfigured, "the server does not support "+match[1]+"; "+upgradeAdvice
+			advice := upgradeAdvice
+			if strings.HasPrefix(match[1], "step") {
+				advice = stepsUpgradeAdvice
+			}
+			err.Code, err.Message = CodeMisconfigured, "the server does not support "+match[1]+"; "+advice
 		} else if refusedSetting.MatchString(p.Detail) {
 			err.Code, err.Message = CodeMisconfigured, p.Detail
 		}

@@ -49,17 +49,52 @@ func Run[T any](
 	ctx context.Context, receipts *semelsql.Receipts, db *gorm.DB, params semel.Params,
 	handler func(context.Context, *gorm.DB) (T, error),
 ) (none semel.Result[T], err error) {
+	if err := checkDatabase(receipts, db); err != nil {
+		return none, err
+	}
+	switch pool := unprepared(db.Statement.ConnPool); tx := pool.(type) {
+	case *transaction:
+		return semelsql.Join(ctx, receipts, tx.Tx, params, inSession(receipts, db, handler))
+	case gorm.TxCommitter:
+		return semelsql.Join(ctx, receipts, pool, params, inSession(receipts, db, handler))
+	default:
+		return semelsql.Run(ctx, receipts, params, inSession(receipts, db, handler))
+	}
+}
+
+// Transaction is [semelsql.Transaction], a step of the request in ctx. It commits by itself, so db must not be in a
+// transaction. The handler must write through the *gorm.DB that it gets: a write through another one fails the step.
+func Transaction[T any](
+	ctx context.Context, receipts *semelsql.Receipts, db *gorm.DB, name string,
+	handler func(context.Context, *gorm.DB) (T, error), options ...semel.StepOption,
+) (none T, err error) {
+	if err := checkDatabase(receipts, db); err != nil {
+		return none, err
+	}
+	if _, isOpen := db.Statement.ConnPool.(gorm.TxCommitter); isOpen {
+		return none, receipt.InsideTransaction(name)
+	}
+	return semelsql.Transaction(ctx, receipts, name, inSession(receipts, db, handler), options...)
+}
+
+func checkDatabase(receipts *semelsql.Receipts, db *gorm.DB) error {
 	if db.Error != nil {
-		return none, db.Error
+		return db.Error
 	}
 	if pool, err := db.DB(); err != nil || pool != receipts.DB || db.DryRun {
 		const message = "the *gorm.DB must write to the database that semelgorm.New was given"
-		return none, &semel.Error{Code: semel.CodeMisconfigured, Message: message, Err: err}
+		return &semel.Error{Code: semel.CodeMisconfigured, Message: message, Err: err}
 	}
-	pool := unprepared(db.Statement.ConnPool)
-	inSession := func(ctx context.Context, tx semelsql.Tx) (T, error) {
+	return nil
+}
+
+// inSession gives a handler a session of db on the receipt's transaction.
+func inSession[T any](
+	receipts *semelsql.Receipts, db *gorm.DB, handler func(context.Context, *gorm.DB) (T, error),
+) func(context.Context, semelsql.Tx) (T, error) {
+	return func(ctx context.Context, tx semelsql.Tx) (T, error) {
 		own := &transaction{Tx: tx, pool: receipts.DB}
-		own.joined, _ = pool.(*sql.Tx)
+		own.joined, _ = unprepared(db.Statement.ConnPool).(*sql.Tx)
 		defer own.ended.Store(true)
 		if request := call.WorkFrom(ctx); request != nil {
 			defer request.Enter(own)()
@@ -68,14 +103,6 @@ func Run[T any](
 		session := db.Session(&gorm.Session{Context: ctx})
 		session.ConnPool, session.Statement.ConnPool = own, own
 		return handler(ctx, session)
-	}
-	switch tx := pool.(type) {
-	case *transaction:
-		return semelsql.Join(ctx, receipts, tx.Tx, params, inSession)
-	case gorm.TxCommitter:
-		return semelsql.Join(ctx, receipts, pool, params, inSession)
-	default:
-		return semelsql.Run(ctx, receipts, params, inSession)
 	}
 }
 
@@ -143,7 +170,8 @@ func isOutside(ctx context.Context, pool gorm.ConnPool) (outside bool) {
 	if own, ok := ctx.Value(transactionKey{}).(*transaction); ok && !own.ended.Load() {
 		return pool != own.joined
 	}
-	if request := call.WorkFrom(ctx); request != nil {
+	// A step that runs beside a transaction has writes of its own.
+	if request := call.WorkFrom(ctx); request != nil && !call.InStep(ctx) {
 		for own := range request.Entered {
 			if outside = pool != own.(*transaction).joined; !outside {
 				break

@@ -2,6 +2,7 @@ package semelhttp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 
@@ -54,7 +55,7 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 			return none, err
 		}
 		// If the response is lost, a retry runs the route again, and gets its result from the receipt.
-		a.extras.Durable = a.claim.OnFailure.MayRunAgain() && a.work.HasReceipt()
+		a.extras.Durable = !a.settings.Steps && a.claim.OnFailure.MayRunAgain() && a.work.HasReceipt()
 	}
 	switch failure := call.Reason(fmt.Sprint("it answered HTTP ", a.out.status)); a.verdict {
 	case contract.Completed:
@@ -173,13 +174,15 @@ func (a *attempt) finish(err error) {
 			logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it")
 		}
 	}
-	switch {
+	switch isUnfinished := errors.Is(err, call.ErrUnfinished); {
 	case a.out.detached:
-	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut, a.extras.Durable && a.extras.Queued:
+	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut && !isUnfinished, a.extras.Durable && a.extras.Queued:
 		a.out.finish()
 	case a.out.streaming:
 		a.out.breakOff()
 		panic(http.ErrAbortHandler)
+	case isUnfinished:
+		writeResponse(a.w, a.settings.Render(contract.ProblemUnfinished.New()))
 	case a.cut:
 		a.writeLost(contract.ProblemInterrupted)
 	case a.extras.Queued:

@@ -136,18 +136,23 @@ func (x *exchange) prepare() (none semel.Params, p *problem) {
 }
 
 func (x *exchange) identify(settings *contract.Settings, body contract.Body) (contract.Identity, *problem) {
-	under := func(scope contract.Scope) (contract.Identity, *problem) {
+	under := func(settings *contract.Settings, scope contract.Scope) (contract.Identity, *problem) {
 		return settings.Identify(x.head, body, x.key, scope, func() []contract.Legacy {
 			return x.options.legacyClaims(x.r, x.body, x.key, scope, settings.Formerly)
 		})
 	}
-	id, p := under(x.scope)
+	id, p := under(settings, x.scope)
 	if p != nil || x.scope.Principal == "" || settings.Upgrade == "done" || x.r.Context().Value(call.FrameworkKey{}) == nil {
 		return id, p
 	}
 	// Before it had an adapter, the route may have been behind middleware that did not know the user.
-	old, p := under(contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant})
-	for _, former := range append([]contract.Former{{Name: old.Name}}, old.Formerly...) {
+	before := *settings
+	before.Steps = false
+	old, p := under(&before, contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant})
+	if !settings.Steps { // Otherwise this name is listed already.
+		old.Formerly = append([]contract.Former{{Name: old.Name}}, old.Formerly...)
+	}
+	for _, former := range old.Formerly {
 		if former.Fingerprints == nil {
 			former.Fingerprints = []fingerprint.Fingerprint{old.Fingerprint}
 		}
@@ -160,7 +165,7 @@ func (x *exchange) identify(settings *contract.Settings, body contract.Body) (co
 }
 
 func (x *exchange) serveOnce(params semel.Params) {
-	options := call.Options{HTTP: &x.extras}
+	options := call.Options{HTTP: &x.extras, Steps: x.settings.Steps}
 	if x.scope.Operation == "" {
 		options.EventOperation = x.r.Method
 	}

@@ -70,7 +70,9 @@ type engine struct {
 	operation, tenant func(*http.Request) string
 	hasMoreOptions    bool
 	lenientWithoutKey bool // for Middleware, behind which release 0.3.0 refused no write of such a request
-	bodies            bodyBudget
+	stepPatterns      []string
+	stepRoutes        *http.ServeMux // nil unless some routes have steps and others do not
+	bodies            *bodyBudget
 	logger            *slog.Logger
 }
 
@@ -84,12 +86,12 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 		}
 		option(e)
 	}
-	if err := cmp.Or(options.check(), validate(e.settings)); err != nil {
+	e.bodies, e.logger = &bodyBudget{}, cmp.Or(options.Logger, slog.Default())
+	if err := cmp.Or(options.check(), e.setUpSteps(), validate(e.settings)); err != nil {
 		return nil, err
 	}
 	e.bodies.perRequest, e.bodies.total = e.settings.BodyBytesMax, e.settings.BufferBytesMax
-	e.logger = cmp.Or(options.Logger, slog.Default())
-	if e.settings.Preset != nil && recovery.OnFailure == "" {
+	if e.settings.Preset != nil && recovery.OnFailure == "" && len(e.stepPatterns) == 0 {
 		e.logger.Warn("semel: a failed webhook delivery gets 409 until it is resolved, " +
 			"unless Recovery.OnFailure or the policy's on_failure is set")
 	}
@@ -98,6 +100,7 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 
 func (e *engine) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		e := e.at(r)
 		if !e.settings.Protects(r.Method) {
 			next.ServeHTTP(w, r)
 			return

@@ -135,7 +135,7 @@ var (
 		"wait_s": "Wait", "wait_ms_max": "MaxWait", "lease_s": "Lease", "replay_s": "ReplayWindow",
 		"evidence_s": "EvidenceWindow", "body_bytes_max": "MaxBodyBytes", "buffer_bytes_max": "MaxBufferedBytes",
 		"outcome_bytes_max": "MaxResponseBytes", "keep_request": "Recovery.KeepRequest",
-		"keep_headers": "Recovery.KeepHeaders",
+		"keep_headers": "Recovery.KeepHeaders", "key": "WithOptionalKey",
 	}
 )
 

@@ -34,7 +34,7 @@ func storeAnswer(result semel.Result[semel.Outcome], err error) contract.Answer 
 	case semel.CodeInProgress:
 		answer.AgeMs = time.Since(failure.Since).Milliseconds()
 	case semel.CodeIndeterminate:
-		answer.Reason = failure.Held()
+		answer.Reason, answer.Step = failure.Held(), failure.Step().Operation
 	case semel.CodeExpired:
 		answer.Reason = failure.Reason
 	case semel.CodeNotStored:

@@ -3,7 +3,6 @@ package semelhttp
 import (
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"fmt"
 	"time"
 
@@ -20,13 +19,15 @@ const stepWait = 10 * time.Second
 //
 // Step panics if ctx is not a protected handler's, since a retry would then repeat the step. It also panics if the attempt
 // has asked for this step before, since the second would be skipped as a replay. To retry a step, reuse its parameters.
+//
+// New routes should use [WithSteps], whose steps find the records that were made with the same name and ids.
 func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 	work := call.WorkFrom(ctx)
 	if work == nil {
 		panic("semelhttp: Step needs the request's context in a handler behind the middleware or an adapter, " +
 			"and a method in Options.Methods")
 	}
-	suffix := stepSuffix(ids)
+	suffix := call.StepSuffix(ids)
 	if !work.AddStep(operation, suffix) {
 		panic(fmt.Sprintf("semelhttp: the request has two steps %q; pass Step an id for each item, "+
 			"or reuse the first step's parameters to retry it", operation))
@@ -36,16 +37,4 @@ func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 		params.Tenant, params.Key, params.Fingerprints = claim.ID.Tenant, claim.DownstreamKey+suffix, claim.Fingerprints
 	}
 	return params
-}
-
-// stepSuffix is part of stored keys, so it must never change.
-func stepSuffix(ids []string) string {
-	if len(ids) == 0 {
-		return ""
-	}
-	digest := sha256.New()
-	for _, id := range ids {
-		fmt.Fprintf(digest, "%d:%s", len(id), id)
-	}
-	return fmt.Sprintf("/%x", digest.Sum(nil))
 }

@@ -31,7 +31,8 @@ func WithFormerly(operations ...string) Option {
 }
 
 // WithUpgrade says how the names of release 0.2.0 are treated: "rolling" (the default) while it may still run, "read"
-// while its records last, and then "done".
+// while its records last, and then "done". With steps the default is "done", and setting it to that also stops the search
+// for keys that ran without a principal.
 func WithUpgrade(stage string) Option { return func(e *engine) { e.settings.Upgrade = choice(stage) } }
 
 // WithKeyHeaders lists the headers that can carry the key, besides [Options.KeyHeader] if that is set.

@@ -48,6 +48,18 @@ func Run[T any](
 	return receipt.Run(ctx, protocol, params, guarded(handler))
 }
 
+// Transaction is a step of the request in ctx; see [semel.RunSteps]. It works like [Run] under the request's client, and
+// has committed when it returns. An error from the handler rolls back, and the step may then run again.
+func Transaction[T any](
+	ctx context.Context, receipts *Receipts, name string, handler func(context.Context, pgx.Tx) (T, error), options ...semel.StepOption,
+) (none T, err error) {
+	protocol, err := receipts.protocol()
+	if err != nil {
+		return none, err
+	}
+	return receipt.Step(ctx, protocol, name, options, guarded(handler))
+}
+
 // Join is like [Run] inside the caller's transaction, which is one of receipts.Pool or another handler's. It works like
 // semelsql.Join: the result holds only if that transaction commits, and the key stays in progress until it ends.
 func Join[T any](

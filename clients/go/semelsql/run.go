@@ -32,6 +32,17 @@ func Run[T any](
 	return receipt.Run(ctx, receipts.protocol(), params, guarded(handler))
 }
 
+// Transaction is a step of the request in ctx; see [semel.RunSteps]. It works like [Run] under the request's client, and
+// has committed when it returns. An error from the handler rolls back, and the step may then run again.
+func Transaction[T any](
+	ctx context.Context, receipts *Receipts, name string, handler func(context.Context, Tx) (T, error), options ...semel.StepOption,
+) (none T, err error) {
+	if receipts == nil || receipts.DB == nil {
+		return none, &semel.Error{Code: semel.CodeMisconfigured, Message: "semelsql.Receipts needs a DB"}
+	}
+	return receipt.Step(ctx, receipts.protocol(), name, options, guarded(handler))
+}
+
 // Join is like [Run] inside the caller's transaction: a *sql.Tx of receipts.DB, or the Tx of another handler. The result
 // holds only if that transaction commits. The key stays in progress until it ends, and is then completed or freed in the
 // background, as the committed table says. With the context of a protected HTTP request, a status below 400 is recorded

@@ -29,12 +29,14 @@ var toNode = &http.Transport{MaxIdleConnsPerHost: 64}
 // A relay passes calls to the node under a test's tenant, and injects faults.
 type relay struct {
 	node, tenant string
+	fail         func(format string, args ...any) // fails the test
 
 	mu             sync.Mutex
 	down, crashing bool
 	losing         []string
 	crashed        map[string]bool   // by record and fence
 	owners         map[string]object // the latest record and fence of each downstream key
+	steps          map[string]bool   // by record
 }
 
 func (r *relay) change(faults func()) {
@@ -54,6 +56,7 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	calls := split(verb, body)
 	for _, c := range calls {
 		r.setTenant(c)
+		r.watchSteps(c)
 	}
 	lose, code, err := r.fault(calls)
 	if err != nil {
@@ -91,6 +94,24 @@ func (r *relay) noteOwner(record any, text []byte) {
 	r.change(func() {
 		r.owners[fmt.Sprint(answer["downstream_key"])] = object{"record": record, "fence": answer["fence"]}
 	})
+}
+
+// watchSteps fails the test if a step completes without its result, which in production only a retry would notice.
+func (r *relay) watchSteps(c storeCall) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	record, _ := c.body["record"].(object)
+	outcome, _ := c.body["outcome"].(object)
+	headers, _ := outcome["headers"].(object)
+	switch name := ownerName(object{"record": record}); {
+	case c.verb == "list":
+		delete(c.body, "older_than_ms") // Finish need not wait for a minute.
+	case c.body["step_of"] != nil:
+		r.steps[name] = true
+	case c.verb == "complete" && r.steps[name] && headers["semel-not-stored"] != nil:
+		r.fail("semeltest: the result of the step %q cannot be stored, so a retry could not go on; return an id or plain data",
+			record["operation"])
+	}
 }
 
 // ownerName is the same however a record's empty members are written.
@@ -132,6 +153,9 @@ func split(verb string, body object) []storeCall {
 
 // setTenant keeps the application's own tenants apart. A name that came from an answer is mapped already.
 func (r *relay) setTenant(c storeCall) {
+	if request, ok := c.body["step_of"].(object); ok {
+		r.setTenant(storeCall{body: request})
+	}
 	holder, ok := c.body["record"].(object)
 	if c.verb == "list" || strings.HasPrefix(c.verb, "policy/") {
 		holder = c.body

@@ -27,6 +27,8 @@ type Store struct {
 }
 
 // New returns an empty store. The options are those of its Client. Tests that have their own can run in parallel.
+//
+// A step whose result cannot be stored fails the test, and [semel.Finish] takes requests of any age.
 func New(t testing.TB, options ...semel.Option) *Store {
 	t.Helper()
 	node, err := devnode.Shared()
@@ -34,7 +36,7 @@ func New(t testing.TB, options ...semel.Option) *Store {
 		t.Fatal("semeltest: ", err)
 	}
 	r := &relay{node: node.URL, tenant: "test-" + strings.ToLower(rand.Text()[:12])}
-	r.crashed, r.owners = map[string]bool{}, map[string]object{}
+	r.crashed, r.owners, r.steps, r.fail = map[string]bool{}, map[string]object{}, map[string]bool{}, t.Errorf
 	server := httptest.NewServer(r)
 	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })
 	client, err := semel.New(semel.Config{Endpoint: server.URL}, append([]semel.Option{semel.WithoutEnvironment()}, options...)...)

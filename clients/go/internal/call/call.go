@@ -19,6 +19,9 @@ const UpgradeAdvice = "upgrade every node"
 // ErrMayStillRun marks the failure of a handler that was abandoned, as by a timeout, and is not known to have stopped.
 var ErrMayStillRun = errors.New("the handler may still be running")
 
+// ErrUnfinished marks an outcome that was not recorded because a step of its request was skipped or is open.
+var ErrUnfinished = errors.New("the outcome is not recorded")
+
 // A Reason is an error whose text holds no user data, so it can be stored.
 type Reason string
 
@@ -44,6 +47,8 @@ func TraceFrom(ctx context.Context) Trace {
 type Options struct {
 	// Receipt promises that the effect commits together with a receipt.
 	Receipt bool
+	// Steps promises that each of the handler's effects is in a step.
+	Steps bool
 	// Durable says that a retry can get the outcome without the store, so the caller does not wait out an outage.
 	Durable bool
 	// Replayed is set by the handler if it found a receipt and did not run.

@@ -3,6 +3,7 @@ package contract
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -17,6 +18,9 @@ var (
 // HeldText explains the "held" of an indeterminate answer. It is empty for an unknown one.
 func HeldText(held string) string { return heldTexts[held] }
 
+// HeldStepText explains that a step holds its request.
+func HeldStepText(name string) string { return strings.ReplaceAll(HeldStep, "{value}", name) }
+
 // An Answer says why a claim was not granted.
 type Answer struct {
 	// Kind is the store's answer or error code, "store_too_old" or "setting_refused". Any other is an outage.
@@ -27,6 +31,8 @@ type Answer struct {
 	RetryAfterMs *int64
 	// AgeMs is for how long the key has been in progress.
 	AgeMs int64
+	// Step is the name of the step that holds the request.
+	Step string
 }
 
 // Respond returns the replay or error for an answer.
@@ -70,7 +76,9 @@ func (a Answer) problem(bindsCredentials bool) *Problem {
 		return &Problem{ProblemText: ProblemInProgress, RetryAfterMs: hint}
 	case "indeterminate":
 		text := ProblemIndeterminate
-		if held := HeldText(a.Reason); held != "" {
+		if a.Step != "" {
+			text.Detail = HeldStepText(a.Step)
+		} else if held := HeldText(a.Reason); held != "" {
 			text.Detail += "; " + held
 		}
 		return &Problem{ProblemText: text, RetryAfterMs: cmp.Or(after, DefaultIndeterminateRetryAfterMs), NeedsOperator: true}

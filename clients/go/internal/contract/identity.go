@@ -85,12 +85,25 @@ func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, lega
 	if scope.Tenant != "" && !tenantName.MatchString(scope.Tenant) {
 		return Identity{}, ProblemTenantInvalid.New()
 	}
+	if s.Steps && s.IdentifiesCallers && s.bindsCredentials(scope) {
+		return Identity{}, ProblemPrincipalMissing.New()
+	}
 	digestWith, problem := s.fingerprinter(r, body)
 	if problem != nil {
 		return Identity{}, problem
 	}
 	credentials := s.credentials(r, scope, false)
+	if s.Steps && !s.bindsCredentials(scope) {
+		credentials = s.accounts(r)
+	}
 	id := s.currentIdentity(r, key, scope, digestWith(credentials))
+	if s.wasAnonymous && scope.Principal != "" {
+		anonymous := fingerprint.Fingerprint{Scheme: scheme, Digest: digestWith(s.credentials(r, Scope{}, false))}
+		id.Formerly = append(id.Formerly, Former{
+			Name: Name{Operation: id.Operation, Key: id.Key}, Fingerprints: []fingerprint.Fingerprint{anonymous},
+			Reserve: true, Shared: true, Optional: true,
+		})
+	}
 	if s.Upgrade == "done" {
 		return id, nil
 	}

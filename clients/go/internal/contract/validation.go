@@ -39,6 +39,7 @@ func (s *Settings) Validate() *OptionError {
 	v.checkFingerprint()
 	v.checkResponses()
 	v.checkKept()
+	v.checkSteps()
 	return v.err
 }
 
@@ -179,6 +180,17 @@ func (v *validator) checkResponses() {
 	v.InFlightStatuses = statuses("in_flight_statuses", v.InFlightStatuses)
 	for _, name := range v.RecordHeaders {
 		v.refuse(!isRecordable(name), "record_headers", "%s cannot be listed; remove it", name)
+	}
+}
+
+func (v *validator) checkSteps() {
+	hasPrincipal := v.IdentifiesCallers || v.Principal != ""
+	v.refuse(v.Anonymous && (hasPrincipal || v.Shared), "anonymous", "is for a route without users; remove it, or {principal} and Shared")
+	if v.Steps {
+		v.refuse(v.Key == "ignore" || v.Key == "optional" && v.DuplicateWindow == nil, "key",
+			"a route with steps needs a key for every request; remove it")
+		v.refuse(!hasPrincipal && !v.Anonymous && !v.Shared && !v.isWebhook(), "principal",
+			"a route with steps needs a function that returns the id of the caller, or {anonymous}")
 	}
 }
 

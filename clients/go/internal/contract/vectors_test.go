@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
 	"os"
 	"regexp"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semelhttp"
 )
 
 // Runs the shared vectors, which conformance/http/vectors/README.md describes.
@@ -49,7 +51,7 @@ func (m message) headers() contract.Headers {
 }
 
 type vector struct {
-	Name                     string
+	Name, Function           string
 	Untyped                  bool
 	Options, Attempt, Answer object
 	Request, Response        message
@@ -132,7 +134,9 @@ func (r *run) configure() string {
 		case isTable:
 			given[name], scope[name] = table["fixed"], table["fixed"]
 		case name == "principal":
-			if given[name], r.settings.Shared = "", true; value != "shared" {
+			if given[name], r.settings.Shared = "", value == "shared"; value == "anonymous" {
+				r.settings.Anonymous = true
+			} else if value != "shared" {
 				return name // Options.Principal is a function.
 			}
 		case name == "on_failure", name == "resend_for_s", name == "service":
@@ -161,7 +165,11 @@ func (r *run) configure() string {
 func (r *run) configureClient() string {
 	recovery := convert[semel.Recovery](asFields(r.Options))
 	recovery.ResendFor = convert[time.Duration](r.Options["resend_for_s"]) * time.Second
-	if _, err := new(semel.Client).WithRecovery(recovery); err != nil {
+	client, err := new(semel.Client).WithRecovery(recovery)
+	if err == nil && r.settings.Steps {
+		_, err = semelhttp.New(client, semelhttp.Options{Principal: (*http.Request).UserAgent}, semelhttp.WithSteps("/"))
+	}
+	if err != nil {
 		first := regexp.MustCompile(`OnFailure|ResendFor|Service`).FindString(err.Error())
 		return cmp.Or(map[string]string{"OnFailure": "on_failure", "ResendFor": "resend_for_s", "Service": "service"}[first], "?")
 	}
@@ -318,6 +326,7 @@ func TestVectors(t *testing.T) {
 	} {
 		all := vectors(name)
 		test.Equal(t, len(all) > 0, true)
+		all = append(all, slices.DeleteFunc(vectors("steps"), func(v vector) bool { return v.Function != name })...)
 		for _, v := range all {
 			t.Run(name+"/"+v.Name, func(t *testing.T) { test.Equal(t, v.result(f), v.Expect) })
 		}

@@ -23,7 +23,7 @@ import (
 
 type handler func(http.ResponseWriter, *http.Request) error
 
-type app func(client *semel.Client, order []string, handle handler) http.Handler
+type app func(client *semel.Client, order []string, handle handler, more ...semelhttp.Option) http.Handler
 
 // A statusError is the application's own error, which its error handler knows.
 type statusError int
@@ -53,7 +53,7 @@ func loginAndCommit(r *http.Request, next func(user string) error) error {
 	return errors.New("the commit failed")
 }
 
-func ginApp(client *semel.Client, order []string, handle handler) http.Handler {
+func ginApp(client *semel.Client, order []string, handle handler, more ...semelhttp.Option) http.Handler {
 	router := gin.New()
 	for _, name := range order {
 		router.Use(map[string]gin.HandlerFunc{"recover": gin.RecoveryWithWriter(nil), "gzip": gzip.Gzip(1), "record": semelgin.Record}[name])
@@ -68,7 +68,7 @@ func ginApp(client *semel.Client, order []string, handle handler) http.Handler {
 			c.Abort()
 		}
 	})
-	once := test.Must(semelgin.New(client, func(c *gin.Context) string { return c.GetString("user") }, quiet))
+	once := test.Must(semelgin.New(client, func(c *gin.Context) string { return c.GetString("user") }, quiet, more...))
 	router.POST("/", once(func(c *gin.Context) {
 		if err := handle(c.Writer, c.Request); err != nil {
 			c.Error(err)
@@ -77,14 +77,14 @@ func ginApp(client *semel.Client, order []string, handle handler) http.Handler {
 	return router
 }
 
-func echoApp(client *semel.Client, order []string, handle handler) http.Handler {
+func echoApp(client *semel.Client, order []string, handle handler, more ...semelhttp.Option) http.Handler {
 	e := echo.New()
 	e.Logger.SetOutput(io.Discard)
 	for _, name := range order {
 		e.Use(map[string]echo.MiddlewareFunc{"recover": middleware.Recover(), "gzip": middleware.Gzip(), "record": semelecho.Record}[name])
 	}
 	e.HTTPErrorHandler = func(err error, c echo.Context) { e.DefaultHTTPErrorHandler(echo.NewHTTPError(statusOf(err)), c) }
-	once := test.Must(semelecho.New(client, func(c echo.Context) string { return c.Get("user").(string) }, quiet))
+	once := test.Must(semelecho.New(client, func(c echo.Context) string { return c.Get("user").(string) }, quiet, more...))
 	e.POST("/", once(func(c echo.Context) error { return handle(c.Response(), c.Request()) }), func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
 			return loginAndCommit(c.Request(), func(user string) error { c.Set("user", user); return next(c) })
@@ -93,7 +93,7 @@ func echoApp(client *semel.Client, order []string, handle handler) http.Handler 
 	return e
 }
 
-func echo5App(client *semel.Client, order []string, handle handler) http.Handler {
+func echo5App(client *semel.Client, order []string, handle handler, more ...semelhttp.Option) http.Handler {
 	e := echo5.New()
 	for _, name := range order {
 		e.Use(map[string]echo5.MiddlewareFunc{"recover": middleware5.Recover(), "gzip": middleware5.Gzip(), "record": semelecho5.Record}[name])
@@ -101,7 +101,7 @@ func echo5App(client *semel.Client, order []string, handle handler) http.Handler
 	e.HTTPErrorHandler = func(c *echo5.Context, err error) {
 		echo5.DefaultHTTPErrorHandler(false)(c, echo5.NewHTTPError(statusOf(err), ""))
 	}
-	once := test.Must(semelecho5.New(client, func(c *echo5.Context) string { return c.Get("user").(string) }, quiet))
+	once := test.Must(semelecho5.New(client, func(c *echo5.Context) string { return c.Get("user").(string) }, quiet, more...))
 	e.POST("/", once(func(c *echo5.Context) error { return handle(c.Response(), c.Request()) }), func(next echo5.HandlerFunc) echo5.HandlerFunc {
 		return func(c *echo5.Context) error {
 			return loginAndCommit(c.Request(), func(user string) error { c.Set("user", user); return next(c) })

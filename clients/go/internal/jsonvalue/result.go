@@ -42,6 +42,18 @@ func Decode(text []byte, headers map[string]string, into any) (err error) {
 	return cmp.Or(decodeNumbers(text, into), restoreTypes(reflect.ValueOf(into), types))
 }
 
+// Lenient turns the body that a person gave a step into JSON: none is null, and plain text is a string.
+func Lenient(body []byte) []byte {
+	switch {
+	case len(bytes.TrimSpace(body)) == 0:
+		return []byte("null")
+	case json.Valid(body):
+		return body
+	}
+	text, _ := json.Marshal(string(body))
+	return text
+}
+
 func decodeNumbers(text []byte, into any) error {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()

@@ -21,6 +21,7 @@ type attempt[T any] struct {
 	outer    *Guard     // of the handler whose transaction that is, or nil
 	request  *call.Work // the HTTP request that depends on this receipt, or nil
 	handler  Handler[T]
+	isStep   bool // the store must have its result before the request can finish
 
 	value         T
 	replayed      bool // the table already had this request's receipt
@@ -29,7 +30,7 @@ type attempt[T any] struct {
 }
 
 func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Result[semel.Outcome], error) {
-	ctx = call.With(ctx, call.Options{Receipt: true, Durable: true, Replayed: &a.replayed})
+	ctx = call.With(ctx, call.Options{Receipt: true, Durable: !a.isStep, Replayed: &a.replayed})
 	if a.joined != nil {
 		return a.join(ctx, params)
 	}
@@ -58,14 +59,18 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 		failure.Message = "an earlier attempt may have committed, and its receipt could not be read"
 		failure.Code, failure.MayRunAgain, failure.StillOpen, failure.Err = semel.CodeIndeterminate, true, false, err
 		return none, &failure
-	case err != nil && semel.ErrorCode(err) != semel.CodeUnrecorded:
+	case err != nil && (a.isStep || semel.ErrorCode(err) != semel.CodeUnrecorded):
 		return none, err
 	}
 	// From here on the receipt is written. If Semel missed the outcome, the next retry settles it from the table.
 	if a.request != nil {
 		a.request.NoteReceipt()
 	}
-	if raw.Replayed = raw.Replayed || a.replayed; raw.Replayed {
+	if a.isStep {
+		raw.Value.Body = jsonvalue.Lenient(raw.Value.Body)
+	}
+	// The first run of a step returns what a replay would, unless its value was not stored and so has no content type.
+	if raw.Replayed = raw.Replayed || a.replayed; raw.Replayed || a.isStep && raw.Value.ContentType != "" {
 		return semel.Decode[T](raw)
 	}
 	return semel.Result[T]{Value: a.value}, nil

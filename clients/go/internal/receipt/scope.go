@@ -3,15 +3,12 @@ package receipt
 // Finds the handler that a statement belongs to when the statement was sent to the pool, not to the transaction.
 
 import (
-	"bytes"
 	"context"
-	"runtime"
 	"sync"
 	"sync/atomic"
-)
 
-// goroutineHeaderBytes holds "goroutine N [" for any N.
-const goroutineHeaderBytes = 32
+	"github.com/semel-db/semel/clients/go/internal/call"
+)
 
 type (
 	strictKey struct{}
@@ -38,7 +35,7 @@ var (
 
 // enter ties a guard to the context and the goroutine, until leave is called.
 func enter(ctx context.Context, guard *Guard) (_ context.Context, leave func()) {
-	own, id := &scope{guard: guard, outer: innermost(ctx)}, goroutineID()
+	own, id := &scope{guard: guard, outer: innermost(ctx)}, call.GoroutineID()
 	previous, nested := scopes.Swap(id, own)
 	openScopes.Add(1)
 	return context.WithValue(ctx, scopeKey{}, own), func() {
@@ -55,7 +52,7 @@ func innermost(ctx context.Context) *scope {
 	if openScopes.Load() == 0 {
 		return nil
 	}
-	if own, ok := scopes.Load(goroutineID()); ok {
+	if own, ok := scopes.Load(call.GoroutineID()); ok {
 		return own.(*scope)
 	}
 	own, _ := ctx.Value(scopeKey{}).(*scope)
@@ -71,11 +68,4 @@ func Running(ctx context.Context, pool any) *Guard {
 		}
 	}
 	return nil
-}
-
-// goroutineID is needed because the usual mistake, db.Create(…) in place of tx.Create(…), has no context at all.
-func goroutineID() string {
-	var header [goroutineHeaderBytes]byte
-	id, _, _ := bytes.Cut(header[:runtime.Stack(header[:], false)], []byte("["))
-	return string(id)
 }

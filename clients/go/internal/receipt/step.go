@@ -1,0 +1,41 @@
+package receipt
+
+import (
+	"context"
+	"fmt"
+
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
+)
+
+// A request is the value of [call.StepsKey]. It checks a step, and gives it the client and parameters of its claim.
+type request interface {
+	Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) error) error
+}
+
+// Step runs a transaction as a step of the request in ctx.
+func Step[T any](
+	ctx context.Context, receipts *Receipts, name string, options []semel.StepOption, handler Handler[T],
+) (value T, err error) {
+	steps, ok := call.Value(ctx, call.StepsKey{}).(request)
+	if !ok {
+		return value, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)}
+	}
+	err = steps.Transaction(ctx, name, options, func(ctx context.Context, client *semel.Client, params semel.Params) error {
+		if Running(ctx, receipts.Database.Pool()) != nil {
+			return InsideTransaction(name)
+		}
+		own := *receipts
+		own.Client = client
+		result, err := run(WithStrict(ctx), params, attempt[T]{receipts: &own, handler: handler, isStep: true})
+		value = result.Value
+		return err
+	})
+	return value, err
+}
+
+// InsideTransaction refuses a step that could not commit before it returns.
+func InsideTransaction(step string) error {
+	const format = "the step %q must commit its own transaction; call it outside any other"
+	return &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(format, step)}
+}

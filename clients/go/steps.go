@@ -1,0 +1,97 @@
+package semel
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+)
+
+// RunSteps is like [Run] for a handler that has each of its effects in a step: [Once], [Resend], or the Transaction of
+// semelsql, semelpgx or semelgorm. A retry runs the handler from the top, and a step that has finished returns its stored
+// result. Code outside steps may run again. It needs every node at 0.4.0 or later.
+//
+// Steps take the handler's context. They may run side by side, but not inside each other or after the handler has
+// returned. The handler's value is recorded only if every required step has a result, so return a step's error.
+func RunSteps[T any](
+	ctx context.Context, client *Client, params Params, handler func(context.Context) (T, error),
+) (Result[T], error) {
+	ctx = call.With(ctx, call.Options{Steps: true})
+	return Run(ctx, client, params, func(ctx context.Context, _ *Claim) (T, error) { return handler(ctx) })
+}
+
+// ConsumeSteps is like [Consume] for a handler with steps. See [RunSteps].
+func ConsumeSteps(ctx context.Context, client *Client, params Params, handler func(context.Context) error) Decision {
+	ctx = call.With(ctx, call.Options{Steps: true})
+	return Consume(ctx, client, params, func(ctx context.Context, _ *Claim) error { return handler(ctx) })
+}
+
+// Once is a step for any effect. It calls the function at most once. After an error other than [NoEffect], or a crash,
+// the step holds its request until it is resolved. So return a definite refusal as a value.
+//
+// The name must differ from that of the request's other steps, unless their [StepID] does.
+func Once[T any](ctx context.Context, name string, effect func(context.Context) (T, error), options ...StepOption) (T, error) {
+	return runStep(ctx, name, options, Recovery{OnFailure: OnFailureHold}, func(ctx context.Context, _ string) (T, error) {
+		return effect(ctx)
+	})
+}
+
+// Resend is a step for a call to a provider that takes an idempotency key. The function must send the key that it gets.
+// After an error or a crash, a retry calls it again with the same key, within the time for which the provider remembers
+// keys. Return a definite refusal, such as a declined card, as a value.
+func Resend[T any](
+	ctx context.Context, name string, within time.Duration, send func(ctx context.Context, key string) (T, error),
+	options ...StepOption,
+) (none T, err error) {
+	if within < time.Second {
+		return none, misconfigured("the step %q needs the time for which its provider remembers a key, such as 23*time.Hour", name)
+	}
+	return runStep(ctx, name, options, Recovery{OnFailure: OnFailureResend, ResendFor: within}, send)
+}
+
+func runStep[T any](
+	ctx context.Context, name string, options []StepOption, method Recovery, effect func(context.Context, string) (T, error),
+) (value T, err error) {
+	steps, ok := call.Value(ctx, call.StepsKey{}).(*stepAttempt)
+	if !ok {
+		return value, misconfigured(call.NoSteps, name)
+	}
+	if err := jsonvalue.CheckResult(reflect.TypeFor[T]()); err != nil {
+		return value, invalid("the step %q returns a type that cannot be stored; return an id or plain data: %v", name, err)
+	}
+	err = steps.run(ctx, name, options, method, func(ctx context.Context, client *Client, params Params) error {
+		var first T
+		started := false
+		raw, err := client.Do(ctx, params, func(ctx context.Context, claim *Claim) (_ Outcome, err error) {
+			started = true
+			if first, err = effect(ctx, claim.DownstreamKey); err != nil {
+				return Outcome{}, err
+			}
+			return outcomeOf(claim, &first), nil
+		})
+		if err == nil {
+			value, err = stepValue(raw, first)
+		}
+		// After any other error the step may not be in the queue, and would be lost.
+		isQueued := started || slices.Contains([]Code{CodeIndeterminate, CodeInProgress, CodeNotStored}, ErrorCode(err))
+		if err != nil && client.stepOf.Optional && isQueued {
+			client.logger.Warn("semel: the request goes on without an optional step", "step", name, "error", err)
+			return nil
+		}
+		return err
+	})
+	return value, err
+}
+
+// stepValue returns what a replay would, or the first value if that could not be stored.
+func stepValue[T any](raw Result[Outcome], first T) (T, error) {
+	if !raw.Replayed && raw.Value.Headers[notStoredHeader] != "" {
+		return first, nil
+	}
+	raw.Value.Body = jsonvalue.Lenient(raw.Value.Body)
+	result, err := Decode[T](raw)
+	return result.Value, err
+}

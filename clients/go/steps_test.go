@@ -1,0 +1,79 @@
+package semel_test
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"testing"
+	"time"
+
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semeltest"
+)
+
+func TestStepsNeedAServerThatHasThem(t *testing.T) {
+	client, params := test.Client(t, semel.Config{WrapTransport: test.Intercept("claim",
+		func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+			var claim test.Object
+			test.NoError(t, json.NewDecoder(r.Body).Decode(&claim))
+			delete(claim, "steps")
+			return next.RoundTrip(test.Must(http.NewRequest("POST", r.URL.String(), bytes.NewReader(test.Must(json.Marshal(claim))))))
+		})}), test.Params()
+	_, err := semel.RunSteps(t.Context(), client, params, func(context.Context) (any, error) { panic("it ran") })
+	test.Mentions(t, err, "upgrade every node to 0.4.0")
+	test.Eventually(t, func() bool {
+		_, err := client.Get(t.Context(), params.ID())
+		return semel.ErrorCode(err) == semel.CodeNotFound
+	})
+}
+
+func TestLateGrantDoesNotBeginARequestWithSteps(t *testing.T) {
+	params := test.Params()
+	params.Lease = 3 * time.Second
+	client := test.Client(t, semel.Config{WrapTransport: test.Intercept("claim",
+		func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+			time.Sleep(params.Lease / 3)
+			return next.RoundTrip(r)
+		})})
+	_, err := semel.RunSteps(t.Context(), client, params, func(context.Context) (any, error) { return nil, io.EOF })
+	test.Mentions(t, err, "EOF")
+	_, err = client.Get(t.Context(), params.ID())
+	test.HasCode(t, err, semel.CodeNotFound)
+}
+
+func TestFirstRunOfAStepReturnsWhatAReplayWould(t *testing.T) {
+	type charge struct {
+		ID     string
+		Secret string `json:"-"`
+	}
+	test.Must(semel.RunSteps(t.Context(), test.Store(t).Client, test.Params(), func(ctx context.Context) (any, error) {
+		got, err := semel.Once(ctx, "charge", func(context.Context) (charge, error) { return charge{"ch_1", "s"}, nil })
+		test.Equal(t, got, charge{ID: "ch_1"})
+		return nil, err
+	}))
+}
+
+// A failureLog takes the failures that the test kit reports.
+type failureLog struct {
+	testing.TB
+	failures chan error
+}
+
+func (l failureLog) Errorf(format string, args ...any) { l.failures <- fmt.Errorf(format, args...) }
+
+func TestKitFailsATestWhoseStepCannotBeStored(t *testing.T) {
+	log := failureLog{t, make(chan error, 8)}
+	test.Must(semel.RunSteps(t.Context(), semeltest.New(log).Client, test.Params(), func(ctx context.Context) (any, error) {
+		got, err := semel.Once(ctx, "mail", func(context.Context) (string, error) { return "\xff", nil }, semel.Optional())
+		test.Equal(t, got, "\xff")
+		return nil, err
+	}))
+	if len(log.failures) != 1 {
+		t.Fatal("failures: ", len(log.failures))
+	}
+	test.Mentions(t, <-log.failures, `the step "mail" cannot be stored`)
+}
