@@ -3,7 +3,17 @@ import { randomUUID } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setImmediate } from 'node:timers/promises';
-import { type Claim, type ClaimParams, Fingerprint, NoEffectError, type OnFailure, Semel, SemelError } from 'semel';
+import {
+  type Claim,
+  type ClaimParams,
+  Fingerprint,
+  IndeterminateError,
+  NoEffectError,
+  type OnFailure,
+  Semel,
+  SemelError,
+} from 'semel';
+import { followPlan, HandlerError, type PlanCommand } from './plans.js';
 
 interface Connect {
   op: 'connect';
@@ -30,6 +40,7 @@ type Command =
   | Connect
   | Try
   | RunCommand
+  | PlanCommand
   | { op: 'return' | 'throw' | 'no_effect' | 'cancel' | 'close'; id: string; value: unknown; evidence: string }
   | { op: 'together'; id: string; commands: Command[] }
   | { op: 'token'; id: string; path: string; text: string }
@@ -63,8 +74,6 @@ interface Run {
   resolve?: (value: unknown) => void;
   reject?: (error: unknown) => void;
 }
-
-class HandlerError extends Error {}
 
 const RESULTS = ['conflict', 'in_progress', 'indeterminate', 'expired', 'no_effect', 'unrecorded', 'unavailable'];
 const timeoutMs = Number(process.env.CONFORMANCE_DEADLINE_MS) || undefined;
@@ -169,7 +178,8 @@ async function start({ op, id }: Command, work: (state: Run) => Promise<object>)
     const { code, effect } = error instanceof SemelError ? error : { code: undefined, effect: undefined };
     const result = op === 'try' && code && !errors.has(error) ? 'failed' : classify(error, state.controller.signal);
     errors.add(error);
-    emit({ event: 'done', id, result, code, effect, detail: String(error) });
+    const step = error instanceof IndeterminateError ? error.step?.operation : undefined;
+    emit({ event: 'done', id, result, code, effect, step, detail: String(error) });
   } finally {
     runs.delete(id);
   }
@@ -192,6 +202,7 @@ async function together(commands: Command[]): Promise<void> {
 function dispatch(command: Command): void {
   const state = runs.get(command.id);
   if (command.op === 'run') void start(command, (own) => run(command, own));
+  if (command.op === 'steps' || command.op === 'finish') void start(command, () => followPlan(semel, command, emit));
   if (command.op === 'try') void start(command, (own) => attempt(command, own));
   if (command.op === 'connect') void start(command, () => connect(command));
   if (command.op === 'close') void start(command, () => semel.close().then(() => ({ result: 'closed' })));
@@ -208,7 +219,7 @@ function dispatch(command: Command): void {
   }
 }
 
-emit({ event: 'ready', cancel: true, connect: true, report_bytes_max: true, fails_fast: true });
+emit({ event: 'ready', cancel: true, connect: true, report_bytes_max: true, fails_fast: true, steps: true });
 for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);
   if (command.op === 'together') await together(command.commands);

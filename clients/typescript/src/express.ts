@@ -6,10 +6,11 @@ import { BodyBudget } from './middleware/body-budget.js';
 import { hasLostBody } from './middleware/disconnect.js';
 import { watchErrors } from './middleware/express-errors.js';
 import { consumedBody, headOf } from './middleware/express-request.js';
-import { Guard, mountedTwice } from './middleware/guard.js';
+import { type Guard, mountedTwice } from './middleware/guard.js';
 import { record, send, whenDone } from './middleware/node-response.js';
 import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
 import { Recorder } from './middleware/recorder.js';
+import { guardsByPath, refuseForAllRoutes } from './middleware/step-paths.js';
 import { peekBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { NoEffectError } from './values/errors.js';
@@ -32,10 +33,11 @@ export type IdempotencyOptions = StaticOptions<Request>;
  * app.use(idempotency(new Semel(), { principal: (req) => req.user.id }));
  */
 export function idempotency(semel: Semel, options: MiddlewareOptions<Request> = {}): RequestHandler {
-  const guard = new Guard(semel, options);
+  const guardFor = guardsByPath(semel, options);
 
   /** Returns the recorder of a claimed request, or else whether the request goes on. */
-  async function admit(req: Request, res: Response): Promise<Recorder | boolean> {
+  async function admit(guard: Guard<Request>, req: Request, res: Response): Promise<Recorder | boolean> {
+    if (options.steps === true && !req.route) refuseForAllRoutes();
     if (req.semel) {
       await req.semel.release(NOT_STARTED);
       throw mountedTwice();
@@ -61,8 +63,9 @@ export function idempotency(semel: Semel, options: MiddlewareOptions<Request> = 
   }
 
   return (req, res, next) => {
+    const guard = guardFor(() => headOf(req));
     if (!guard.applies(req.method, () => headOf(req))) return next();
-    admit(req, res).then(
+    admit(guard, req, res).then(
       (admitted) => (admitted instanceof Recorder ? admitted.commits.collect(next) : admitted && next()),
       next,
     );

@@ -2,6 +2,7 @@ import { types } from 'node:util';
 import type { FastifyPluginAsync, FastifyReply, FastifyRequest } from 'fastify';
 import type { Claim } from './claims/claim.js';
 import type { Semel } from './claims/client.js';
+import { refuse } from './contract/options.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import { hasLostBody } from './middleware/disconnect.js';
@@ -37,6 +38,7 @@ const HOOKED = Symbol('semel.hooked');
  * await app.register(idempotency(new Semel(), { principal: (request) => request.user.id }));
  */
 export function idempotency(semel: Semel, options: Options = {}): FastifyPluginAsync {
+  if (options.steps) refuse('steps', 'set it on each route, as config: { idempotency: { steps: true } }.');
   const guards = new WeakMap([[options, new Guard(semel, options)]]);
   const pending = new WeakMap<FastifyRequest, { guard: Guard<FastifyRequest>; body: ReadBody }>();
   const recorders = new WeakMap<FastifyRequest, Recorder>();

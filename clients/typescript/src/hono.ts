@@ -7,10 +7,11 @@ import { HeaderLines, type HttpResponse } from './contract/message.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import type { ConsumedBody } from './middleware/consumed-body.js';
-import { Guard, mountedTwice } from './middleware/guard.js';
+import { mountedTwice } from './middleware/guard.js';
 import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
 import { allowsBody, isCorsHeader, Recorder } from './middleware/recorder.js';
 import type { Head } from './middleware/request.js';
+import { guardsByPath, refuseForAllRoutes } from './middleware/step-paths.js';
 import { record } from './middleware/web-response.js';
 import { type Limit, readBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
@@ -123,10 +124,12 @@ export function idempotency<E extends Env = Env>(
   semel: Semel,
   options: MiddlewareOptions<Context<E>> = {},
 ): MiddlewareHandler<E> {
-  const guard = new Guard(semel, options);
+  const guardFor = guardsByPath(semel, options);
 
   return async function idempotency(c, next) {
+    const guard = guardFor(() => headOf(c));
     if (!guard.applies(c.req.method, () => headOf(c))) return next();
+    if (options.steps === true && c.req.routePath.endsWith('*')) refuseForAllRoutes();
     if (c.var.semel) {
       await c.var.semel.release(NOT_STARTED);
       throw mountedTwice();

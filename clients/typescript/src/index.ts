@@ -1,5 +1,7 @@
 export type { Checkpoint, Claim } from './claims/claim.js';
 export { type ClaimParams, type Replay, type RunParams, type RunResult, Semel } from './claims/client.js';
+export type { Abandoned, FinishOptions } from './claims/finishing.js';
+export { type OnceOptions, type ResendOptions, type StepOptions, type Steps, stepsOf } from './claims/steps.js';
 export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';
 export {
   type ImportFailure,

@@ -15,7 +15,9 @@ import {
 } from '@nestjs/common';
 import { type Observable, tap } from 'rxjs';
 import { Semel } from './claims/client.js';
+import { stepsOf } from './claims/steps.js';
 import type { HttpResponse } from './contract/message.js';
+import { refuse } from './contract/options.js';
 import { hasLeft } from './middleware/disconnect.js';
 import { Guard, mountedTwice } from './middleware/guard.js';
 import { NestExchange } from './middleware/nest-exchange.js';
@@ -175,7 +177,7 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
       this.#guard = new Guard(
         semel,
         { ...merged, principal: merged.principal ?? authenticatedUser },
-        { addsPrincipal: true },
+        { addsPrincipal: true, mayLackUser: Boolean(merged.preset) && !merged.principal },
       );
     }
 
@@ -217,9 +219,15 @@ export const CurrentClaim: () => ParameterDecorator = createParamDecorator(
   (_: unknown, context: ExecutionContext) => context.switchToHttp().getRequest().semel,
 );
 
+/** Injects the `Steps` of a route with `@Idempotent({ steps: true })`. */
+export const CurrentSteps: () => ParameterDecorator = createParamDecorator((_: unknown, context: ExecutionContext) =>
+  stepsOf(context.switchToHttp().getRequest()),
+);
+
 /** Provides the client and the default options of `@Idempotent()`, and drains the client when the application closes. */
 export class SemelModule {
   static forRoot<Request = NestRequest>({ client, ...defaults }: SemelModuleOptions<Request> = {}): DynamicModule {
+    if (defaults.steps) refuse('steps', 'set it on each route, as @Idempotent({ steps: true }).');
     return {
       module: SemelModule,
       global: true,

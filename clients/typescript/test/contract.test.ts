@@ -21,6 +21,7 @@ import { Problem } from '../src/contract/problems.js';
 import { decide } from '../src/contract/verdicts.js';
 import { canonical } from '../src/values/canonical.js';
 import { ConfigurationError } from '../src/values/errors.js';
+import { stepKey } from '../src/values/step-names.js';
 import { ROOT } from './server.js';
 
 type Json = ReturnType<typeof JSON.parse>;
@@ -103,9 +104,10 @@ function run(name: string, vector: Json): Json {
   }
 }
 
-for (const name of Object.keys(functions({}))) {
-  it(`passes the ${name} vectors`, () => {
-    for (const vector of load(name)) {
+for (const file of [...Object.keys(functions({})), 'steps']) {
+  it(`passes the ${file} vectors`, () => {
+    for (const vector of load(file)) {
+      const name = vector.function ?? file;
       const expected = name === 'options' ? inCamelCase(vector.expect) : vector.expect;
       if (expected?.refused) expected.refused = optionName(expected.refused);
       assert.deepEqual([vector.name, run(name, vector)], [vector.name, expected]);
@@ -123,6 +125,15 @@ it('computes the published digests of scheme 2', () => {
       vector.name,
     );
   }
+});
+
+it('computes the published keys of steps', () => {
+  for (const { ids, suffix } of JSON.parse(readFileSync(`${ROOT}tests/vectors/step-keys.json`, 'utf8')).cases) {
+    assert.equal(stepKey('k', ids), `k${suffix}`);
+  }
+  assert.deepEqual([stepKey('k', 7), stepKey('k', 7n)], [stepKey('k', ['7']), stepKey('k', '7')]);
+  for (const id of [1.5, 2 ** 53, null, {}, [['a']]])
+    assert.throws(() => stepKey('k', id as never), /must be a string/);
 });
 
 it('decompresses br within the limit', () => {

@@ -99,6 +99,29 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
   }
 
   describe(`NestJS with ${Adapter.name}`, () => {
+    for (const upgrade of [undefined, 'rolling'] as const) {
+      it(`goes on after the steps that have finished, with upgrade ${upgrade}`, async () => {
+        let [mails, failures] = [0, 1];
+        const { post } = await start(
+          async ({ steps }) => {
+            await steps.once('mail', () => ++mails);
+            if (failures-- > 0) throw new HttpException('busy', 429);
+          },
+          { options: { steps: true, upgrade } },
+        );
+        const answers = [];
+        for (const token of [undefined, 'ann.1', 'ann.2', 'ann.3']) answers.push(await result(post(as(token))));
+        assert.deepEqual([answers, mails], [['invalid_argument', 429, 201, 'replayed'], 1]);
+      });
+    }
+
+    it('needs no user for a webhook with steps, and refuses steps for all routes', async () => {
+      const options = { steps: true, preset: 'webhook', keyFrom: { json: '/id' } };
+      const { post } = await start(({ steps }) => steps.once('mail', () => 1), { options });
+      assert.equal(await result(post(as(undefined, JSON.stringify({ id: randomUUID() })))), 201);
+      assert.throws(() => SemelModule.forRoot({ steps: true }), /on each route/);
+    });
+
     it("gives no user a guest's response", async () => {
       const { post } = await start();
       assert.deepEqual([await result(post(as())), await result(post(as('ann.1')))], [201, 'key_reused']);

@@ -1,14 +1,23 @@
+import * as rules from '../contract/rules.js';
 import { sendComplete } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
 import type { CallOptions } from '../transport/options.js';
 import { isTemporary, type Owner, type Report } from '../transport/reports.js';
 import { type Call, type Transport, withTrace } from '../transport/transport.js';
-import { hasCode, messageOf, NoEffectError, UnrecordedError } from '../values/errors.js';
+import {
+  ConfigurationError,
+  hasCode,
+  IndeterminateError,
+  messageOf,
+  NoEffectError,
+  UnrecordedError,
+} from '../values/errors.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
 import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
 import { type Instant, Lease, now } from './lease.js';
+import type { Steps } from './steps.js';
 
 /** The time limit of the one try that a caller waits for, if its database already has the answer. */
 const SINGLE_TRY_MS = 2000;
@@ -48,6 +57,8 @@ export class Claim {
   #queue: Promise<unknown> = Promise.resolve();
   #decided = false;
   #hasReceipt = false;
+  #omittedResult = false;
+  #steps: Steps | undefined;
   #gaveUp: 'released' | 'suspended' | undefined;
   #recorded: Outcome | undefined;
 
@@ -113,6 +124,22 @@ export class Claim {
     return this.#signal;
   }
 
+  /** The steps of a request that was claimed with `steps: true`. Throws for any other. */
+  get steps(): Steps {
+    if (this.#steps) return this.#steps;
+    throw new ConfigurationError('This request has no steps. Set steps: true on its call or route.');
+  }
+
+  /** @internal */
+  attach(steps: Steps): void {
+    this.#steps = steps;
+  }
+
+  /** @internal Whether `complete` could not store the result. */
+  get omittedResult(): boolean {
+    return this.#omittedResult;
+  }
+
   /** @internal Whether `complete` or `release` was called. */
   get decided(): boolean {
     return this.#decided;
@@ -145,10 +172,10 @@ export class Claim {
 
   /**
    * @internal A retry could learn the result from a receipt. So `complete` and `release` try once, leave the rest to the
-   * background, and throw only if the store refuses them.
+   * background, and throw only if the store refuses them. This never applies to a request with steps.
    */
   relyOnReceipt(): void {
-    this.#hasReceipt = true;
+    this.#hasReceipt = !this.#steps;
   }
 
   /** @internal See `Lease.confirm`. */
@@ -169,16 +196,24 @@ export class Claim {
 
   /**
    * Durably records a JSON value or an `Outcome`, or throws `UnrecordedError`. A result that is too large or not
-   * serializable still completes the key, and replays throw `NotStoredError`.
+   * serializable still completes the key, and replays throw `NotStoredError`. If a required step is open or was skipped,
+   * it records nothing and throws `IndeterminateError`.
    *
    * @returns The serialized result, if it could be serialized.
    */
   async complete(result: unknown): Promise<Outcome | undefined> {
     this.#decided = true;
+    if (this.#steps) {
+      const { progress } = this.#steps;
+      await progress.claimed();
+      const { skipped } = progress;
+      if (skipped) return this.#leaveUnfinished(rules.STEP_SKIPPED.replace('{value}', () => skipped));
+    }
     let outcome: Outcome | undefined;
     let stored: Outcome;
     const omitResult = (error: unknown): Outcome => {
       this.#warn('completed, but its result cannot be replayed', error);
+      this.#omittedResult = true;
       return notStored(outcome?.status);
     };
     try {
@@ -201,6 +236,7 @@ export class Claim {
       this.#recorded = outcome;
       return outcome;
     } catch (error) {
+      if (this.#steps && hasCode(error, 'wrong_state')) return await this.#leaveUnfinished(rules.STEP_OPEN);
       throw new UnrecordedError(outcome ?? notStored(), error);
     } finally {
       this.#lease.stop();
@@ -249,6 +285,12 @@ export class Claim {
   /** @internal A handler that was told to stop may have ended without waiting for its work. */
   failBecause(reason: string, ended: boolean): Promise<void> {
     return this.suspend(reason, { ended: ended && !this.signal.aborted });
+  }
+
+  /** Ends an attempt whose outcome would not cover all of the request's steps. */
+  async #leaveUnfinished(reason: string): Promise<never> {
+    await this.suspend(reason, { ended: true });
+    throw new IndeterminateError(reason, { mayRunAgain: true, retryAfterMs: rules.DEFAULT_RETRY_AFTER_MS });
   }
 
   async #report(

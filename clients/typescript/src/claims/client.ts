@@ -13,6 +13,7 @@ import {
   InProgressError,
   NotStoredError,
   SemelError,
+  unsupported,
 } from '../values/errors.js';
 import { Fingerprint } from '../values/fingerprint.js';
 import { keptJson } from '../values/kept-request.js';
@@ -20,9 +21,21 @@ import { checkRange } from '../values/limits.js';
 import { fromWire, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, checkService, type RecoveryOptions } from '../values/recovery.js';
 import { formerIdentities, type RenameOptions } from '../values/rename.js';
-import type { ClaimAnswer, ClaimCommand, NoGrant, OnFailure, RecordId } from '../values/wire.js';
+import type {
+  ClaimAnswer,
+  ClaimCommand,
+  NoGrant,
+  OnFailure,
+  RecordId,
+  StepOf,
+  WireFingerprint,
+} from '../values/wire.js';
 import { Claim } from './claim.js';
+import { type Finisher, type FinishOptions, finish } from './finishing.js';
 import { now } from './lease.js';
+import { Steps } from './steps.js';
+
+const PROXY_IN_FRONT = 'A route with steps must not be handled by the proxy as well. Exempt it there.';
 
 /** Settings that default to the operation's policy on the server. */
 export interface Windows {
@@ -57,6 +70,12 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
    * key is new, so it must be the same in every retry. Never pass the time of arrival.
    */
   createdAt?: Date | number | string;
+  /** Promises that each effect of the handler is in one of `claim.steps`, so that a retry goes on after any failure. */
+  steps?: boolean;
+  /** @internal Makes the claim a step. */
+  stepOf?: StepOf;
+  /** @internal Those of another claim or a record. They replace that of `request`. */
+  fingerprints?: WireFingerprint[];
 }
 
 export interface ClaimParams extends Omit<RunParams, 'onFailure'> {
@@ -96,7 +115,7 @@ export function claimCommand(record: RecordId, params: ClaimParams, defaultServi
   checkRange({ leaseMs, replaySeconds, evidenceSeconds, waitMs, timeoutMs }, 0);
   return {
     record,
-    fingerprints: [fingerprintOf(params)],
+    fingerprints: params.fingerprints ?? [fingerprintOf(params)],
     formerly: formerIdentities(record, params),
     attempt_id: randomUUID(),
     staged: true,
@@ -131,6 +150,7 @@ export function claimError(answer: ClaimAnswer): SemelError {
         retryAfterMs: answer.retry_after_ms,
         held: answer.held,
         record: answer.record,
+        step: answer.step,
       });
     case 'expired':
       return new ExpiredError(answer.reason);
@@ -205,6 +225,18 @@ export class Semel {
       : { value: result as Jsonified<T>, outcome: notStored(), replayed: false };
   }
 
+  /**
+   * Finishes the requests of this operation that stopped between their steps and were not retried, and returns how many.
+   * Call it now and then, from any number of processes.
+   *
+   * `handler` runs the same steps as the request's own, and returns what a retry should get. The requests need
+   * `keepRequest`, and the token needs the permissions `reconcile` and `read_outcomes`.
+   */
+  async finish(operation: string, handler: Finisher, options: FinishOptions = {}): Promise<number> {
+    checkHandler(handler);
+    return finish(this, operation, handler, options);
+  }
+
   /** `run` for code that does not fit in a callback. Returns an earlier outcome, or a claim that you must end. */
   async claim(params: ClaimParams): Promise<Claimed> {
     return this.claimWith(params, {});
@@ -214,6 +246,8 @@ export class Semel {
   async claimWith(params: ClaimParams, members: { never_retake?: true }): Promise<Claimed> {
     checkRecovery(params, { allowReceipt: true });
     const command = claimCommand(this.records.identify(params), params, this.defaultService);
+    if (params.steps) Object.assign(command, { staged: false, steps: true });
+    if (params.stepOf) Object.assign(command, { staged: false, step_of: params.stepOf });
     const answer = await this.acquire({ ...command, ...members }, params);
     if (answer instanceof Claim) return { claim: answer };
     if (answer.answer !== 'completed') throw claimError(answer);
@@ -234,6 +268,15 @@ export class Semel {
       if (answer.answer !== 'new') return answer;
       answer = withClaim(answer, command);
       const record = answer.record ?? command.record;
+      if (command.steps) {
+        if (answer.nested)
+          throw new ConfigurationError(PROXY_IN_FRONT, { cause: new SemelError('nested', 'The proxy owns this key.') });
+        if (!answer.steps) throw unsupported('steps', undefined);
+        // Its first step begins it.
+        const claim = await Claim.start(this.transport, record, answer, sentAt, { signal, trace });
+        claim.attach(new Steps(this, claim, command, answer, { signal, timeoutMs, trace }));
+        return claim;
+      }
       return await (command.staged || answer.phase === 'staged'
         ? Claim.begin(this.transport, record, answer, { signal, timeoutMs, trace })
         : Claim.start(this.transport, record, answer, sentAt, { signal, trace }));

@@ -1,5 +1,5 @@
 // The response to a request whose claim was not granted.
-import { explainHeld } from '../values/errors.js';
+import { explainHeld, heldByStep } from '../values/errors.js';
 import { preferredWaitMs } from './claims.js';
 import { bindsCredentials, type Resolved } from './identity.js';
 import type { HttpRequest, HttpResponse } from './message.js';
@@ -17,6 +17,8 @@ export interface Answer {
   retryAfterMs?: number;
   /** The time since the `since` of `in_progress`. */
   ageMs?: number;
+  /** The name of the step that holds the request. */
+  step?: string;
 }
 
 export function respond(settings: Settings, request: HttpRequest, resolved: Resolved, answer: Answer): HttpResponse {
@@ -37,7 +39,7 @@ export function respond(settings: Settings, request: HttpRequest, resolved: Reso
   return response;
 }
 
-function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0 }: Answer, binds: boolean): Problem {
+function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0, step }: Answer, binds: boolean): Problem {
   switch (kind) {
     case 'conflict':
       return new Problem(binds ? rules.PROBLEM_REUSED_OR_OTHER_CALLER : rules.PROBLEM_REUSED);
@@ -47,7 +49,8 @@ function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0 }: Answer, binds
       return new Problem(rules.PROBLEM_IN_PROGRESS, undefined, { afterMs: Math.min(hint, retryAfterMs ?? hint) });
     }
     case 'indeterminate': {
-      const text = { ...rules.PROBLEM_INDETERMINATE, detail: rules.PROBLEM_INDETERMINATE.detail + explainHeld(reason) };
+      const detail = step ? heldByStep(step) : rules.PROBLEM_INDETERMINATE.detail + explainHeld(reason);
+      const text = { ...rules.PROBLEM_INDETERMINATE, detail };
       const afterMs = retryAfterMs || rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS;
       return new Problem(text, undefined, { afterMs, needsOperator: true });
     }

@@ -67,7 +67,10 @@ export function identify(
   const { tenant, principal } = resolved;
   if (tenant && !TENANT.test(tenant)) throw new Problem(rules.PROBLEM_TENANT_INVALID);
   const binds = bindsCredentials(settings, resolved);
-  const found = binds ? credentials(settings, request) : [];
+  if (binds && settings.steps && settings.principal && !settings.anonymous) {
+    throw new Problem(rules.PROBLEM_PRINCIPAL_MISSING);
+  }
+  const found = binds ? credentials(settings, request) : accounts(settings, request);
   const fingerprintWith = fingerprinter(settings, request, body);
   const fingerprint = fingerprintWith(found);
 
@@ -90,6 +93,11 @@ export function identify(
     for (const operation of [name.operation, ...settings.formerly]) {
       formerly.push({ ...content, operation, window_s: settings.duplicateWindowSeconds });
     }
+  }
+
+  if (settings.wasAnonymous && principal) {
+    const fingerprints = [fingerprintWith(credentials(settings, request))];
+    formerly.push({ ...canonical, principal: undefined, fingerprints, shared: true, optional: true });
   }
 
   if (settings.upgrade !== 'done') {
@@ -115,6 +123,13 @@ function derivedOperations({ formerly }: Settings, request: HttpRequest, current
     TEMPLATE.test(path) ? defaultOperation(request.method, request.path) : defaultOperation(method, path),
   );
   return [...new Set(derived)].filter((name) => name !== current && !formerly.includes(name));
+}
+
+/** With steps, one user's requests for two accounts are different requests. */
+function accounts(settings: Settings, request: HttpRequest): Field[] {
+  if (!settings.steps || settings.principal === '') return [];
+  const counted = accountHeaders(settings, request).map((name) => `header:${name}`);
+  return credentials(settings, request).filter(([entry]) => counted.includes(entry));
 }
 
 function accountSuffix(settings: Settings, request: HttpRequest): string {

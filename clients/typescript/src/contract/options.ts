@@ -1,14 +1,14 @@
 // Option validation. A bad or unknown option stops start-up.
 import { inspect } from 'node:util';
 import { ConfigurationError } from '../values/errors.js';
-import { RESEND_FORM, RESEND_SECONDS_MAX } from '../values/recovery.js';
+import { NOT_WITH_STEPS, RESEND_FORM, RESEND_SECONDS_MAX } from '../values/recovery.js';
 import { isCredential, isRecordable } from './names.js';
 import * as rules from './rules.js';
 import { keySources, type Settings, type Source, uncounted, withDefaults } from './settings.js';
 
 /** Returns a value in its normal form, or throws `ConfigurationError`. */
 type Parser<T> = (value: unknown, option: string) => T;
-export type Parsers = { [Option in keyof Required<Settings>]: Parser<Settings[Option]> };
+export type Parsers = { [Option in Exclude<keyof Settings, 'anonymous' | 'wasAnonymous'>]: Parser<Settings[Option]> };
 type Conflict = [option: keyof Settings, reason: string];
 
 export const TENANT = new RegExp(`^[a-z0-9._-]{1,${rules.LIMIT_TENANT_BYTES}}$`);
@@ -75,9 +75,10 @@ const seconds = integer(1, rules.LIMIT_WINDOW_S);
 
 function principal(value: unknown, option: string): Settings['principal'] {
   if (value === 'shared') return '';
+  if (value === 'anonymous') return undefined;
   // A bare string, such as a header's name, would make all callers one user.
   if (typeof value !== 'function' && onlyMember(value)[0] !== 'fixed') {
-    refuse(option, "expected a function that returns the user's id, { fixed: NAME } or 'shared'.");
+    refuse(option, "expected a function that returns the user's id, { fixed: NAME }, 'anonymous' or 'shared'.");
   }
   return fixedOrFunction(printable(rules.NAME_PRINCIPAL_BYTES_MAX))(value, option);
 }
@@ -131,6 +132,7 @@ const PARSERS: Parsers = {
   maxWaitMs: integer(0, rules.LIMIT_WAIT_MS),
   onFailure: choice(rules.CHOICE_ON_FAILURE),
   resendForSeconds: integer(1, RESEND_SECONDS_MAX),
+  steps: flag,
   service: text(
     `[!-)+-~]{1,${rules.LIMIT_SERVICE_BYTES}}`,
     `1 to ${rules.LIMIT_SERVICE_BYTES} printable ASCII characters without spaces or *`,
@@ -152,12 +154,24 @@ export function parseOptions(options: object, overrides: Partial<Parsers> = {}):
   for (const [option, value] of Object.entries(options)) {
     const parse = parsers.get(option) ?? refuse(option, 'unknown option. Correct its spelling, or remove it.');
     if (value != null) given[option] = parse(value, option);
+    if (option === 'principal' && value === 'anonymous') given.anonymous = true;
   }
   const settings = withDefaults(given);
-  for (const conflicts of [keyConflicts, fingerprintConflicts, responseConflicts, recoveryConflicts]) {
+  for (const conflicts of [stepConflicts, keyConflicts, fingerprintConflicts, responseConflicts, recoveryConflicts]) {
     for (const conflict of conflicts(settings)) refuse(...conflict);
   }
   return settings;
+}
+
+function* stepConflicts(settings: Settings): Generator<Conflict> {
+  if (!settings.steps) return;
+  for (const option of ['onFailure', 'resendForSeconds'] as const) if (settings[option]) yield [option, NOT_WITH_STEPS];
+  if (!settings.required && !settings.duplicateWindowSeconds) {
+    yield ['required', 'a route with steps needs a key for every request. Remove it.'];
+  }
+  if (settings.principal === undefined && !settings.anonymous && !settings.preset) {
+    yield ['principal', "a route with steps needs a function that returns the user's id, or 'anonymous'."];
+  }
 }
 
 function* keyConflicts(settings: Settings): Generator<Conflict> {

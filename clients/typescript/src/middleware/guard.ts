@@ -29,11 +29,17 @@ export class Guard<Context> {
   readonly #options: MiddlewareOptions<Context>;
   readonly #addsPrincipal: boolean;
 
-  /** `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user. */
-  constructor(semel: Semel, options: MiddlewareOptions<Context>, { addsPrincipal = false } = {}) {
+  /**
+   * `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user.
+   * `mayLackUser`: its principal function is the framework's default, and may find nobody although it has steps.
+   */
+  constructor(semel: Semel, options: MiddlewareOptions<Context>, { addsPrincipal = false, mayLackUser = false } = {}) {
     if (!semel?.records) throw new ConfigurationError('Pass a client first: idempotency(new Semel(), options).');
     this.settings = toSettings(options);
     this.#addsPrincipal = addsPrincipal && this.settings.upgrade !== 'done' && typeof options.principal === 'function';
+    // `asFormer` lists that name too.
+    if (this.#addsPrincipal) this.settings.wasAnonymous = false;
+    this.settings.anonymous ||= mayLackUser;
     this.#semel = semel;
     this.#options = options;
   }
@@ -59,13 +65,14 @@ export class Guard<Context> {
       if (key === undefined) return undefined;
       const resolved = await this.#resolve(context);
       const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.legacy ?? read.content) };
-      const identifyAs = (caller: Resolved): Identity => {
+      const identifyAs = (caller: Resolved, under = settings): Identity => {
         const legacy = settings.upgrade === 'done' ? [] : legacyIdentities(this.#options, head, bodies, key, caller);
-        return identify(settings, request, body, key, caller, legacy);
+        return identify(under, request, body, key, caller, legacy);
       };
       const identity = identifyAs(resolved);
       if (this.#addsPrincipal && resolved.principal) {
-        identity.formerly.push(...asFormer(identifyAs({ ...resolved, principal: undefined }), settings));
+        const anonymous = identifyAs({ ...resolved, principal: undefined }, { ...settings, anonymous: true });
+        identity.formerly.push(...asFormer(anonymous, settings));
       }
       return await this.#claim(request, resolved, this.#command(request, resolved, body, identity));
     } catch (error) {
@@ -107,6 +114,7 @@ export class Guard<Context> {
       never_retake: true,
       attempt_id: randomUUID(),
       staged: false,
+      steps: settings.steps || undefined,
       labels: labels(request),
       kept_request: keptRequest(settings, request, body.raw, resolved),
       lease_ms: settings.leaseMs,
@@ -168,7 +176,7 @@ function toAnswer(found: NoGrant): Answer {
     case 'in_progress':
       return { kind, retryAfterMs: found.retry_after_ms, ageMs: Date.now() - Date.parse(found.since) || 0 };
     case 'indeterminate':
-      return { kind, retryAfterMs: found.retry_after_ms, reason: found.held };
+      return { kind, retryAfterMs: found.retry_after_ms, reason: found.held, step: found.step?.operation };
     case 'expired':
       return { kind, reason: found.reason };
     default:

@@ -12,8 +12,14 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   /**
    * Returns the authenticated user, who then has keys of their own. Without one, a response is replayed only to a
    * request with the same credentials. `shared` or a fixed name replays it to anybody who knows the key.
+   * A route with steps needs one, or `anonymous` to do without.
    */
-  principal?: 'shared' | { fixed: string } | ((context: Context) => Principal | Promise<Principal>);
+  principal?: 'shared' | 'anonymous' | { fixed: string } | ((context: Context) => Principal | Promise<Principal>);
+  /**
+   * Promises that each effect of the route's handler is in a step, so that a retry goes on after any failure. Middleware
+   * around several routes of Express or Hono lists their whole paths instead, such as `['/carts/:id/pay']`.
+   */
+  steps?: boolean | readonly string[];
   /** `false` stores the principal readably instead of its SHA-256. */
   hashPrincipal?: boolean;
   /** Defaults to the client's tenant. */
@@ -129,9 +135,10 @@ export function routeOptions<Context>(
 ): MiddlewareOptions<Context> {
   const inherited = { ...options };
   if (overrides.onFailure && overrides.onFailure !== 'resend') inherited.resendForSeconds = undefined;
+  if (overrides.steps) inherited.onFailure = inherited.resendForSeconds = inherited.required = undefined;
   if (overrides.keepRequest === false) inherited.keepHeaders = inherited.keepAnonymous = undefined;
   if (overrides.header || overrides.keyHeaders) inherited.header = inherited.keyHeaders = undefined;
-  if (overrides.principal && typeof overrides.principal !== 'function') {
+  if (overrides.principal && overrides.principal !== 'anonymous' && typeof overrides.principal !== 'function') {
     inherited.credentialHeaders = inherited.ignoreCookies = undefined;
   }
   if ((overrides.fingerprint ?? (overrides.preset && 'none')) === 'none') {

@@ -9,7 +9,7 @@ import { type Decision, decide, isFailure } from '../contract/verdicts.js';
 import type { Logger } from '../transport/options.js';
 import { isTemporary } from '../transport/reports.js';
 import type { Emit } from '../transport/telemetry.js';
-import { messageOf, UnrecordedError } from '../values/errors.js';
+import { IndeterminateError, messageOf, UnrecordedError } from '../values/errors.js';
 import type { GuardSettings } from './options.js';
 
 export const CUT_OFF = 'the response was cut off';
@@ -209,6 +209,11 @@ export class Recorder {
       if (isFirst) this.emit('unrecorded');
       const text = isTemporary(error.cause) ? rules.PROBLEM_NOT_RECORDED_YET : rules.PROBLEM_NOT_RECORDED;
       return new Problem(text).toResponse(this.settings);
+    }
+    if (error instanceof IndeterminateError) {
+      if (isFirst) this.emit('failed');
+      this.logger.warn(`semel: the response of ${claim.record.operation} is not recorded: ${error.reason}.`);
+      return new Problem(rules.PROBLEM_UNFINISHED).toResponse(this.settings);
     }
     if (isFirst) this.emit(claim.gaveUp ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp] : 'ran');
     if (!claim.decided && !claim.nested) {

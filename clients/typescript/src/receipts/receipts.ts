@@ -63,7 +63,7 @@ export interface CleanUpParams {
 }
 
 export type Handler<Tx, T> = (tx: Tx, claim: Claim) => T | PromiseLike<T>;
-interface Params extends Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSeconds'> {
+interface Params extends Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSeconds' | 'steps'> {
   /** @internal See `ScopeOptions`. */
   strict?: boolean;
 }
@@ -130,6 +130,7 @@ export class BaseReceipts<Tx> {
     checkHandler(handler);
     const { request, ignore: _ignore, onLapse: _onLapse, onFailure = 'receipt', ...rest }: ClaimParams = params;
     if (onFailure !== 'receipt') throw new ConfigurationError('Receipts sets onFailure itself. Remove onFailure.');
+    if (rest.steps) throw new ConfigurationError('Set steps on the client, and pass Receipts to steps.transaction().');
     const fingerprint = fingerprintOf(params);
     const claimParams = { ...rest, fingerprint, onFailure, request: params.keepRequest ? request : undefined };
     return this.#semel.transport.telemetry.run(params.operation, (entered) =>
@@ -149,7 +150,8 @@ export class BaseReceipts<Tx> {
           throw new IndeterminateError(error.reason, { retryAfterMs: SETTLE_RETRY_MS, record: error.record });
         await this.#settle(params, error);
       });
-      found?.claim?.relyOnReceipt();
+      // A request cannot finish before the store has its steps.
+      if (!params.stepOf) found?.claim?.relyOnReceipt();
       if (found) return found.claim ?? found.outcome;
     }
   }
@@ -261,9 +263,10 @@ export class BaseReceipts<Tx> {
     params: Prepared,
     handler: Handler<Tx, T>,
   ): Promise<Applied> {
-    const { digest } = params.fingerprint;
+    const { fingerprints = [params.fingerprint] } = params;
+    const { digest } = fingerprints[0] ?? params.fingerprint;
     if (receipt.outcome !== null) {
-      if (receipt.fingerprint !== digest) throw new ConflictError();
+      if (!fingerprints.some((one) => one.digest === receipt.fingerprint)) throw new ConflictError();
       return { outcome: decodeOutcome(JSON.parse(receipt.outcome)), replayed: true };
     }
     if (BigInt(receipt.fence) > BigInt(claim.fence)) throw new LeaseLostError();

@@ -10,6 +10,7 @@ interface Command {
   record?: RecordId;
   fence?: string;
   tenant?: string;
+  step_of?: { record: RecordId; fence: string };
   items?: Record<string, Command>[];
 }
 
@@ -39,17 +40,21 @@ export class Relay {
     const body: Command = JSON.parse(String(bytes));
     const commands = (body.items ?? [{ [method]: body }]).flatMap((item) => Object.entries(item));
     for (const [name, command] of commands) {
-      const scope = name === 'list' ? command : command.record;
-      if (scope) scope.tenant = this.#rename(scope.tenant || 'default');
+      for (const scope of [name === 'list' ? command : command.record, command.step_of?.record]) {
+        if (scope) scope.tenant = this.#rename(scope.tenant || 'default');
+      }
     }
     const completions = commands.filter(([name]) => name === 'complete').map(([, command]) => command);
     if (this.crashes > 0 && completions.length > 0) await this.#crash(completions);
-    if (commands.some(([, { fence }]) => this.#crashedFences.has(fence))) {
+    if (commands.some(([, { fence, step_of }]) => this.#crashedFences.has(step_of?.fence ?? fence))) {
       return refuse(res, 409, 'stale_fence', 'crashAfterEffect() has ended this attempt');
     }
     const answer = await this.#send(method, body);
     if (method === 'claim') {
-      const { downstream_key, fence, record = body.record } = JSON.parse(answer.text);
+      const grant = JSON.parse(answer.text);
+      const { downstream_key, fence, record = body.record } = grant;
+      // A step's result that cannot be stored is then an error at once, and not only in a retry.
+      if (grant.steps) answer.text = JSON.stringify({ ...grant, test_kit: true });
       if (downstream_key && fence) this.#grants.set(downstream_key, { record, fence });
     }
     const names = commands.map(([name]) => name);

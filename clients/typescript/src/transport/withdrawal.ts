@@ -23,8 +23,8 @@ export function withdraw(
   const failedAt = performance.now();
   async function send(call: Call): Promise<void> {
     const isRecent = performance.now() - failedAt < IN_FLIGHT_MS;
-    // The lease of a staged claim frees its key.
-    if (!known && command.staged && !isRecent) return;
+    // The lease of a staged claim frees its key. The store stages a request with steps by itself.
+    if (!known && (command.staged || command.steps) && !isRecent) return;
     const traced = { ...call, trace };
     const grant = known ?? (await findGrant(transport, command, isRecent, traced));
     if (grant) await releaseReport(transport, grant.record ?? command.record, grant, NOT_STARTED).send(traced);
@@ -56,7 +56,7 @@ async function findGrant(
     if (!hasCode(error, 'not_found', 'forbidden')) throw error;
   }
   if (!mayRepeat) return undefined;
-  const repeat = { ...command, staged: true, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
+  const repeat = { ...command, staged: !command.steps, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
   const answer = await transport.call<ClaimAnswer>('claim', repeat, call);
   return answer.answer === 'new' && !answer.nested ? answer : undefined;
 }

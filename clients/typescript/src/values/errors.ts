@@ -109,12 +109,18 @@ export function explainHeld(held = ''): string {
   return HELD.has(held) ? `; ${HELD.get(held)}` : '';
 }
 
+export function heldByStep(name: string): string {
+  return rules.HELD_STEP.replace('{value}', () => name);
+}
+
 /** An earlier attempt may have taken effect. */
 export class IndeterminateError extends SemelError {
   /** Whether a retry may get through before anybody has reconciled the key. */
   readonly mayRunAgain: boolean;
   /** The record to reconcile, if it is stored under another name than the call's. */
   readonly record: RecordId | undefined;
+  /** The step that holds the request, and must be resolved. */
+  declare readonly step?: RecordId;
 
   constructor(
     readonly reason: string,
@@ -122,15 +128,18 @@ export class IndeterminateError extends SemelError {
       mayRunAgain = false,
       held,
       record,
+      step,
       ...details
-    }: Details & { mayRunAgain?: boolean; held?: string; record?: RecordId } = {},
+    }: Details & { mayRunAgain?: boolean; held?: string; record?: RecordId; step?: RecordId } = {},
   ) {
     const advice = mayRunAgain ? 'Retry with the same key.' : 'Retry once it is reconciled.';
-    const message = `An attempt with this key may have taken effect (${JSON.stringify(reason)})${explainHeld(held)}.`;
+    const why = step ? `; ${heldByStep(step.operation)}` : explainHeld(held);
+    const message = `An attempt with this key may have taken effect (${JSON.stringify(reason)})${why}.`;
     const place = record ? ` Its record has the operation ${JSON.stringify(record.operation)}.` : '';
     super('indeterminate', `${message}${place} ${advice}`, { ...details, retryable: true });
     this.mayRunAgain = mayRunAgain;
     this.record = record;
+    if (step) this.step = step;
   }
 }
 
@@ -179,11 +188,12 @@ export class NoEffectError extends SemelError {
 }
 
 const UNKNOWN_OPTION =
-  /\b(on_failure|resend_for_s|services?|kept_request|resend|basis|formerly|within|never_retake|created_at): unknown field/;
-const REJECTED_OPTION = /\b(on_failure|resend_for_s|upgrade every node)\b/;
+  /\b(on_failure|resend_for_s|services?|kept_request|resend|basis|formerly|within|never_retake|created_at|steps|step_of): unknown field/;
+const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps|upgrade every node)\b/;
 
 export function unsupported(feature: string, cause: unknown): ConfigurationError {
-  return new ConfigurationError(`The server does not support ${feature}: upgrade every node to 0.3.0 first.`, {
+  const release = feature.startsWith('step') ? '0.4.0' : '0.3.0';
+  return new ConfigurationError(`The server does not support ${feature}: upgrade every node to ${release} first.`, {
     cause,
   });
 }

@@ -27,11 +27,22 @@ export interface FormerIdentity extends RecordName {
 
 export type ClaimCommand = Record<string, unknown> & {
   record: RecordId;
+  fingerprints: WireFingerprint[];
   formerly: FormerIdentity[] | undefined;
   attempt_id: string;
   staged: boolean;
   kept_request: string | undefined;
+  service: string | undefined;
+  steps?: true;
+  step_of?: StepOf;
 };
+
+/** The request that a claim is a step of. */
+export interface StepOf {
+  record: RecordId;
+  fence: string;
+  optional: boolean;
+}
 
 export type State = 'in_progress' | 'indeterminate' | 'completed' | 'expired';
 
@@ -85,6 +96,9 @@ export interface StoredRecord {
   kept_request?: string;
   /** From `investigate` with `resend`: the time left to start sending the request again. */
   resend_ms_left?: number;
+  has_steps?: boolean;
+  /** From `get`: the steps that have or may have taken effect. A step's name is its operation. */
+  steps?: { record: RecordId; state: State; optional?: boolean }[];
 }
 
 export interface Grant {
@@ -103,6 +117,12 @@ export interface Grant {
   proof?: string;
   /** The claim that `proof` is about. The client adds it. */
   claim?: object;
+  /** The record may have steps. */
+  steps?: boolean;
+  /** The required steps of earlier attempts. */
+  earlier_steps?: RecordId[];
+  /** The test kit's relay adds it. */
+  test_kit?: boolean;
 }
 
 /** `record` is set if the record that answered is not the one that was named. Every later call must use it. */
@@ -111,7 +131,7 @@ export type ClaimAnswer = (Grant | NoGrant) & { record?: RecordId };
 export type NoGrant =
   | { answer: 'completed'; outcome: WireOutcome; completed_at: string; stale: boolean; not_stored: boolean }
   | { answer: 'in_progress'; since: string; retry_after_ms: number }
-  | { answer: 'indeterminate'; reason: string; retry_after_ms: number; held?: string }
+  | { answer: 'indeterminate'; reason: string; retry_after_ms: number; held?: string; step?: RecordId }
   | { answer: 'conflict' }
   | { answer: 'expired'; reason: string };
 

@@ -2,7 +2,7 @@
 import { PrismaMariaDb } from '@prisma/adapter-mariadb';
 import { PrismaPg } from '@prisma/adapter-pg';
 import knex from 'knex';
-import type { RunParams, RunResult, Semel } from 'semel';
+import type { RunParams, RunResult, Semel, Steps } from 'semel';
 import { Receipts as KnexReceipts } from 'semel/knex';
 import { Receipts as PrismaReceipts } from 'semel/prisma';
 import { Receipts as TypeOrmReceipts } from 'semel/typeorm';
@@ -82,6 +82,7 @@ export interface Layer {
   receipts: Pick<KnexReceipts, 'createTable' | 'cleanUp' | 'resolve'>;
   /** Gives the handler raw access to its transaction. */
   run<T>(params: RunParams, handler: (sql: Sql) => Promise<T>): Promise<RunResult<T>>;
+  step(steps: Steps, work: () => Promise<unknown>): Promise<unknown>;
   /** Inserts an order as an application's service does, which knows nothing of the transaction. */
   insert(cart: string): Promise<unknown>;
   close(): Promise<void>;
@@ -94,6 +95,7 @@ const typeOrmLayer = (library: typeof typeorm) => async (semel: Semel, shop: Sho
   return {
     receipts,
     run: (params, handler) => receipts.run(params, (manager) => handler((sql) => manager.query(sql))),
+    step: (steps, work) => steps.transaction('order', receipts, (manager) => manager.query('SELECT 1').then(work)),
     insert: (cart) => orders.save({ cart, lines: [{}] }),
     close: () => dataSource.destroy(),
   } satisfies Layer;
@@ -107,13 +109,14 @@ export const ORMS: Record<string, (semel: Semel, shop: Shop) => Promise<Layer>> 
     return {
       receipts,
       run: (params, handler) => receipts.run(params, (tx) => handler(async (sql) => tx.$executeRawUnsafe(sql))),
+      step: (steps, work) => steps.transaction('order', receipts, (tx) => tx.order.count().then(work)),
       insert: async (cart) => prisma.order.create({ data: { cart, lines: { create: [{}] } } }),
       close: () => prisma.$disconnect(),
     };
   },
 };
 
-export async function openKnex(semel: Semel, { db, url }: Shop): Promise<Omit<Layer, 'insert'>> {
+export async function openKnex(semel: Semel, { db, url }: Shop): Promise<Omit<Layer, 'insert' | 'step'>> {
   const own = knex({ client: db.client.driverName, connection: url });
   const receipts = new KnexReceipts(semel, own);
   return {

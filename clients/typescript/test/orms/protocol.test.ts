@@ -14,7 +14,7 @@ for (const [dialect, skip] of DIALECTS) {
   for (const [name, open] of Object.entries(ORMS)) {
     describe(`${name} on ${dialect}`, { skip }, async () => {
       const shop = await createShop(dialect);
-      const { run, insert, receipts, close } = await open(kit.client, shop);
+      const { run, step, insert, receipts, close } = await open(kit.client, shop);
       after(() => close().then(shop.drop));
       await Promise.all([receipts.createTable(), receipts.createTable()]);
 
@@ -27,6 +27,23 @@ for (const [dialect, skip] of DIALECTS) {
         assert.deepEqual([await shop.rows(params), await shop.db('order_lines')], [0, []]);
         const first = await run(params, () => insert(params.key));
         assert.deepEqual((await run(params, mustNotRun)).value, first.value);
+        assert.equal(await shop.rows(params), 1);
+      });
+
+      it("joins a service's write to a step", async () => {
+        const params = { ...order(), steps: true };
+        const attempt = (work: () => Promise<unknown>) => kit.client.run(params, ({ steps }) => step(steps, work));
+        await assert.rejects(
+          attempt(() => insert(params.key).then(timeOut)),
+          /timeout/,
+        );
+        assert.equal(await shop.rows(params), 0);
+        kit.crashAfterEffect();
+        await assert.rejects(
+          attempt(() => insert(params.key)),
+          { code: 'unrecorded' },
+        );
+        assert.equal(Object((await attempt(mustNotRun)).value).cart, params.key);
         assert.equal(await shop.rows(params), 1);
       });
 

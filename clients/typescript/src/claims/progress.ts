@@ -1,0 +1,58 @@
+// Which steps one attempt at a request has reached.
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { ConfigurationError } from '../values/errors.js';
+import type { RecordId } from '../values/wire.js';
+
+/** Work that a step has started, such as a timer, keeps this context after the step has ended. */
+const enclosing = new AsyncLocalStorage<{ progress: Progress; name: string; isRunning: boolean }>();
+
+/** Steps are known by their name and key. They may run side by side. */
+export class Progress {
+  readonly #unreached: Map<string, string>;
+  readonly #taken = new Set<string>();
+  readonly #claims: Promise<void>[] = [];
+
+  constructor(earlier: readonly RecordId[] = []) {
+    this.#unreached = new Map(earlier.map(({ operation, key }) => [`${operation}\n${key}`, operation]));
+  }
+
+  /** The name of a required step that an earlier attempt has started, and this one has not reached. */
+  get skipped(): string | undefined {
+    return this.#unreached.values().next().value;
+  }
+
+  /** Waits until the store has seen every step so far, so that an outcome cannot overtake one that was not awaited. */
+  async claimed(): Promise<void> {
+    await Promise.all(this.#claims);
+  }
+
+  /** `work` calls `granted` once its claim is. A step that has failed may be called again. */
+  async step<T>(name: string, key: string, work: (granted: () => void) => Promise<T>): Promise<T> {
+    const outer = enclosing.getStore();
+    if (outer?.progress === this && outer.isRunning) {
+      throw new ConfigurationError(`The step "${name}" is inside the step "${outer.name}". Call one after the other.`);
+    }
+    const id = `${name}\n${key}`;
+    if (this.#taken.has(id)) {
+      throw new ConfigurationError(`The request has two steps "${name}". In a loop, give each item its own id.`);
+    }
+    this.#taken.add(id);
+    this.#unreached.delete(id);
+    let answered = (): void => {};
+    this.#claims.push(
+      new Promise((resolve) => {
+        answered = resolve;
+      }),
+    );
+    const current = { progress: this, name, isRunning: true };
+    try {
+      return await enclosing.run(current, work, answered);
+    } catch (error) {
+      this.#taken.delete(id);
+      throw error;
+    } finally {
+      current.isRunning = false;
+      answered();
+    }
+  }
+}
