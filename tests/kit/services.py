@@ -14,10 +14,10 @@ def start_postgres(box: Sandbox) -> str:
     """Returns the URL of a new server."""
     script = ROOT / "scripts/with-postgres"
     need(box.run("--available", binary=script, status=None).returncode == 0, "PostgreSQL")
+    # Under root the server runs as another user, who cannot enter a test's own TMPDIR.
     # The script stops the server when `cat` reaches the end of its input.
-    process = box.spawn(
-        "postgres", script, "sh", "-c", "echo $SEMEL_TEST_POSTGRES; cat", stdin=PIPE, stdout=PIPE, stderr=None
-    )
+    command = ("env", "-u", "TMPDIR", script, "sh", "-c", "echo $SEMEL_TEST_POSTGRES; cat")
+    process = box.spawn("postgres", *command, stdin=PIPE, stdout=PIPE, stderr=None)
     box.callback(process.communicate, timeout=WAIT_S)
     assert process.stdout and (url := process.stdout.readline()), "PostgreSQL did not start"
     return str(url.strip())
