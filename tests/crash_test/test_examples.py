@@ -65,9 +65,13 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     config = APPS / language / "crash-test.toml"
     report = read_report(shop.command("crash-test", "--config", config, f"--seed={seed}", "--wait=2m", "--json"))
     assert (report["status"], report["passed"]) == (0, True)
-    # Only the Rust shop has an effect that can be held, its mail.
+    # The only effect that can be held is a mail.
     others = {name: verdict for name, verdict in report["verdicts"].items() if verdict != "once"}
     if language == "rust":
         assert set(others.values()) == {"held"}
+    elif language in ("go",):
+        for name, verdict in others.items():
+            assert (verdict, name.startswith("kill-")) == ("held", True)
+            assert report["scenarios"][name]["detail"].startswith("mail is blocked")
     else:
         assert others == {}

@@ -31,24 +31,10 @@ type Product struct {
 }
 
 type Order struct {
-	ID       uint   `json:"id"`
-	UserID   uint   `json:"user_id"`
-	Product  string `json:"product"`
-	Quantity int    `json:"quantity"`
-}
-
-// Job is a row of the outbox. It is delivered until a worker deletes it or marks it dead.
-type Job struct {
-	ID      string `gorm:"size:64;primaryKey"`
-	OrderID uint
-	DueAt   time.Time
-	Dead    bool
-}
-
-// Shipment has no unique order id, so that the tests would see a duplicate.
-type Shipment struct {
-	ID      uint
-	OrderID uint
+	ID       uint
+	Customer string
+	Product  string
+	Quantity int
 }
 
 func openDatabase(url string) (*gorm.DB, error) {
@@ -70,7 +56,7 @@ func openDatabase(url string) (*gorm.DB, error) {
 
 func (s *Shop) migrate(ctx context.Context) error {
 	db := s.db.WithContext(ctx)
-	if err := db.AutoMigrate(&User{}, &Session{}, &Product{}, &Order{}, &Job{}, &Shipment{}); err != nil {
+	if err := db.AutoMigrate(&User{}, &Session{}, &Product{}, &Order{}); err != nil {
 		return err
 	}
 	if err := db.Exec(semelsql.Schema).Error; err != nil {

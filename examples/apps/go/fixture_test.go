@@ -8,6 +8,8 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -15,7 +17,7 @@ import (
 	"github.com/semel-db/semel/clients/go/semeltest"
 )
 
-// fixture is a running shop with its own database schema and its own keys.
+// fixture is a running shop with its own database schema, keys and payment provider.
 type fixture struct {
 	*Shop
 	store            *semeltest.Store
@@ -44,10 +46,20 @@ func newFixture(t *testing.T) *fixture {
 
 	store := semeltest.New(t)
 	shop := must(newShop(store.Client, db))
+	shop.providerURL, shop.mailFile = startProvider(t), filepath.Join(t.TempDir(), "mail.txt")
 	equal(t, shop.migrate(t.Context()), nil)
 	server := httptest.NewServer(must(shop.router()))
 	t.Cleanup(server.Close)
 	return &fixture{Shop: shop, store: store, url: server.URL, databaseURL: address.String()}
+}
+
+func startProvider(t *testing.T) (url string) {
+	provider := exec.CommandContext(t.Context(), "python3", "../provider.py", "0")
+	output := must(provider.StdoutPipe())
+	equal(t, provider.Start(), nil)
+	t.Cleanup(func() { provider.Wait() })
+	must(fmt.Fscanf(output, "listening on %s\n", &url))
+	return url
 }
 
 func (f *fixture) send(method, path, token, key, body string) response {
@@ -80,6 +92,15 @@ func (f *fixture) count(table string) int {
 	var rows int64
 	err := f.db.Table(table).Count(&rows).Error
 	return int(must(rows, err))
+}
+
+// effects counts the orders, charges and mails.
+func (f *fixture) effects() [3]int {
+	answer, charges := must(http.Get(f.providerURL+"/charges")), 0
+	defer answer.Body.Close()
+	must(fmt.Fscan(answer.Body, &charges))
+	mails, _ := os.ReadFile(f.mailFile)
+	return [3]int{f.count("orders"), charges, strings.Count(string(mails), "\n")}
 }
 
 func must[T any](value T, err error) T {

@@ -1,4 +1,4 @@
-// Shop is a small gin and GORM application whose orders and shipments are safe to retry.
+// Shop is a small gin and GORM application whose checkout is safe to retry.
 package main
 
 import (
@@ -20,16 +20,16 @@ import (
 const (
 	readTimeout     = 30 * time.Second
 	shutdownTimeout = 30 * time.Second
+	finishInterval  = time.Minute
 )
 
 func main() {
 	commands := map[string]func(*Shop, context.Context) error{
 		"migrate": (*Shop).migrate,
 		"serve":   (*Shop).serve,
-		"work":    (*Shop).work,
 	}
 	if len(os.Args) != 2 || commands[os.Args[1]] == nil {
-		log.Fatal("usage: shop migrate|serve|work")
+		log.Fatal("usage: shop migrate|serve")
 	}
 	if err := run(commands[os.Args[1]]); err != nil {
 		log.Fatal(err)
@@ -52,6 +52,7 @@ func run(command func(*Shop, context.Context) error) error {
 	if err != nil {
 		return err
 	}
+	shop.providerURL, shop.mailFile = os.Getenv("PROVIDER_URL"), os.Getenv("MAIL_FILE")
 	return command(shop, ctx)
 }
 
@@ -68,9 +69,15 @@ func (s *Shop) serve(ctx context.Context) error {
 	server := &http.Server{Handler: router, ReadTimeout: readTimeout}
 	failed := make(chan error, 1)
 	go func() { failed <- server.Serve(listener) }()
-	select {
-	case err = <-failed:
-	case <-ctx.Done():
+	for err == nil && ctx.Err() == nil {
+		select {
+		case err = <-failed:
+		case <-ctx.Done():
+		case <-time.After(finishInterval):
+			if _, err := s.finishAbandoned(ctx); err != nil {
+				log.Print("cannot finish abandoned checkouts: ", err)
+			}
+		}
 	}
 	deadline, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"time"
 
 	"github.com/gin-contrib/gzip"
 	"github.com/gin-gonic/gin"
@@ -22,6 +21,8 @@ type Shop struct {
 	client   *semel.Client
 	db       *gorm.DB
 	receipts *semelsql.Receipts
+
+	providerURL, mailFile string
 }
 
 func newShop(client *semel.Client, db *gorm.DB) (*Shop, error) {
@@ -30,12 +31,11 @@ func newShop(client *semel.Client, db *gorm.DB) (*Shop, error) {
 }
 
 func (s *Shop) router() (http.Handler, error) {
-	// Every effect of the route commits with a receipt, so a retry may run the route again.
-	resending, err := s.client.WithRecovery(semel.Recovery{OnFailure: semel.OnFailureResend, ResendFor: 24 * time.Hour})
+	keeping, err := s.client.WithRecovery(semel.Recovery{KeepRequest: true}) // for finishAbandoned
 	if err != nil {
 		return nil, err
 	}
-	once, err := semelgin.New(resending, principal, semelhttp.Options{RequireKey: true})
+	inSteps, err := semelgin.New(keeping, principal, semelhttp.Options{}, semelgin.WithSteps())
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +45,7 @@ func (s *Shop) router() (http.Handler, error) {
 	router.POST("/users", handle(s.register))
 	router.POST("/session", handle(s.logIn))
 	router.DELETE("/session", handle(s.logOut))
-	router.POST("/orders", handle(s.authenticate), once(handle(s.createOrder)))
+	router.POST("/orders", handle(s.authenticate), inSteps(handle(s.createOrder)))
 	return http.MaxBytesHandler(router, bodyBytesMax), nil
 }
 

@@ -10,7 +10,7 @@ func TestRetryGetsTheFirstOrder(t *testing.T) {
 	equal(t, first.status, 201)
 	equal(t, f.order(token, "k", 1), first)
 	equal(t, f.order(token, "k", 2).status, 422)
-	equal(t, f.count("orders"), 1)
+	equal(t, f.effects(), [3]int{1, 1, 1})
 }
 
 func TestReplayNeedsTheSameUser(t *testing.T) {
@@ -19,7 +19,7 @@ func TestReplayNeedsTheSameUser(t *testing.T) {
 	first := f.order(token, "k", 1)
 	f.send("DELETE", "/session", token, "", "")
 	equal(t, f.order(token, "k", 1).status, 401)
-	equal(t, f.order(f.token("b"), "k", 1), response{201, `{"id":2,"user_id":2,"product":"book","quantity":1}`})
+	equal(t, f.order(f.token("b"), "k", 1), response{201, `{"order":2,"charge":"ch_2"}`})
 	equal(t, f.order(f.token("a"), "k", 1), first)
 }
 
@@ -29,17 +29,17 @@ func TestOutOfStock(t *testing.T) {
 	for range 2 {
 		equal(t, f.order(token, "k", 1001), response{409, `{"error":"out of stock"}`})
 	}
-	equal(t, f.count("orders"), 0)
+	equal(t, f.effects(), [3]int{})
 }
 
 func TestCrashAfterTheCommit(t *testing.T) {
 	f := newFixture(t)
 	token := f.token("a")
 	f.store.CrashAfterEffect()
-	equal(t, f.order(token, "k", 1).status, 502)
-	equal(t, f.count("orders"), 1)
+	equal(t, f.order(token, "k", 1).status, 500)
+	equal(t, f.effects(), [3]int{1, 0, 0})
 	equal(t, f.order(token, "k", 1).status, 201)
-	equal(t, f.count("orders"), 1)
+	equal(t, f.effects(), [3]int{1, 1, 1})
 }
 
 func TestNoOrderWhileTheStoreIsDown(t *testing.T) {
@@ -47,16 +47,17 @@ func TestNoOrderWhileTheStoreIsDown(t *testing.T) {
 	token := f.token("a")
 	up := f.store.Down()
 	equal(t, f.order(token, "k", 1).status, 503)
-	equal(t, f.count("orders"), 0)
+	equal(t, f.effects(), [3]int{})
 	up()
 	equal(t, f.order(token, "k", 1).status, 201)
 }
 
-func TestRedeliveredJobShipsOnce(t *testing.T) {
+func TestAbandonedCheckoutIsFinished(t *testing.T) {
 	f := newFixture(t)
+	token := f.token("a")
 	f.store.CrashAfterEffect()
-	for range 2 {
-		equal(t, f.ship(t.Context(), Job{ID: "j", OrderID: 1}), nil)
-	}
-	equal(t, f.count("shipments"), 1)
+	equal(t, f.order(token, "k", 1).status, 500)
+	equal(t, must(f.finishAbandoned(t.Context())), 1)
+	equal(t, f.effects(), [3]int{1, 1, 1})
+	equal(t, f.order(token, "k", 1), response{201, `{"order":1,"charge":"ch_1"}`})
 }

@@ -1,0 +1,87 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"time"
+
+	"github.com/gin-gonic/gin"
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/semelgorm"
+	"gorm.io/gorm"
+)
+
+// providerMemory is less than the time for which the payment provider remembers a key.
+const providerMemory = 23 * time.Hour
+
+type Cart struct {
+	Product  string `json:"product" binding:"required,printascii"`
+	Quantity int    `json:"quantity" binding:"min=1"`
+}
+
+type Purchase struct {
+	Order  uint   `json:"order"`
+	Charge string `json:"charge"`
+}
+
+// checkOut has each effect in a step, so it can run again after any failure.
+func (s *Shop) checkOut(ctx context.Context, user string, cart Cart) (p Purchase, err error) {
+	p.Order, err = semelgorm.Transaction(ctx, s.receipts, s.db, "order", func(_ context.Context, tx *gorm.DB) (uint, error) {
+		return placeOrder(tx, Order{Customer: user, Product: cart.Product, Quantity: cart.Quantity})
+	})
+	if err != nil {
+		return p, err
+	}
+	p.Charge, err = semel.Resend(ctx, "charge", providerMemory, func(ctx context.Context, key string) (string, error) {
+		return s.charge(ctx, key, p.Order)
+	})
+	if err != nil {
+		return p, err
+	}
+	_, err = semel.Once(ctx, "mail", func(context.Context) (any, error) { return nil, s.mail(user, p.Order) }, semel.Optional())
+	return p, err
+}
+
+// placeOrder takes the goods from the stock and saves the order.
+func placeOrder(tx *gorm.DB, order Order) (id uint, err error) {
+	taken := tx.Model(&Product{}).Where("name = ? AND stock >= ?", order.Product, order.Quantity).
+		Update("stock", gorm.Expr("stock - ?", order.Quantity))
+	if taken.Error != nil {
+		return 0, taken.Error
+	}
+	if taken.RowsAffected == 0 {
+		return 0, statusError{http.StatusConflict, "out of stock"}
+	}
+	err = tx.Create(&order).Error
+	return order.ID, err
+}
+
+func (s *Shop) createOrder(c *gin.Context) error {
+	var cart Cart
+	if c.ShouldBindJSON(&cart) != nil {
+		return statusError{http.StatusBadRequest, "send a product and a quantity of at least 1"}
+	}
+	purchase, err := s.checkOut(c.Request.Context(), principal(c), cart)
+	if err == nil {
+		c.JSON(http.StatusCreated, purchase)
+	}
+	return err
+}
+
+// finishAbandoned completes the checkouts whose customers have stopped retrying.
+func (s *Shop) finishAbandoned(ctx context.Context) (int, error) {
+	return semel.Finish(ctx, s.client, "POST /orders", func(ctx context.Context, left *semel.Abandoned) (none semel.Outcome, err error) {
+		var cart Cart
+		if err := json.Unmarshal(left.Body, &cart); err != nil {
+			return none, err
+		}
+		purchase, err := s.checkOut(ctx, left.Principal, cart)
+		if err != nil {
+			return none, err
+		}
+		response, err := semel.JSONOutcome(purchase)
+		response.Status = http.StatusCreated
+		return response, err
+	})
+}
