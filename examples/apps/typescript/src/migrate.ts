@@ -6,7 +6,6 @@ await db.schema
     table.uuid('id').primary();
     table.string('name').notNullable().unique();
     table.binary('password_hash').notNullable();
-    table.integer('points').notNullable().defaultTo(0);
   })
   .createTable('sessions', (table) => {
     table.string('token_hash').primary();

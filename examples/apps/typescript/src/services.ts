@@ -1,14 +1,7 @@
-// The connections that the server and the worker share.
-import { Queue } from 'bullmq';
+// The application's settings and connections.
 import knex from 'knex';
 import { Semel } from 'semel';
 import { Receipts } from 'semel/knex';
-
-export interface Order {
-  id: string;
-  user_id: string;
-  item: string;
-}
 
 function setting(name: string): string {
   const value = process.env[name];
@@ -16,14 +9,15 @@ function setting(name: string): string {
   return value;
 }
 
+export const providerUrl = setting('PROVIDER_URL');
+/** A line in this file stands for a mail. */
+export const mailFile = setting('MAIL_FILE');
 export const db = knex({ client: 'pg', connection: setting('DATABASE_URL') });
-export const redis = { url: setting('REDIS_URL') };
-export const placedOrders = new Queue<Order>('placed-orders', { connection: redis });
 export const semel = new Semel({ followRestores: true });
 export const receipts = new Receipts(semel, db);
 
-/** Semel closes first: it waits for running handlers, which need the other connections. */
+/** Semel closes first: it waits for running handlers, which need the database. */
 export async function closeServices(): Promise<void> {
   await semel.close();
-  await Promise.all([placedOrders.close(), db.destroy()]);
+  await db.destroy();
 }

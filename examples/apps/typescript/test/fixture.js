@@ -1,42 +1,19 @@
-// A Semel node, a Redis server and an empty database for one test file.
+// A Semel node, a payment provider and an empty database for one test file.
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
-import { createServer } from 'node:net';
-import { setTimeout as sleep } from 'node:timers/promises';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { createInterface } from 'node:readline';
 import knex from 'knex';
 import { startTestKit } from 'semel/testing';
 
-const children = [];
-const killChildren = () => children.map((child) => child.kill('SIGKILL'));
-process.once('exit', killChildren);
-
-export async function until(condition) {
-  for (const deadline = Date.now() + 180_000; Date.now() < deadline; await sleep(500)) {
-    const value = await condition();
-    if (value) return value;
-  }
-  assert.fail(`timed out waiting for ${condition}`);
-}
-
-/** Starts a process, and waits until its output matches `ready`. */
-export async function start(ready, command, ...args) {
-  const child = spawn(command, args, { stdio: ['ignore', 'pipe', 'inherit'] });
-  children.push(child);
-  let output = '';
-  child.stdout.on('data', (chunk) => {
-    output += chunk;
-  });
-  const [match] = await until(() => ready.exec(output));
-  return { match, kill: () => child.kill('SIGKILL') && once(child, 'exit') };
-}
-
-const probe = createServer().listen(0, '127.0.0.1');
-await once(probe, 'listening');
-const { port } = probe.address();
-await once(probe.close(), 'close');
-await start(/Ready to accept/, 'redis-server', '--bind', '127.0.0.1', '--port', port, '--save', '');
+const directory = mkdtempSync(join(tmpdir(), 'shop-'));
+const provider = spawn('python3', ['../provider.py', '0'], { stdio: ['ignore', 'pipe', 'ignore'] });
+process.once('exit', () => provider.kill());
+const [greeting] = await once(createInterface(provider.stdout), 'line');
 
 assert.ok(process.env.SEMEL_TEST_POSTGRES, 'Run the tests under scripts/with-postgres');
 const admin = knex({ client: 'pg', connection: process.env.SEMEL_TEST_POSTGRES });
@@ -47,13 +24,20 @@ export const kit = await startTestKit();
 Object.assign(process.env, {
   SEMEL_ENDPOINT: kit.endpoint,
   DATABASE_URL: new URL(database, process.env.SEMEL_TEST_POSTGRES).href,
-  REDIS_URL: `redis://127.0.0.1:${port}`,
-  PORT: '0',
+  PROVIDER_URL: /http:\S+/.exec(greeting)[0],
+  MAIL_FILE: join(directory, 'mails'),
 });
 execFileSync(process.execPath, ['build/migrate.js']);
 
+/** The numbers of charges and of mails so far. */
+export async function sent() {
+  const charges = await (await fetch(`${process.env.PROVIDER_URL}/charges`)).json();
+  return [charges, readFileSync(process.env.MAIL_FILE, { encoding: 'utf8', flag: 'a+' }).split('\n').length - 1];
+}
+
 export async function cleanUp() {
-  killChildren();
+  provider.kill();
+  rmSync(directory, { recursive: true });
   await admin.raw('DROP DATABASE ?? WITH (FORCE)', database);
   await admin.destroy();
 }
@@ -76,8 +60,8 @@ export class Customer {
     return this.send('POST', '/orders', { item }, { 'idempotency-key': key });
   }
 
-  async orders() {
-    return (await this.send('GET', '/orders')).body;
+  async orderIds() {
+    return (await this.send('GET', '/orders')).body.map(({ id }) => id);
   }
 
   async send(method, path, body, headers) {

@@ -1,25 +1,31 @@
 import assert from 'node:assert/strict';
 import { after, beforeEach, test } from 'node:test';
-import { Customer, cleanUp, kit } from './fixture.js';
+import { Customer, cleanUp, kit, sent } from './fixture.js';
 
 // The application reads the fixture's settings when it is imported.
 const { createApp } = await import('../build/app.js');
+const { finishAbandoned } = await import('../build/checkout.js');
 const app = await createApp();
 await app.listen(0, '127.0.0.1');
 after(() => app.close().then(cleanUp));
 
 let customer;
+let sentBefore;
 beforeEach(async () => {
   kit.reset();
+  sentBefore = await sent();
   customer = await Customer.register(await app.getUrl());
 });
+
+/** The ids of the customer's orders, and the numbers of this test's charges and mails. */
+const effects = async () => [await customer.orderIds(), ...(await sent()).map((count, at) => count - sentBefore[at])];
 
 test('a retry gets the first order, and a changed request is rejected', async () => {
   const first = await customer.order('cart-1');
   assert.equal(first.status, 201);
   assert.deepEqual(await customer.order('cart-1'), first);
   assert.equal((await customer.order('cart-1', 'coffee')).status, 422);
-  assert.deepEqual(await customer.orders(), [first.body]);
+  assert.deepEqual(await effects(), [[first.body.id], 1, 1]);
 });
 
 test('each customer has their own keys', async () => {
@@ -40,25 +46,35 @@ test('a refusal rolls back, and is replayed as the error filter wrote it', async
   const refusal = { status: 409, body: { error: 'Out of stock' } };
   assert.deepEqual(await customer.order('cart-1', 'coffee'), refusal);
   assert.deepEqual(await customer.order('cart-1', 'coffee'), refusal);
-  assert.deepEqual(await customer.orders(), []);
+  assert.deepEqual(await effects(), [[], 0, 0]);
 });
 
 test('a lost answer from Semel does not reach the customer', async () => {
   kit.loseAnswer();
   const { body } = await customer.order('cart-1');
-  assert.deepEqual(await customer.orders(), [body]);
+  assert.deepEqual(await effects(), [[body.id], 1, 1]);
 });
 
-test('a crash after the commit leaves one order', async () => {
+test('a retry goes on after a crash that followed the commit', async () => {
   kit.crashAfterEffect();
   assert.notEqual((await customer.order('cart-1')).status, 201);
-  const committed = await customer.orders();
-  assert.deepEqual([(await customer.order('cart-1')).body], committed);
-  assert.deepEqual(await customer.orders(), committed);
+  const [id] = await customer.orderIds();
+  assert.equal((await customer.order('cart-1')).body.id, id);
+  assert.deepEqual(await effects(), [[id], 1, 1]);
+});
+
+test('a checkout that nobody retries is finished', async () => {
+  kit.crashAfterEffect();
+  await customer.order('cart-1');
+  const [id] = await customer.orderIds();
+  assert.equal(await finishAbandoned(0), 1);
+  assert.deepEqual(await effects(), [[id], 1, 1]);
+  const { status, body } = await customer.order('cart-1');
+  assert.deepEqual([status, body.id], [201, id]);
 });
 
 test('nothing is ordered while Semel is down', async () => {
   assert.equal((await kit.storeDown(() => customer.order('cart-1'))).status, 503);
-  assert.deepEqual(await customer.orders(), []);
+  assert.deepEqual(await effects(), [[], 0, 0]);
   assert.equal((await customer.order('cart-1')).status, 201);
 });
