@@ -1,9 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
 	"net/http"
+	"os"
+	"strings"
 	"time"
 
 	"github.com/gin-gonic/gin"
@@ -14,6 +20,8 @@ import (
 
 // providerMemory is less than the time for which the payment provider remembers a key.
 const providerMemory = 23 * time.Hour
+
+var providerClient = &http.Client{Timeout: 20 * time.Second}
 
 type Cart struct {
 	Product  string `json:"product" binding:"required,printascii"`
@@ -28,18 +36,18 @@ type Purchase struct {
 // checkOut has each effect in a step, so it can run again after any failure.
 func (s *Shop) checkOut(ctx context.Context, user string, cart Cart) (p Purchase, err error) {
 	p.Order, err = semelgorm.Transaction(ctx, s.receipts, s.db, "order", func(_ context.Context, tx *gorm.DB) (uint, error) {
-		return placeOrder(tx, Order{Customer: user, Product: cart.Product, Quantity: cart.Quantity})
+		return placeOrder(tx, Order{Customer: user, Cart: cart})
 	})
 	if err != nil {
 		return p, err
 	}
 	p.Charge, err = semel.Resend(ctx, "charge", providerMemory, func(ctx context.Context, key string) (string, error) {
-		return s.charge(ctx, key, p.Order)
+		return charge(ctx, key, p.Order)
 	})
 	if err != nil {
 		return p, err
 	}
-	_, err = semel.Once(ctx, "mail", func(context.Context) (any, error) { return nil, s.mail(user, p.Order) }, semel.Optional())
+	_, err = semel.Once(ctx, "mail", func(context.Context) (any, error) { return nil, mail(user, p.Order) }, semel.Optional())
 	return p, err
 }
 
@@ -55,6 +63,37 @@ func placeOrder(tx *gorm.DB, order Order) (id uint, err error) {
 	}
 	err = tx.Create(&order).Error
 	return order.ID, err
+}
+
+// charge calls the payment provider, which makes one charge for each key.
+func charge(ctx context.Context, key string, order uint) (id string, err error) {
+	url := cmp.Or(os.Getenv("PROVIDER_URL"), "http://127.0.0.1:8090") + "/charges"
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(fmt.Sprintf(`{"order": %d}`, order)))
+	if err != nil {
+		return "", err
+	}
+	request.Header.Set("Idempotency-Key", key)
+	response, err := providerClient.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusCreated {
+		return "", fmt.Errorf("the payment provider answered %s", response.Status)
+	}
+	var created struct{ ID string }
+	err = json.NewDecoder(io.LimitReader(response.Body, bodyBytesMax)).Decode(&created)
+	return created.ID, err
+}
+
+// mail stands for a mail server, which cannot tell a repeat from a new message.
+func mail(user string, order uint) error {
+	file, err := os.OpenFile(cmp.Or(os.Getenv("MAIL_FILE"), "mail.txt"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(file, "To user %s: thank you for order %d\n", user, order)
+	return errors.Join(err, file.Close())
 }
 
 func (s *Shop) createOrder(c *gin.Context) error {

@@ -33,8 +33,7 @@ type Product struct {
 type Order struct {
 	ID       uint
 	Customer string
-	Product  string
-	Quantity int
+	Cart
 }
 
 func openDatabase(url string) (*gorm.DB, error) {

@@ -46,7 +46,8 @@ func newFixture(t *testing.T) *fixture {
 
 	store := semeltest.New(t)
 	shop := must(newShop(store.Client, db))
-	shop.providerURL, shop.mailFile = startProvider(t), filepath.Join(t.TempDir(), "mail.txt")
+	t.Setenv("PROVIDER_URL", startProvider(t))
+	t.Setenv("MAIL_FILE", filepath.Join(t.TempDir(), "mail.txt"))
 	equal(t, shop.migrate(t.Context()), nil)
 	server := httptest.NewServer(must(shop.router()))
 	t.Cleanup(server.Close)
@@ -96,10 +97,10 @@ func (f *fixture) count(table string) int {
 
 // effects counts the orders, charges and mails.
 func (f *fixture) effects() [3]int {
-	answer, charges := must(http.Get(f.providerURL+"/charges")), 0
+	answer, charges := must(http.Get(os.Getenv("PROVIDER_URL")+"/charges")), 0
 	defer answer.Body.Close()
 	must(fmt.Fscan(answer.Body, &charges))
-	mails, _ := os.ReadFile(f.mailFile)
+	mails, _ := os.ReadFile(os.Getenv("MAIL_FILE"))
 	return [3]int{f.count("orders"), charges, strings.Count(string(mails), "\n")}
 }
 

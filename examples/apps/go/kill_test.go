@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 func (f *fixture) start(t *testing.T) (kill func()) {
 	process := exec.Command(must(os.Executable()), "serve")
 	process.Env = []string{"SHOP_MAIN=1", "LISTEN=127.0.0.1:0", "DATABASE_URL=" + f.databaseURL, "SEMEL_ENDPOINT=" + f.store.Endpoint,
-		"PROVIDER_URL=" + f.providerURL, "MAIL_FILE=" + f.mailFile}
+		"PROVIDER_URL=" + os.Getenv("PROVIDER_URL"), "MAIL_FILE=" + os.Getenv("MAIL_FILE")}
 	process.Stderr = t.Output()
 	output := must(process.StdoutPipe())
 	equal(t, process.Start(), nil)

@@ -24,10 +24,7 @@ const (
 )
 
 func main() {
-	commands := map[string]func(*Shop, context.Context) error{
-		"migrate": (*Shop).migrate,
-		"serve":   (*Shop).serve,
-	}
+	commands := map[string]func(*Shop, context.Context) error{"migrate": (*Shop).migrate, "serve": (*Shop).serve}
 	if len(os.Args) != 2 || commands[os.Args[1]] == nil {
 		log.Fatal("usage: shop migrate|serve")
 	}
@@ -52,7 +49,6 @@ func run(command func(*Shop, context.Context) error) error {
 	if err != nil {
 		return err
 	}
-	shop.providerURL, shop.mailFile = os.Getenv("PROVIDER_URL"), os.Getenv("MAIL_FILE")
 	return command(shop, ctx)
 }
 

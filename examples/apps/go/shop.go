@@ -21,8 +21,6 @@ type Shop struct {
 	client   *semel.Client
 	db       *gorm.DB
 	receipts *semelsql.Receipts
-
-	providerURL, mailFile string
 }
 
 func newShop(client *semel.Client, db *gorm.DB) (*Shop, error) {
