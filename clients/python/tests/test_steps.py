@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from typing import Annotated
+from unittest import mock
 
 import flask
 import httpx2
@@ -117,6 +118,15 @@ def test_a_refusal_that_skips_an_earlier_step_is_not_recorded(shop):
     answers = [shop.post() for _ in range(3)]
     assert [one.status_code for one in answers] == [500, 503, 503]
     assert answers[2].json()["retryable"]
+
+
+def test_a_transaction_that_was_cut_short_can_still_be_refused(shop):
+    shop.serve()
+    shop.faults["in order"] = RuntimeError()
+    with mock.patch.object(shop.receipts._table, "fence_off", side_effect=OSError):  # The step stays open.
+        assert shop.post().status_code == 500
+    shop.faults["in order"] = HTTPException(410, "sold out")
+    assert ([shop.post().status_code for _ in range(2)], shop.effects) == ([410, 410], (0, 0, 0))
 
 
 def test_a_held_step_is_named_in_the_response(shop):

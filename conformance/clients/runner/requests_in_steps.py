@@ -108,10 +108,11 @@ async def an_optional_step_waits_alone_but_is_never_lost(s: Session) -> None:
 @scenarios.add("steps")
 async def no_outcome_is_recorded_while_a_step_is_open_or_skipped(s: Session) -> None:
     await s.connect()
-    await attempt(s, [once("row"), resend("charge", "throw", catch=True)], "indeterminate", "row charge")
-    await attempt(s, [once("row"), resend("charge"), THROW], "threw", "charge")
+    await attempt(s, [resend("charge", "throw", catch=True)], "indeterminate", "charge", key="open")
+    await attempt(s, [once("row"), resend("charge"), THROW], "threw", "row charge")
     skipped = await attempt(s, [once("row")], "indeterminate", "")
     expect("the step in the error", "`charge`" in skipped["detail"], True)
+    expect("the first skipped step", "`row`" in (await attempt(s, [], "indeterminate", ""))["detail"], True)
     await attempt(s, [once("row"), resend("charge")], "ran", "")
 
 

@@ -460,7 +460,8 @@ impl Claim {
 
     async fn release_attempt(mut self, evidence: &str) -> Result<wire::State, Error> {
         let evidence = Some(statement(evidence));
-        let request = wire::ReleaseRequest { record: self.named(), fence: Some(self.owner.fence), evidence };
+        let request =
+            wire::ReleaseRequest { record: self.named(), fence: Some(self.owner.fence), evidence, fenced: None };
         self.report(Command::Release(request)).await
     }
 

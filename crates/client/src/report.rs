@@ -158,7 +158,7 @@ impl Summary {
 /// server then keeps the record with its fingerprint and checkpoint.
 pub(super) fn release_unstarted(record: Option<wire::RecordId>, fence: u64, attempt: u32, evidence: &str) -> Command {
     let evidence = (attempt <= 1).then(|| evidence.to_owned());
-    Command::Release(wire::ReleaseRequest { record, fence: Some(fence), evidence })
+    Command::Release(wire::ReleaseRequest { record, fence: Some(fence), evidence, fenced: None })
 }
 
 /// Finds the grant of an unanswered claim. It reads first, because a repeat could take over from another attempt.

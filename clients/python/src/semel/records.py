@@ -254,10 +254,10 @@ class Commands(Generic[R]):
         """Reports the outcome. It is durable once this returns."""
         return self._owner("complete", record, fence, {"outcome": outcome.to_wire()}, **kw)
 
-    def release(self, record: Mapping[str, Any], fence: str, evidence: Optional[str] = None, **kw: Any) -> R:
+    def release(self, record: Mapping[str, Any], fence: str, evidence: Optional[str] = None, *, fenced: bool = False, **kw: Any) -> R:
         """No effect happened and none can happen any more."""
         evidence = None if evidence is None else statement(evidence)
-        return self._owner("release", record, fence, given(evidence=evidence), **kw)
+        return self._owner("release", record, fence, given(evidence=evidence, fenced=fenced or None), **kw)
 
     def suspend(
         self, record: Mapping[str, Any], fence: str, reason: str = "", *, in_flight: bool = False, ended: bool = False, **kw: Any

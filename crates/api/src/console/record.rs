@@ -90,7 +90,7 @@ fn summary(record: Option<&Record>) -> &'static str {
         }
         StateWord::InProgress => "The key is claimed and no outcome has been recorded yet.",
         StateWord::Indeterminate if record.is_some_and(|record| record.recovery.has_steps) => {
-            "The request stopped before it had finished. A retry goes on after the steps that are done."
+            "The request stopped between its steps. A retry goes on after those that are done, unless one is held."
         }
         StateWord::Indeterminate if record.and_then(|record| record.recovery.outlook?.runs_at).is_some() => {
             "It is not known whether the request took effect. A retry can take it over."

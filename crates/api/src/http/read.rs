@@ -207,6 +207,7 @@ messages! {
         record: record,
         fence: |f| f.opt_u64_text("fence"),
         evidence: |f| f.opt_string_or_empty("evidence"),
+        fenced: |f| f.opt_bool("fenced"),
     }
     SuspendRequest {
         record: record,

@@ -293,7 +293,8 @@ impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
     fn try_from(m: wire::ReleaseRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let evidence = m.evidence.map(evidence).transpose()?;
-        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence }, ended: false, claim: None })
+        let ended = m.fenced.unwrap_or(false);
+        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence }, ended, claim: None })
     }
 }
 

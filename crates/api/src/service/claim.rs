@@ -26,6 +26,7 @@ use super::{
     recovery::AnswerRecovery,
     replica::{Passed, Replica, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
+    steps::naming_step,
     users::User,
     view,
     waiters::{Waiter, Waiters},
@@ -165,7 +166,8 @@ impl<L: Log> Claims<L> {
             Some(ttl_ms) => Some(self.replica.log.time().await?.plus_ms(u64::from(ttl_ms))),
             None => None,
         };
-        let (target, identities) = self.replica.identities(caller, request).await?;
+        let (target, identities) =
+            self.replica.identities(caller, request).await.map_err(|refusal| naming_step(request, refusal))?;
         let created_at = self.replica.created_at(&target.record, request).await?;
         let mut claim = Draft::of(&target, identities, request, not_after, created_at);
         claim.step_of(self.replica.step_of(caller, request, &target).await?);
@@ -450,7 +452,7 @@ impl<L: Log> Claims<L> {
                     recovery.on_failure = new.head.grant().and_then(|grant| Some(Recovery::of(grant)?.on_failure));
                     recovery.has_steps = request.recovery.has_steps;
                     if recovery.has_steps {
-                        recovery.earlier_steps = self.replica.required_steps(caller, target, &new.head);
+                        self.replica.add_earlier_steps(caller, target, &new.head, &mut recovery);
                     }
                     recovery.recovering = new.head.grant().is_some_and(|grant| grant.begun_before);
                     recovery.proof = (!recovery.nested).then(|| target.names.proof(request, new.fence));

@@ -366,7 +366,7 @@ pub struct OwnerRequest {
     pub fence: Fence,
     /// What to do.
     pub action: OwnerAction,
-    /// With an in-flight suspend: the handler is known to have stopped.
+    /// With an in-flight suspend: the handler is known to have stopped. With a release: earlier attempts are fenced off.
     pub ended: bool,
     /// With a completion: the attempt's claim, in case a restore has lost it.
     pub claim: Option<Box<ProvenClaim>>,

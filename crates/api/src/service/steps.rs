@@ -7,16 +7,17 @@ use semel_core::{
         former::Name,
         late_report::PROOF_LEVEL,
         record::Head,
-        recovery::Terms,
+        recovery::{OnFailure, Terms},
         state::State,
         steps::{StepOf, Steps},
     },
-    refusal::Refusal,
+    refusal::{Code, Refusal},
 };
 
 use super::{
     Log,
     answer::Record,
+    recovery::AnswerRecovery,
     replica::{Replica, Target},
     request::{ClaimRequest, RecordName},
     view,
@@ -38,6 +39,15 @@ pub struct Step {
     pub record: Record,
     /// Whether the request may finish without it.
     pub is_optional: bool,
+}
+
+/// Says which step a credential does not cover.
+pub(super) fn naming_step(claim: &ClaimRequest, refusal: Refusal) -> Refusal {
+    if claim.recovery.step_of.is_none() || refusal.code != Code::Forbidden {
+        return refusal;
+    }
+    let name = claim.record.operation.as_str();
+    Refusal::new(Code::Forbidden, format!("the credential may not claim the step `{name}`; add it to its operations"))
 }
 
 impl<L: Log> Replica<L> {
@@ -85,11 +95,21 @@ impl<L: Log> Replica<L> {
         Some(self.related(caller, request, &step.within(&request.record.tenant)).ok()??.id)
     }
 
-    /// The required steps that a request's head lists.
-    pub(super) fn required_steps(&self, caller: &Caller, request: &Target, head: &Head) -> Vec<RecordId> {
-        let started = head.grant().and_then(|grant| Steps::of(grant)).unwrap_or_default().started;
-        let required = started.into_iter().filter(|step| !step.is_optional);
-        required.filter_map(|step| self.step_id(caller, request, step.name)).collect()
+    /// Tells a new attempt what the earlier ones have started.
+    pub(super) fn add_earlier_steps(
+        &self,
+        caller: &Caller,
+        request: &Target,
+        head: &Head,
+        answer: &mut AnswerRecovery,
+    ) {
+        let steps = head.grant().and_then(|grant| Steps::of(grant)).unwrap_or_default();
+        let required = steps.started.iter().filter(|step| !step.is_optional);
+        answer.earlier_steps = required.filter_map(|step| self.step_id(caller, request, step.name)).collect();
+        if steps.is_incomplete {
+            // A refusal may have seen the effect of a lost step. Under this method, entry points don't record one.
+            answer.on_failure = Some(OnFailure::Resend);
+        }
     }
 
     /// Another record of the target's tenant, if it exists and the caller may see its operation.

@@ -32,7 +32,7 @@ pub enum Extension {
     Claim(ClaimOptions),
     /// To a grant's labels.
     Grant(Terms),
-    /// To the actor of an in-flight suspend: the handler has stopped.
+    /// To the actor of an in-flight suspend: the handler has stopped. Of a release: earlier attempts are fenced off.
     Ended(()),
     /// To the actor of an investigation or a verdict.
     Resolver(ResolverOptions),

@@ -75,7 +75,7 @@
 //!   may have, it needs no verdict
 //! - R32 a finished step keeps its result for as long as its request is open
 //! - R33 while a required step is running or held, the request gets no further attempt
-//! - R34 the request completes only when no required step is open
+//! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed
 //! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

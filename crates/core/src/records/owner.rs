@@ -15,7 +15,7 @@ use super::{
     policy::Effective,
     quota::over_quota,
     record::{Grant, Head, Indeterminate, Moment, Point, ReasonTag, Row, RowKind, Standing, StateWord, Stored},
-    recovery::{self, Ending, Recovery, Terms},
+    recovery::{self, Ending, OnFailure, Recovery, Terms},
     state::{AuditKind, State},
     steps::{self, Steps},
 };
@@ -85,13 +85,13 @@ pub(super) fn apply(
         OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
             if steps().is_some_and(|(steps, grant)| !steps.may_have_acted(state.globals(), grant)) =>
         {
-            step.release(state, None)
+            step.release(state, None, false)
         }
         OwnerAction::Begin(lease_ms) => step.begin(state, *lease_ms),
         OwnerAction::Renew(lease_ms) => step.renew(state, *lease_ms),
         OwnerAction::Checkpoint(point) => step.checkpoint(state, point),
         OwnerAction::Complete(outcome) => step.complete(state, outcome),
-        OwnerAction::Release(evidence) => step.release(state, evidence.as_ref()),
+        OwnerAction::Release(evidence) => step.release(state, evidence.as_ref(), ending == Ending::Ended),
         OwnerAction::Suspend(reason) => step.suspend(state, ReasonTag::Owner, reason.as_ref(), ending),
         OwnerAction::SuspendInFlight(reason) => step.suspend(state, ReasonTag::InFlight, reason.as_ref(), ending),
     }
@@ -242,7 +242,7 @@ impl Step<'_> {
         Ok(self.put(state, head))
     }
 
-    fn release(&self, state: &mut impl State, evidence: Option<&Sealed>) -> Result<Answer, Refusal> {
+    fn release(&self, state: &mut impl State, evidence: Option<&Sealed>, is_fenced: bool) -> Result<Answer, Refusal> {
         let is_over = matches!(self.stored.stored, Stored::Completed(_)) && !planted!(ReleaseOfCompleted);
         let Some(grant) = self.stored.grant().filter(|_| !is_over) else {
             return Err(wrong_state(Standing::of(Some(&self.stored), self.now(), state.globals()).word()));
@@ -252,6 +252,8 @@ impl Step<'_> {
             Some(steps) => steps.may_have_acted(state.globals(), grant) && !planted!(StepsReleased),
             // Nobody else will run an optional step again, so it waits in the queue.
             None if steps::is_optional(state, self.record(), &terms, self.now()) => true,
+            // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
+            None if is_fenced && terms.step_of.is_some() && recovery.on_failure == OnFailure::Receipt => false,
             None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(DoubtReleased),
         };
         if let Some(recovery) = terms.recovery.filter(stays) {

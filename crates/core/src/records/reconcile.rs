@@ -18,9 +18,9 @@ use super::{
         Completed, Grant, Head, Indeterminate, Investigation, Moment, ReasonTag, Resolved, Row, RowKind, Standing,
         StateWord, Stored, VerdictWord,
     },
-    recovery::{self, RECOVERY_LEVEL, Recovery, ResolverOptions},
+    recovery::{self, RECOVERY_LEVEL, Recovery, ResolverOptions, Terms},
     state::{AuditKind, Globals, State},
-    steps::{Steps, WHILE_OPEN},
+    steps::{self, Steps, WHILE_OPEN},
 };
 use crate::{
     id::{Fence, Position, Time},
@@ -166,6 +166,7 @@ pub(super) fn resolve(
                               again to finish it, or resolve its steps";
                 return Err(Refusal::new(Code::WrongState, detail));
             }
+            steps::check_runs_again(state, &command.record, &Terms::of(&found.grant), now)?;
             if (options.is_automatic() || options.basis.is_some())
                 && quarantine::may_have_run_elsewhere(state, &command.record, &found.stored, false, now)
             {

@@ -304,7 +304,7 @@ class Owner:
         else:
             await self._try_free("the claim was closed before anything was started")
 
-    async def _free(self, evidence: str) -> None:
+    async def _free(self, evidence: str, *, fenced: bool = False) -> None:
         """Ends an attempt that had no effect.
 
         After a `retake`, an earlier attempt may have had one. A release would erase its checkpoint and fingerprint,
@@ -324,11 +324,12 @@ class Owner:
                 raise
             if current.get("on_lapse") == "retake":
                 return
-        await self._report("release", evidence=evidence)
+        is_step = "step_of" in self._proof.get("claim", ())
+        await self._report("release", evidence=evidence, **({"fenced": True} if fenced and is_step else {}))
 
-    async def _try_free(self, evidence: str) -> None:
+    async def _try_free(self, evidence: str, *, fenced: bool = False) -> None:
         try:
-            await self._free(evidence)
+            await self._free(evidence, fenced=fenced)
         except SemelError as error:
             log.warning("could not release a key: %s", error)
 

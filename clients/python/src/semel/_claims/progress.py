@@ -18,14 +18,14 @@ class Progress:
 
     def __init__(self, grant: Mapping[str, Any]) -> None:
         self._lock = threading.Lock()
-        self._unreached = {(step["operation"], step["key"]) for step in grant.get("earlier_steps") or ()}
+        self._unreached = {(step["operation"], step["key"]): None for step in grant.get("earlier_steps") or ()}
         self._taken: set[tuple[str, str]] = set()
 
     @property
     def skipped(self) -> str | None:
-        """The name of a required step that an earlier attempt has started, and this one has not reached."""
+        """The first required step that an earlier attempt has started, and this one has not reached."""
         with self._lock:
-            return min((name for name, _ in self._unreached), default=None)
+            return next((name for name, _ in self._unreached), None)
 
     @contextmanager
     def step(self, name: str, key: str) -> Iterator[None]:
@@ -36,7 +36,7 @@ class Progress:
             if (name, key) in self._taken:
                 raise ConfigurationError(f"the request has two steps {name!r}; in a loop, give each item its own id=")
             self._taken.add((name, key))
-            self._unreached.discard((name, key))
+            self._unreached.pop((name, key), None)
         token = _enclosing.set((self, name))
         try:
             yield

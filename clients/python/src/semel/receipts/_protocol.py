@@ -325,7 +325,7 @@ class ReceiptProtocol(Generic[Tx]):
             log.warning("could not read the receipt of a transaction; a retry will: %s", failure)
             return None
         if outcome is None:
-            await claim._try_free(f"no receipt in {self._table.name}, and fenced off: {reason}")
+            await claim._try_free(f"no receipt in {self._table.name}, and fenced off: {reason}", fenced=True)
         else:
             await self._complete(claim, outcome)
         return outcome

@@ -214,8 +214,12 @@ async fn every_command_of_an_owner() {
     alike!(server, "/v1/checkpoint", json, records.checkpoint(checkpoint(Some(b"\0\xff"))));
     let json = with("k", &format!(r#"{f},"name":"step","data":null"#));
     alike!(server, "/v1/checkpoint", json, records.checkpoint(checkpoint(None)));
-    let release =
-        |evidence: Option<&str>| wire::ReleaseRequest { record: id("k"), fence, evidence: evidence.map(Into::into) };
+    let release = |evidence: Option<&str>| wire::ReleaseRequest {
+        record: id("k"),
+        fence,
+        evidence: evidence.map(Into::into),
+        fenced: None,
+    };
     alike!(server, "/v1/release", with("k", f), records.release(release(None)));
     let json = with("k", &format!(r#"{f},"evidence":"nothing was sent""#));
     alike!(server, "/v1/release", json, records.release(release(Some("nothing was sent"))));

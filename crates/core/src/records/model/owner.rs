@@ -9,7 +9,7 @@ use crate::{
         command::{OwnerAction, OwnerCommand, ProposedOutcome, RecordRef},
         policy::Oversize,
         record::{ReasonTag, StateWord},
-        recovery::Ending,
+        recovery::{Ending, OnFailure},
         steps::WHILE_OPEN,
     },
     refusal::Code,
@@ -53,7 +53,7 @@ impl Model {
                 record.state = State::Done(waited_until(waiting, self.now, false));
                 self.put(of, record)
             }
-            (OwnerAction::Release(evidence), _) => self.release(of, record, evidence.is_some()),
+            (OwnerAction::Release(evidence), _) => self.release(of, record, evidence.is_some(), has_ended),
             (action, state) => {
                 let tag =
                     if matches!(action, OwnerAction::Suspend(_)) { ReasonTag::Owner } else { ReasonTag::InFlight };
@@ -175,9 +175,16 @@ impl Model {
         if is_same { self.changed(&record) } else { self.put(of, record) }
     }
 
-    fn release(&mut self, of: &RecordRef, mut record: Record, has_evidence: bool) -> Said {
+    fn release(&mut self, of: &RecordRef, mut record: Record, has_evidence: bool, is_fenced: bool) -> Said {
         let stays = match &record.grant {
             grant if grant.steps.is_some() => self.has_acted(grant),
+            grant
+                if is_fenced
+                    && grant.step_of.is_some()
+                    && grant.method.is_some_and(|method| method.on_failure == OnFailure::Receipt) =>
+            {
+                self.is_optional(of, grant)
+            }
             // R16: it speaks for this attempt alone.
             grant => {
                 grant.begun_before

@@ -104,6 +104,10 @@ impl Model {
         if steps.is_some_and(|steps| !steps.started.is_empty() || !resolver.services.is_empty()) {
             return refused;
         }
+        let request = record.grant.step_of.as_ref().and_then(|request| self.read(request));
+        if self.is_optional(of, &record.grant) && !matches!(request, Some((Word::Doubtful(_), _))) {
+            return refused;
+        }
         if goes_by_key && self.may_have_run_elsewhere(of, false) {
             return refused;
         }

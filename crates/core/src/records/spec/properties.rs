@@ -119,6 +119,7 @@ impl Writer {
             13 => format!("renew {key} {fence}{lease}"),
             14 => format!("checkpoint {key} {fence} point={}", pick(more[1], &["p", "q"])),
             15..=17 => format!("complete {key} {fence} body={}", pick(more[1], &["x", "x", "y", "*60", "*2000"])),
+            18 if self.level >= 6 && more[2] > 127 => format!("release {key} {fence} evidence=log ended"),
             18 => format!("release {key} {fence}{}", pick(more[1], &[" evidence=log", " evidence=log", ""])),
             19 | 20 => format!("suspend {key} {fence}{in_flight}{}", pick(more[1], &["", " reason=lost"])),
             21 | 22 => {

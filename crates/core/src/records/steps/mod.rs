@@ -211,3 +211,15 @@ pub fn is_optional(state: &impl State, step: &RecordRef, terms: &Terms, now: Tim
     };
     steps.is_some_and(|steps| steps.find(step).is_some_and(|one| one.is_optional))
 }
+
+/// Refuses to free an optional step that no attempt would run again, because its effect would silently be lost.
+pub(super) fn check_runs_again(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> Result<(), Refusal> {
+    let request = terms.step_of.and_then(|request| state.head(&request.within(&step.tenant)));
+    let awaits_retry = matches!(Standing::of(request.as_deref(), now, state.globals()), Standing::Indeterminate { .. });
+    if awaits_retry || !is_optional(state, step, terms, now) {
+        return Ok(());
+    }
+    let detail = "this step's request has gone on without it, so nothing would run it again; perform it yourself if it is \
+                  still wanted, and resolve it as completed";
+    Err(Refusal::new(Code::WrongState, detail))
+}
