@@ -45,7 +45,8 @@ type Claim struct {
 	requested RecordID        // the current name, also where a former one answered
 	grant     ownerRequest    // the record and fence, safe from changes to the exported fields
 	proof     *grantProof
-	nested    bool // a proxy in front owns the key, renews its lease and reports the outcome
+	nested    bool  // a proxy in front owns the key, renews its lease and reports the outcome
+	fenced    *bool // see call.Options
 	freed     atomic.Bool
 
 	mu            sync.Mutex
@@ -313,7 +314,7 @@ func (c *Claim) release(evidence string) (freed bool, err error) {
 
 func (c *Claim) releaseReport(evidence string) *report {
 	request := c.grant
-	request.Evidence = statement(evidence)
+	request.Evidence, request.Fenced = statement(evidence), c.fenced != nil && *c.fenced
 	return &report{claim: c, verb: "release", bytes: len(evidence), send: func(call caller) error {
 		// Without OnFailure the store would forget the earlier attempt, so the lease of a retake runs out instead.
 		if retake, err := c.isRetake(call); retake || err != nil {

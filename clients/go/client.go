@@ -116,6 +116,7 @@ func (c *Client) do(
 		return answer.result(request)
 	}
 	claim := newClaim(ctx, c, request, answer)
+	claim.fenced = options.Fenced
 	c.reports.track(claim)
 	defer c.reports.untrack(claim)
 	defer claim.end(nil)

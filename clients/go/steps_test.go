@@ -34,11 +34,16 @@ func TestStepsNeedAServerThatHasThem(t *testing.T) {
 func TestLateGrantDoesNotBeginARequestWithSteps(t *testing.T) {
 	params := test.Params()
 	params.Lease = 3 * time.Second
-	client := test.Client(t, semel.Config{WrapTransport: test.Intercept("claim",
-		func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
-			time.Sleep(params.Lease / 3)
+	client := test.Client(t, semel.Config{WrapTransport: func(next http.RoundTripper) http.RoundTripper {
+		return test.RoundTripper(func(r *http.Request) (*http.Response, error) {
+			if r.URL.Path == "/v1/claim" {
+				time.Sleep(params.Lease / 3)
+			} else if r.URL.Path == "/v1/begin" {
+				t.Error("the request was begun")
+			}
 			return next.RoundTrip(r)
-		})})
+		})
+	}})
 	_, err := semel.RunSteps(t.Context(), client, params, func(context.Context) (any, error) { return nil, io.EOF })
 	test.Mentions(t, err, "EOF")
 	_, err = client.Get(t.Context(), params.ID())

@@ -140,6 +140,7 @@ type ownerRequest struct {
 	Reason   string   `json:"reason,omitempty"`
 	InFlight bool     `json:"in_flight,omitempty"`
 	Ended    bool     `json:"ended,omitempty"`
+	Fenced   bool     `json:"fenced,omitempty"`
 	*Checkpoint
 	*grantProof
 }

@@ -53,6 +53,8 @@ type Options struct {
 	Durable bool
 	// Replayed is set by the handler if it found a receipt and did not run.
 	Replayed *bool
+	// Fenced is set by the handler of a step if it found no receipt, and has committed a fence row.
+	Fenced *bool
 	// EventOperation replaces the operation in events, which must not show a path.
 	EventOperation string
 	// HTTP is set by the middleware.

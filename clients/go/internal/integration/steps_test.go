@@ -208,6 +208,23 @@ func TestRouteWhoseOnlyStepRollsBackNeedsNobody(t *testing.T) {
 	test.Equal(t, s.count("orders"), 0)
 }
 
+func TestTransactionThatWasCutShortCanStillBeRefused(t *testing.T) {
+	s := newShop(t)
+	route := s.route(func(ctx context.Context, w http.ResponseWriter) error {
+		_, err := semelsql.Transaction(ctx, s.Receipts, "order", func(context.Context, semelsql.Tx) (int, error) { return 0, io.EOF })
+		if semel.ErrorCode(err) != semel.CodeNoEffect {
+			return err
+		}
+		http.Error(w, "sold out", http.StatusGone)
+		return nil
+	}, semelhttp.WithSteps("/"))
+	test.Store(t).CrashAfterEffect()
+	expect(t, post(route, "/"), 500, "crashed")
+	expect(t, post(route, "/"), 410, "sold out")
+	test.Equal(t, s.count("semel_receipts WHERE outcome IS NULL AND fence > 0"), 1)
+	test.Equal(t, s.openKeys(), nil)
+}
+
 func TestStepFindsTheRecordOfTheReleasedStep(t *testing.T) {
 	s, mails := newShop(t), 0
 	mail := func(context.Context) (int, error) { mails++; return mails, nil }

@@ -27,10 +27,11 @@ type attempt[T any] struct {
 	replayed      bool // the table already had this request's receipt
 	conflict      bool // it had another request's
 	receiptUnread bool // an earlier attempt may have committed, and this one has not found out
+	fenced        bool // it had none, and no earlier attempt can commit any more
 }
 
 func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Result[semel.Outcome], error) {
-	ctx = call.With(ctx, call.Options{Receipt: true, Durable: !a.isStep, Replayed: &a.replayed})
+	ctx = call.With(ctx, call.Options{Receipt: true, Durable: !a.isStep, Replayed: &a.replayed, Fenced: &a.fenced})
 	if a.joined != nil {
 		return a.join(ctx, params)
 	}
@@ -38,12 +39,30 @@ func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Resu
 		a.receiptUnread = claim.Recovering
 		for try := 1; ; try++ {
 			outcome, err := a.transact(ctx, claim)
-			if !isTransient(err) || !semel.IsNoEffect(err) || try == maxTries {
+			switch {
+			case !semel.IsNoEffect(err):
+				return outcome, err
+			case isTransient(err) && try < maxTries:
+				pause(ctx, try)
+			case a.isStep && claim.Recovering && !a.receiptUnread:
+				return a.fenceOff(ctx, claim, err)
+			default:
 				return outcome, err
 			}
-			pause(ctx, try)
 		}
 	})
+}
+
+// fenceOff settles the earlier attempts of a step that has rolled back. Otherwise the step would stay open, and its
+// request could never record a refusal.
+func (a *attempt[T]) fenceOff(ctx context.Context, claim *semel.Claim, failure error) (none semel.Outcome, err error) {
+	row, err := a.receipts.fenceOff(ctx, claim.DownstreamKey, claim.Fence+1)
+	if err == nil && row.outcome != nil && row.matches(claim.Fingerprints) {
+		a.replayed = true
+		return *row.outcome, nil
+	}
+	a.fenced = err == nil && row.outcome == nil
+	return none, failure
 }
 
 func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.Result[T], err error) {

@@ -69,22 +69,9 @@ func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown s
 	if basis == "" || question.DownstreamKey != record.DownstreamKey {
 		return r.lookUp(ctx, record)
 	}
-	tx, t, err := r.begin(ctx, ForSettling)
+	// The version is above every earlier fence and below every later one, even after Semel was restored.
+	row, err := r.fenceOff(ctx, record.DownstreamKey, record.Version)
 	if err != nil {
-		return unknown, err
-	}
-	defer rollBack(ctx, tx)
-	row, err := t.lock(ctx, record.DownstreamKey)
-	if err != nil {
-		return unknown, err
-	}
-	if row.outcome == nil {
-		// The version is above every earlier fence and below every later one, even after Semel was restored.
-		if err := t.exec(ctx, fenceSQL, int64(record.Version), record.DownstreamKey); err != nil {
-			return unknown, err
-		}
-	}
-	if err := tx.Commit(ctx); err != nil {
 		return unknown, err
 	}
 	if row.outcome == nil || !row.matches(record.Fingerprints) {
@@ -92,4 +79,20 @@ func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown s
 		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "no receipt of this request can commit"}, nil
 	}
 	return row.completed(), nil
+}
+
+// fenceOff returns a key's row. If that has no outcome, no attempt below the fence can commit any more.
+func (r *Receipts) fenceOff(ctx context.Context, id string, fence uint64) (row receipt, err error) {
+	tx, t, err := r.begin(ctx, ForSettling)
+	if err != nil {
+		return row, err
+	}
+	defer rollBack(ctx, tx)
+	if row, err = t.lock(ctx, id); err == nil && row.outcome == nil {
+		err = t.exec(ctx, fenceSQL, int64(fence), id)
+	}
+	if err != nil {
+		return row, err
+	}
+	return row, tx.Commit(ctx)
 }
