@@ -53,6 +53,8 @@ pub struct Options {
     pub latency_max_ms: u64,
     /// The longest round trip that distance adds between two nodes, ms. 0: they are in one place.
     pub wan_ms: u64,
+    /// Whether the recovery workload also sends requests with steps.
+    pub checkouts: bool,
     /// The faults, with their rates.
     pub faults: BTreeMap<FaultKind, u32>,
 }
@@ -94,6 +96,7 @@ impl Options {
             latency_max_ms: latency_min_ms + rng.random_range(1..=30),
             // From the seed's number, so that nothing else draws differently.
             wan_ms: if seed % 16 == 5 { WAN_MS[(seed / 16 % 3) as usize] } else { 0 },
+            checkouts: true,
             faults: BTreeMap::new(),
         };
         // One run in sixteen is calm: what fails there fails without any fault.
@@ -151,7 +154,7 @@ impl fmt::Display for Options {
         write!(
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
-             operations={} latency_ms={}-{} wan_ms={} faults={}",
+             operations={} latency_ms={}-{} wan_ms={} checkouts={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -164,6 +167,7 @@ impl fmt::Display for Options {
             self.latency_min_ms,
             self.latency_max_ms,
             self.wan_ms,
+            u8::from(self.checkouts),
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
         )
     }
@@ -197,6 +201,7 @@ impl FromStr for Options {
                     (options.latency_min_ms, options.latency_max_ms) = (number(min)?, number(max)?);
                 }
                 "wan_ms" => options.wan_ms = number(value)?,
+                "checkouts" => options.checkouts = number::<u8>(value)? != 0,
                 "faults" => options.faults = faults(value)?,
                 _ => return Err(wrong(name, "is no option")),
             }

@@ -126,7 +126,7 @@ impl Shop {
                 export = spawn_local(caller::place_order(Rc::clone(&self), EXPORT));
             }
             spawn_local(caller::place_order(Rc::clone(&self), self.choose(&operations)));
-            if self.one_in(2) {
+            if self.setting.options.checkouts && self.one_in(2) {
                 spawn_local(checkout::place(Rc::clone(&self)));
             }
             pause(self.draw(ORDER_INTERVAL_MS)).await;
@@ -135,7 +135,8 @@ impl Shop {
 
     /// Sets the policies and starts the renamings, which every backup must hold.
     pub async fn prepare(&self) {
-        join_all(OPERATIONS.map(async |one| {
+        let is_used = |one: &Operation| self.setting.options.checkouts || ![ROW, CHARGE, MAIL].contains(one);
+        join_all(OPERATIONS.into_iter().filter(is_used).map(async |one| {
             let old = one.record("first".to_owned());
             let new = new_name(&old);
             let mut policy = json!({"effect_ms_max": one.effect_ms_max, "lease_ms_default": one.lease_ms});
