@@ -5,6 +5,7 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
@@ -41,6 +42,11 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private final JsonNode grant;
     /** The claim that the grant's proof is about. Null if the server gave none. */
     private final JsonNode proven;
+    /** Null unless this is a request with steps. */
+    private final StepProgress progress;
+    /** What the steps of such a request take over from its claim. */
+    private final ObjectNode inherited;
+    private final boolean isStep;
     private final long fence;
     private final AtomicReference<Lease> lease;
     private final AtomicBoolean open = new AtomicBoolean(true);
@@ -50,6 +56,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private volatile boolean usesReceipt;
     private volatile boolean hasCommittedReceipt;
     private volatile boolean renewing;
+    private volatile Outcome recorded;
     private volatile Lease deferral;
     private volatile Future<?> renewal;
 
@@ -63,6 +70,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
         this.proven = grant.has("proof")
                 ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without("kept_request")
                 : null;
+        this.progress = grant.path("steps").asBoolean() ? new StepProgress(grant) : null;
+        this.inherited = progress == null
+                ? null : Wire.object().<ObjectNode>setAll((ObjectNode) request).retain("fingerprints", "service");
+        this.isStep = request.has("step_of");
         this.fence = Wire.number(grant, "fence");
         this.lease = new AtomicReference<>(new Lease(sentAt, Wire.number(grant, "lease_ms")));
     }
@@ -140,7 +151,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
             ensureLive();
             return;
         }
-        start(true);
+        // A step is not staged, and the store begins a request with its first step.
+        start(!isStep && progress == null);
     }
 
     /** An unstaged claim has begun with its grant, and needs a call only if waiting has used up its lease. */
@@ -177,12 +189,22 @@ public final class Claim implements ClaimResult, AutoCloseable {
      * Records the outcome durably. An outcome that Semel cannot store completes the key without a result.
      *
      * @throws UnrecordedException if Semel did not confirm it in time. It is then sent in the background.
+     * @throws IndeterminateException if the request has a step that is skipped or has no result
      */
     public void complete(Outcome outcome) {
         requireNonNull(outcome, "outcome");
+        Optional<String> skipped = progress == null ? Optional.empty() : progress.skipped();
+        if (skipped.isPresent()) {
+            suspendEnded(skipped.get());
+            throw IndeterminateException.unfinished(skipped.get());
+        }
         try {
             finish("ran", completion(outcome), hasCommittedReceipt);
         } catch (SemelException e) {
+            if (progress != null && e.code().equals("wrong_state")) {
+                Background.bestEffort(() -> client.reports().send(suspension(suspendCommand(StepProgress.OPEN, true))));
+                throw IndeterminateException.unfinished(StepProgress.OPEN);
+            }
             // The report is queued. If it is lost too, a retry reads the receipt.
             if (!hasCommittedReceipt || Report.isFinal(e)) {
                 throw new UnrecordedException(outcome, e);
@@ -195,7 +217,12 @@ public final class Claim implements ClaimResult, AutoCloseable {
      * attempt may have had an effect, the store keeps the record, and only the same request can run again.
      */
     public void release(String evidence) {
-        ObjectNode command = releaseCommand(evidence);
+        release(evidence, false);
+    }
+
+    /** With {@code isFenced}, a committed fence row shows that no earlier attempt at this step has an effect either. */
+    void release(String evidence, boolean isFenced) {
+        ObjectNode command = isFenced ? releaseCommand(evidence).put("fenced", true) : releaseCommand(evidence);
         finish("no_effect", new Report(this, "release", null, sender -> sender.send("release", command)));
     }
 
@@ -284,7 +311,11 @@ public final class Claim implements ClaimResult, AutoCloseable {
     }
 
     Report completion(Outcome outcome) {
-        return new Report(this, "complete", outcome, sender -> outcome.sendWithFallback(json -> send(sender, json)));
+        return new Report(this, "complete", outcome, sender -> {
+            if (outcome.sendWithFallback(json -> send(sender, json)) && isStep) {
+                recorded = outcome;
+            }
+        });
     }
 
     /** Sends an outcome, and again with the grant's proof if a restore may have lost the claim. */
@@ -317,18 +348,21 @@ public final class Claim implements ClaimResult, AutoCloseable {
         });
     }
 
-    /** Completes at once, unless a Spring transaction is open on this thread. */
+    /** Completes at once, unless a Spring transaction is open on this thread. No rollback undoes a request's steps. */
     void completeAfterCommit(Outcome outcome) {
-        if (OptionalLibraries.SPRING_TX && AmbientTransaction.isOpen()) {
+        if (progress == null && OptionalLibraries.SPRING_TX && AmbientTransaction.isOpen()) {
             AmbientTransaction.watch().completeAfterCommit(this, outcome);
         } else {
             complete(outcome);
         }
     }
 
-    /** A retry reads the receipts table, so the caller of a failed attempt waits for only one try of its report. */
+    /**
+     * A retry reads the receipts table, so the caller of a failed attempt waits for only one try of its report. That
+     * does not hold for a step, whose request cannot finish before the store has its result.
+     */
     void useReceipt() {
-        usesReceipt = onFailure().equals(Optional.of(OnFailure.RECEIPT));
+        usesReceipt = !isStep && onFailure().equals(Optional.of(OnFailure.RECEIPT));
     }
 
     /** From now on the same holds for the outcome. */
@@ -347,6 +381,28 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     String fingerprint() {
         return fingerprint;
+    }
+
+    StepProgress progress() {
+        return progress;
+    }
+
+    /** The members that make a claim a step of this request. */
+    ObjectNode stepMembers(boolean isOptional) {
+        return inherited.deepCopy().put("staged", false).set("step_of", command().put("optional", isOptional));
+    }
+
+    boolean isStep() {
+        return isStep;
+    }
+
+    /** For a step: its outcome, or null unless the store has taken all of it. */
+    Outcome recorded() {
+        return recorded;
+    }
+
+    SemelClient client() {
+        return client;
     }
 
     Api api() {

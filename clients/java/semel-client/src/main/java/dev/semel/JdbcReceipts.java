@@ -174,6 +174,9 @@ public final class JdbcReceipts implements Resolver {
         if (recovery.resendFor() != null || recovery.onFailure() != null && recovery.onFailure() != OnFailure.RECEIPT) {
             throw new ConfigurationException("JdbcReceipts sets RECEIPT itself. Remove onFailure and resendFor.");
         }
+        if (request.hasSteps()) {
+            throw new ConfigurationException("Run a request with steps through SemelClient, and use Steps.transaction");
+        }
         return client.prepare(request).put("on_failure", "receipt").without("on_lapse");
     }
 
@@ -200,7 +203,8 @@ public final class JdbcReceipts implements Resolver {
             }
             if (result instanceof Replay replay) {
                 JoinedSteps.returned(answer.id());
-                return new RunResult<>(client.codec().decode(replay.outcome(), type), true);
+                return new RunResult<>(request.isStep()
+                        ? codec().decodeStep(replay.outcome(), type) : codec().decode(replay.outcome(), type), true);
             }
             try (Claim claim = (Claim) result) {
                 claim.begin();
@@ -258,6 +262,25 @@ public final class JdbcReceipts implements Resolver {
             doubt.addSuppressed(e);
             throw doubt;
         }
+    }
+
+    /** Stops earlier attempts from committing. Returns false if the key has a receipt, or if that is unknown. */
+    boolean fenceOffEarlier(Claim claim) {
+        try (Transaction transaction = open()) {
+            if (table.lock(transaction.connection(), claim.downstreamKey()).outcome() != null) {
+                return false;
+            }
+            table.fenceOff(transaction.connection(), claim.downstreamKey(), claim.fence());
+            transaction.commit();
+            return true;
+        } catch (SQLException | RuntimeException e) {
+            Log.warn("Could not read the receipt of a step, which stays open for a retry. " + e.getMessage());
+            return false;
+        }
+    }
+
+    SemelClient client() {
+        return client;
     }
 
     ReceiptTable table() {

@@ -87,14 +87,17 @@ public final class MiddlewareSupport {
         return receipts.run(request, receipts.codec().resultType(type), claim -> connection -> handler.handle(claim));
     }
 
-    /** Like {@link #runWithReceipt}, but {@link #strictConnection} answers while the handler runs. */
-    public static RunResult<Object> runWithStrictReceipt(
-            JdbcReceipts receipts, RunRequest request, Type type, Handler<Object, SQLException> handler)
-            throws SQLException {
-        return receipts.runStrict(request, receipts.codec().resultType(type), claim -> db -> handler.handle(claim));
+    /** The steps of a request that may have yet to be claimed. */
+    public static dev.semel.Steps stepsOf(Supplier<Claim> request) {
+        return new dev.semel.Steps(request, List.of());
     }
 
-    /** The connection that this data source must hand out now, so that its caller joins a strict receipt. */
+    /** For the test kit: from now on, a step's result that cannot be stored is an error in this JVM. */
+    public static void refuseUnstorableSteps() {
+        Step.isTesting = true;
+    }
+
+    /** The connection that this data source must hand out now, so that its caller joins a transaction step. */
     public static Optional<Connection> strictConnection(DataSource source) {
         return StrictScope.connectionFor(source);
     }

@@ -105,13 +105,16 @@ public final class Outcome {
         return !headers.containsKey(NOT_STORED);
     }
 
-    /** Sends this outcome, or only its status if Semel cannot keep it: a finished effect must not stay in doubt. */
-    void sendWithFallback(Consumer<ObjectNode> send) {
+    /**
+     * Sends this outcome and returns true, or only its status if Semel cannot keep it: a finished effect must not stay
+     * in doubt.
+     */
+    boolean sendWithFallback(Consumer<ObjectNode> send) {
         String why = "too large";
         try {
             if (body.length <= MAX_BODY_BYTES) {
                 send.accept(toJson());
-                return;
+                return true;
             }
         } catch (SemelException e) {
             if (!REJECTIONS.contains(e.code())) {
@@ -121,6 +124,7 @@ public final class Outcome {
         }
         Log.warn("Completing a key without its result, which Semel cannot store: " + why);
         send.accept(notStored(status).toJson());
+        return false;
     }
 
     ObjectNode toJson() {

@@ -53,7 +53,9 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
             } catch (SQLException | RuntimeException e) {
                 if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e)) {
                     String evidence = Claim.provesNoEffect(e) ? e.getMessage() : e.getClass().getName();
-                    Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence));
+                    // Otherwise the step would stay open, and its request could never record a refusal.
+                    boolean isFenced = claim.isStep() && claim.isRecovering() && receipts.fenceOffEarlier(claim);
+                    Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence, isFenced));
                     throw e;
                 }
             }

@@ -18,8 +18,10 @@ public record Replay(Outcome outcome, Instant completedAt, boolean stale) implem
             case "completed" -> completed(answer);
             case "conflict" -> throw new ConflictException();
             case "in_progress" -> throw new InProgressException(pollDelay(answer));
-            case "indeterminate" ->
-                throw new IndeterminateException(reason, Wire.retryAfter(answer), answer.path("held").asText(""));
+            case "indeterminate" -> throw answer.hasNonNull("step")
+                    ? IndeterminateException.heldAt(
+                            RecordId.fromJson(answer.get("step")), reason, Wire.retryAfter(answer))
+                    : new IndeterminateException(reason, Wire.retryAfter(answer), answer.path("held").asText(""));
             case "expired" -> throw new ExpiredException(reason);
             default -> throw Wire.malformed("answer");
         };

@@ -35,7 +35,7 @@ public final class RunRequest {
     private RunRequest(Builder builder) {
         id = new RecordId(builder.tenant, builder.principal, printable("operation", builder.operation, MAX_NAME_LENGTH),
                 printable("key", builder.key, MAX_KEY_LENGTH));
-        if (builder.fingerprint == null) {
+        if (builder.fingerprint == null && !builder.options.has("fingerprints")) {
             throw new IllegalArgumentException("Set payload or fingerprint: it tells a retry from a different request. "
                     + "Use payload(null) if the key alone counts.");
         }
@@ -49,6 +49,10 @@ public final class RunRequest {
         recovery = new RecoveryOptions(builder.onFailure, builder.resendFor, builder.service);
         if (builder.onFailure != null && options.has("on_lapse")) {
             throw new ConfigurationException("onFailure replaces onLapse. Remove onLapse.");
+        }
+        if (hasSteps() && (builder.onFailure != null || builder.resendFor != null || options.has("on_lapse"))) {
+            throw new ConfigurationException(
+                    "onFailure, resendFor and onLapse do not apply with steps, because each step has its own");
         }
         Function<ValueCodec, String> json = builder.keptJson == null ? builder.payloadJson : builder.keptJson;
         if (builder.keepRequest && json == null) {
@@ -80,6 +84,14 @@ public final class RunRequest {
         return recovery;
     }
 
+    boolean hasSteps() {
+        return options.has("steps");
+    }
+
+    boolean isStep() {
+        return options.has("step_of");
+    }
+
     /** For entry points that write no receipt, and so must not promise one. */
     RunRequest requireNoReceipt() {
         if (recovery.onFailure() == OnFailure.RECEIPT) {
@@ -88,16 +100,18 @@ public final class RunRequest {
         return this;
     }
 
-    /** The body of a staged claim, with a fresh attempt id. */
+    /** The body of a claim, with a fresh attempt id. It is staged unless it has steps or is one. */
     ObjectNode toClaim(String defaultTenant, String defaultService, ValueCodec codec) {
         String tenant = id.tenant() == null ? defaultTenant : id.tenant();
         ObjectNode claim = new RecordId(tenant, id.principal(), id.operation(), id.key()).command();
-        claim.putArray("fingerprints").addObject().put("scheme", 1).put("digest", fingerprint.apply(codec).hex());
+        if (fingerprint != null) {
+            claim.putArray("fingerprints").addObject().put("scheme", 1).put("digest", fingerprint.apply(codec).hex());
+        }
         recovery.addTo(claim, defaultService);
         if (kept != null) {
             claim.put("kept_request", checkKeptSize(kept.apply(codec)));
         }
-        return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", true).setAll(options);
+        return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", !hasSteps()).setAll(options);
     }
 
     private static String checkKeptSize(String json) {
@@ -235,6 +249,19 @@ public final class RunRequest {
             return this;
         }
 
+        /**
+         * Promises that each of the handler's effects is in one of its {@link Steps}, so that it may run again after
+         * any failure. This takes the place of {@link #onFailure}.
+         */
+        public Builder steps(boolean steps) {
+            if (steps) {
+                options.put("steps", true);
+            } else {
+                options.remove("steps");
+            }
+            return this;
+        }
+
         /** Overrides the client's service. */
         public Builder service(String service) {
             this.service = service;
@@ -305,6 +332,12 @@ public final class RunRequest {
                 Stream.concat(Stream.of(operation), formerly.stream()).forEach(name -> options.withArray("formerly")
                         .addObject().put("operation", name).put("key", key).put("shared", true).put("optional", true));
             }
+        }
+
+        /** Sets members of the claim in the API's form. They may include its fingerprints. */
+        Builder withMembers(ObjectNode members) {
+            options.setAll(members);
+            return this;
         }
 
         public RunRequest build() {

@@ -139,6 +139,12 @@ public final class SemelClient implements AutoCloseable {
             String kind = Wire.text(answer, "answer");
             if (kind.equals("new")) {
                 Claim claim = granted(run, body, answer, sentAt).startRenewing();
+                if (body.has("steps") && claim.progress() == null) {
+                    claim.close();
+                    throw claim.isNested()
+                            ? new ConfigurationException("The proxy must not handle a route with steps. Exclude it.")
+                            : Wire.unsupported("steps");
+                }
                 return new ClaimAnswer(answer, claim.id(), claim);
             }
             long left = waitUntil - System.nanoTime();
@@ -170,7 +176,13 @@ public final class SemelClient implements AutoCloseable {
         if (result instanceof Replay replay) {
             return new RunResult<>(codec.decode(replay.outcome(), type), true);
         }
-        try (Claim claim = (Claim) result) {
+        return runClaimed((Claim) result, type, awaitsCommit, handler);
+    }
+
+    /** With a null type, the value is stored as it is written, and is not read back. */
+    <T, E extends Throwable> RunResult<T> runClaimed(
+            Claim claim, JavaType type, boolean awaitsCommit, Handler<T, E> handler) throws E {
+        try (claim) {
             claim.begin();
             T value = invoke(claim, handler);
             if (claim.isOpen() && awaitsCommit) {
@@ -197,7 +209,7 @@ public final class SemelClient implements AutoCloseable {
         }
     }
 
-    private Outcome outcomeOf(Object value, JavaType type) {
+    Outcome outcomeOf(Object value, JavaType type) {
         try {
             return codec.encode(value, type);
         } catch (IllegalArgumentException e) {
@@ -207,7 +219,8 @@ public final class SemelClient implements AutoCloseable {
     }
 
     ObjectNode prepare(RunRequest request) {
-        if (closed) {
+        // close() waits for running handlers, which need their steps to finish.
+        if (closed && !request.isStep()) {
             throw new IllegalStateException("This SemelClient is closed");
         }
         return request.toClaim(tenant, service, codec);
@@ -251,6 +264,14 @@ public final class SemelClient implements AutoCloseable {
                 throw e;
             }
         }
+    }
+
+    String tenant() {
+        return tenant;
+    }
+
+    String service() {
+        return service;
     }
 
     ReportQueue reports() {

@@ -164,6 +164,12 @@ final class ValueCodec {
         }
     }
 
+    /** A person who resolves a step may give it no body, which stands for no value. */
+    <T> T decodeStep(Outcome outcome, JavaType type) {
+        boolean isEmpty = outcome.isStored() && outcome.body().length == 0;
+        return isEmpty && !type.isPrimitive() && !type.hasRawClass(Outcome.class) ? null : decode(outcome, type);
+    }
+
     private static String write(ObjectWriter writer, Object value) {
         try {
             return writer.writeValueAsString(value);

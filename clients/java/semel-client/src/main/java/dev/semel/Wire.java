@@ -38,9 +38,9 @@ final class Wire {
             .build();
     private static final int MAX_STATEMENT_BYTES = 1024;
     private static final Pattern UNKNOWN_SETTING = Pattern.compile("\\b(on_failure|resend_for_s|services?"
-            + "|created_at|kept_request|basis|formerly|within|never_retake): unknown field");
+            + "|created_at|kept_request|basis|formerly|within|never_retake|steps|step_of): unknown field");
     private static final Pattern REFUSED_SETTING =
-            Pattern.compile("\\b(on_failure|resend_for_s|upgrade every node)\\b");
+            Pattern.compile("\\b(on_failure|resend_for_s|steps|upgrade every node)\\b");
 
     private Wire() {
     }
@@ -131,8 +131,9 @@ final class Wire {
     }
 
     static ConfigurationException unsupported(String feature) {
+        String release = feature.startsWith("step") ? "0.4.0" : "0.3.0";
         return new ConfigurationException(
-                "The server does not support " + feature + "; upgrade every node to 0.3.0 first.");
+                "The server does not support " + feature + "; upgrade every node to " + release + " first.");
     }
 
     static SemelException malformed(String name) {

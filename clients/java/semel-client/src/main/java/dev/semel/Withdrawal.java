@@ -35,9 +35,10 @@ final class Withdrawal {
 
     private void send(Api.Sender sender) {
         boolean isRecent = System.nanoTime() - failedAt < IN_FLIGHT.toNanos();
-        // The lease of a staged claim frees its key.
-        if (isRecent || !claim.path("staged").asBoolean()) {
-            findGrant(sender, isRecent).ifPresent(grant ->
+        // The lease of a staged claim frees its key. The store stages a request with steps by itself.
+        if (isRecent || !claim.path("staged").asBoolean() && !claim.has("steps")) {
+            // A step cannot be staged, so a repeat whose release is lost would hold it.
+            findGrant(sender, isRecent && !claim.has("step_of")).ifPresent(grant ->
                     client.granted(claim, grant, failedAt).releaseUnlessRetaken(Claim.NOT_STARTED).send(sender));
         }
     }
@@ -55,8 +56,8 @@ final class Withdrawal {
         if (!mayRepeat) {
             return Optional.empty();
         }
-        JsonNode repeat = claim.deepCopy()
-                .put("staged", true).put("lease_ms", REPEAT_LEASE_MILLIS).put("ttl_ms", IN_FLIGHT.toMillis());
+        JsonNode repeat = claim.deepCopy().put("staged", !claim.has("steps"))
+                .put("lease_ms", REPEAT_LEASE_MILLIS).put("ttl_ms", IN_FLIGHT.toMillis());
         return Optional.of(sender.send("claim", repeat))
                 .filter(answer -> Wire.text(answer, "answer").equals("new") && !answer.path("nested").asBoolean());
     }

@@ -72,7 +72,7 @@ public final class ConformanceDriver {
                 .apiCallTimeout(timeout).reportTimeout(timeout).drainTimeout(Duration.ZERO).build());
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         OUT.println(JSON.createObjectNode().put("event", "ready").put("cancel", true).put("connect", true)
-                .put("fails_fast", true)
+                .put("fails_fast", true).put("steps", true)
                 .put("knows_unsent", true));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             driver.dispatch(JSON.readTree(line));
@@ -82,7 +82,7 @@ public final class ConformanceDriver {
     private void dispatch(JsonNode command) throws Exception {
         String id = command.get("id").asText();
         switch (command.get("op").asText()) {
-            case "run", "try", "close", "connect" -> {
+            case "run", "try", "close", "connect", "steps", "finish" -> {
                 CompletableFuture<JsonNode> instruction = new CompletableFuture<>();
                 runs.put(id, new Run(start(() -> finish(command, instruction)), instruction));
             }
@@ -149,6 +149,7 @@ public final class ConformanceDriver {
                     RunResult<JsonNode> result = run(command, instruction);
                     done.put("result", result.replayed() ? "replayed" : "ran").set("value", result.value());
                 }
+                case "steps", "finish" -> new StepPlan(command, OUT).run(client, done);
                 case "try" -> done.put("result", "answered").set("answer", attempt(command));
                 case "connect" -> {
                     client = connect(command);
@@ -161,6 +162,9 @@ public final class ConformanceDriver {
             }
         } catch (Exception e) {
             done.put("result", RESULTS.getOrDefault(e.getClass(), "error")).put("detail", e.toString());
+            if (e instanceof IndeterminateException held) {
+                held.step().ifPresent(step -> done.put("step", step.operation()));
+            }
             if (e instanceof InterruptedException) {
                 done.put("result", "cancelled");
                 done.put("effect", e instanceof Sharing.NotSentException ? "none" : "unknown");
@@ -235,14 +239,15 @@ public final class ConformanceDriver {
         return Duration.ofMillis(command.get(name).asLong());
     }
 
-    private static RunRequest request(JsonNode command) {
+    static RunRequest request(JsonNode command) {
         RunRequest.Builder request = RunRequest.builder()
                 .operation(command.get("operation").asText())
                 .key(command.get("key").asText())
                 .payload(command.get("request"))
                 .service(command.path("service").textValue())
                 .keepRequest(command.path("keep_request").asBoolean())
-                .maxWait(millis(command, "wait_ms"));
+                .steps(command.has("plan"))
+                .maxWait(Duration.ofMillis(command.path("wait_ms").asLong()));
         if (command.hasNonNull("lease_ms")) {
             request.lease(millis(command, "lease_ms"));
         }
@@ -278,7 +283,7 @@ public final class ConformanceDriver {
         }
     }
 
-    private static ObjectNode event(String name, JsonNode command) {
+    static ObjectNode event(String name, JsonNode command) {
         return JSON.createObjectNode().put("event", name).set("id", command.get("id"));
     }
 }

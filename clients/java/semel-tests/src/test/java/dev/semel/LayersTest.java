@@ -19,7 +19,8 @@ class LayersTest {
             """;
     private static final String CLAIMS = """
             AmbientConnections AmbientTransaction Claim ClaimAnswer ClaimBatch ClaimResult Handler JoinedSteps
-            OptionalLibraries Replay Report ReportQueue SemelClient SemelClientBuilder ShutdownHook Withdrawal
+            OptionalLibraries Replay Report ReportQueue SemelClient SemelClientBuilder ShutdownHook StepProgress
+            Withdrawal
             """;
 
     @Test

@@ -1,13 +1,17 @@
 package dev.semel.exception;
 
+import dev.semel.RecordId;
 import java.time.Duration;
+import java.util.Optional;
 
 /** An earlier attempt may or may not have taken effect. */
 public final class IndeterminateException extends SemelException {
     private static final long serialVersionUID = 1L;
+    private static final Duration UNFINISHED_RETRY_DELAY = Duration.ofSeconds(1);
 
     private final String reason;
     private final boolean held;
+    private final transient RecordId step;
 
     public IndeterminateException(String reason, Duration retryAfter) {
         this(reason, retryAfter, true);
@@ -23,12 +27,34 @@ public final class IndeterminateException extends SemelException {
     }
 
     private IndeterminateException(String reason, Duration retryAfter, boolean held, String heldBecause) {
-        super("indeterminate", "The outcome of an earlier attempt with this key is unknown. "
+        this("The outcome of an earlier attempt with this key is unknown. "
                 + (heldBecause.isEmpty() ? "" : "onFailure does not let it run again (" + heldBecause + "). ")
                 + (held ? "Settle it with `semel reconcile` or `semel resolve`." : "Retry with the same key."),
-                Effect.UNKNOWN, retryAfter, null);
+                reason, retryAfter, held, null);
+    }
+
+    private IndeterminateException(String message, String reason, Duration retryAfter, boolean held, RecordId step) {
+        super("indeterminate", message, Effect.UNKNOWN, retryAfter, null);
         this.reason = reason;
         this.held = held;
+        this.step = step;
+    }
+
+    /** For a request that waits for this held step. */
+    public static IndeterminateException heldAt(RecordId step, String reason, Duration retryAfter) {
+        return new IndeterminateException("The request waits for its step `" + step.operation() + "`, which may have "
+                + "taken effect. Once that is resolved, a retry goes on.", reason, retryAfter, true, step);
+    }
+
+    /** For a request whose outcome was not recorded, because it would not cover all of the request's steps. */
+    public static IndeterminateException unfinished(String reason) {
+        return new IndeterminateException("The request has not finished: " + reason + ". Retry with the same key.",
+                reason, UNFINISHED_RETRY_DELAY, false, null);
+    }
+
+    /** The step that must be resolved before the request can go on. */
+    public Optional<RecordId> step() {
+        return Optional.ofNullable(step);
     }
 
     /** Whether the key waits for a resolver or a person. If not, a retry can settle it. */

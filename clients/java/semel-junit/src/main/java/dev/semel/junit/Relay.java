@@ -57,6 +57,10 @@ final class Relay {
             return fence <= crashedFence;
         }
 
+        private synchronized boolean isStepOfCrashed(JsonNode command) {
+            return command.has("step_of") && command.at("/step_of/fence").asLong() <= crashedFence;
+        }
+
         private String tenant(String named) {
             if (tenants.contains(named)) {
                 return named;
@@ -107,6 +111,8 @@ final class Relay {
                     commands.stream().filter(one -> one.getKey().equals("complete")).map(Map.Entry::getValue).toList();
             if (test.outages.get() > 0) {
                 reply(exchange, 503, problem("unavailable", "storeDown()").put("retry_after_ms", DOWN_RETRY_MILLIS));
+            } else if (test.isStepOfCrashed(body)) {
+                reply(exchange, 409, problem("stale_fence", "crashAfterEffect()"));
             } else if (!completions.isEmpty() && test.crashes(lastFence(completions))) {
                 crash(exchange, body, completions);
             } else {
@@ -126,6 +132,9 @@ final class Relay {
         JsonNode holder = call.matches("list|policy/.*") ? command : command.path("record");
         if (holder instanceof ObjectNode named) {
             named.put("tenant", test.tenant(named.path("tenant").asText("default")));
+        }
+        if (command.has("step_of")) {
+            moveToTenant(test, call, command.get("step_of"));
         }
     }
 

@@ -1,5 +1,6 @@
 package dev.semel.junit;
 
+import dev.semel.MiddlewareSupport;
 import dev.semel.SemelClient;
 import dev.semel.SemelClientBuilder;
 import java.io.IOException;
@@ -45,6 +46,7 @@ public final class SemelExtension implements BeforeEachCallback, AfterEachCallba
         // For Spring Boot, where these override application.properties and the environment.
         System.setProperty("semel.endpoint", relay.endpoint());
         System.setProperty("semel.drain-timeout", "0s");
+        MiddlewareSupport.refuseUnstorableSteps();
         client = newBuilder().build();
     }
 

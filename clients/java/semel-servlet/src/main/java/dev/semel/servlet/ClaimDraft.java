@@ -87,7 +87,8 @@ final class ClaimDraft {
 
     private RunRequest.Builder newRequest() {
         RunRequest.Builder run = Overrides.placeholders().tenant(scope.tenant()).maxWait(details.waitTime())
-                .onFailure(settings.onFailure).resendFor(settings.resendFor).service(settings.service);
+                .onFailure(settings.onFailure).resendFor(settings.resendFor).service(settings.service)
+                .steps(settings.steps);
         Optional.ofNullable(settings.lease).ifPresent(run::lease);
         Optional.ofNullable(settings.replayWindow).ifPresent(run::replayWindow);
         Optional.ofNullable(settings.evidenceWindow).ifPresent(run::evidenceWindow);
@@ -98,6 +99,7 @@ final class ClaimDraft {
     }
 
     MiddlewareSupport.Answer send(String key) throws IOException, ServletException, Problem {
+        scope.checkPrincipal(settings);
         details.keptRequest(body.read(), scope).ifPresent(builder::keepJson);
         RunRequest run = builder.build();
         ObjectNode claim = settings.onFailure == OnFailure.RECEIPT

@@ -5,6 +5,7 @@ import dev.semel.Claim;
 import dev.semel.JdbcReceipts;
 import dev.semel.MiddlewareSupport;
 import dev.semel.Outcome;
+import dev.semel.Steps;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.SemelException;
@@ -57,6 +58,11 @@ public final class ClaimGate {
         return !exchange.isAnswered();
     }
 
+    /** The request's steps. They can be used once it has entered. */
+    public Steps steps() {
+        return MiddlewareSupport.stepsOf(exchange::claim);
+    }
+
     /** Notes that the handler has done its work, so that no later denial can free the key. */
     public void failedAfterHandler() {
         exchange.interrupt("the request failed after its handler had returned");
@@ -85,7 +91,7 @@ public final class ClaimGate {
         }
         exchange.foundReceipt(receipt.earlier().orElse(null));
         receipt.earlier().ifPresent(outcome ->
-                answer(new StoreAnswer("completed", "", 0, 0, new StoreAnswer.Completed(outcome, null, false))));
+                answer(new StoreAnswer("completed", "", "", 0, 0, new StoreAnswer.Completed(outcome, null, false))));
         return receipt.earlier().isEmpty();
     }
 
@@ -129,13 +135,14 @@ public final class ClaimGate {
         JsonNode json = answer.json();
         String kind = json.path("answer").asText();
         if (kind.equals("completed")) {
-            return new StoreAnswer(kind, "", 0, 0, new StoreAnswer.Completed(
+            return new StoreAnswer(kind, "", "", 0, 0, new StoreAnswer.Completed(
                     answer.outcome(), json.path("completed_at").textValue(), json.path("stale").asBoolean()));
         }
         long age = json.hasNonNull("since")
                 ? Duration.between(Instant.parse(json.get("since").asText()), Instant.now()).toMillis() : 0;
         String reason = json.path(kind.equals("indeterminate") ? "held" : "reason").asText("");
-        return new StoreAnswer(kind, reason, json.path("retry_after_ms").asLong(), age, null);
+        String step = json.at("/step/operation").asText("");
+        return new StoreAnswer(kind, reason, step, json.path("retry_after_ms").asLong(), age, null);
     }
 
     private static StoreAnswer read(SemelException error) {
@@ -145,6 +152,6 @@ public final class ClaimGate {
         if (error instanceof ConfigurationException) {
             kind = detail.contains("upgrade every node") ? StoreAnswer.TOO_OLD : StoreAnswer.SETTING_REFUSED;
         }
-        return new StoreAnswer(kind, detail, error.retryAfter().orElse(Duration.ZERO).toMillis(), 0, null);
+        return new StoreAnswer(kind, detail, "", error.retryAfter().orElse(Duration.ZERO).toMillis(), 0, null);
     }
 }

@@ -4,6 +4,7 @@ import dev.semel.Claim;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.Outcome;
+import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
@@ -162,6 +163,10 @@ final class Exchange implements AsyncListener {
         } catch (UnrecordedException e) {
             IdempotencyFilter.warn(e.getMessage());
             withhold(MiddlewareSupport.isQueued(e) ? Rules.PROBLEM_NOT_RECORDED_YET : Rules.PROBLEM_NOT_RECORDED);
+            return;
+        } catch (IndeterminateException e) {
+            IdempotencyFilter.warn("A response of " + claim.id().operation() + " is not recorded: " + e.reason());
+            withhold(Rules.PROBLEM_UNFINISHED);
             return;
         } catch (SemelException e) {
             IdempotencyFilter.warn("Semel has not confirmed that a key is free. " + e.getMessage());

@@ -6,6 +6,7 @@ import dev.semel.Claim;
 import dev.semel.OnFailure;
 import dev.semel.RunRequest;
 import dev.semel.SemelClient;
+import dev.semel.Steps;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
 import jakarta.servlet.FilterChain;
@@ -52,8 +53,16 @@ public final class IdempotencyFilter implements Filter {
         return new Builder(client);
     }
 
+    /** The steps of a request that has passed a filter with {@link Builder#steps}. */
+    public static Steps steps(ServletRequest request) {
+        return Steps.of((Claim) request.getAttribute(CLAIM_ATTRIBUTE));
+    }
+
     /** Adds this filter after those already declared, with the async support and dispatcher types that it needs. */
     public void register(ServletContext context, String... urlPatterns) {
+        boolean isEverywhere = Stream.of(urlPatterns).anyMatch(List.of("/", "/*")::contains);
+        Options.require("steps", !engine.settings().steps || !isEverywhere,
+                "register this filter only for the paths whose handlers use steps, such as /checkout");
         FilterRegistration.Dynamic filter = context.addFilter("semel " + String.join(" ", urlPatterns), this);
         if (filter == null) {
             throw new IllegalStateException("An IdempotencyFilter is already registered for these patterns");
@@ -189,6 +198,21 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
+        /**
+         * Promises that each effect of the handlers behind this filter is in one of their {@link Steps}, so that they
+         * may run again after any failure. Requests then need a key and a {@link #principal}.
+         */
+        public Builder steps(boolean steps) {
+            settings.steps = steps;
+            return this;
+        }
+
+        /** With {@link #steps}: whether callers need no principal. They are told apart by their credentials. */
+        public Builder anonymous(boolean anonymous) {
+            settings.anonymous = anonymous;
+            return this;
+        }
+
         /** Further headers that identify a caller without a principal. */
         public Builder credentialHeaders(String... names) {
             settings.credentialHeaders = Options.headers("credentialHeaders", names);
@@ -223,7 +247,7 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** What to do about the record names of release 0.2.0. Default: {@link Upgrade#ROLLING}. */
+        /** What to do about the record names of release 0.2.0. Default: ROLLING, or DONE with steps. */
         public Builder upgrade(Upgrade upgrade) {
             settings.upgrade = requireNonNull(upgrade, "upgrade");
             return this;
@@ -258,6 +282,7 @@ public final class IdempotencyFilter implements Filter {
         /** Only for the Spring starter, which claims through the {@link ClaimGate} and may commit a receipt. */
         public Builder deferClaim(Function<HttpServletRequest, String> authenticatedUser) {
             this.authenticatedUser = requireNonNull(authenticatedUser, "authenticatedUser");
+            settings.hasImplicitPrincipal = true;
             return this;
         }
 

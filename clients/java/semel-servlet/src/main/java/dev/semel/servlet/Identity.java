@@ -72,12 +72,18 @@ record Identity(Name name, Name canonical, Digest fingerprint, List<ObjectNode> 
             Stream.concat(Stream.of(content), settings.formerly.stream().map(content::withOperation))
                     .forEach(each -> formerly.add(each.toJson().put("window_s", settings.duplicateWindow.toSeconds())));
         }
+        if (settings.wasAnonymous && principal != null) {
+            Digest anonymous = fingerprinter.apply(Credentials.of(settings, request, false));
+            ObjectNode former = new Name(canonical.operation(), null, canonical.key()).toJson();
+            former.putArray("fingerprints").add(anonymous.toJson());
+            formerly.add(former.put("shared", true).put("optional", true));
+        }
 
         if (settings.upgrade != Upgrade.DONE) {
             String proxyKey = new Keys(settings, request, body).former(key);
             Digest proxyFingerprint =
                     scope.bindsCredentials() ? fingerprinter.apply(Credentials.of(settings, request, true))
-                            : fingerprint;
+                            : settings.steps && !scope.isImplicit() ? fingerprinter.apply(List.of()) : fingerprint;
             if (proxyKey != null && !(proxyKey.equals(name.key()) && proxyFingerprint.equals(fingerprint))) {
                 formerly.add(shared(settings, name.withKey(proxyKey), List.of(proxyFingerprint), false));
             }

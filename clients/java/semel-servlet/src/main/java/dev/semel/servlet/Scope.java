@@ -20,6 +20,12 @@ record Scope(String operation, String tenant, String principal, boolean bindsCre
         principal = orNull(principal);
     }
 
+    void checkPrincipal(Settings settings) throws Problem {
+        if (principal == null && settings.needsPrincipal()) {
+            throw new Problem(Rules.PROBLEM_PRINCIPAL_MISSING);
+        }
+    }
+
     private static String orNull(String text) {
         return text == null || text.isEmpty() ? null : text;
     }

@@ -13,10 +13,15 @@ final class Settings implements Cloneable {
     String fixedOperation;
     boolean hasPrincipalFunction;
     boolean hasFixedPrincipal;
+    /** Whether the framework supplies the authenticated user. */
+    boolean hasImplicitPrincipal;
     boolean shared;
+    boolean steps;
+    boolean anonymous;
+    /** With steps: the route may have run without a principal before. */
+    boolean wasAnonymous;
     boolean hashPrincipal = true;
     List<String> formerly = List.of();
-    Upgrade upgrade = Upgrade.ROLLING;
     Rules.Preset preset;
     List<String> methods = Rules.DEFAULT_METHODS;
     List<KeySource> keyFrom = List.of();
@@ -45,6 +50,7 @@ final class Settings implements Cloneable {
     int maxResponseBytes = Rules.DEFAULT_OUTCOME_BYTES_MAX;
 
     // The defaults of these depend on other options.
+    Upgrade upgrade;
     Boolean keyRequired;
     List<String> keyHeaders;
     List<String> subscriberHeaders;
@@ -61,11 +67,13 @@ final class Settings implements Cloneable {
     Settings validated() {
         try {
             Settings copy = (Settings) clone();
+            copy.applySteps();
             copy.applyPreset();
             copy.applyDefaults();
             copy.checkKey();
             copy.checkFingerprint();
             copy.checkResponses();
+            copy.checkSteps();
             copy.checkRecovery();
             return copy;
         } catch (CloneNotSupportedException e) {
@@ -79,6 +87,11 @@ final class Settings implements Cloneable {
 
     boolean isWebhook() {
         return preset != null;
+    }
+
+    /** Whether a caller without a principal is refused. */
+    boolean needsPrincipal() {
+        return steps && !anonymous && !shared && (hasPrincipalFunction || !isWebhook());
     }
 
     /** Every place besides the key headers that may hold the key. */
@@ -99,6 +112,14 @@ final class Settings implements Cloneable {
     String[] ignoredPointers() {
         return Stream.concat(ignore.stream(), uncounted(KeySource.Kind.JSON).stream().map(Bytes::lossyText))
                 .toArray(String[]::new);
+    }
+
+    private void applySteps() {
+        if (steps) {
+            wasAnonymous = upgrade != Upgrade.DONE;
+            upgrade = requireNonNullElse(upgrade, Upgrade.DONE);
+            keyRequired = requireNonNullElse(keyRequired, duplicateWindow == null);
+        }
     }
 
     private void applyPreset() {
@@ -125,6 +146,7 @@ final class Settings implements Cloneable {
             formerAlternatives = List.of();
         }
         keyHeaders = requireNonNullElse(keyHeaders, alternatives.isEmpty() ? Rules.DEFAULT_KEY_HEADERS : List.of());
+        upgrade = requireNonNullElse(upgrade, Upgrade.ROLLING);
         keyRequired = requireNonNullElse(keyRequired, false);
         subscriberHeaders = requireNonNullElse(subscriberHeaders, List.of());
         fingerprint = requireNonNullElse(fingerprint, FingerprintMode.REQUEST);
@@ -180,6 +202,20 @@ final class Settings implements Cloneable {
                 "must not be shorter than replayWindow");
     }
 
+    private void checkSteps() {
+        if (!steps) {
+            return;
+        }
+        String reason = "does not apply with steps, because each step has its own; remove it";
+        Options.require("onFailure", onFailure == null, reason);
+        Options.require("resendFor", resendFor == null, reason);
+        Options.require("keyRequired", keyRequired || duplicateWindow != null,
+                "a route with steps needs a key for every request; remove it");
+        Options.require("principal",
+                !needsPrincipal() || hasPrincipalFunction || hasFixedPrincipal || hasImplicitPrincipal,
+                "a route with steps needs a function that returns the id of the caller, or anonymous(true)");
+    }
+
     private void checkRecovery() {
         Options.require("onFailure", onFailure != OnFailure.RESEND || resendFor != null,
                 "RESEND needs resendFor, such as 23h if the provider remembers keys for 24 hours");
@@ -193,7 +229,8 @@ final class Settings implements Cloneable {
         String reason = "needs keepRequest; set both, or remove it";
         Options.require("keepHeaders", keepRequest || keepHeaders.isEmpty(), reason);
         Options.require("keepAnonymous", keepRequest || !keepAnonymous, reason);
-        Options.require("keepRequest", !keepRequest || hasPrincipalFunction || keepAnonymous,
+        boolean knowsCallers = hasPrincipalFunction || hasImplicitPrincipal && needsPrincipal() && !hasFixedPrincipal;
+        Options.require("keepRequest", !keepRequest || knowsCallers || keepAnonymous,
                 "keeps only the requests of known callers; set a principal function, or keepAnonymous");
     }
 }

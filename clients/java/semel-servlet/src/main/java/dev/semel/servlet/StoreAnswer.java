@@ -10,9 +10,11 @@ import java.util.Set;
  *
  * @param kind the store's answer or error code, {@link #TOO_OLD} or {@link #SETTING_REFUSED}. Any other is an outage.
  * @param reason the answer's {@code reason} or {@code held}, or the error's detail
+ * @param step the name of the step that holds the request, or empty
  * @param completed null unless the kind is "completed"
  */
-record StoreAnswer(String kind, String reason, long retryAfterMillis, long ageMillis, Completed completed) {
+record StoreAnswer(String kind, String reason, String step, long retryAfterMillis, long ageMillis,
+        Completed completed) {
     static final String TOO_OLD = "store_too_old";
     static final String SETTING_REFUSED = "setting_refused";
     private static final Map<String, Rules.ProblemText> EXPIRED =
@@ -51,6 +53,12 @@ record StoreAnswer(String kind, String reason, long retryAfterMillis, long ageMi
         return seconds == 0 ? reply : reply.withHeader("preference-applied", "wait=" + seconds);
     }
 
+    private String heldDetail() {
+        return step.isEmpty()
+                ? Rules.PROBLEM_INDETERMINATE.detail() + (HELD.containsKey(reason) ? "; " + HELD.get(reason) : "")
+                : Rules.HELD_STEP.replace("{value}", step);
+    }
+
     private Problem problem(Scope scope) {
         return switch (kind) {
             case "conflict" ->
@@ -58,8 +66,7 @@ record StoreAnswer(String kind, String reason, long retryAfterMillis, long ageMi
             // Half the age, so that retries back off without overshooting a short request.
             case "in_progress" -> new Problem(Rules.PROBLEM_IN_PROGRESS, Rules.PROBLEM_IN_PROGRESS.detail(),
                     Math.min(Math.min(ageMillis / 2, Rules.LIMIT_RETRY_HINT_MS), retryAfterMillis));
-            case "indeterminate" -> new Problem(Rules.PROBLEM_INDETERMINATE,
-                    Rules.PROBLEM_INDETERMINATE.detail() + (HELD.containsKey(reason) ? "; " + HELD.get(reason) : ""),
+            case "indeterminate" -> new Problem(Rules.PROBLEM_INDETERMINATE, heldDetail(),
                     retryAfterMillis > 0 ? retryAfterMillis : Rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS);
             case "invalid_argument", "quota_exceeded", "rate_limited" -> {
                 Rules.ErrorCode code = Problem.CODES.get(kind);

@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import dev.semel.Claim;
+import dev.semel.Steps;
 import org.springframework.util.Assert;
 
 /** Gives an {@link Idempotent} method its claim, and so its fence and downstream key. */
@@ -16,6 +17,11 @@ public final class CurrentClaim {
         Assert.state(claim != null, "No @Idempotent method is running with a key on this thread. With MockMvc, "
                 + "use @SpringBootTest and @AutoConfigureMockMvc: @WebMvcTest and standaloneSetup lack semelFilter.");
         return claim;
+    }
+
+    /** The steps of the innermost {@link Idempotent} method on this thread. They can be passed to other threads. */
+    public static Steps steps() {
+        return Steps.of(get());
     }
 
     /** Sets the claim, which may be null, and returns the previous one. */

@@ -56,6 +56,16 @@ public @interface Idempotent {
     boolean required() default true;
 
     /**
+     * Promises that each of the method's effects is in a step, so that it may run again after any failure. A handler
+     * takes a {@link dev.semel.Steps} parameter, and needs a signed-in user. With {@link #key}, call
+     * {@link CurrentClaim#steps}.
+     */
+    boolean steps() default false;
+
+    /** For a handler with {@link #steps}: whether callers need not be signed in. */
+    boolean anonymous() default false;
+
+    /**
      * What a retry does after a failure: one value. Default: what the policy says. RECEIPT runs the method in a
      * transaction with a receipt, and promises that this transaction is its whole effect.
      */

@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import dev.semel.Fingerprint;
+import dev.semel.Steps;
 import dev.semel.exception.ConfigurationException;
 import java.lang.reflect.Method;
 import java.util.List;
@@ -42,6 +43,9 @@ final class IdempotentValidator implements BeanPostProcessor {
                 "formerly has the current operation; list only its earlier names");
         Assert.isTrue(!RecoveryAttributes.hasReceipt(annotation) || hasReceipts.getAsBoolean(),
                 "RECEIPT needs spring-jdbc, and one primary DataSource or a JdbcReceipts bean");
+        boolean takesSteps = List.of(method.getParameterTypes()).contains(Steps.class);
+        Assert.isTrue(!takesSteps || annotation.steps(), "a Steps parameter needs steps = true");
+        Assert.isTrue(!takesSteps || annotation.key().isEmpty(), "with key, use CurrentClaim.steps() as the steps");
         if (!annotation.key().isEmpty()) {
             new KeyedMethod(method, target, annotation);
             return;

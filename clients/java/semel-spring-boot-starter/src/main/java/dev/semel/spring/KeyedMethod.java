@@ -40,7 +40,7 @@ final class KeyedMethod {
     private static final ParameterNameDiscoverer NAMES = new DefaultParameterNameDiscoverer();
     private static final List<String> HANDLER_ATTRIBUTES = List.of("keepHeaders", "keepAnonymous", "keyFrom",
             "duplicateWindow", "preset", "subscriberHeaders", "fingerprint", "fingerprintHeaders", "releaseOn",
-            "recordStatuses", "inFlightStatuses", "recordHeaders", "defaultWait");
+            "recordStatuses", "inFlightStatuses", "recordHeaders", "defaultWait", "anonymous");
 
     private final Method method;
     private final String transactionName;

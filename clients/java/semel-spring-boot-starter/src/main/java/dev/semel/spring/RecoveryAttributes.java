@@ -32,16 +32,19 @@ final class RecoveryAttributes {
         return RunRequest.builder()
                 .onFailure(onFailure)
                 .resendFor(resendFor)
+                .steps(annotation.steps())
                 .service(service)
                 .keepRequest(annotation.keepRequest());
     }
 
     /** Overrides what the customizers have set, where the annotation sets something. */
     void applyTo(IdempotencyFilter.Builder filter) {
-        if (onFailure != null) {
+        // Steps are a promise about one handler, so no customizer can make it.
+        filter.steps(annotation.steps());
+        if (onFailure != null || annotation.steps()) {
             filter.onFailure(onFailure);
         }
-        if (onFailure != null || resendFor != null) {
+        if (onFailure != null || resendFor != null || annotation.steps()) {
             filter.resendFor(resendFor);
         }
         if (service != null) {

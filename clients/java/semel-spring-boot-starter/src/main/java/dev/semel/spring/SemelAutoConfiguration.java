@@ -17,6 +17,7 @@ import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.BeanDefinition;
+import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -107,6 +108,11 @@ public class SemelAutoConfiguration {
         }
 
         @Bean
+        static BeanFactoryPostProcessor semelStepTransactions() {
+            return JoiningDataSources::registerIfNeeded;
+        }
+
+        @Bean
         @Lazy
         @ConditionalOnMissingBean
         @ConditionalOnSingleCandidate(DataSource.class)
@@ -194,6 +200,11 @@ public class SemelAutoConfiguration {
             DefaultPointcutAdvisor advisor = new DefaultPointcutAdvisor(retries, retries);
             advisor.setOrder(ADVICE_ORDER);
             return advisor;
+        }
+
+        @Bean
+        StepsArgument semelStepsArgument() {
+            return new StepsArgument();
         }
 
         @Bean

@@ -7,8 +7,9 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.zaxxer.hikari.HikariDataSource;
 import dev.semel.JdbcReceipts;
-import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
+import dev.semel.SemelClient;
+import dev.semel.Steps;
 import dev.semel.junit.SemelExtension;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
@@ -34,7 +35,6 @@ import org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfigurat
 import org.springframework.boot.autoconfigure.transaction.TransactionAutoConfiguration;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.context.annotation.Configuration;
-import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
@@ -42,7 +42,7 @@ import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** The ways in which a handler can write beside its receipt's connection. */
+/** The ways in which a transaction step can write beside its receipt's connection. */
 @SpringBootTest(webEnvironment = SpringBootTest.WebEnvironment.NONE, properties = "semel.receipts.create-table=true")
 class StrictReceiptsTest {
     @RegisterExtension
@@ -50,6 +50,10 @@ class StrictReceiptsTest {
     private static final RunRequest REQUEST = RunRequest.builder().operation("strict").key("k").payload(1).build();
     private static final String INSERT = "INSERT INTO note VALUES (-1)";
 
+    @Autowired
+    SemelClient client;
+    @Autowired
+    App app;
     @Autowired
     HikariDataSource pool;
     @Autowired
@@ -67,10 +71,11 @@ class StrictReceiptsTest {
     }
 
     private void run(Executable work, boolean fails) throws SQLException {
-        MiddlewareSupport.runWithStrictReceipt(receipts, REQUEST, int.class, claim -> {
-            assertDoesNotThrow(work);
-            return Integer.parseInt(fails ? "fails" : "1");
-        });
+        client.runOnce(r -> r.operation("steps").key("k").payload(1).steps(true), int.class,
+                claim -> app.write(Steps.of(claim), receipts, db -> {
+                    assertDoesNotThrow(work);
+                    return Integer.parseInt(fails ? "fails" : "1");
+                }));
     }
 
     private int rows() {
@@ -140,9 +145,13 @@ class StrictReceiptsTest {
 
     @Configuration(proxyBeanMethods = false)
     @AutoConfigurationPackage
-    @Import(JoiningDataSources.class)
     @ImportAutoConfiguration({DataSourceAutoConfiguration.class, JdbcTemplateAutoConfiguration.class,
         HibernateJpaAutoConfiguration.class, TransactionAutoConfiguration.class, SemelAutoConfiguration.class})
     static class App {
+        /** Its Steps parameter makes the starter proxy the data source. */
+        int write(Steps steps, JdbcReceipts receipts, JdbcReceipts.TransactionHandler<Integer> work)
+                throws SQLException {
+            return steps.transaction("write", receipts, int.class, work);
+        }
     }
 }

@@ -44,7 +44,7 @@ class ContractTest {
     @TestFactory
     Stream<DynamicTest> vectors() {
         return Stream.of("options", "key", "operation", "fingerprint", "identity", "claim", "verdict", "outcome",
-                "answer", "first_sent").map(file -> DynamicTest.dynamicTest(file, () -> check(file)));
+                "answer", "first_sent", "steps").map(file -> DynamicTest.dynamicTest(file, () -> check(file)));
     }
 
     private static void check(String file) throws Exception {
@@ -54,7 +54,7 @@ class ContractTest {
             if (expected.has("refused")) {
                 expected = JSON.valueToTree(Map.of("refused", Profiles.javaName(expected.get("refused").asText())));
             }
-            JsonNode actual = run(file, vector);
+            JsonNode actual = run(vector.path("function").asText(file), vector);
             if (!actual.equals(expected)) {
                 failures.add(vector.get("name") + ": " + actual + ", expected " + expected);
             }
@@ -65,11 +65,11 @@ class ContractTest {
     @Test
     void everyReasonToHoldAKeyHasItsAdvice() throws Exception {
         ObjectNode held = JSON.readTree(ROOT.resolve("conformance/http/rules.json").toFile()).withObject("/held");
-        // The filter claims no request with steps.
-        held.remove(List.of("about", "step"));
+        held.remove("about");
         for (Map.Entry<String, JsonNode> advice : held.properties()) {
-            JsonNode vector =
-                    JSON.valueToTree(Map.of("answer", Map.of("kind", "indeterminate", "reason", advice.getKey())));
+            String step = advice.getKey().equals("step") ? "{value}" : "";
+            JsonNode vector = JSON.valueToTree(
+                    Map.of("answer", Map.of("kind", "indeterminate", "reason", advice.getKey(), "step", step)));
             assertThat(run("answer", vector).at("/json/detail").asText()).endsWith(advice.getValue().asText());
         }
     }
@@ -238,6 +238,7 @@ class ContractTest {
         }
 
         ObjectNode identity() throws Problem {
+            scope.checkPrincipal(settings);
             List<Identity.Released> released = vector.path("legacy").valueStream().map(Run::released).toList();
             Identity identity = Identity.of(settings, request, body, key(), scope, released);
             for (ObjectNode former : identity.formerly()) {
@@ -294,8 +295,8 @@ class ContractTest {
                         outcome, stored.path("completed_at").textValue(), stored.path("stale").asBoolean());
             }
             Reply reply = new StoreAnswer(given.get("kind").asText(), given.path("reason").asText(),
-                    given.path("retry_after_ms").asLong(), given.path("age_ms").asLong(), completed)
-                    .toReply(settings, request, scope);
+                    given.path("step").asText(), given.path("retry_after_ms").asLong(), given.path("age_ms").asLong(),
+                    completed).toReply(settings, request, scope);
             ObjectNode head = JSON.createObjectNode().put("status", reply.status()).putPOJO("headers", reply.headers());
             return reply.headers().containsKey(Rules.HEADER_ERROR)
                     ? head.set("json", JSON.readTree(Bytes.toArray(reply.body()))) : withBody(head, reply.body());

@@ -47,7 +47,8 @@ final class Profiles {
             case "principal()" -> builder.principal(header);
             case "operation" -> builder.operation(text);
             case "tenant" -> builder.tenant(text);
-            case "principal" -> value.has("fixed") ? builder.fixedPrincipal(text) : builder.shared(true);
+            case "principal" -> value.has("fixed") ? builder.fixedPrincipal(text)
+                    : text.equals("anonymous") ? builder.anonymous(true) : builder.shared(true);
             case "key" -> text.equals("ignore") ? builder.methods() : builder.keyRequired(text.equals("required"));
             case "key_from" -> builder.keyFrom((value.isArray() ? value.valueStream() : Stream.of(value))
                     .flatMap(JsonNode::propertyStream)

@@ -1,0 +1,53 @@
+package dev.semel;
+
+import com.fasterxml.jackson.core.type.TypeReference;
+import java.time.Duration;
+import java.util.Optional;
+
+/**
+ * {@link Steps} that a request can do without. If one fails or is held, that is logged and its result is empty. The
+ * step then waits in the queue of indeterminate records, and the request goes on. A transaction cannot be optional.
+ */
+public final class OptionalSteps {
+    private final Steps steps;
+
+    OptionalSteps(Steps steps) {
+        this.steps = steps;
+    }
+
+    /** See {@link Steps#resend(String, Duration, Class, Steps.KeyedCall)}. */
+    public <T> Optional<T> resend(String name, Duration within, Class<T> type, Steps.KeyedCall<T, ?> function) {
+        return Optional.ofNullable(steps.<T>step(name, type, true).resend(within, unchecked(function)));
+    }
+
+    /** A resend step with a generic result type. */
+    public <T> Optional<T> resend(String name, Duration within, TypeReference<T> type, Steps.KeyedCall<T, ?> function) {
+        return Optional.ofNullable(steps.<T>step(name, type.getType(), true).resend(within, unchecked(function)));
+    }
+
+    /** See {@link Steps#once(String, Class, Steps.Call)}. */
+    public <T> Optional<T> once(String name, Class<T> type, Steps.Call<T, ?> function) {
+        return Optional.ofNullable(steps.<T>step(name, type, true).once(unchecked(function)));
+    }
+
+    /** A once step with a generic result type. */
+    public <T> Optional<T> once(String name, TypeReference<T> type, Steps.Call<T, ?> function) {
+        return Optional.ofNullable(steps.<T>step(name, type.getType(), true).once(unchecked(function)));
+    }
+
+    /** A once step without a result. */
+    public void once(String name, Steps.Action<?> action) {
+        once(name, Void.class, Step.withoutResult(action));
+    }
+
+    /** An optional step never passes its function's exception on, so callers need not declare it. */
+    @SuppressWarnings("unchecked")
+    private static <T> Steps.Call<T, RuntimeException> unchecked(Steps.Call<T, ?> function) {
+        return (Steps.Call<T, RuntimeException>) function;
+    }
+
+    @SuppressWarnings("unchecked")
+    private static <T> Steps.KeyedCall<T, RuntimeException> unchecked(Steps.KeyedCall<T, ?> function) {
+        return (Steps.KeyedCall<T, RuntimeException>) function;
+    }
+}

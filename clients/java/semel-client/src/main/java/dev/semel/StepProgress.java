@@ -1,0 +1,71 @@
+package dev.semel;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import dev.semel.exception.ConfigurationException;
+import java.util.HashSet;
+import java.util.LinkedHashSet;
+import java.util.Optional;
+import java.util.Set;
+
+/** Which steps one attempt at a request has reached. They may run side by side. */
+final class StepProgress {
+    // The texts of conformance/http/rules.json.
+    static final String OPEN = "a required step has no result; let its error propagate, or return a refusal from the "
+            + "step as its result";
+    static final String SKIPPED = "the handler ended without reaching its step `{value}`, which an earlier attempt has "
+            + "started; move checks that this step's effect changes into the step";
+
+    private final ThreadLocal<String> enclosing = new ThreadLocal<>();
+    // Guarded by this.
+    private final Set<Name> unreached = new LinkedHashSet<>();
+    private final Set<Name> taken = new HashSet<>();
+
+    StepProgress(JsonNode grant) {
+        grant.path("earlier_steps")
+                .forEach(step -> unreached.add(new Name(Wire.text(step, "operation"), Wire.text(step, "key"))));
+    }
+
+    private record Name(String operation, String key) {
+    }
+
+    /** A step's claim and function. */
+    interface Work<T, E extends Exception> {
+        T run() throws E;
+    }
+
+    /** Why no outcome may be recorded yet, if an earlier attempt has started a step that this one has not reached. */
+    synchronized Optional<String> skipped() {
+        return unreached.stream().findFirst().map(step -> SKIPPED.replace("{value}", step.operation()));
+    }
+
+    /** Refuses a misplaced step before its work starts. One that has failed may be called again. */
+    <T, E extends Exception> T during(String name, String key, Work<T, E> work) throws E {
+        if (enclosing.get() != null) {
+            throw new ConfigurationException(
+                    "The step '" + name + "' is inside the step '" + enclosing.get() + "'. Call one after the other.");
+        }
+        Name step = new Name(name, key);
+        take(step);
+        enclosing.set(name);
+        try {
+            return work.run();
+        } catch (Throwable e) {
+            giveBack(step);
+            throw e;
+        } finally {
+            enclosing.remove();
+        }
+    }
+
+    private synchronized void take(Name step) {
+        if (!taken.add(step)) {
+            throw new ConfigurationException("The request has two steps '" + step.operation()
+                    + "'. In a loop, use steps.forItem(id) with each item's own id.");
+        }
+        unreached.remove(step);
+    }
+
+    private synchronized void giveBack(Name step) {
+        taken.remove(step);
+    }
+}

@@ -1,0 +1,151 @@
+package dev.semel;
+
+import static java.util.Objects.requireNonNull;
+
+import com.fasterxml.jackson.core.type.TypeReference;
+import dev.semel.exception.ConfigurationException;
+import java.lang.reflect.Type;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.function.Supplier;
+import java.util.stream.Stream;
+
+/**
+ * Runs each effect of a request at most once. Put each effect in a step: code outside steps may run again.
+ *
+ * <p>A step that has finished is not run again, and a retry gets its stored result. So return a provider's definite
+ * refusal, such as a declined card, as a result. Steps may run side by side in several threads.
+ *
+ * <pre>{@code
+ * long order = steps.transaction("order", receipts, long.class, db -> insertOrder(db, cart));
+ * Charge charge = steps.resend("charge", Duration.ofHours(23), Charge.class, key -> provider.charge(order, key));
+ * steps.optional().once("mail", () -> mailer.confirm(order));
+ * }</pre>
+ */
+public final class Steps {
+    /** For how long a caller's own retries go first. */
+    private static final Duration ABANDONED_AFTER = Duration.ofSeconds(60);
+
+    private final Supplier<Claim> request;
+    private final List<String> ids;
+
+    /** Spring MVC resolves a handler's arguments before the request is claimed, so the claim is looked up late. */
+    Steps(Supplier<Claim> request, List<String> ids) {
+        this.request = request;
+        this.ids = ids;
+    }
+
+    /** An effect without a result. */
+    @FunctionalInterface
+    public interface Action<E extends Exception> {
+        void run() throws E;
+    }
+
+    /** An effect with a result. */
+    @FunctionalInterface
+    public interface Call<T, E extends Exception> {
+        T call() throws E;
+    }
+
+    /** A call to a provider, which must be sent this idempotency key. */
+    @FunctionalInterface
+    public interface KeyedCall<T, E extends Exception> {
+        T call(String idempotencyKey) throws E;
+    }
+
+    /** Runs the same steps as a request's handler, and returns what a retry should get. */
+    @FunctionalInterface
+    public interface Finisher {
+        Object finish(AbandonedRequest request, Steps steps) throws Exception;
+    }
+
+    /** The steps of a request that was claimed with {@code steps(true)}. */
+    public static Steps of(Claim claim) {
+        requireSteps(claim);
+        return new Steps(() -> claim, List.of());
+    }
+
+    /**
+     * Finishes the requests of this operation that stopped between their steps over a minute ago, and returns how many.
+     * Call it now and then, from any number of processes. A failure of the function is logged. The requests need
+     * {@code keepRequest}, and the token needs the permissions {@code reconcile} and {@code read_outcomes}.
+     */
+    public static int finish(SemelClient client, String operation, Finisher function) {
+        return finish(client, operation, ABANDONED_AFTER, function);
+    }
+
+    /** Like {@link #finish(SemelClient, String, Finisher)}, for requests that stopped at least this long ago. */
+    public static int finish(SemelClient client, String operation, Duration olderThan, Finisher function) {
+        return new FinishingPass(client, requireNonNull(function, "function"))
+                .run(requireNonNull(operation, "operation"), RunRequest.duration("olderThan", olderThan, 0));
+    }
+
+    /** The steps for one item of a loop. Its ids are strings, integers or UUIDs, and the same in every attempt. */
+    public Steps forItem(Object... itemIds) {
+        return new Steps(request, Stream.concat(ids.stream(), Stream.of(itemIds).map(Step::idText)).toList());
+    }
+
+    /** Steps that the request can do without. */
+    public OptionalSteps optional() {
+        return new OptionalSteps(this);
+    }
+
+    /**
+     * Calls the function in a new transaction that also stores its result, and commits that before it returns. An
+     * exception rolls back and leaves nothing behind, so throw a refusal as usual.
+     */
+    public <T> T transaction(String name, JdbcReceipts receipts, Class<T> type,
+            JdbcReceipts.TransactionHandler<T> function) throws SQLException {
+        return this.<T>step(name, type, false).transaction(receipts, function);
+    }
+
+    /** A transaction step with a generic result type. */
+    public <T> T transaction(String name, JdbcReceipts receipts, TypeReference<T> type,
+            JdbcReceipts.TransactionHandler<T> function) throws SQLException {
+        return this.<T>step(name, type.getType(), false).transaction(receipts, function);
+    }
+
+    /**
+     * Calls a provider that takes an idempotency key. After a failure, a retry calls it again with the same key.
+     *
+     * @param within a little less than the time for which the provider remembers a key
+     */
+    public <T, E extends Exception> T resend(String name, Duration within, Class<T> type, KeyedCall<T, E> function)
+            throws E {
+        return this.<T>step(name, type, false).resend(within, function);
+    }
+
+    /** A resend step with a generic result type. */
+    public <T, E extends Exception> T resend(
+            String name, Duration within, TypeReference<T> type, KeyedCall<T, E> function) throws E {
+        return this.<T>step(name, type.getType(), false).resend(within, function);
+    }
+
+    /** Calls the function at most once. After a failure, the step holds its request until it is resolved. */
+    public <T, E extends Exception> T once(String name, Class<T> type, Call<T, E> function) throws E {
+        return this.<T>step(name, type, false).once(function);
+    }
+
+    /** A once step with a generic result type. */
+    public <T, E extends Exception> T once(String name, TypeReference<T> type, Call<T, E> function) throws E {
+        return this.<T>step(name, type.getType(), false).once(function);
+    }
+
+    /** A once step without a result. */
+    public <E extends Exception> void once(String name, Action<E> action) throws E {
+        once(name, Void.class, Step.withoutResult(action));
+    }
+
+    <T> Step<T> step(String name, Type type, boolean isOptional) {
+        return new Step<>(requireSteps(request.get()), name, ids, type, isOptional);
+    }
+
+    private static Claim requireSteps(Claim claim) {
+        if (claim == null || claim.progress() == null) {
+            throw new ConfigurationException("This request has no steps. Set steps = true in @Idempotent, or "
+                    + "steps(true) on the request or on the first filter that it passes.");
+        }
+        return claim;
+    }
+}
