@@ -144,6 +144,18 @@ describe('a checkout', { skip: skipWithoutPostgres }, async () => {
     for (const _ of [1, 2]) assert.match(await (await post(as())).text(), /"status":503.*not finished all its steps/);
   });
 
+  it('records a refusal from a transaction that was cut short before', async () => {
+    const post = caller(await frameworks.Express(checkout));
+    kit.crashAfterEffect();
+    assert.equal(await result(post(as())), 500);
+    // As if the process had died before its commit.
+    await pool.query('TRUNCATE orders, semel_receipts');
+    faults.set('in order', answer(410));
+    assert.deepEqual([await result(post(as())), await result(post(as()))], [410, 'replayed']);
+    assert.deepEqual(await effects(), [0, 0, 0]);
+    assert.equal((await pool.query('SELECT FROM semel_receipts WHERE outcome IS NULL AND fence > 0')).rowCount, 1);
+  });
+
   it('needs a key and a principal, and counts the account', async () => {
     const origin = await frameworks.Express(checkout);
     const post = caller(origin);

@@ -248,12 +248,21 @@ export class Claim {
    * `recovering`, the key stays indeterminate, and only the same request can run again.
    */
   async release(evidence: string): Promise<void> {
+    await this.#release(evidence);
+  }
+
+  /** @internal Frees a transaction step even if it is `recovering`: it has no receipt, and a fence row has committed. */
+  releaseFenced(evidence: string): Promise<void> {
+    return this.#release(evidence, true);
+  }
+
+  async #release(evidence: string, fenced?: true): Promise<void> {
     this.#decided = true;
     this.#gaveUp = 'released';
     this.#lease.stop();
     await this.#report({
       method: 'release',
-      send: (call) => this.#call('release', { evidence: toNote(evidence) }, call),
+      send: (call) => this.#call('release', { evidence: toNote(evidence), fenced }, call),
     });
   }
 

@@ -174,8 +174,11 @@ export class BaseReceipts<Tx> {
           if (attempt < ATTEMPTS_MAX) continue;
           throw new IndeterminateError(error.message, { ...RETRY_SOON, cause: error.cause });
         }
+        // An open step would keep its request from recording a refusal.
+        const fenced = receipt && params.stepOf && claim.recovering && (await this.#fenceOff(claim));
+        const evidence = 'the transaction was rolled back';
         // If the release fails, it is repeated in the background.
-        await claim.release('the transaction was rolled back').catch(() => {});
+        await (fenced ? claim.releaseFenced(evidence) : claim.release(evidence)).catch(() => {});
         if (receipt || !claim.recovering) throw error;
         throw new IndeterminateError(`could not read the receipt: ${messageOf(error)}`, {
           ...RETRY_SOON,
@@ -292,6 +295,15 @@ export class BaseReceipts<Tx> {
     } catch (error) {
       throw scope.explain(error);
     }
+  }
+
+  /** Keeps the earlier attempts from committing. False if one has, or if that is unknown. */
+  #fenceOff(claim: Claim): Promise<boolean> {
+    return this.#transaction(async (tx) => {
+      if ((await this.lock(tx, claim)).outcome !== null) return false;
+      await this.#table.raiseFence(this.#database.query(tx), claim.downstreamKey, claim.fence);
+      return true;
+    }).catch(() => false);
   }
 
   #warnOnce(operation: string, message: string): void {
