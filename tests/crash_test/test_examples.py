@@ -69,7 +69,7 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     others = {name: verdict for name, verdict in report["verdicts"].items() if verdict != "once"}
     if language == "rust":
         assert set(others.values()) == {"held"}
-    elif language in ("go", "typescript"):
+    elif language in ("go", "java", "typescript"):
         for name, verdict in others.items():
             assert (verdict, name.startswith("kill-")) == ("held", True)
             assert report["scenarios"][name]["detail"].startswith("mail is blocked")

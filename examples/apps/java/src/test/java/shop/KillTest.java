@@ -18,7 +18,7 @@ class KillTest extends ShopFixture {
     private static final Duration TIMEOUT = Duration.ofMinutes(5);
 
     @Test
-    void anotherServerReplaysTheOrderOfAKilledOne(@Autowired DataSource database) throws Throwable {
+    void anotherServerFinishesTheOrderOfAKilledOne(@Autowired DataSource database) throws Throwable {
         int otherPort = freePort();
         Process server = start(otherPort);
         try (Connection blocker = database.getConnection()) {
@@ -43,7 +43,7 @@ class KillTest extends ShopFixture {
         var retry = await().atMost(TIMEOUT).pollInterval(Duration.ofSeconds(1))
                 .until(() -> browser.order("1"), response -> response.statusCode() != 409);
         assertEquals(201, retry.statusCode());
-        assertEquals(1, purchases.count());
+        assertEffects(1);
     }
 
     private static int freePort() throws IOException {
@@ -57,8 +57,8 @@ class KillTest extends ShopFixture {
                         Path.of(System.getProperty("java.home"), "bin", "java").toString(),
                         "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Djava.io.tmpdir=target",
                         "-cp", System.getProperty("java.class.path"), Shop.class.getName(),
-                        "--server.address=127.0.0.1", "--server.port=" + port, "--shop.shipping-schedule=-",
-                        "--semel.endpoint=" + semel.endpoint(), "--semel.http.lease=10s")
+                        "--server.address=127.0.0.1", "--server.port=" + port, "--provider.url=" + providerUrl,
+                        "--semel.endpoint=" + semel.endpoint())
                 .redirectErrorStream(true)
                 .redirectOutput(new File("target/killed-server.log"))
                 .start();

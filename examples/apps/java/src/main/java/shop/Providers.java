@@ -1,0 +1,33 @@
+package shop;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.stereotype.Component;
+import org.springframework.web.client.RestClient;
+
+/** The payment provider, which takes an idempotency key, and the mail, which does not. */
+@Component
+class Providers {
+    record Charge(String id) {}
+
+    private final RestClient payments;
+    private final Path mailFile;
+
+    Providers(RestClient.Builder http, @Value("${provider.url}") String url, @Value("${mail.file}") String mailFile) {
+        this.payments = http.baseUrl(url).build();
+        this.mailFile = Path.of(mailFile);
+    }
+
+    String charge(long order, String key) {
+        return payments.post().uri("/charges").header("Idempotency-Key", key).body("order=" + order)
+                .retrieve().body(Charge.class).id();
+    }
+
+    /** A line in a file stands for a mail. */
+    void mail(long order) throws IOException {
+        Files.writeString(mailFile, "Order " + order + "\n", StandardOpenOption.CREATE, StandardOpenOption.APPEND);
+    }
+}
