@@ -32,8 +32,8 @@ func Optional() StepOption { return func(s *stepSettings) { s.optional = true } 
 
 type stepName struct{ name, key string }
 
-// A stepCall runs a step with the client and the parameters of its claim.
-type stepCall = func(context.Context, *Client, Params) error
+// A stepCall runs a step with the client and the parameters of its claim. It reports whether the step's function started.
+type stepCall = func(context.Context, *Client, Params) (started bool, err error)
 
 // runningStep is the value of [call.InStepKey].
 type runningStep struct {
@@ -51,6 +51,7 @@ type stepAttempt struct {
 	ended     bool
 	unreached []stepName // the required steps of earlier attempts
 	taken     map[stepName]bool
+	unstarted map[stepName]bool // those that failed before their function started, which the store may not know
 	running   map[string]string // the step on each goroutine
 }
 
@@ -58,7 +59,7 @@ func newStepAttempt(claim *Claim, earlier []RecordID) *stepAttempt {
 	a := &stepAttempt{
 		client: claim.client, request: claim.grant, downstreamKey: claim.DownstreamKey,
 		params: Params{Tenant: claim.ID.Tenant, Fingerprints: slices.Clone(claim.Fingerprints)},
-		taken:  map[stepName]bool{}, running: map[string]string{},
+		taken:  map[stepName]bool{}, unstarted: map[stepName]bool{}, running: map[string]string{},
 	}
 	for _, id := range earlier {
 		a.unreached = append(a.unreached, stepName{id.Operation, id.Key})
@@ -90,18 +91,21 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 	if err := a.take(ctx, step, goroutine); err != nil {
 		return err
 	}
-	succeeded := false
+	succeeded, started := false, true
 	defer func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		delete(a.running, goroutine)
 		a.taken[step] = succeeded
+		if delete(a.unstarted, step); !succeeded && !started {
+			a.unstarted[step] = true
+		}
 	}()
 
 	client, params := a.client.withMethod(method), a.params
 	client.stepOf = &stepOf{Record: a.request.Record, Fence: a.request.Fence, Optional: settings.optional}
 	params.Operation, params.Key = step.name, step.key
-	err := do(context.WithValue(ctx, call.InStepKey{}, runningStep{a, name}), client, params)
+	started, err := do(context.WithValue(ctx, call.InStepKey{}, runningStep{a, name}), client, params)
 	succeeded = err == nil
 	return err
 }
@@ -145,10 +149,17 @@ func (a *stepAttempt) around(handler func(context.Context) error) func(context.C
 // complete records the request's outcome after [stepAttempt.around], unless a required step was skipped or is open.
 func (a *stepAttempt) complete(claim *Claim, outcome Outcome) error {
 	reason := contract.StepOpen
-	if len(a.unreached) > 0 {
-		reason = strings.ReplaceAll(contract.StepSkipped, "{value}", a.unreached[0].name)
-	} else if err := claim.complete(outcome, false); ErrorCode(details(err).Err) != "wrong_state" {
-		return err
+	a.mu.Lock()
+	unstarted, unreached := len(a.unstarted), a.unreached
+	a.mu.Unlock()
+	switch {
+	case unstarted > 0:
+	case len(unreached) > 0:
+		reason = strings.ReplaceAll(contract.StepSkipped, "{value}", unreached[0].name)
+	default:
+		if err := claim.complete(outcome, false); ErrorCode(details(err).Err) != "wrong_state" {
+			return err
+		}
 	}
 	claim.suspend(reason, true)
 	return &Error{

@@ -62,9 +62,8 @@ func runStep[T any](
 	if err := jsonvalue.CheckResult(reflect.TypeFor[T]()); err != nil {
 		return value, invalid("the step %q returns a type that cannot be stored; return an id or plain data: %v", name, err)
 	}
-	err = steps.run(ctx, name, options, method, func(ctx context.Context, client *Client, params Params) error {
+	err = steps.run(ctx, name, options, method, func(ctx context.Context, client *Client, params Params) (started bool, _ error) {
 		var first T
-		started := false
 		raw, err := client.Do(ctx, params, func(ctx context.Context, claim *Claim) (_ Outcome, err error) {
 			started = true
 			if first, err = effect(ctx, claim.DownstreamKey); err != nil {
@@ -79,9 +78,9 @@ func runStep[T any](
 		isQueued := started || slices.Contains([]Code{CodeIndeterminate, CodeInProgress, CodeNotStored}, ErrorCode(err))
 		if err != nil && client.stepOf.Optional && isQueued {
 			client.logger.Warn("semel: the request goes on without an optional step", "step", name, "error", err)
-			return nil
+			return started, nil
 		}
-		return err
+		return started, err
 	})
 	return value, err
 }

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from .cluster import Json
-from .gateway import always, refusal
+from .gateway import always, in_turn, refusal
 from .session import Scenarios, Session, command
 from .steps import expect
 from .waiting import Failure
@@ -114,6 +114,19 @@ async def no_outcome_is_recorded_while_a_step_is_open_or_skipped(s: Session) -> 
     expect("the step in the error", "`charge`" in skipped["detail"], True)
     expect("the first skipped step", "`row`" in (await attempt(s, [], "indeterminate", ""))["detail"], True)
     await attempt(s, [once("row"), resend("charge")], "ran", "")
+
+
+@scenarios.add("steps")
+async def no_outcome_is_recorded_after_a_step_that_could_not_be_claimed(s: Session) -> None:
+    await s.connect(None, share_requests=False)
+    await attempt(s, [once("row"), THROW], "threw", "row")
+    for plan, result, effects in [
+        ([once("row", catch=True)], "indeterminate", ""),
+        ([once("mail", catch=True, optional=True), once("row")], "indeterminate", ""),
+        ([once("mail", catch=True), once("mail"), once("row")], "ran", "mail"),
+    ]:
+        s.gateway.routes["claim"] = in_turn(s.gateway.forward, always(refusal(403, "forbidden")), s.gateway.forward)
+        await attempt(s, plan, result, effects)
 
 
 @scenarios.add("steps")

@@ -10,7 +10,7 @@ import (
 
 // A request is the value of [call.StepsKey]. It checks a step, and gives it the client and parameters of its claim.
 type request interface {
-	Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) error) error
+	Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) (bool, error)) error
 }
 
 // Step runs a transaction as a step of the request in ctx.
@@ -21,15 +21,19 @@ func Step[T any](
 	if !ok {
 		return value, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)}
 	}
-	err = steps.Transaction(ctx, name, options, func(ctx context.Context, client *semel.Client, params semel.Params) error {
+	err = steps.Transaction(ctx, name, options, func(ctx context.Context, client *semel.Client, params semel.Params) (started bool, _ error) {
 		if Running(ctx, receipts.Database.Pool()) != nil {
-			return InsideTransaction(name)
+			return false, InsideTransaction(name)
 		}
 		own := *receipts
 		own.Client = client
-		result, err := run(WithStrict(ctx), params, attempt[T]{receipts: &own, handler: handler, isStep: true})
+		start := func(ctx context.Context, guard *Guard) (T, error) {
+			started = true
+			return handler(ctx, guard)
+		}
+		result, err := run(WithStrict(ctx), params, attempt[T]{receipts: &own, handler: start, isStep: true})
 		value = result.Value
-		return err
+		return started, err
 	})
 	return value, err
 }

@@ -206,8 +206,7 @@ export class Claim {
     if (this.#steps) {
       const { progress } = this.#steps;
       await progress.claimed();
-      const { skipped } = progress;
-      if (skipped) return this.#leaveUnfinished(rules.STEP_SKIPPED.replace('{value}', () => skipped));
+      if (progress.obstacle) return this.#leaveUnfinished(progress.obstacle);
     }
     let outcome: Outcome | undefined;
     let stored: Outcome;

@@ -1,5 +1,6 @@
 // Which steps one attempt at a request has reached.
 import { AsyncLocalStorage } from 'node:async_hooks';
+import * as rules from '../contract/rules.js';
 import { ConfigurationError } from '../values/errors.js';
 import type { RecordId } from '../values/wire.js';
 
@@ -10,15 +11,19 @@ const enclosing = new AsyncLocalStorage<{ progress: Progress; name: string; isRu
 export class Progress {
   readonly #unreached: Map<string, string>;
   readonly #taken = new Set<string>();
+  /** Steps that failed before their function started. The store may not know of them. */
+  readonly #unstarted = new Set<string>();
   readonly #claims: Promise<void>[] = [];
 
   constructor(earlier: readonly RecordId[] = []) {
     this.#unreached = new Map(earlier.map(({ operation, key }) => [`${operation}\n${key}`, operation]));
   }
 
-  /** The name of a required step that an earlier attempt has started, and this one has not reached. */
-  get skipped(): string | undefined {
-    return this.#unreached.values().next().value;
+  /** Why this attempt may not record an outcome, as far as it knows without the store. */
+  get obstacle(): string | undefined {
+    if (this.#unstarted.size > 0) return rules.STEP_OPEN;
+    const skipped = this.#unreached.values().next().value;
+    return skipped && rules.STEP_SKIPPED.replace('{value}', () => skipped);
   }
 
   /** Waits until the store has seen every step so far, so that an outcome cannot overtake one that was not awaited. */
@@ -38,6 +43,8 @@ export class Progress {
     }
     this.#taken.add(id);
     this.#unreached.delete(id);
+    this.#unstarted.delete(id);
+    let hasStarted = false;
     let answered = (): void => {};
     this.#claims.push(
       new Promise((resolve) => {
@@ -46,9 +53,13 @@ export class Progress {
     );
     const current = { progress: this, name, isRunning: true };
     try {
-      return await enclosing.run(current, work, answered);
+      return await enclosing.run(current, work, () => {
+        hasStarted = true;
+        answered();
+      });
     } catch (error) {
       this.#taken.delete(id);
+      if (!hasStarted) this.#unstarted.add(id);
       throw error;
     } finally {
       current.isRunning = false;

@@ -217,8 +217,8 @@ class Owner:
     ) -> Outcome:
         if isinstance(outcome, int):
             outcome = Outcome(outcome, body.encode() if isinstance(body, str) else body or b"", content_type)
-        if self._progress and (skipped := self._progress.skipped):
-            await self._leave_unfinished(rules.STEP_SKIPPED.replace("{value}", skipped))
+        if self._progress and (obstacle := self._progress.obstacle):
+            await self._leave_unfinished(obstacle)
         if self._waits_for_commit and (connections := ambient.open_connections()):
             return self._complete_after_commit(connections, outcome)
         try:

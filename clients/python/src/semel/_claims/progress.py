@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
+from .._contract import rules
 from ..errors import ConfigurationError
 
 _enclosing: ContextVar[tuple[Progress, str] | None] = ContextVar("semel.step", default=None)
@@ -20,16 +21,20 @@ class Progress:
         self._lock = threading.Lock()
         self._unreached = {(step["operation"], step["key"]): None for step in grant.get("earlier_steps") or ()}
         self._taken: set[tuple[str, str]] = set()
+        #: Steps that failed before their function started. The store may not know of them.
+        self._unstarted: set[tuple[str, str]] = set()
 
     @property
-    def skipped(self) -> str | None:
-        """The first required step that an earlier attempt has started, and this one has not reached."""
+    def obstacle(self) -> str | None:
+        """Why this attempt may not record an outcome, as far as it knows without the store."""
         with self._lock:
-            return next((name for name, _ in self._unreached), None)
+            if self._unstarted:
+                return rules.STEP_OPEN
+            return next((rules.STEP_SKIPPED.replace("{value}", name) for name, _ in self._unreached), None)
 
     @contextmanager
-    def step(self, name: str, key: str) -> Iterator[None]:
-        """A step that has failed may be called again."""
+    def step(self, name: str, key: str) -> Iterator[Callable[[], None]]:
+        """Yields what to call when the step's function starts. A step that has failed may be called again."""
         if (enclosing := _enclosing.get()) and enclosing[0] is self:
             raise ConfigurationError(f"the step {name!r} is inside the step {enclosing[1]!r}; call one after the other")
         with self._lock:
@@ -37,12 +42,15 @@ class Progress:
                 raise ConfigurationError(f"the request has two steps {name!r}; in a loop, give each item its own id=")
             self._taken.add((name, key))
             self._unreached.pop((name, key), None)
-        token = _enclosing.set((self, name))
+            self._unstarted.discard((name, key))
+        token, started = _enclosing.set((self, name)), threading.Event()
         try:
-            yield
+            yield started.set
         except BaseException:
             with self._lock:
                 self._taken.discard((name, key))
+                if not started.is_set():
+                    self._unstarted.add((name, key))
             raise
         finally:
             _enclosing.reset(token)

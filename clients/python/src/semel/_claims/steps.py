@@ -59,8 +59,8 @@ class _Steps:
     @contextmanager
     def _step(
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool = False
-    ) -> Iterator[tuple[str, dict[str, Any]]]:
-        """Checks a step before it has any effect, and yields its key and the options of its claim."""
+    ) -> Iterator[tuple[str, dict[str, Any], Callable[..., Any]]]:
+        """Checks a step before it has any effect. Yields its key, the options of its claim, and the function to call."""
         claim = self._claim
         if claim._progress is None or claim._reported:
             raise ConfigurationError(f"the step {name!r} comes after its request has ended; call it before returning")
@@ -77,8 +77,13 @@ class _Steps:
             "begun": True,
             "_step_of": {"record": claim.record, "fence": claim.fence, "optional": is_optional},
         }
-        with claim._progress.step(name, key):
-            yield key, options
+        with claim._progress.step(name, key) as note_start:
+
+            def start(*arguments: Any) -> Any:
+                note_start()
+                return function(*arguments)
+
+            yield key, options, start
 
     async def _run(
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool, **method: Any
@@ -89,13 +94,13 @@ class _Steps:
             nonlocal has_started
             # No rollback of the application's undoes this effect.
             has_started, claim._waits_for_commit = True, False
-            value = function(claim.downstream_key) if method["on_failure"] == "resend" else function()
+            value = start(claim.downstream_key) if method["on_failure"] == "resend" else start()
             if inspect.iscoroutine(value) and not self._is_async:
                 value.close()
                 raise ConfigurationError(f"the step {name!r} returned a coroutine; make the handler `async def`")
             return _result(name, await resolved(value) if self._is_async else value)
 
-        with self._step(name, item, function, is_optional) as (key, options):
+        with self._step(name, item, function, is_optional) as (key, options, start):
             try:
                 once = await resolved(self._client.claim(name, key, **options, **method))
                 done = Done(once.outcome, True) if once.claim is None else await _own(once.claim, call)
@@ -123,8 +128,8 @@ class _Steps:
         if getattr(receipts, "_is_async", None) is not self._is_async:
             kind = "AsyncReceipts" if self._is_async else "Receipts"
             raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
-        with self._step(name, item, function) as (key, options):
-            return _value(await receipts._step(self._client, name, key, function, {**options, "session": session}))
+        with self._step(name, item, function) as (key, options, start):
+            return _value(await receipts._step(self._client, name, key, start, {**options, "session": session}))
 
 
 async def _own(claim: Owner, call: Callable[[Owner], Awaitable[Done]]) -> Done:
