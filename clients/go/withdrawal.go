@@ -52,7 +52,7 @@ func findGrant(call caller, request claimRequest, mayRepeat bool) (*claimAnswer,
 	if code := ErrorCode(err); code != "not_found" && code != "forbidden" {
 		return nil, err
 	}
-	if !mayRepeat {
+	if !mayRepeat || request.StepOf != nil { // A step cannot be staged.
 		return nil, nil
 	}
 	var answer claimAnswer

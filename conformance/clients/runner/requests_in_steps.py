@@ -16,6 +16,7 @@ from .waiting import Failure
 scenarios = Scenarios("steps")
 
 KEYS = json.loads((Path(__file__).resolve().parents[3] / "tests/vectors/step-keys.json").read_bytes())["cases"]
+LOST = refusal(500, "internal", "unknown")
 THROW: Json = {"kind": "throw"}
 
 
@@ -127,6 +128,16 @@ async def no_outcome_is_recorded_after_a_step_that_could_not_be_claimed(s: Sessi
     ]:
         s.gateway.routes["claim"] = in_turn(s.gateway.forward, always(refusal(403, "forbidden")), s.gateway.forward)
         await attempt(s, plan, result, effects)
+
+
+@scenarios.add("steps")
+async def an_unanswered_claim_of_a_request_or_step_is_withdrawn(s: Session) -> None:
+    for answered in (0, 1):
+        await s.connect(None, share_requests=False, drain_ms=10_000)
+        s.gateway.routes["claim"] = in_turn(*[s.gateway.forward] * answered, always(LOST), s.gateway.forward)
+        await attempt(s, [once("row")], "error|internal", "")
+        expect("the events", await s.close(), ["queued", "recorded"])
+        expect("the record", await s.states("k"), ["absent"])
 
 
 @scenarios.add("steps")

@@ -55,7 +55,8 @@ async function findGrant(
   } catch (error) {
     if (!hasCode(error, 'not_found', 'forbidden')) throw error;
   }
-  if (!mayRepeat) return undefined;
+  // A step cannot be staged.
+  if (!mayRepeat || command.step_of) return undefined;
   const repeat = { ...command, staged: !command.steps, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
   const answer = await transport.call<ClaimAnswer>('claim', repeat, call);
   return answer.answer === 'new' && !answer.nested ? answer : undefined;

@@ -45,7 +45,7 @@ class Withdrawal(Report):
 
     async def send(self, call: Call) -> None:
         is_recent = time.monotonic() - self.queued_at < IN_FLIGHT_S
-        if self.body.get("staged") and not is_recent:
+        if (self.body.get("staged") or self.body.get("steps")) and not is_recent:
             return  # Its lease frees the key.
         grant = await self._find_grant(call, is_recent)
         if grant is None:
@@ -66,7 +66,9 @@ class Withdrawal(Report):
             # Attempt 0 was never granted: it records a claim that a restore left in doubt.
             is_own = record.get("attempt_id") == self.body["attempt_id"] and record["attempt"] > 0
             return record if is_own and record.get("state") in ("in_progress", "indeterminate") else None
-        if not may_repeat:
+        # A step cannot be staged, and the store stages a request with steps by itself.
+        if not may_repeat or self.body.get("step_of"):
             return None
-        answer = await resolved(call("/v1/claim", {**self.body, "staged": True, "lease_ms": REPEAT_LEASE_MS}))
+        repeat = {**self.body, "staged": not self.body.get("steps"), "lease_ms": REPEAT_LEASE_MS}
+        answer = await resolved(call("/v1/claim", repeat))
         return answer if answer.get("answer") == "new" and not answer.get("nested") else None
