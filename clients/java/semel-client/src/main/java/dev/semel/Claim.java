@@ -193,10 +193,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
      */
     public void complete(Outcome outcome) {
         requireNonNull(outcome, "outcome");
-        Optional<String> skipped = progress == null ? Optional.empty() : progress.skipped();
-        if (skipped.isPresent()) {
-            suspendEnded(skipped.get());
-            throw IndeterminateException.unfinished(skipped.get());
+        Optional<String> obstacle = progress == null ? Optional.empty() : progress.obstacle();
+        if (obstacle.isPresent()) {
+            suspendEnded(obstacle.get());
+            throw IndeterminateException.unfinished(obstacle.get());
         }
         try {
             finish("ran", completion(outcome), hasCommittedReceipt);

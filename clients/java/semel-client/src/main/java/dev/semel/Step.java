@@ -72,6 +72,19 @@ final class Step<T> {
 
     T transaction(JdbcReceipts receipts, JdbcReceipts.TransactionHandler<T> function) throws SQLException {
         requireNonNull(function, "function");
+        RunRequest run = newRequest().build();
+        RunResult<T> result = during(() -> {
+            requireOwnTransaction(receipts);
+            return receipts.runStrict(run, type, claim -> db -> {
+                own = claim;
+                return function.handle(db);
+            });
+        });
+        value = result.value();
+        return result.replayed() ? value : recorded();
+    }
+
+    private void requireOwnTransaction(JdbcReceipts receipts) throws SQLException {
         if (receipts.client() != client) {
             throw new ConfigurationException("The step '" + name + "' needs JdbcReceipts of its request's SemelClient");
         }
@@ -79,13 +92,6 @@ final class Step<T> {
             throw new ConfigurationException("The step '" + name + "' commits its own transaction. Remove the "
                     + "@Transactional or other transaction around it, also from a test.");
         }
-        RunRequest run = newRequest().build();
-        RunResult<T> result = request.progress().during(name, key, () -> receipts.runStrict(run, type, claim -> {
-            own = claim;
-            return function;
-        }));
-        value = result.value();
-        return result.replayed() ? value : recorded();
     }
 
     <E extends Exception> T resend(Duration within, Steps.KeyedCall<T, E> function) throws E {
@@ -109,7 +115,7 @@ final class Step<T> {
             value = function.call();
             return client.outcomeOf(value, type);
         };
-        RunResult<Outcome> result = request.progress().<RunResult<Outcome>, E>during(name, key, () -> {
+        RunResult<Outcome> result = this.<RunResult<Outcome>, E>during(() -> {
             try {
                 // No rollback of the application's undoes this effect, so it does not wait for a commit.
                 return client.run(run, Outcome.class, false, handler);
@@ -128,6 +134,10 @@ final class Step<T> {
             return null;
         }
         return result.replayed() ? client.codec().decodeStep(result.value(), type) : recorded();
+    }
+
+    private <R, E extends Exception> R during(StepProgress.Work<R, E> work) throws E {
+        return request.progress().during(name, key, () -> own != null, work);
     }
 
     /** After any other error the step may have no record, and would be lost. */

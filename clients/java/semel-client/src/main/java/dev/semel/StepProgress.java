@@ -6,6 +6,7 @@ import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.Optional;
 import java.util.Set;
+import java.util.function.BooleanSupplier;
 
 /** Which steps one attempt at a request has reached. They may run side by side. */
 final class StepProgress {
@@ -19,6 +20,8 @@ final class StepProgress {
     // Guarded by this.
     private final Set<Name> unreached = new LinkedHashSet<>();
     private final Set<Name> taken = new HashSet<>();
+    /** Steps that failed before their function started. The store may not know of them. */
+    private final Set<Name> unstarted = new HashSet<>();
 
     StepProgress(JsonNode grant) {
         grant.path("earlier_steps")
@@ -33,13 +36,16 @@ final class StepProgress {
         T run() throws E;
     }
 
-    /** Why no outcome may be recorded yet, if an earlier attempt has started a step that this one has not reached. */
-    synchronized Optional<String> skipped() {
+    /** Why this attempt may not record an outcome, as far as it knows without the store. */
+    synchronized Optional<String> obstacle() {
+        if (!unstarted.isEmpty()) {
+            return Optional.of(OPEN);
+        }
         return unreached.stream().findFirst().map(step -> SKIPPED.replace("{value}", step.operation()));
     }
 
     /** Refuses a misplaced step before its work starts. One that has failed may be called again. */
-    <T, E extends Exception> T during(String name, String key, Work<T, E> work) throws E {
+    <T, E extends Exception> T during(String name, String key, BooleanSupplier hasStarted, Work<T, E> work) throws E {
         if (enclosing.get() != null) {
             throw new ConfigurationException(
                     "The step '" + name + "' is inside the step '" + enclosing.get() + "'. Call one after the other.");
@@ -50,7 +56,7 @@ final class StepProgress {
         try {
             return work.run();
         } catch (Throwable e) {
-            giveBack(step);
+            giveBack(step, hasStarted.getAsBoolean());
             throw e;
         } finally {
             enclosing.remove();
@@ -63,9 +69,13 @@ final class StepProgress {
                     + "'. In a loop, use steps.forItem(id) with each item's own id.");
         }
         unreached.remove(step);
+        unstarted.remove(step);
     }
 
-    private synchronized void giveBack(Name step) {
+    private synchronized void giveBack(Name step, boolean hasStarted) {
         taken.remove(step);
+        if (!hasStarted) {
+            unstarted.add(step);
+        }
     }
 }
