@@ -91,7 +91,7 @@ public final class ClaimGate {
         }
         exchange.foundReceipt(receipt.earlier().orElse(null));
         receipt.earlier().ifPresent(outcome ->
-                answer(new StoreAnswer("completed", "", "", 0, 0, new StoreAnswer.Completed(outcome, null, false))));
+                answer(new StoreAnswer("completed", "", 0, 0, new StoreAnswer.Completed(outcome, null, false))));
         return receipt.earlier().isEmpty();
     }
 
@@ -135,7 +135,7 @@ public final class ClaimGate {
         JsonNode json = answer.json();
         String kind = json.path("answer").asText();
         if (kind.equals("completed")) {
-            return new StoreAnswer(kind, "", "", 0, 0, new StoreAnswer.Completed(
+            return new StoreAnswer(kind, "", 0, 0, new StoreAnswer.Completed(
                     answer.outcome(), json.path("completed_at").textValue(), json.path("stale").asBoolean()));
         }
         long age = json.hasNonNull("since")
@@ -152,6 +152,6 @@ public final class ClaimGate {
         if (error instanceof ConfigurationException) {
             kind = detail.contains("upgrade every node") ? StoreAnswer.TOO_OLD : StoreAnswer.SETTING_REFUSED;
         }
-        return new StoreAnswer(kind, detail, "", error.retryAfter().orElse(Duration.ZERO).toMillis(), 0, null);
+        return new StoreAnswer(kind, detail, error.retryAfter().orElse(Duration.ZERO).toMillis(), 0, null);
     }
 }

@@ -28,6 +28,10 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
     private static final Set<String> ALREADY_RAN =
             Set.of(Rules.PROBLEM_EXPIRED.code(), Rules.PROBLEM_NOT_STORED.code());
 
+    StoreAnswer(String kind, String reason, long retryAfterMillis, long ageMillis, Completed completed) {
+        this(kind, reason, "", retryAfterMillis, ageMillis, completed);
+    }
+
     record Completed(Outcome outcome, String at, boolean stale) {
     }
 
