@@ -13,7 +13,8 @@ from .session import Scenarios, Session, command
 from .steps import expect
 from .waiting import Failure
 
-scenarios = Scenarios("steps")
+#: A scenario that scripts the gateway also needs "connect".
+scenarios = Scenarios("steps", needs=())
 
 KEYS = json.loads((Path(__file__).resolve().parents[3] / "tests/vectors/step-keys.json").read_bytes())["cases"]
 LOST = refusal(500, "internal", "unknown")
@@ -66,7 +67,9 @@ async def a_retry_goes_on_after_the_steps_that_have_finished(s: Session) -> None
     s.gateway.take()
     plan = [once("row"), resend("charge"), once("mail")]
     expect("the results", (await attempt(s, plan, "ran", "mail"))["value"], ["ROW", "CHARGE", "MAIL"])
-    expect("the calls", [one.verb for one in s.gateway.take() if one.verb != "renew"], ["claim"] * 4 + ["complete"] * 2)
+    if s.has_gateway:
+        calls = [one.verb for one in s.gateway.take() if one.verb != "renew"]
+        expect("the calls", calls, ["claim"] * 4 + ["complete"] * 2)
     expect("the replay", (await attempt(s, plan, "replayed", ""))["value"], ["ROW", "CHARGE", "MAIL"])
 
 
@@ -117,7 +120,7 @@ async def no_outcome_is_recorded_while_a_step_is_open_or_skipped(s: Session) -> 
     await attempt(s, [once("row"), resend("charge")], "ran", "")
 
 
-@scenarios.add("steps")
+@scenarios.add("steps", "connect")
 async def no_outcome_is_recorded_after_a_step_that_could_not_be_claimed(s: Session) -> None:
     await s.connect(None, share_requests=False)
     await attempt(s, [once("row"), THROW], "threw", "row")
@@ -130,7 +133,7 @@ async def no_outcome_is_recorded_after_a_step_that_could_not_be_claimed(s: Sessi
         await attempt(s, plan, result, effects)
 
 
-@scenarios.add("steps")
+@scenarios.add("steps", "connect")
 async def an_unanswered_claim_of_a_request_or_step_is_withdrawn(s: Session) -> None:
     for answered in (0, 1):
         await s.connect(None, share_requests=False, drain_ms=10_000)
@@ -171,7 +174,7 @@ async def a_renamed_request_keeps_its_steps(s: Session) -> None:
     await attempt(s, [once("row"), once("mail")], "ran", "mail", operation=f"{s.operation}.v2", formerly=[s.operation])
 
 
-@scenarios.add("steps")
+@scenarios.add("steps", "connect")
 async def a_step_whose_result_is_not_recorded_stops_its_request(s: Session) -> None:
     await s.connect(None, share_requests=False, report_ms=100)
     s.gateway.routes["complete"] = always(refusal(503, "unavailable", retryable=True))

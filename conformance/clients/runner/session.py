@@ -20,15 +20,15 @@ Play = Callable[["Session"], Awaitable[None]]
 
 
 class Scenarios(list[Json]):
-    def __init__(self, topic: str) -> None:
-        self._topic = topic
+    def __init__(self, topic: str, needs: tuple[str, ...] = ("connect",)) -> None:
+        self._topic, self._needs = topic, needs
 
     def add(self, *needs: str, **marks: bool) -> Callable[[Play], Play]:
         """Registers a function under its own name. The marks are `slow` and `timing`."""
 
         def register(play: Play) -> Play:
             name = f"{self._topic}: {play.__name__.replace('_', ' ')}"
-            self.append({"name": name, "needs": ["connect", *needs], "play": play, **marks})
+            self.append({"name": name, "needs": [*self._needs, *needs], "play": play, **marks})
             return play
 
         return register
@@ -60,6 +60,8 @@ class Session:
         self.slowdown = slowdown
         self.failure: Failure | None = None
         self.gateway = Gateway(node.ports["client"])
+        #: A client that does not speak HTTP goes straight to the node.
+        self.has_gateway = "connect" in driver.capabilities
         self.operation = f"{driver.name}-{uuid.uuid4().hex}"
         self.token_file = node.box.dir / f"{self.operation}.token"
         self.node = node
@@ -80,7 +82,8 @@ class Session:
         """Closes the client, and creates another whose token is `first`."""
         await self.close()
         self.token_file.write_text("first")
-        settings = {"SEMEL_ENDPOINT": self.gateway.url, "SEMEL_TOKEN": f"@{self.token_file}"}
+        endpoint = self.gateway.url if self.has_gateway else self.node.url
+        settings = {"SEMEL_ENDPOINT": endpoint, "SEMEL_TOKEN": f"@{self.token_file}"}
         settings |= {"SEMEL_SHARE_REQUESTS": "", "SEMEL_FOLLOW_RESTORES": "", **(env or {})}
         limits = {"deadline_ms": DEADLINE_MS, "drain_ms": 0, "reports_max": 10_000, "report_bytes_max": 64 << 20}
         client = command("connect", env=settings, **(limits | options))

@@ -93,6 +93,14 @@ impl fmt::Debug for Wall {
 }
 
 impl Options {
+    #[cfg(feature = "serde")]
+    pub(super) fn is_test_kit(&self) -> bool {
+        #[cfg(feature = "testing")]
+        return self.scene.is_some();
+        #[cfg(not(feature = "testing"))]
+        false
+    }
+
     /// Fills in what the client was built with where the record names nothing.
     pub(super) fn name(&self, record: &mut Option<v1::RecordId>) {
         let record = record.get_or_insert_default();

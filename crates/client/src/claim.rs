@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use semel_core::{limits, planted};
+use semel_core::{limits, planted, refusal::Code};
 use semel_proto::wire::{self, item::Command};
 use tokio::{
     sync::watch,
@@ -30,6 +30,7 @@ use super::{
     recovery::{self, OnFailure},
     report::{Proof, Report, release_unstarted},
     retry::Kind,
+    steps::{Progress, STEP_OPEN, Steps},
     telemetry::{Measurement, with_traceparent},
 };
 
@@ -73,6 +74,8 @@ pub struct Claim {
     handler_panicked: AtomicBool,
     downstream_key: String,
     last_checkpoint: Option<Checkpoint>,
+    /// Set for a request with steps.
+    progress: Option<Arc<Progress>>,
     pub(super) run: Measurement,
 }
 
@@ -183,6 +186,7 @@ impl Claim {
         grant: Grant,
         sent_at: Instant,
     ) -> Self {
+        let progress = Progress::of(&link, record.as_ref(), request, &grant);
         let owner = Arc::new(Owner {
             link,
             record,
@@ -209,6 +213,7 @@ impl Claim {
             handler_panicked: AtomicBool::new(false),
             downstream_key: grant.downstream_key,
             last_checkpoint: grant.checkpoint.map(Checkpoint::of_message),
+            progress,
         }
     }
 
@@ -234,6 +239,12 @@ impl Claim {
     #[doc(hidden)]
     pub fn is_nested(&self) -> bool {
         self.owner.nested
+    }
+
+    /// The steps of a request that was claimed [with steps](crate::Operation::with_steps).
+    #[doc(hidden)]
+    pub fn steps(&self) -> Option<Steps> {
+        self.progress.clone().map(Steps::new)
     }
 
     /// The record, which may be under a [former](crate::Operation::formerly) identity.
@@ -275,7 +286,12 @@ impl Claim {
     /// Whether the claim was granted as begun and is still live, so that it needs no [`begin`](Self::begin).
     #[doc(hidden)]
     pub fn may_start(&self) -> bool {
-        self.granted_begun && !self.recovering && self.is_live()
+        self.granted_begun && !self.must_check_window() && self.is_live()
+    }
+
+    /// A recovering attempt calls `begin`, which checks the resend window. Steps have windows of their own.
+    fn must_check_window(&self) -> bool {
+        self.recovering && self.progress.is_none()
     }
 
     /// Checks locally that the claim is still valid. Call it just before each effect.
@@ -327,21 +343,25 @@ impl Claim {
         self.starts = Starts::NotYet;
         self.owner.link.reports.handler_started();
         let ready = match self.check() {
-            _ if staged || self.recovering => self.begin().await,
+            _ if staged || self.must_check_window() => self.begin().await,
             // A claim that waited for another owner may have little of its lease left by the local count.
             Err(_) => self.renew().await.and_then(|()| self.check()),
             Ok(()) => Ok(()),
         };
         if let Err(error) = ready {
             self.run.end(error.label());
-            let release = release_unstarted(self.named(), self.fence(), self.attempt, "the handler was never started");
-            if let Err(error) = self.report(release).await {
-                tracing::debug!(%error, "could not release a claim that never started");
-            }
+            self.release_unstarted("the handler was never started").await;
             return Err(error);
         }
         self.starts = Starts::Handler;
         Ok(self)
+    }
+
+    pub(super) async fn release_unstarted(mut self, evidence: &str) {
+        let release = release_unstarted(self.named(), self.fence(), self.attempt, evidence);
+        if let Err(error) = self.report(release).await {
+            tracing::debug!(%error, "could not release a claim that never started");
+        }
     }
 
     /// Awaits a handler. Its own panic shows that it has ended; a panic elsewhere in the task only cancels it.
@@ -375,7 +395,7 @@ impl Claim {
             }
             Verdict::Unknown(reason) if !planted!(TimeoutIsNotDone) => reason,
             Verdict::NoEffect(reason) | Verdict::Unknown(reason) => {
-                let is_free = self.release_attempt(&reason).await? != wire::State::Indeterminate;
+                let is_free = self.release_attempt(&reason, None).await? != wire::State::Indeterminate;
                 let note = if is_free { "" } else { " (in this attempt; another one may have taken effect)" };
                 return Err(Error::NoEffect { reason: reason + note });
             }
@@ -387,7 +407,7 @@ impl Claim {
         }
         let retry_after =
             Duration::from_millis(if may_retry { 0 } else { limits::RETRY_AFTER_MS_INDETERMINATE.into() });
-        Ok(Done::Indeterminate(Indeterminate { since: None, reason, retry_after, may_retry, held: None }))
+        Ok(Done::Indeterminate(Indeterminate { since: None, reason, retry_after, may_retry, held: None, step: None }))
     }
 
     /// Extends the lease now. It is also renewed automatically.
@@ -432,6 +452,9 @@ impl Claim {
     }
 
     async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> wire::Outcome>) -> Result<(), Error> {
+        if let Some(skipped) = self.progress.as_ref().and_then(|progress| progress.end()) {
+            return Err(Box::pin(self.leave_unfinished(skipped)).await);
+        }
         let message = outcome.clone().into_message();
         let request = wire::CompleteRequest {
             record: self.named(),
@@ -441,10 +464,20 @@ impl Claim {
         };
         let mut report = Report::from(Command::Complete(request));
         (report.fallback, report.proof) = (fallback, self.proof.take());
-        self.report(report)
-            .await
-            .map(drop)
-            .map_err(|source| Error::Unrecorded { outcome: Box::new(outcome), source: Box::new(source) })
+        let Err(source) = self.report(report).await.map_err(Box::new) else { return Ok(()) };
+        if self.progress.is_some() && source.code() == Some(Code::WrongState) {
+            return Err(Box::pin(self.leave_unfinished(STEP_OPEN.to_owned())).await);
+        }
+        Err(Error::Unrecorded { outcome: Box::new(outcome), source })
+    }
+
+    /// Ends an attempt whose outcome would not cover all of the request's steps.
+    async fn leave_unfinished(&mut self, reason: String) -> Error {
+        self.reported = false;
+        if let Err(error) = self.report(self.in_flight(&reason, true)).await {
+            tracing::warn!(%error, "could not suspend the record");
+        }
+        Error::Unfinished { reason }
     }
 
     /// Frees the key. Call it only if no effect happened and none can still happen; `evidence` says how you know.
@@ -455,13 +488,18 @@ impl Claim {
     /// # Errors
     /// `stale_fence` once another attempt owns the record.
     pub async fn release(self, evidence: impl fmt::Display) -> Result<(), Error> {
-        self.release_attempt(&evidence.to_string()).await.map(drop)
+        self.release_attempt(&evidence.to_string(), None).await.map(drop)
     }
 
-    async fn release_attempt(mut self, evidence: &str) -> Result<wire::State, Error> {
+    /// Frees a recovering transaction step that has a fence row and no receipt, which speaks for its earlier attempts too.
+    #[cfg(feature = "postgres")]
+    pub(super) async fn release_fenced(self) -> Result<(), Error> {
+        self.release_attempt("the transaction was not committed, and is fenced off", Some(true)).await.map(drop)
+    }
+
+    async fn release_attempt(mut self, evidence: &str, fenced: Option<bool>) -> Result<wire::State, Error> {
         let evidence = Some(statement(evidence));
-        let request =
-            wire::ReleaseRequest { record: self.named(), fence: Some(self.owner.fence), evidence, fenced: None };
+        let request = wire::ReleaseRequest { record: self.named(), fence: Some(self.owner.fence), evidence, fenced };
         self.report(Command::Release(request)).await
     }
 
@@ -508,8 +546,9 @@ impl Claim {
         })
     }
 
-    /// Sends the owner's last command. No other is ever sent in its place.
+    /// Sends the owner's last command. No other is sent in its place, unless the server has refused it.
     async fn report(&mut self, report: impl Into<Report>) -> Result<wire::State, Error> {
+        self.end_steps();
         let report = Box::new(report.into());
         self.run.set_result(report.run_result(self.owner.nested));
         if self.owner.nested {
@@ -526,6 +565,12 @@ impl Claim {
         }
         self.reported = true;
         answer
+    }
+
+    fn end_steps(&self) {
+        if let Some(progress) = &self.progress {
+            progress.end();
+        }
     }
 
     /// What remains to be reported when the claim is dropped.
@@ -559,6 +604,7 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         self.renewal.abort();
+        self.end_steps();
         if let Some(report) = self.unreported() {
             self.run.end(report.run_result(false));
             self.owner.link.reports.push(&self.owner.link, report);

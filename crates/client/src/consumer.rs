@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use crate::{Done, Error};
 
 /// The redelivery delay when the server suggests none, and the shortest one.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The key for a message's or row's id, the same in every SDK: the id itself if it is up to 255 printable ASCII
 /// characters, otherwise `sha256-` and its digest. For an integer or a UUID, pass `id.to_string()`.
@@ -55,6 +55,9 @@ impl Disposition {
             Ok(Done::Ran(_) | Done::Replayed(_) | Done::Expired(_)) | Err(Error::Unrecorded { .. }) => Self::Ack,
             Ok(Done::Conflict(_)) => dead_letter("the key was already used for a different message"),
             Ok(Done::InProgress(other)) => retry(other.retry_after, "another consumer is processing it".to_owned()),
+            Ok(Done::Indeterminate(open)) if let Some(step) = open.step() => {
+                retry(open.retry_after, format!("its step `{step}` is held until it is resolved"))
+            }
             Ok(Done::Indeterminate(open)) => {
                 retry(open.retry_after, format!("the outcome is unknown: {}", open.reason))
             }

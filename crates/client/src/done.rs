@@ -109,6 +109,7 @@ pub struct Indeterminate {
     pub retry_after: Duration,
     pub(super) may_retry: bool,
     pub(super) held: Option<String>,
+    pub(super) step: Option<String>,
 }
 
 impl Indeterminate {
@@ -118,10 +119,15 @@ impl Indeterminate {
         self.may_retry
     }
 
-    /// Why `on_failure` did not let this claim run: `method_changed`, `other_service`, `other_name`, `attempts_max` or
-    /// `resend_window`.
+    /// Why `on_failure` did not let this claim run: `method_changed`, `other_service`, `other_name`, `attempts_max`,
+    /// `resend_window` or `step`.
     pub fn held(&self) -> Option<&str> {
         self.held.as_deref()
+    }
+
+    /// The name of the step that holds the request. Once that is resolved, a retry goes on.
+    pub fn step(&self) -> Option<&str> {
+        self.step.as_deref()
     }
 }
 
@@ -160,6 +166,8 @@ pub(super) struct Grant {
     pub(super) downstream_key: String,
     pub(super) checkpoint: Option<v1::CheckpointData>,
     pub(super) proof: Option<String>,
+    /// Set if the request may have steps.
+    pub(super) earlier_steps: Option<Vec<wire::RecordId>>,
 }
 
 impl Said {
@@ -179,7 +187,8 @@ impl Said {
             v1::Answer::Conflict => Said::Conflict(Conflict { state: m.state(), since }),
             v1::Answer::InProgress => Said::InProgress(InProgress { since, retry_after }),
             v1::Answer::Indeterminate => {
-                Said::Indeterminate(Indeterminate { since, reason, retry_after, may_retry: false, held: m.held })
+                let step = m.step.map(|step| step.operation);
+                Said::Indeterminate(Indeterminate { since, reason, retry_after, may_retry: false, held: m.held, step })
             }
             v1::Answer::Expired => Said::Expired(Expired {
                 reason,
@@ -200,7 +209,9 @@ pub(super) fn answering_record(answer: &wire::ClaimAnswer) -> Option<wire::Recor
 fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
     // A phase that isn't told is taken as begun: the side on which nothing runs twice.
     // A recovering attempt is begun for its predecessors' sake. It still calls `begin`, which checks the resend window.
-    let begun = m.phase() != v1::Phase::Staged && !(staged && m.recovering());
+    // A request with steps begins with its first step.
+    let has_steps = m.steps();
+    let begun = has_steps || (m.phase() != v1::Phase::Staged && !(staged && m.recovering()));
     Ok(Grant {
         fence: m.fence.ok_or(Error::Protocol { missing: "fence" })?,
         attempt: m.attempt.unwrap_or(1),
@@ -213,5 +224,6 @@ fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         downstream_key: m.downstream_key.ok_or(Error::Protocol { missing: "downstream_key" })?,
         checkpoint: m.checkpoint,
         proof: m.proof,
+        earlier_steps: has_steps.then_some(m.earlier_steps),
     })
 }

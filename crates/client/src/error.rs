@@ -92,6 +92,14 @@ pub enum Error {
         /// Why it could not be recorded.
         source: Box<Error>,
     },
+    /// The handler of a request with steps returned, but a required step has no result or was skipped. No outcome is
+    /// recorded, and a retry with the same key goes on.
+    #[error("the request has not finished all its steps: {reason}")]
+    #[non_exhaustive]
+    Unfinished {
+        /// What is wrong with the handler.
+        reason: String,
+    },
     /// [`Client::close`](super::Client::close) was called.
     #[error("the client is closed")]
     Closed,
@@ -150,6 +158,7 @@ impl Error {
             | Error::ClusterChanged { .. }
             | Error::RefusedAtLast { .. }
             | Error::Unrecorded { .. }
+            | Error::Unfinished { .. }
             | Error::Protocol { .. } => Effect::Unknown,
         }
     }
@@ -159,7 +168,11 @@ impl Error {
         match self {
             Error::Refused(refusal) => refusal.code.retryable(),
             Error::RefusedOtherwise { retryable, .. } => *retryable,
-            Error::Unreachable { .. } | Error::Lost { .. } | Error::TimedOut { .. } | Error::NoEffect { .. } => true,
+            Error::Unreachable { .. }
+            | Error::Lost { .. }
+            | Error::TimedOut { .. }
+            | Error::NoEffect { .. }
+            | Error::Unfinished { .. } => true,
             Error::RefusedAtLast { refusal, .. } => refusal.retryable(),
             Error::ClusterChanged { .. }
             | Error::LeaseSpent
@@ -307,11 +320,16 @@ impl Error {
 }
 
 /// Also part of the server's own error while a cluster is being upgraded.
-const UPGRADE: &str = "upgrade every node to 0.3.0 first";
+const UPGRADE: &str = "upgrade every node to";
+
+/// A server before 0.4.0 ignores `steps`.
+pub(super) fn steps_unsupported() -> Error {
+    Refusal::invalid(format!("this server does not support steps; {UPGRADE} 0.4.0 first")).into()
+}
 
 fn too_old() -> String {
     format!(
-        "this server does not support on_failure, services, kept requests, former identities or open keys; {UPGRADE}"
+        "this server does not support on_failure, services, kept requests, former identities or open keys; {UPGRADE} 0.3.0 first"
     )
 }
 

@@ -45,6 +45,7 @@
 //! | --- | --- |
 //! | connect | [`Client::from_env`], [`Builder`] |
 //! | run something once | [`Operation::run`] |
+//! | run several effects, each once | [`Steps`], `Operation::run_steps` (feature `serde`) |
 //! | let a retry run after a failure | [`Operation::on_failure`] |
 //! | rename an operation | [`Operation::formerly`] |
 //! | consume a queue | [`Operation::consume`] |
@@ -89,6 +90,7 @@ mod report_queue;
 pub mod resolver;
 mod retry;
 mod session;
+mod steps;
 mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -104,8 +106,6 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use semel_core::id::ClusterId;
 
-#[cfg(feature = "serde")]
-pub use self::value::ValueError;
 pub use self::{
     builder::Builder,
     claim::{Checkpoint, Claim},
@@ -120,10 +120,16 @@ pub use self::{
     reconciler::{Finding, Pass, Reconciler},
     recovery::{OnFailure, check_service},
     report_queue::Backlog,
+    steps::Steps,
     telemetry::{Event, EventKind, with_traceparent},
     unresolved::Unresolved,
 };
 use self::{builder::Options, cluster::Cluster, connector::Connector, leader::Nodes, link::Link};
+#[cfg(feature = "serde")]
+pub use self::{
+    steps::{Abandoned, OptionalSteps, StepError, StepFailure},
+    value::ValueError,
+};
 
 /// A connection to a cluster. Clones are cheap, and share the connection, the retry budget and the background tasks.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ use super::{
     claim::Claim,
     consumer::{Disposition, message_key},
     done::{Done, Found, Said, answering_record},
-    error::Error,
+    error::{Error, steps_unsupported},
     former::Former,
     link::{Link, ms},
     lookup::Lookup,
@@ -53,7 +53,15 @@ impl Operation {
     pub(super) fn new(link: Arc<Link>, operation: String) -> Self {
         let record = wire::RecordId { operation, ..wire::RecordId::default() };
         let request = wire::ClaimRequest { record: Some(record), staged: Some(true), ..wire::ClaimRequest::default() };
+        Self::of_request(link, request)
+    }
+
+    pub(super) fn of_request(link: Arc<Link>, request: wire::ClaimRequest) -> Self {
         Self { link, lookup: None, request, wait: Duration::ZERO, keeps_request: false }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.request.record.as_ref().map_or("", |record| &record.operation)
     }
 
     fn record(&mut self) -> &mut wire::RecordId {
@@ -182,6 +190,13 @@ impl Operation {
         self
     }
 
+    /// Promises that all of the request's effects are [steps](Claim::steps). It needs a fingerprint.
+    #[doc(hidden)]
+    pub fn with_steps(mut self) -> Self {
+        self.request.steps = Some(true);
+        self.begun()
+    }
+
     /// Checks the recovery settings without calling the server, for example at start-up. Every claim does so too.
     ///
     /// # Errors
@@ -282,8 +297,7 @@ impl Operation {
     }
 
     pub(super) fn start_run(&self) -> Measurement {
-        let operation = self.request.record.as_ref().map_or("", |record| &record.operation);
-        self.link.options.telemetry.start(EventKind::Run, "run", operation)
+        self.link.options.telemetry.start(EventKind::Run, "run", self.name())
     }
 
     async fn locate(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {
@@ -301,7 +315,7 @@ impl Operation {
 
     /// Also returns the record that answered, if it is not the claim's own.
     async fn claim_once(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {
-        self.link.open()?;
+        self.link.open_for(&self.request)?;
         self.link.reports.admit(&self.link, &self.request).await?;
         self.request.attempt_id = Some(entropy::uuid().hyphenated());
         self.request.wait_ms = Some(ms(self.wait)).filter(|wait_ms| *wait_ms > 0);
@@ -319,7 +333,13 @@ impl Operation {
         let other = answering_record(&answer);
         let found = self.found(answer, sent_at)?;
         unanswered.request = None;
-        Ok((other, found))
+        match found {
+            Found::New(claim) if self.request.steps() && claim.steps().is_none() => {
+                Box::pin(claim.release_unstarted("the server does not support steps")).await;
+                Err(steps_unsupported())
+            }
+            found => Ok((other, found)),
+        }
     }
 
     /// Validates the settings and fills in the request to keep.
@@ -465,10 +485,15 @@ impl Operation {
         }
     }
 
-    /// Makes the claim staged, and replaces a JSON request by the digest that the server would compute from it.
+    /// Like [`with_digest`](Self::with_digest), and makes the claim staged unless it is a step's.
     pub(super) fn staged_with_digest(mut self) -> Result<Self, Error> {
+        self.request.staged = Some(self.request.step_of.is_none());
+        self.with_digest()
+    }
+
+    /// Replaces a JSON request by the digest that the server would compute from it.
+    pub(super) fn with_digest(mut self) -> Result<Self, Error> {
         self.prepare()?;
-        self.request.staged = Some(true);
         let Some(text) = self.request.request.take_if(|_| self.request.fingerprints.is_empty()) else {
             return Ok(self);
         };

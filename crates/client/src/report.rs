@@ -100,9 +100,9 @@ impl Report {
         }
     }
 
-    /// Whether nothing is lost without it: a staged grant frees itself.
+    /// Whether nothing is lost without it: a staged grant frees itself, and so does that of a request with steps.
     pub(super) fn is_optional(&self) -> bool {
-        matches!(&self.command, Command::Claim(request) if request.staged())
+        matches!(&self.command, Command::Claim(request) if request.staged() || request.steps())
     }
 
     pub(super) fn summary(&mut self, link: &Link) -> Summary {
@@ -171,7 +171,9 @@ async fn release_of_grant(
 ) -> Result<Option<Command>, Error> {
     let evidence = "the caller was gone before the claim was answered: nothing was started";
     let ttl_ms = request.ttl_ms.or(Some(ms(link.options.attempt)));
-    let mut repeat = wire::ClaimRequest { wait_ms: None, staged: Some(true), ttl_ms, ..request.clone() };
+    // The store stages a request with steps by itself. A step can't be staged, so it is never repeated.
+    let (staged, may_repeat) = (Some(!request.steps()), may_repeat && request.step_of.is_none());
+    let mut repeat = wire::ClaimRequest { wait_ms: None, staged, ttl_ms, ..request.clone() };
     link.options.name_claim(&mut repeat);
     let named = repeat.record.clone();
     let get = Command::Get(wire::GetRequest { record: named.clone(), with_outcome: None });

@@ -167,19 +167,20 @@ impl Receipts {
             }
             found = operation.claim_with_receipt().await?.1;
         }
+        let is_step = operation.request().step_of.is_some();
         let mut claim = match found.owned() {
-            Ok(claim) => claim.start(true).await?,
+            Ok(claim) => claim.start(!is_step).await?,
             Err(done) => return Ok(*done),
         };
         match self.transact(&operation.request().fingerprints, &claim, claimed_at, db, handler).await {
-            Ok(Transacted::Committed(outcome)) => Ok(Done::Ran(complete(claim, outcome).await)),
+            Ok(Transacted::Committed(outcome)) => Ok(Done::Ran(complete(claim, outcome, is_step).await?)),
             Ok(Transacted::Found(outcome)) => {
                 claim.run.end("replayed");
-                Ok(Done::Replayed(complete(claim, outcome).await))
+                Ok(Done::Replayed(complete(claim, outcome, is_step).await?))
             }
             Ok(Transacted::Ended) => {
                 claim.run.end("failed");
-                complete(claim, unfinished()).await;
+                complete(claim, unfinished(), is_step).await?;
                 Err(ReceiptError::TransactionEnded)
             }
             Ok(Transacted::Conflict) => {
@@ -191,7 +192,12 @@ impl Receipts {
                 Ok(claim.finish(Verdict::unknown(format!("the commit was not confirmed: {error}"))).await?)
             }
             Err(error) => {
-                release(claim, "the transaction was not committed").await;
+                // Left open, the step would keep its request from recording a refusal.
+                if !(is_step && claim.recovering() && matches!(self.fence_off(db, &claim).await, Ok(true))) {
+                    release(claim, "the transaction was not committed").await;
+                } else if let Err(error) = claim.release_fenced().await {
+                    tracing::debug!(%error, "could not release a step; a retry will read its receipt");
+                }
                 Err(error)
             }
         }
@@ -254,6 +260,17 @@ impl Receipts {
         let json = outcome_json::encode(&outcome);
         self.table.finish(transaction, claim.downstream_key(), bigint(claim.fence()), json.as_bytes()).await?;
         Ok(outcome)
+    }
+
+    /// Commits a fence row against the earlier attempts. Returns false if one of them has a receipt.
+    async fn fence_off(&self, db: &mut tokio_postgres::Client, claim: &Claim) -> Result<bool, tokio_postgres::Error> {
+        let (transaction, mut receipt) = self.table.lock(db, claim.downstream_key()).await?;
+        if receipt.outcome.is_some() {
+            return Ok(false);
+        }
+        receipt.fence = receipt.fence.max(bigint(claim.fence()));
+        self.table.write(&transaction, claim.downstream_key(), &receipt).await?;
+        transaction.commit().await.map(|()| true)
     }
 
     async fn write_if_absent(
@@ -431,12 +448,17 @@ fn is_rollback(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|state| state.code().starts_with("23") || matches!(state.code(), "40001" | "40P01"))
 }
 
-/// The outcome is durable in the receipt, so the caller gets it even if Semel can't be told now.
-async fn complete(claim: Claim, outcome: Outcome) -> Outcome {
-    if let Err(error) = claim.complete(outcome.clone()).await {
-        tracing::warn!(%error, "the record will be completed from its receipt by a retry or a reconciler");
+/// The outcome is durable in the receipt, so the caller gets it even if Semel can't be told now. But a request can't
+/// finish before the store has its steps.
+async fn complete(claim: Claim, outcome: Outcome, is_step: bool) -> Result<Outcome, Error> {
+    match claim.complete(outcome.clone()).await {
+        Err(error) if is_step => return Err(error),
+        Err(error) => {
+            tracing::warn!(%error, "the record will be completed from its receipt by a retry or a reconciler")
+        }
+        Ok(()) => {}
     }
-    outcome
+    Ok(outcome)
 }
 
 async fn release(claim: Claim, evidence: &str) {

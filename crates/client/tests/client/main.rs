@@ -11,3 +11,4 @@ mod receipts;
 mod reconciling;
 mod recovering;
 mod resolvers;
+mod steps;

@@ -1,5 +1,7 @@
 //! The Rust client's driver for the client conformance suite. `conformance/clients/README.md` has the protocol.
 
+mod plans;
+
 use std::{collections::HashMap, env, io::stdin, time::Duration};
 
 use semel::{
@@ -34,9 +36,11 @@ fn operation(client: &Client, command: &Json) -> Result<Operation, Failure> {
         .operation(text(command, "operation"))
         .key(text(command, "key"))
         .request_json(json(command, "request"))
-        .wait(Duration::from_millis(json(command, "wait_ms").parse()?))
         .keep_request(json(command, "keep_request") == "true");
     let option = |name| command.member(name).filter(|value| **value != Json::Null).map(|_| text(command, name));
+    if let Some(ms) = option("wait_ms") {
+        operation = operation.wait(Duration::from_millis(ms.parse()?));
+    }
     if let Some(ms) = option("lease_ms") {
         operation = operation.lease(Duration::from_millis(ms.parse()?));
     }
@@ -112,26 +116,34 @@ fn main() -> Result<(), Failure> {
     let runtime = tokio::runtime::Runtime::new()?;
     let _context = runtime.enter();
     let deadline = Duration::from_millis(env::var("CONFORMANCE_DEADLINE_MS")?.parse()?);
-    let client = Builder::from_env()?.deadline(deadline).report_deadline(deadline).connect_lazy()?;
-    emit([("event", "ready".into()), ("cancel", true.into())]);
-    let mut runs = HashMap::new();
+    let mut client = Builder::from_env()?.deadline(deadline).report_deadline(deadline).connect_lazy()?;
+    emit([("event", "ready".into()), ("cancel", true.into()), ("steps", true.into())]);
+    let mut runs = HashMap::<String, Run>::new();
     for line in stdin().lines() {
         let command: Json = line?.parse()?;
         let (op, id) = (text(&command, "op"), text(&command, "id"));
-        if op == "run" {
-            match operation(&client, &command) {
-                Ok(operation) => _ = runs.insert(id.clone(), start(id, operation)),
-                Err(error) => emit_done(&id, ("error", None), &error.to_string()),
-            }
-            continue;
-        }
-        let run = runs.get(&id).ok_or("unknown run id")?;
+        let run = || runs.get(&id).ok_or("unknown run id");
         // Sending fails only if the run has already ended.
         match op.as_str() {
-            "return" => _ = run.verdicts.try_send(Outcome::json_value(json(&command, "value")).into()),
-            "throw" => _ = run.verdicts.try_send(Verdict::unknown("the handler failed")),
-            "no_effect" => _ = run.verdicts.try_send(Verdict::no_effect(text(&command, "evidence"))),
-            "cancel" => _ = run.cancel.try_send(()),
+            "run" => match operation(&client, &command) {
+                Ok(operation) => _ = runs.insert(id.clone(), start(id, operation)),
+                Err(error) => emit_done(&id, ("error", None), &error.to_string()),
+            },
+            "steps" => _ = tokio::spawn(plans::run(plans::parse(&command)?, operation(&client, &command)?)),
+            "finish" => _ = tokio::spawn(plans::finish(plans::parse(&command)?, client.clone())),
+            "connect" => {
+                let endpoint = text(command.member("env").ok_or("no env")?, "SEMEL_ENDPOINT");
+                client = Client::builder().endpoint(endpoint).connect_lazy()?;
+                emit_done(&id, ("connected", None), "");
+            }
+            "close" => {
+                runtime.block_on(client.close());
+                emit_done(&id, ("closed", None), "");
+            }
+            "return" => _ = run()?.verdicts.try_send(Outcome::json_value(json(&command, "value")).into()),
+            "throw" => _ = run()?.verdicts.try_send(Verdict::unknown("the handler failed")),
+            "no_effect" => _ = run()?.verdicts.try_send(Verdict::no_effect(text(&command, "evidence"))),
+            "cancel" => _ = run()?.cancel.try_send(()),
             _ => return Err(format!("unknown op {op:?}").into()),
         }
     }

@@ -1,0 +1,64 @@
+//! Requests with steps: each effect is a record of its own. The store decides what may run; see `conformance/steps.md`.
+#![cfg_attr(not(feature = "serde"), allow(dead_code, reason = "a step can't run without a way to store its result"))]
+
+#[cfg(feature = "serde")]
+mod error;
+#[cfg(feature = "serde")]
+mod finishing;
+mod progress;
+#[cfg(feature = "serde")]
+mod request;
+#[cfg(feature = "serde")]
+mod running;
+
+use std::{fmt, sync::Arc};
+
+use semel_core::id::hex;
+use sha2::{Digest, Sha256};
+
+pub(crate) use self::progress::{Progress, STEP_OPEN};
+#[cfg(feature = "serde")]
+pub use self::{
+    error::{StepError, StepFailure},
+    finishing::Abandoned,
+    running::OptionalSteps,
+};
+
+/// Runs the effects of one request. **Put each effect in a step. Code outside steps may run again.**
+///
+/// A retry runs the handler from the top, and a step that has finished returns its stored result. So return a definite
+/// refusal, such as a declined card, as a result: an error means that the outcome is unknown.
+///
+/// Clones are cheap, and steps may run side by side. Running a step needs the feature `serde`.
+#[derive(Clone)]
+pub struct Steps {
+    progress: Arc<Progress>,
+    /// Of the ids that [`item`](Self::item) was given.
+    ids: Option<Sha256>,
+}
+
+impl Steps {
+    pub(crate) fn new(progress: Arc<Progress>) -> Self {
+        Self { progress, ids: None }
+    }
+
+    /// The steps of one item of a loop. Its id must be the same in every attempt. In a nested loop, call it again.
+    #[must_use]
+    pub fn item(&self, id: impl fmt::Display) -> Self {
+        let id = id.to_string();
+        let ids = self.ids.clone().unwrap_or_default().chain_update(format!("{}:{id}", id.len()));
+        Self { progress: Arc::clone(&self.progress), ids: Some(ids) }
+    }
+
+    /// Stored data: `tests/vectors/step-keys.json` pins it.
+    fn key(&self) -> String {
+        let request = &self.progress.downstream_key;
+        self.ids.clone().map_or_else(|| request.clone(), |ids| format!("{request}/{}", hex(&ids.finalize())))
+    }
+}
+
+impl fmt::Debug for Steps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Steps").finish_non_exhaustive()
+    }
+}
