@@ -98,6 +98,9 @@ impl Claimant<'_> {
         if let Some(attempt) = self.within {
             operation = operation.within(attempt);
         }
+        if self.intent.keyed.rules.steps {
+            operation = operation.with_steps();
+        }
         if let Some(method) = recovery.on_failure {
             operation = operation.on_failure(method);
         }

@@ -300,7 +300,12 @@ impl Door {
             intent: &intent,
             names: self.names(&intent, fingerprints).await?,
             fingerprint: fingerprints.current,
-            kept_request: rules.recovery.kept(intent.head, &intent.body.bytes, intent.keyed.is_authenticated)?,
+            kept_request: rules.recovery.kept(
+                intent.head,
+                &intent.body.bytes,
+                intent.keyed.is_authenticated,
+                intent.keyed.caller.as_deref(),
+            )?,
             within: claim::within(&intent.head.headers).filter(|_| upstream.is_in_process()),
             ownership: self.ownership(),
         };
@@ -331,7 +336,7 @@ impl Door {
                 intent.unreplayable(answer::expired(&expired.reason)).map(Answer::Again)
             }
             Claimed::Existing(_, Found::Indeterminate(open)) => {
-                Err(answer::indeterminate(rules, open.held(), age(open.since), open.retry_after))
+                Err(answer::indeterminate(rules, open.held(), open.step(), age(open.since), open.retry_after))
             }
             Claimed::Existing(_, Found::InProgress(other)) => {
                 Err(answer::in_progress(age(other.since), other.retry_after))
@@ -364,6 +369,8 @@ impl Door {
         let Intent { route, keyed, head, body, .. } = intent;
         let credentials = if intent.binds_credentials() {
             Credentials::of(head, &route.key_headers, &keyed.rules)
+        } else if keyed.rules.steps && !keyed.shared {
+            Credentials::accounts(head, &route.key_headers, &keyed.rules)
         } else {
             Credentials::default()
         };

@@ -13,16 +13,21 @@ use super::*;
 use crate::{
     IdempotencyLayer, body,
     config::{Config, ConfigError},
-    layer::Recovery,
+    layer::{Options, Recovery},
     protocol::{
         names::Name,
         route::KeyRule,
         selection::HeadKey,
+        steps,
         verdict::{Attempt, Classifier},
     },
 };
 
 fn load(file: &str) -> Vec<Value> {
+    read(file).into_iter().chain(read("steps").into_iter().filter(|case| case["function"] == file)).collect()
+}
+
+fn read(file: &str) -> Vec<Value> {
     let path = format!("{}/../../conformance/http/vectors/{file}.json", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(path).unwrap();
     let mut pieces = text.split("<<");
@@ -84,12 +89,30 @@ fn config(options: &Value) -> Result<Config, ConfigError> {
     for (name, value) in options.as_object().into_iter().flatten() {
         match name.as_str() {
             "operation" if value.is_object() => {}
+            "principal" if value == "anonymous" => {}
+            "steps" => {}
             "methods" | "problem_base" | "outcome_bytes_max" | "buffer_bytes_max" => top[name] = value.clone(),
             _ => route[name] = value.clone(),
         }
     }
     top["route"] = json!([route]);
     Config::parse(Path::new(""), &format!("proxy = {}", toml::Value::try_from(top).unwrap()))
+}
+
+/// Only the layer has steps, so they are applied to the route of a configuration.
+fn with_steps(given: &Value, config: &Config) -> Result<(Route, Rules), &'static str> {
+    let (route, rules) = config.routes.iter().next().unwrap();
+    let (mut route, mut rules) = (route.clone(), rules.clone());
+    if given["steps"] == true {
+        let options = Options {
+            key: given["key"].is_string().then_some(route.key),
+            upgrade: given["upgrade"].is_string().then_some(rules.upgrade),
+            ..Options::default().anonymous(given["principal"] == "anonymous")
+        };
+        let names_callers = rules.shared || given["principal"].is_object();
+        steps::apply(&options, &mut route, &mut rules, names_callers).map_err(|(option, _)| option)?;
+    }
+    Ok((route, rules))
 }
 
 fn door(settings: Settings) -> Door {
@@ -108,7 +131,7 @@ impl<'a> Run<'a> {
     fn new(case: &'a Value) -> Self {
         let (config, sent) =
             (config(&case["options"]).unwrap_or_else(|error| panic!("{}: {error}", case["name"])), &case["request"]);
-        let (route, rules) = config.routes.iter().next().unwrap();
+        let (route, rules) = with_steps(&case["options"], &config).unwrap();
         let request = Request::builder().method(sent["method"].as_str().unwrap_or("POST"));
         let mut head = request
             .uri(latin1(sent["target"].as_str().unwrap_or("/orders")))
@@ -127,7 +150,7 @@ impl<'a> Run<'a> {
         }));
         let naming = config.problem_base.clone().map(|base| Naming { base, help: None }).unwrap_or_default();
         let door = door(Settings { naming, outcome_bytes_max: config.outcome_bytes_max });
-        Self { case, door, route: Route { pattern: None, ..route.clone() }, rules: Arc::new(rules.clone()), head }
+        Self { case, door, route: Route { pattern: None, ..route }, rules: Arc::new(rules), head }
     }
 
     fn selection(&self) -> Selection<'_> {
@@ -201,6 +224,9 @@ async fn options() {
             Err(ConfigError::Value { key, .. }) => return Ok(json!({"refused": key})),
             // The TOML parser gives a wrong type's position instead of its key.
             Err(_) if case["options"].as_object().unwrap().len() == 1 => return Ok(json!({"refused": refused})),
+            Ok(config) if let Err(option) = with_steps(&case["options"], &config) => {
+                return Ok(json!({"refused": option}));
+            }
             _ => {}
         }
         let Run { route, rules, door, .. } = Run::new(case);
@@ -267,7 +293,8 @@ async fn identity() {
         let fingerprints = run.door.fingerprints(&intent).await?;
         let names = intent.names(&fingerprints);
         let is_listed = |wanted: &&Value| {
-            let principal = wanted["principal"].as_str().map(str::to_owned);
+            let principal =
+                wanted["principal"].as_str().or(names.own.principal.as_ref().map(|_| "")).map(str::to_owned);
             let name =
                 Name { operation: text(&wanted["operation"]).into(), principal, key: text(&wanted["key"]).into() };
             let former = names.formerly.iter().find(|former| former.name == name);
@@ -281,6 +308,8 @@ async fn identity() {
             });
             (name == names.own || has_flags) && items(&wanted["fingerprints"]).iter().all(|one| known.contains(one))
         };
+        let anonymous = names.formerly.iter().filter(|former| former.name.principal.as_deref() == Some(""));
+        assert!(anonymous.count() <= items(&case["expect"]["formerly"]).len(), "{}", case["name"]);
         let mut got = Some(&case["expect"]).filter(is_listed).cloned().unwrap_or(json!({"key": names.own.key}));
         got["formerly"] = items(&case["expect"]["formerly"]).iter().filter(is_listed).cloned().collect();
         got["fingerprint"] = fingerprints.current.hex().into();
@@ -295,7 +324,12 @@ async fn claim() {
     check(load("claim"), async |case| {
         let run = Run::new(case);
         let intent = run.intent().await?;
-        let kept = run.rules.recovery.kept(&run.head, &intent.body.bytes, intent.keyed.is_authenticated)?;
+        let kept = run.rules.recovery.kept(
+            &run.head,
+            &intent.body.bytes,
+            intent.keyed.is_authenticated,
+            intent.keyed.caller.as_deref(),
+        )?;
         let all = json!({
             "labels": BTreeMap::from_iter(claim::labels(&run.head)),
             "within": claim::within(&run.head.headers),
@@ -361,7 +395,7 @@ async fn answer() {
             "expired" => intent.unreplayable(answer::expired(reason)),
             "conflict" => Err(intent.conflict()),
             "in_progress" => Err(answer::in_progress(age, after)),
-            "indeterminate" => Err(answer::indeterminate(&run.rules, Some(reason), age, after)),
+            "indeterminate" => Err(answer::indeterminate(&run.rules, Some(reason), given["step"].as_str(), age, after)),
             "store_too_old" => Err(Problem::of(rules::PROBLEM_STORE_TOO_OLD)),
             "setting_refused" => Err(Problem::with(rules::PROBLEM_SETTING_REFUSED, reason)),
             code => {

@@ -5,7 +5,7 @@ use std::{mem, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, response};
 use http_body_util::BodyExt;
-use semel_client::{Claim, OnFailure, Outcome};
+use semel_client::{Claim, Error, OnFailure, Outcome};
 use semel_core::{
     fingerprint::Fingerprint,
     id::hex,
@@ -69,6 +69,9 @@ pub(crate) fn request(
         if let Ok(value) = HeaderValue::from_str(value) {
             head.headers.insert(name, value);
         }
+    }
+    if let Some(steps) = claim.steps() {
+        head.extensions.insert(steps);
     }
     // Lets middleware in the upstream run inside this attempt. A handler has no use for it.
     if !is_in_process && let Ok(attempt) = HeaderValue::from_str(claim.attempt_id()) {
@@ -350,6 +353,11 @@ impl Work {
                 self.door.counts().ended(Verdict::Completed);
                 return caller.give().await;
             }
+            Ok(Err(error @ Error::Unfinished { .. })) => {
+                tracing::error!(%error, operation = self.record.operation, "a response was not recorded");
+                self.door.counts().ended(Verdict::Failed);
+                rules::PROBLEM_UNFINISHED
+            }
             Ok(Err(error)) if !error.is_queued() => {
                 self.door.counts().ended(Verdict::Failed);
                 rules::PROBLEM_NOT_RECORDED
@@ -374,7 +382,7 @@ impl End {
             End::TooLate => upstream::timed_out(),
         };
         match claim.on_failure() {
-            Some(OnFailure::Resend | OnFailure::Receipt) => {
+            method if rules.steps || matches!(method, Some(OnFailure::Resend | OnFailure::Receipt)) => {
                 problem.advising("it is safe to retry with the same key").retry_at_once()
             }
             Some(OnFailure::Retry) => problem.advising("a retry with the same key runs once this one must have ended"),

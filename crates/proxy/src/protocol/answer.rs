@@ -21,9 +21,18 @@ pub(crate) fn in_progress(age: Duration, retry_after: Duration) -> Problem {
     Problem::of(rules::PROBLEM_IN_PROGRESS).retry_after(retry_hint(age).min(retry_after))
 }
 
-/// `held` is the store's reason why `on_failure` did not let the request run.
-pub(crate) fn indeterminate(rules: &Rules, held: Option<&str>, age: Duration, retry_after: Duration) -> Problem {
-    let problem = Problem::of(rules::PROBLEM_INDETERMINATE);
+/// `held` is the store's reason why `on_failure` did not let the request run, and `step` the step that holds it.
+pub(crate) fn indeterminate(
+    rules: &Rules,
+    held: Option<&str>,
+    step: Option<&str>,
+    age: Duration,
+    retry_after: Duration,
+) -> Problem {
+    let problem = match step {
+        Some(step) => Problem::with(ProblemText { detail: rules::HELD_STEP, ..rules::PROBLEM_INDETERMINATE }, step),
+        None => Problem::of(rules::PROBLEM_INDETERMINATE),
+    };
     let problem = match held {
         Some("method_changed") => problem.advising(rules::HELD_METHOD_CHANGED),
         Some("attempts_max") => problem.advising(rules::HELD_ATTEMPTS_MAX),

@@ -20,30 +20,45 @@ pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8]
     })
 }
 
+fn names_account(name: &HeaderName, key_headers: &[HeaderName], rules: &Rules) -> bool {
+    let words = Words::of(name);
+    let is_key = key_headers.contains(name) || rules.is_uncounted_header(name);
+    let is_exempt = *name == header::COOKIE || replay::is_own(name) || is_key || words.is_rotating();
+    rules.credential_headers.contains(name) || (words.is_credential() && !is_exempt)
+}
+
 /// For a content key: a digest of the headers that name an account, so that one user's equal requests for two accounts
 /// are no duplicates.
 pub(crate) fn account_suffix(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Option<String> {
-    let names_account = |name: &&HeaderName| {
-        let words = Words::of(name);
-        let is_key = key_headers.contains(name) || rules.is_uncounted_header(name);
-        let is_exempt = *name == header::COOKIE || replay::is_own(name) || is_key || words.is_rotating();
-        rules.credential_headers.contains(name) || (words.is_credential() && !is_exempt)
-    };
-    let fields = header_fields(&head.headers, head.headers.keys().filter(names_account).map(HeaderName::as_str));
+    let names = head.headers.keys().filter(|name| names_account(name, key_headers, rules));
+    let fields = header_fields(&head.headers, names.map(HeaderName::as_str));
     let mut hash = Hasher::new(b's');
     hash.fields(&fields);
     (!fields.is_empty()).then(|| format!("@{}", &hex(&hash.finish())[..NAME_SUBSCRIBER_DIGEST_DIGITS]))
 }
 
-/// What identifies a caller, sorted by name. Empty if it has a principal.
+/// What identifies a caller, sorted by name. Empty if it has a principal, unless the route has steps.
 #[derive(Default)]
 pub(crate) struct Credentials {
     pub current: Vec<form::Field>,
     /// Those that release 0.2.0 chose.
     pub released: Vec<form::Field>,
+    /// Those that counted if the route had no principal before.
+    pub anonymous: Option<Vec<form::Field>>,
 }
 
 impl Credentials {
+    /// For a caller with a principal on a route with steps: one user's requests for two accounts are different requests.
+    pub(crate) fn accounts(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Self {
+        let all = Self::of(head, key_headers, rules).current;
+        let is_account = |(name, _): &&form::Field| {
+            let header = name.strip_prefix(b"header:").and_then(|name| HeaderName::from_bytes(name).ok());
+            header.is_some_and(|name| names_account(&name, key_headers, rules))
+        };
+        let current = all.iter().filter(is_account).cloned().collect();
+        Self { current, released: Vec::new(), anonymous: rules.was_anonymous.then_some(all) }
+    }
+
     pub(crate) fn of(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Self {
         let mut found = Self::default();
         let is_webhook = rules.traffic == Traffic::Webhook;

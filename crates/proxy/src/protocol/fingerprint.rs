@@ -30,6 +30,8 @@ pub(crate) struct Fingerprints {
     /// Whether the record may hold `legacy` too, so that 0.1.0 proxies can replay it. False whenever scheme 1 overlooks
     /// something, such as credentials.
     pub may_store_legacy: bool,
+    /// What a route with steps computed, if it may have had no principal before.
+    pub anonymous: Option<Fingerprint>,
 }
 
 impl Fingerprints {
@@ -41,7 +43,8 @@ impl Fingerprints {
             Fingerprint::new(SCHEME, hash.finish())
         };
         let released = (credentials.released != credentials.current).then(|| with(&credentials.released));
-        Self { current: with(&credentials.current), released, legacy: None, may_store_legacy: false }
+        let anonymous = credentials.anonymous.as_deref().map(with);
+        Self { current: with(&credentials.current), released, legacy: None, may_store_legacy: false, anonymous }
     }
 
     /// Gives a call the fingerprint of its normal form. Earlier releases hashed it as it was sent.

@@ -124,6 +124,11 @@ impl Names {
         for derived in rules.formerly.iter().filter_map(|former| default_operation_of(former, head)) {
             names.add(Former::optional(canonical.under(&derived)));
         }
+        if let Some(fingerprint) = fingerprints.anonymous {
+            // An empty principal, because none would mean the claim's own.
+            let name = Name { principal: Some(String::new()), ..canonical.clone() };
+            names.add(Former { fingerprints: vec![fingerprint], shared: true, ..Former::optional(name) });
+        }
         if let window @ Some(_) = rules.duplicate_window.filter(|_| !keyed.is_later_round) {
             let ignores_credentials = keyed.shared || who.principal.as_ref().is_some_and(|text| !text.is_empty());
             let account = credentials::account_suffix(head, &route.key_headers, rules).filter(|_| ignores_credentials);

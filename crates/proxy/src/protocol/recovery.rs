@@ -120,6 +120,7 @@ impl Recovery {
         head: &request::Parts,
         body: &[u8],
         is_authenticated: bool,
+        principal: Option<&str>,
     ) -> Result<Option<String>, Problem> {
         if self.keep_request != Some(true) || (self.keeps_only_known_callers() && !is_authenticated) {
             return Ok(None);
@@ -134,15 +135,15 @@ impl Recovery {
             (name.as_str(), lines.join(", ").into())
         });
         let text = (body.len() <= KEPT_REQUEST_BYTES_MAX).then(|| {
-            Json::object([
+            let members = [
                 ("method", head.method.as_str().into()),
                 ("url", url.into()),
                 ("headers", Json::object(headers)),
                 ("body", STANDARD.encode(body).into()),
                 ("authenticated", is_authenticated.into()),
                 ("omitted", Json::Array(omitted)),
-            ])
-            .to_text()
+            ];
+            Json::object(members.into_iter().chain(principal.map(|id| ("principal", id.into())))).to_text()
         });
         text.filter(|text| text.len() <= KEPT_REQUEST_BYTES_MAX)
             .map(Some)

@@ -56,6 +56,12 @@ pub(crate) struct Rules {
     /// Origins that may read the proxy's own responses. `None`: follow the upstream.
     pub cors_origins: Option<Vec<String>>,
     pub recovery: Recovery,
+    /// Whether all of the handler's effects are steps.
+    pub steps: bool,
+    /// With steps: a request without a principal is refused.
+    pub needs_principal: bool,
+    /// With steps: the route may have run without a principal before.
+    pub was_anonymous: bool,
     /// Index into the configuration's resolvers.
     pub resolver: Option<usize>,
 }

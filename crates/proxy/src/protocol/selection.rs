@@ -53,6 +53,8 @@ pub struct Keyed {
     pub(crate) is_hashed: bool,
     /// Whether somebody has verified the caller.
     pub(crate) is_authenticated: bool,
+    /// With steps: the principal as it was given, for the kept request.
+    pub(crate) caller: Option<String>,
     pub(crate) call: Option<Call>,
     /// Whether `key` is derived for a round of an MCP call.
     pub(crate) is_later_round: bool,
@@ -72,7 +74,11 @@ impl Keyed {
         if who.tenant.as_deref().is_some_and(|name| !name.is_empty() && Tenant::parse(name).is_err()) {
             return Err(Problem::of(rules::PROBLEM_TENANT_INVALID));
         }
-        let Some(principal) = who.principal.as_mut().filter(|text| !text.is_empty()) else { return Ok(()) };
+        let Some(principal) = who.principal.as_mut().filter(|text| !text.is_empty()) else {
+            let is_missing = self.rules.needs_principal && !self.shared;
+            return if is_missing { Err(Problem::of(rules::PROBLEM_PRINCIPAL_MISSING)) } else { Ok(()) };
+        };
+        self.caller = self.rules.steps.then(|| principal.clone());
         let is_storable = Principal::parse(principal).is_ok();
         self.is_authenticated = true;
         self.is_hashed = hash || self.rules.hash_principal || !is_storable;
@@ -223,6 +229,7 @@ impl Selection<'_> {
             unhashed_principal: None,
             is_hashed: false,
             is_authenticated: false,
+            caller: None,
             call: None,
             is_later_round: false,
             earlier: None,

@@ -21,6 +21,7 @@ mod reported;
 mod secure;
 mod settling;
 mod spellings;
+mod steps;
 mod upgrade;
 mod webhooks;
 mod writes;
