@@ -117,7 +117,7 @@ fn main() -> Result<(), Failure> {
     let _context = runtime.enter();
     let deadline = Duration::from_millis(env::var("CONFORMANCE_DEADLINE_MS")?.parse()?);
     let mut client = Builder::from_env()?.deadline(deadline).report_deadline(deadline).connect_lazy()?;
-    emit([("event", "ready".into()), ("cancel", true.into()), ("steps", true.into())]);
+    emit([("event", "ready".into()), ("cancel", true.into()), ("steps", true.into()), ("fails_fast", true.into())]);
     let mut runs = HashMap::<String, Run>::new();
     for line in stdin().lines() {
         let command: Json = line?.parse()?;

@@ -61,6 +61,7 @@ impl Client {
     pub async fn claim(&self, mut request: v1::ClaimRequest) -> Result<v1::ClaimAnswer, Error> {
         request.attempt_id.get_or_insert_with(|| entropy::uuid().hyphenated());
         let request = request.into();
+        let _probe = self.link.outage.admit().await?;
         self.link.reports.admit(&self.link, &request).await?;
         self.link.claim(request).await.map(Into::into)
     }

@@ -34,6 +34,8 @@
 //!   started, and becomes indeterminate otherwise.
 //! - **Keeps reporting through an outage**, in the background and without a time limit. [`Client::close`] waits for that.
 //! - **Fails over** between nodes and follows the leader.
+//! - **Fails fast in an outage.** After 4 s without an answer, one claim at a time probes the cluster, and the others
+//!   fail at once as `unavailable`.
 //! - **Detects a restore.** Answers from a different cluster are refused until [`Client::trust_cluster`] is called,
 //!   unless [`Builder::follow_restores`] is set.
 //!
@@ -75,6 +77,7 @@ mod lookup;
 mod operation;
 #[cfg(feature = "opentelemetry")]
 mod otel;
+mod outage;
 mod outcome;
 #[cfg(any(feature = "resolver", feature = "postgres"))]
 mod outcome_json;

@@ -28,6 +28,7 @@ use super::{
     credential::authorization_of,
     error::{Error, explain_old_method},
     leader::{Node, Nodes},
+    outage::Outage,
     report_queue::ReportQueue,
     retry::{Backoff, Budget, Kind},
     session::Session,
@@ -42,6 +43,7 @@ pub(super) struct Link {
     pub(super) nodes: Arc<Nodes>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) reports: ReportQueue,
+    pub(super) outage: Arc<Outage>,
     budget: Budget,
     session: Session,
     waits: Arc<Waits>,
@@ -51,12 +53,14 @@ pub(super) struct Link {
 impl Link {
     pub(super) fn start(nodes: Nodes, cluster: Arc<Cluster>, options: Options) -> Self {
         let nodes = Arc::new(nodes);
-        let session = Session::start(nodes.clone(), cluster.clone(), &options);
+        let outage = Arc::new(Outage::new(options.deadline));
+        let session = Session::start(nodes.clone(), cluster.clone(), outage.clone(), &options);
         Self {
             options,
             nodes,
             cluster,
             reports: ReportQueue::new(),
+            outage,
             budget: Budget::full(),
             session,
             waits: Waits::new(),
@@ -119,20 +123,23 @@ impl Link {
     {
         let mut backoff = Backoff::default();
         let mut doubt = None;
-        let mut redirects = 0;
+        let (mut redirects, mut failures) = (0, 0);
         loop {
             #[cfg(feature = "testing")]
             self.options.scene.iter().try_for_each(|scene| scene.before_call())?;
+            let started = Instant::now();
             let error = match attempt().await {
                 #[cfg(feature = "testing")]
                 Ok(_) if let Some(Err(lost)) = self.options.scene.as_ref().map(|scene| scene.after_call(name)) => lost,
                 Ok(answer) => {
+                    self.outage.answered();
                     self.budget.deposit();
                     self.reports.wake();
                     return Ok(answer);
                 }
                 Err(error) => error,
             };
+            failures += usize::from(self.outage.note(&error, started));
             if !error.repeats_by_itself() {
                 return Err(error.after(doubt));
             }
@@ -144,12 +151,16 @@ impl Link {
             let pause = backoff.pause(error.retry_after_ms());
             // An attempt that has no time left could only blur what the last one learnt.
             let least = Duration::from_millis(limits::CLIENT_ATTEMPT_MS_MIN);
-            let mut goes_on = Instant::now() + pause + least < give_up && self.budget.withdraw(kind);
-            if goes_on {
+            let goes_on = if kind.fails_fast() && self.outage.is_down() {
+                // One try for each node, without a pause.
+                failures < self.nodes.len()
+            } else if Instant::now() + pause + least < give_up && self.budget.withdraw(kind) {
                 sleep(pause).await;
-                goes_on = Instant::now() + least < give_up;
-            }
-            if !goes_on {
+                true
+            } else {
+                false
+            };
+            if !goes_on || Instant::now() + least >= give_up {
                 // An attempt before this one may have been applied: "effect none" would speak for the last one alone.
                 return Err(doubt.filter(|_| error.effect() == Effect::None).unwrap_or(error));
             }
@@ -173,7 +184,7 @@ impl Link {
         let call = self.start_call(name, record_of(&mut command).as_ref());
         let item = Bytes::from(wire::Item { command: Some(command) }.encode_to_vec());
         async move {
-            let attempt = || self.session.call(&item, is_owner, &self.options.telemetry, give_up);
+            let attempt = || self.session.call(&item, kind, is_owner, &self.options.telemetry, give_up);
             let answer = self.measured(call, name, kind, give_up, attempt).await?;
             wire::ItemAnswer::decode(answer)
                 .ok()
@@ -262,7 +273,7 @@ impl Link {
             // An attempt that nobody waits for any more need not be applied.
             request.ttl_ms = Some(ms(self.options.attempt));
         }
-        self.item(Kind::Ordinary, request.into(), self.deadline()).map(|answer| {
+        self.item(Kind::Claim, request.into(), self.deadline()).map(|answer| {
             match answer.map_err(Error::explain_old_item)? {
                 Answer::Claim(answer) => Ok(answer),
                 _ => Err(Error::Protocol { missing: "a claim's answer" }),
@@ -273,7 +284,7 @@ impl Link {
     async fn claim_waiting(&self, request: &wire::ClaimRequest, wait: Duration) -> Result<wire::ClaimAnswer, Error> {
         let give_up = self.deadline() + wait;
         let until = Instant::now() + wait;
-        self.measured(self.start_call("claim", request.record.as_ref()), "claim", Kind::Ordinary, give_up, || {
+        self.measured(self.start_call("claim", request.record.as_ref()), "claim", Kind::Claim, give_up, || {
             // A wait that was broken off goes on for what is left of it.
             let left = until.saturating_duration_since(Instant::now());
             let request = wire::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };

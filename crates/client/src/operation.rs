@@ -316,6 +316,7 @@ impl Operation {
     /// Also returns the record that answered, if it is not the claim's own.
     async fn claim_once(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {
         self.link.open_for(&self.request)?;
+        let _probe = self.link.outage.admit().await?;
         self.link.reports.admit(&self.link, &self.request).await?;
         self.request.attempt_id = Some(entropy::uuid().hyphenated());
         self.request.wait_ms = Some(ms(self.wait)).filter(|wait_ms| *wait_ms > 0);

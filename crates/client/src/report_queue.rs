@@ -139,7 +139,7 @@ impl ReportQueue {
         }
         let (entries, give_up) = (self.entries_for(link, claim), link.deadline());
         for entry in entries {
-            let sent = Box::pin(self.deliver(link, &entry, Kind::Owner, give_up)).await;
+            let sent = Box::pin(self.deliver(link, &entry, Kind::BeforeClaim, give_up)).await;
             sent.map_err(|error| unavailable("an earlier attempt with this key is not recorded yet", Some(error)))?;
         }
         let state = self.lock();

@@ -15,12 +15,22 @@ use semel_runtime::entropy;
 /// What a command is about: owners' reports may use the reserve of the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Claims and reads: the caller can try again.
+    /// Batches and reads: the caller can try again.
     Ordinary,
+    /// The same, and it ends early while the store is down.
+    Claim,
+    /// A queued report that a claim sends first. It is an owner's, and ends like the claim.
+    BeforeClaim,
     /// Complete, release, suspend, renew, begin: something that others wait for.
     Owner,
     /// One try of a queued report. The queue does its own pacing.
     Probe,
+}
+
+impl Kind {
+    pub(super) fn fails_fast(self) -> bool {
+        matches!(self, Self::Claim | Self::BeforeClaim)
+    }
 }
 
 /// Retries that may be spent, in parts of a retry: a call that succeeds gives one part.
@@ -50,8 +60,8 @@ impl Budget {
     /// Takes one retry, if there is one for this kind.
     pub(super) fn withdraw(&self, kind: Kind) -> bool {
         let floor = match kind {
-            Kind::Ordinary => PARTS_RESERVED,
-            Kind::Owner => 0,
+            Kind::Ordinary | Kind::Claim => PARTS_RESERVED,
+            Kind::Owner | Kind::BeforeClaim => 0,
             Kind::Probe => return false,
         };
         let less = |parts: u32| parts.checked_sub(PARTS).filter(|left| *left >= floor);

@@ -9,7 +9,7 @@
 //!
 //! When the stream breaks, every command in flight is answered [`Error::Lost`]: it may have been applied. Its caller
 //! repeats it, which is harmless, since it carries an attempt id or a fence. Commands that were still queued stay
-//! queued for the next stream: they were never sent.
+//! queued for the next stream: they were never sent. While the store is down, a queued claim fails with each connection.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,7 +28,7 @@ use semel_core::{
 use semel_proto::frames::{Answers, Command, Commands};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at},
+    time::{Instant, MissedTickBehavior, interval, sleep_until, timeout, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
@@ -42,8 +42,9 @@ use super::{
     credential::authorization_of,
     error::Error,
     leader::{Node, Nodes},
+    outage::Outage,
     report_queue::PAUSE_MAX,
-    retry::Backoff,
+    retry::{Backoff, Kind},
     telemetry::Telemetry,
 };
 
@@ -72,9 +73,16 @@ struct Queued {
     /// The trace that it belongs to.
     trace: Option<String>,
     ticket: Arc<Ticket>,
+    fails_fast: bool,
     /// Its share of [`CLAIMS_AND_GETS_MAX`], held until it is answered.
     permit: Option<OwnedSemaphorePermit>,
     answer: oneshot::Sender<Result<Bytes, Error>>,
+}
+
+impl Queued {
+    fn is_awaited(&self) -> bool {
+        !self.answer.is_closed() && self.ticket.is_queued()
+    }
 }
 
 /// Whether a command was sent, or given up before it was: exactly one of the two comes first, so that a caller who
@@ -102,11 +110,12 @@ impl Ticket {
 
 impl Session {
     /// A session and the task that drives it. The task ends when the last `Session` is dropped.
-    pub(super) fn start(nodes: Arc<Nodes>, cluster: Arc<Cluster>, options: &Options) -> Self {
+    pub(super) fn start(nodes: Arc<Nodes>, cluster: Arc<Cluster>, outage: Arc<Outage>, options: &Options) -> Self {
         let (queue, receiver) = mpsc::channel(limits::CLIENT_QUEUE_MAX);
         let driver = Driver {
             nodes: nodes.clone(),
             cluster,
+            outage,
             options: options.clone(),
             queue: receiver,
             backlog: VecDeque::new(),
@@ -124,6 +133,7 @@ impl Session {
     pub(super) async fn call(
         &self,
         item: &Bytes,
+        kind: Kind,
         is_owner: bool,
         telemetry: &Telemetry,
         give_up: Instant,
@@ -140,6 +150,7 @@ impl Session {
             item: item.clone(),
             trace: telemetry.traceparent(),
             ticket: ticket.clone(),
+            fails_fast: kind.fails_fast(),
             permit,
             answer: sender,
         };
@@ -182,6 +193,7 @@ impl Session {
 struct Driver {
     nodes: Arc<Nodes>,
     cluster: Arc<Cluster>,
+    outage: Arc<Outage>,
     options: Options,
     queue: mpsc::Receiver<Queued>,
     /// Taken from the queue and not sent yet.
@@ -220,7 +232,7 @@ impl Driver {
     async fn run(mut self) {
         let mut backoff = Backoff::default();
         while self.has_work().await {
-            let node = self.nodes.current();
+            let (node, started) = (self.nodes.current(), Instant::now());
             match self.open(&node).await {
                 Ok(stream) => {
                     let mut in_flight = InFlight::new();
@@ -233,14 +245,17 @@ impl Driver {
                         let _ = waiting.answer.send(Err(lost));
                     }
                     self.nodes.failed(&node);
-                    sleep(reconnect_pause(&mut backoff, &error)).await;
+                    self.pause(reconnect_pause(&mut backoff, &error)).await;
                 }
                 Err(error) if self.redirected(&node, &error) => {}
                 Err(error) => {
                     tracing::debug!(%error, endpoint = node.endpoint(), "no session could be opened");
                     self.nodes.failed(&node);
+                    if self.outage.note(&error, started) && self.outage.is_down() {
+                        self.fail_claims(&error);
+                    }
                     if error.retryable() {
-                        sleep(reconnect_pause(&mut backoff, &error)).await;
+                        self.pause(reconnect_pause(&mut backoff, &error)).await;
                     } else {
                         self.refuse_all(&error);
                     }
@@ -251,7 +266,7 @@ impl Driver {
 
     /// Waits until there is something to send; false once nothing can come any more.
     async fn has_work(&mut self) -> bool {
-        while self.backlog.front().is_some_and(|first| first.answer.is_closed() || !first.ticket.is_queued()) {
+        while self.backlog.front().is_some_and(|first| !first.is_awaited()) {
             self.backlog.pop_front();
         }
         if self.backlog.is_empty() {
@@ -261,6 +276,37 @@ impl Driver {
             }
         }
         true
+    }
+
+    /// Waits before the next connection. While the store is down, a claim ends the wait: it is the probe.
+    async fn pause(&mut self, pause: Duration) {
+        let until = Instant::now() + pause;
+        let mut has_claim = self.backlog.iter().any(|queued| queued.fails_fast && queued.is_awaited());
+        while self.outage.is_down() && self.backlog.len() < limits::CLIENT_QUEUE_MAX {
+            if has_claim {
+                return;
+            }
+            let Ok(Some(queued)) = timeout_at(until, self.queue.recv()).await else { break };
+            has_claim = queued.fails_fast;
+            self.backlog.push_back(queued);
+        }
+        sleep_until(until).await;
+    }
+
+    /// Ends one try of each waiting claim, which was never sent. Other commands stay, in their order.
+    fn fail_claims(&mut self, error: &Error) {
+        while self.backlog.len() < limits::CLIENT_QUEUE_MAX
+            && let Ok(queued) = self.queue.try_recv()
+        {
+            self.backlog.push_back(queued);
+        }
+        for queued in std::mem::take(&mut self.backlog) {
+            if queued.fails_fast {
+                let _ = queued.answer.send(Err(error.clone()));
+            } else if queued.is_awaited() {
+                self.backlog.push_back(queued);
+            }
+        }
     }
 
     /// Every waiting command would be refused like this one: a credential that isn't taken, another cluster.

@@ -6,6 +6,7 @@ mod consuming;
 mod freeing;
 mod importing;
 mod kit;
+mod outage;
 mod owning;
 mod receipts;
 mod reconciling;
