@@ -19,7 +19,7 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::cli::{call::secret, failure::Failure};
+use crate::cli::{call::secret, client::read_pem, failure::Failure};
 
 pub(super) struct PostgresResolver {
     config: Config,
@@ -45,6 +45,15 @@ impl Drop for Connection {
 impl PostgresResolver {
     pub(super) fn new(url: &str, receipts: Receipts, trust: Option<Trust>, dry_run: bool) -> Result<Self, Failure> {
         let url = if url.starts_with('@') { secret(url)? } else { url.to_owned() };
+        let (url, root_cert) = without_root_cert(url.trim());
+        let trust = match (trust, root_cert.as_deref()) {
+            (None, Some("system")) => Some(Trust::system(None).map_err(anyhow::Error::new)?),
+            (None, Some(path)) if !path.is_empty() => {
+                let trust = Trust::renewing(Some(read_pem(path.as_ref())?), None);
+                Some(trust.map_err(|error| Failure::Usage(format!("--postgres: sslrootcert: {error}")))?)
+            }
+            (trust, _) => trust,
+        };
         let mut config = parse(&url, trust.is_some()).map_err(|problem| {
             Failure::Usage(format!("--postgres: {problem}; expected postgresql://USER@HOST:PORT/DATABASE"))
         })?;
@@ -104,6 +113,52 @@ impl Resolver for PostgresResolver {
     }
 }
 
+/// Takes libpq's `sslrootcert`, which tokio-postgres does not know, out of a URL or a list of `key=value` settings.
+fn without_root_cert(url: &str) -> (String, Option<String>) {
+    const KEY: &str = "sslrootcert";
+    let mut found = None;
+    if url.starts_with("postgres://") || url.starts_with("postgresql://") {
+        // A password may hold a question mark.
+        let host = url.find('@').unwrap_or(0);
+        let Some(mark) = url[host..].find('?').map(|at| host + at) else { return (url.to_owned(), None) };
+        let (own, rest): (Vec<_>, Vec<_>) =
+            url[mark + 1..].split('&').partition(|pair| pair.split('=').next() == Some(KEY));
+        if let Some(pair) = own.last() {
+            // A plus sign is no space here.
+            found = url::form_urlencoded::parse(pair.replace('+', "%2B").as_bytes())
+                .next()
+                .map(|(_, path)| path.into_owned());
+        }
+        return (format!("{}?{}", &url[..mark], rest.join("&")), found);
+    }
+    let (mut kept, mut rest) = (String::new(), url);
+    while let Some((key, after)) = rest.split_once('=') {
+        let (value, after) = setting_value(after.trim_start());
+        if key.trim() == KEY {
+            found = Some(value);
+        } else {
+            kept.push_str(&rest[..rest.len() - after.len()]);
+        }
+        rest = after;
+    }
+    (kept + rest, found)
+}
+
+/// A value, which may be in single quotes and have backslash escapes, and the text after it.
+fn setting_value(text: &str) -> (String, &str) {
+    let quoted = text.strip_prefix('\'');
+    let (mut value, mut chars) = (String::new(), quoted.unwrap_or(text).chars());
+    while let Some(next) = chars.next() {
+        match next {
+            '\\' => value.extend(chars.next()),
+            '\'' if quoted.is_some() => break,
+            _ if quoted.is_none() && next.is_whitespace() => break,
+            _ => value.push(next),
+        }
+    }
+    (value, chars.as_str())
+}
+
 fn parse(url: &str, has_ca: bool) -> Result<Config, String> {
     // tokio-postgres does not know libpq's verifying modes. Here every TLS connection is fully verified.
     let url =
@@ -142,5 +197,31 @@ mod tests {
         assert_eq!(mode("postgresql://shop@localhost/shop", true), SslMode::Require);
         assert_eq!(mode("host=localhost sslmode=verify-full", false), SslMode::Require);
         assert_eq!(mode("postgres://shop@db.example/shop", false), SslMode::Prefer);
+    }
+
+    #[test]
+    fn sslrootcert_is_taken_out_of_either_form() {
+        for (given, path) in [
+            ("postgresql://shop:a?b@db/shop?sslrootcert=/my%20ca+1.pem", Some("/my ca+1.pem")),
+            ("postgres://shop:a?b@db/shop?sslmode=verify-full&sslrootcert=system&connect_timeout=5", Some("system")),
+            ("postgres://shop:a?b@db/shop", None),
+            ("host=db sslrootcert=ca.pem password=a?b dbname=shop", Some("ca.pem")),
+            (r"sslrootcert = '/my ca\'s.pem' host=db password='a?b' dbname=shop", Some("/my ca's.pem")),
+            ("host=db options='sslrootcert=x' password=a?b dbname=shop", None),
+        ] {
+            let (url, found) = without_root_cert(given);
+            let config = parse(&url, found.is_some()).unwrap();
+            assert_eq!((found.as_deref(), config.get_dbname()), (path, Some("shop")), "{given}");
+            assert_eq!(config.get_password(), Some(&b"a?b"[..]), "{given}");
+            assert_eq!(config.get_ssl_mode() == SslMode::Require, path.is_some(), "{given}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_url_only_loses_its_sslrootcert(text in r"(postgres://)?([ a'\\=?&@é%]|sslrootcert){0,20}") {
+            let (url, found) = without_root_cert(&text);
+            proptest::prop_assert!(found.is_some() || url == text);
+        }
     }
 }
