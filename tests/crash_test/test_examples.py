@@ -67,9 +67,7 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     assert (report["status"], report["passed"]) == (0, True)
     # The only effect that can be held is a mail.
     others = {name: verdict for name, verdict in report["verdicts"].items() if verdict != "once"}
-    if language == "rust":
-        assert set(others.values()) == {"held"}
-    elif language in ("go", "java", "typescript"):
+    if language in ("go", "java", "rust", "typescript"):
         for name, verdict in others.items():
             assert (verdict, name.startswith("kill-")) == ("held", True)
             assert report["scenarios"][name]["detail"].startswith("mail is blocked")

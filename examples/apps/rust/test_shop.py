@@ -1,10 +1,11 @@
 """The built shop (SHOP_BIN) with a real node and PostgreSQL."""
 
 import os
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
-from kit import request, start_dev, start_postgres, until
+from kit import ROOT, request, start_dev, start_postgres, until
 
 PAUSE_AT_COMMIT = """
 CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
@@ -12,28 +13,27 @@ CREATE CONSTRAINT TRIGGER pause AFTER INSERT ON orders INITIALLY DEFERRED FOR EA
 SELECT pg_advisory_lock(1)"""
 
 
-def test_a_kill_during_the_commit_leaves_one_order_and_one_mail(box):
-    database, address, mails = start_postgres(box), box.address(), box.dir / "spool/mail.txt"
+def test_a_kill_during_the_commit_leaves_one_order_one_charge_and_one_mail(box):
+    database, address, mails = start_postgres(box), box.address(), box.dir / "mail.txt"
     env = {"DATABASE_URL": database, "SEMEL_ENDPOINT": start_dev(box).url, "LISTEN": address, "MAIL_FILE": str(mails)}
+    box.serve(port := box.port(), sys.executable, ROOT / "examples/apps/provider.py", port)
+    env["PROVIDER_URL"] = f"http://127.0.0.1:{port}"
     db = box.enter_context(psycopg.connect(database, autocommit=True))
 
     def login(name):
         return until(lambda: request(f"{address}/login", {"name": name, "password": "secret"})).text
 
-    def post(path, token, item="tea"):
+    def post(token, item="tea"):
         headers = {"authorization": f"Bearer {token}", "idempotency-key": "k", "accept-encoding": "gzip"}
-        return request(f"{address}/api/{path}", {"item": item}, headers=headers)
+        return request(f"{address}/api/orders", {"item": item}, headers=headers)
 
     def count(rows):
         return db.execute(f"SELECT count(*) FROM {rows}").fetchone()[0]
 
     server, token = box.spawn("shop", os.environ["SHOP_BIN"], env=env), login("a")
-    assert post("support", token).status == 500
-    mails.parent.mkdir()
-    assert post("support", token).status == 200
     db.execute(PAUSE_AT_COMMIT)
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(post, "orders", token)
+        pool.submit(post, token)
         until(lambda: count("pg_locks WHERE NOT granted"), "the commit")
         server.kill()
         server.wait()
@@ -42,12 +42,12 @@ def test_a_kill_during_the_commit_leaves_one_order_and_one_mail(box):
 
     box.spawn("shop", os.environ["SHOP_BIN"], env=env)
     token = login("a")
-    until(lambda: post("orders", token).status == 201, "the retry")
-    assert (post("orders", token, "coffee").status, count("orders")) == (422, 1)
-    assert (post("orders", login("b")).status, count("orders")) == (201, 2)
-    replay = post("support", token).headers
+    until(lambda: post(token).status == 201, "the retry")
+    assert (post(token, "coffee").status, count("orders")) == (422, 1)
+    assert (post(login("b")).status, count("orders")) == (201, 2)
+    replay = post(token).headers
     assert (replay["idempotent-replayed"], replay["content-encoding"]) == ("true", "gzip")
-    until(lambda: count("orders WHERE confirm_at IS NULL") == 2, "the confirmations")
-    assert mails.read_text().splitlines()[1:] == ["order 1 is confirmed", "order 2 is confirmed"]
+    assert int(request(f"127.0.0.1:{port}/charges").text) == 2
+    assert mails.read_text().splitlines() == ["order 1 is confirmed", "order 2 is confirmed"]
     db.execute("DELETE FROM sessions")
-    assert post("support", token).status == post("orders", token).status == 401
+    assert post(token).status == 401
