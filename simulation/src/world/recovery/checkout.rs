@@ -106,7 +106,7 @@ impl Request {
         };
         let (method, body) = match (is_done, shop.draw(0..6)) {
             (_, 0) => return false,
-            (_, 1) => ("release", json!({"fence": fence})),
+            (_, 1) => ("release", json!({"fence": fence, "evidence": "the handler refused"})),
             (true, 3..) | (false, 5) => {
                 let proof = &self.answer["proof"];
                 ("complete", json!({"fence": fence, "outcome": {"status": 201}, "claim": claim, "proof": proof}))
