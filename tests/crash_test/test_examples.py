@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from conftest import read_report
-from kit import ROOT, need_tools, start_postgres, start_redis
+from kit import ROOT, need_tools, start_postgres
 
 pytestmark = pytest.mark.slow
 APPS = ROOT / "examples/apps"
@@ -47,14 +47,12 @@ def language(request):
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_an_example_application_raises_no_alarm(shop, language, seed):
     box = shop.box
-    database, redis = start_postgres(box), start_redis(box)
+    database = start_postgres(box)
     box.serve(provider := box.port(), sys.executable, APPS / "provider.py", provider)
     box.env |= {
         "PROVIDER_URL": f"http://127.0.0.1:{provider}",
         "DATABASE_URL": database,
         "SPRING_DATASOURCE_URL": f"jdbc:postgresql://{database.partition('@')[2]}?user=postgres",
-        "REDIS_URL": redis,
-        "BROKER_URL": redis,
         "DJANGO_SETTINGS_MODULE": "shop.settings",
         "SECRET_KEY": "test",
         "PYTHONPATH": str(ROOT / "clients/python/src"),
@@ -66,10 +64,7 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     report = read_report(shop.command("crash-test", "--config", config, f"--seed={seed}", "--wait=2m", "--json"))
     assert (report["status"], report["passed"]) == (0, True)
     # The only effect that can be held is a mail.
-    others = {name: verdict for name, verdict in report["verdicts"].items() if verdict != "once"}
-    if language in ("go", "java", "rust", "typescript"):
-        for name, verdict in others.items():
+    for name, verdict in report["verdicts"].items():
+        if verdict != "once":
             assert (verdict, name.startswith("kill-")) == ("held", True)
             assert report["scenarios"][name]["detail"].startswith("mail is blocked")
-    else:
-        assert others == {}

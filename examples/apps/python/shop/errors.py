@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rest_framework.response import Response
-from rest_framework.views import exception_handler, set_rollback
+from rest_framework.views import exception_handler
 
 
 class SoldOut(Exception):
@@ -12,6 +12,5 @@ class SoldOut(Exception):
 
 def handle(error: Exception, context: dict[str, object]) -> Response | None:
     if isinstance(error, SoldOut):
-        set_rollback()
         return Response({"detail": "Sold out."}, status=410)
     return exception_handler(error, context)

@@ -1,4 +1,4 @@
-"""The tables. No unique constraint prevents a duplicate order or shipment: Semel does."""
+"""The tables. No unique constraint prevents a duplicate order: Semel does."""
 
 from django.conf import settings
 from django.db import models
@@ -13,7 +13,3 @@ class Order(models.Model):
     customer = models.ForeignKey(settings.AUTH_USER_MODEL, models.PROTECT)
     product = models.ForeignKey(Product, models.PROTECT)
     note = models.CharField(max_length=500, blank=True)
-
-
-class Shipment(models.Model):
-    order = models.ForeignKey(Order, models.PROTECT)

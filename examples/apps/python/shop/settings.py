@@ -12,14 +12,14 @@ MIDDLEWARE = [
     "django.middleware.gzip.GZipMiddleware",
     "semel.drf.IdempotencyMiddleware",
 ]
-DATABASES = {"default": {**dj_database_url.config(conn_max_age=60), "ATOMIC_REQUESTS": True}}
+DATABASES = {"default": dj_database_url.config(conn_max_age=60)}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 REST_FRAMEWORK = {
     "DEFAULT_AUTHENTICATION_CLASSES": ["rest_framework.authentication.TokenAuthentication"],
     "DEFAULT_PERMISSION_CLASSES": ["rest_framework.permissions.IsAuthenticated"],
+    "DEFAULT_PARSER_CLASSES": ["rest_framework.parsers.JSONParser"],
     "DEFAULT_RENDERER_CLASSES": ["rest_framework.renderers.JSONRenderer"],
     "EXCEPTION_HANDLER": "shop.errors.handle",
 }
-CELERY_BROKER_URL = os.environ.get("BROKER_URL", "redis://127.0.0.1:6379")
-CELERY_TASK_ACKS_LATE = True
-CELERY_TASK_REJECT_ON_WORKER_LOST = True
+EMAIL_BACKEND = "django.core.mail.backends.filebased.EmailBackend"
+EMAIL_FILE_PATH = os.environ.get("MAIL_FILE", "mails")

@@ -1,17 +1,17 @@
 import gzip
 import json
+from unittest import mock
 
 import pytest
 from rest_framework.test import APIClient
-from shop.models import Order, Product, Shipment
-from shop.tasks import ship
+from shop import checkout
+from shop.models import Order, Product
 
 
 @pytest.fixture(autouse=True)
-def queued(monkeypatch):
-    tasks = []
-    monkeypatch.setattr(ship, "delay", tasks.append)
-    return tasks
+def pay(monkeypatch):
+    monkeypatch.setattr(checkout, "pay", pay := mock.Mock(return_value="ch_1"))
+    return pay
 
 
 def log_in(name="a"):
@@ -46,10 +46,10 @@ def test_a_replay_needs_a_valid_login():
     assert Order.objects.count() == 1
 
 
-def test_a_sold_out_order_is_rolled_back(queued):
+def test_a_sold_out_order_is_rolled_back(pay):
     Product.objects.update(stock=0)
     assert [order(log_in()).status_code for _ in range(2)] == [410, 410]
-    assert (Order.objects.count(), queued) == (0, [])
+    assert (Order.objects.count(), pay.call_count) == (0, 0)
 
 
 def test_a_lost_answer_is_invisible(semel_store):
@@ -65,11 +65,20 @@ def test_nothing_is_ordered_while_the_store_is_down(semel_store):
     assert order(log_in()).status_code == 201
 
 
-def test_a_crash_ends_in_one_order_and_one_shipment(semel_store, queued):
-    semel_store.crash_after_effect()
-    assert [order(log_in()).status_code for _ in range(2)] == [502, 201]
-    assert queued == [Order.objects.get().pk] * 2
-    semel_store.crash_after_effect()
-    for order_id in queued:
-        ship(order_id)
-    assert Shipment.objects.count() == 1
+def test_a_retry_goes_on_with_the_same_charge(pay, mailoutbox):
+    client = log_in()
+    pay.side_effect = [TimeoutError, "ch_1"]
+    with pytest.raises(TimeoutError):
+        order(client)
+    assert order(client).json()["charge"] == "ch_1"
+    assert pay.call_args_list[0] == pay.call_args_list[1]
+    assert (Order.objects.count(), len(mailoutbox)) == (1, 1)
+
+
+def test_an_abandoned_order_is_finished(pay, mailoutbox):
+    client = log_in()
+    pay.side_effect = [TimeoutError, "ch_1"]
+    with pytest.raises(TimeoutError):
+        order(client)
+    assert checkout.finish_abandoned(older_than_s=0) == 1
+    assert (order(client).status_code, Order.objects.count(), len(mailoutbox)) == (201, 1, 1)

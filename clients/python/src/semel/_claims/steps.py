@@ -60,7 +60,7 @@ class _Steps:
     def _step(
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool = False
     ) -> Iterator[tuple[str, dict[str, Any], Callable[..., Any]]]:
-        """Checks a step before it has any effect. Yields its key, the options of its claim, and the function to call."""
+        """Checks a step before it has any effect. Yields its key, its claim's options, and the function to call."""
         claim = self._claim
         if claim._progress is None or claim._reported:
             raise ConfigurationError(f"the step {name!r} comes after its request has ended; call it before returning")

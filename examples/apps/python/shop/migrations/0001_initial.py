@@ -30,11 +30,4 @@ class Migration(migrations.Migration):
                 ("product", models.ForeignKey(on_delete=django.db.models.deletion.PROTECT, to="shop.product")),
             ],
         ),
-        migrations.CreateModel(
-            name="Shipment",
-            fields=[
-                ("id", models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name="ID")),
-                ("order", models.ForeignKey(on_delete=django.db.models.deletion.PROTECT, to="shop.order")),
-            ],
-        ),
     ]

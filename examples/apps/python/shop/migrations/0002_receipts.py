@@ -1,6 +1,6 @@
 from django.db import migrations
 
-from ..receipts import receipts
+from ..checkout import receipts
 
 
 class Migration(migrations.Migration):

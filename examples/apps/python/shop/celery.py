@@ -1,6 +1,0 @@
-"""The worker's entry point."""
-
-from celery import Celery
-
-app = Celery("shop", include=["shop.tasks"])
-app.config_from_object("django.conf:settings", namespace="CELERY")
