@@ -51,7 +51,7 @@ type stepAttempt struct {
 	ended     bool
 	unreached []stepName // the required steps of earlier attempts
 	taken     map[stepName]bool
-	unstarted map[stepName]bool // those that failed before their function started, which the store may not know
+	failed    map[stepName]bool // whether its function started; if not, the store may not know
 	running   map[string]string // the step on each goroutine
 }
 
@@ -59,7 +59,7 @@ func newStepAttempt(claim *Claim, earlier []RecordID) *stepAttempt {
 	a := &stepAttempt{
 		client: claim.client, request: claim.grant, downstreamKey: claim.DownstreamKey,
 		params: Params{Tenant: claim.ID.Tenant, Fingerprints: slices.Clone(claim.Fingerprints)},
-		taken:  map[stepName]bool{}, unstarted: map[stepName]bool{}, running: map[string]string{},
+		taken:  map[stepName]bool{}, failed: map[stepName]bool{}, running: map[string]string{},
 	}
 	for _, id := range earlier {
 		a.unreached = append(a.unreached, stepName{id.Operation, id.Key})
@@ -97,8 +97,8 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 		defer a.mu.Unlock()
 		delete(a.running, goroutine)
 		a.taken[step] = succeeded
-		if delete(a.unstarted, step); !succeeded && !started {
-			a.unstarted[step] = true
+		if delete(a.failed, step); !succeeded {
+			a.failed[step] = started
 		}
 	}()
 
@@ -150,10 +150,13 @@ func (a *stepAttempt) around(handler func(context.Context) error) func(context.C
 func (a *stepAttempt) complete(claim *Claim, outcome Outcome) error {
 	reason := contract.StepOpen
 	a.mu.Lock()
-	unstarted, unreached := len(a.unstarted), a.unreached
+	isOpen, unreached := false, a.unreached
+	for _, started := range a.failed {
+		isOpen = isOpen || !started || outcome.Status < 400
+	}
 	a.mu.Unlock()
 	switch {
-	case unstarted > 0:
+	case isOpen:
 	case len(unreached) > 0:
 		reason = strings.ReplaceAll(contract.StepSkipped, "{value}", unreached[0].name)
 	default:

@@ -59,8 +59,8 @@ func runStep[T any](
 	if !ok {
 		return value, misconfigured(call.NoSteps, name)
 	}
-	if err := jsonvalue.CheckResult(reflect.TypeFor[T]()); err != nil {
-		return value, invalid("the step %q returns a type that cannot be stored; return an id or plain data: %v", name, err)
+	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
+		return value, invalid(call.Unstorable, name, err)
 	}
 	err = steps.run(ctx, name, options, method, func(ctx context.Context, client *Client, params Params) (started bool, _ error) {
 		var first T

@@ -52,12 +52,12 @@ func TestLateGrantDoesNotBeginARequestWithSteps(t *testing.T) {
 
 func TestFirstRunOfAStepReturnsWhatAReplayWould(t *testing.T) {
 	type charge struct {
-		ID     string
-		Secret string `json:"-"`
+		ID    string
+		Notes []string `json:",omitempty"`
 	}
 	test.Must(semel.RunSteps(t.Context(), test.Store(t).Client, test.Params(), func(ctx context.Context) (any, error) {
-		got, err := semel.Once(ctx, "charge", func(context.Context) (charge, error) { return charge{"ch_1", "s"}, nil })
-		test.Equal(t, got, charge{ID: "ch_1"})
+		got, err := semel.Once(ctx, "charge", func(context.Context) (charge, error) { return charge{"ch_1", []string{}}, nil })
+		test.Equal(t, got.ID == "ch_1" && got.Notes == nil, true)
 		return nil, err
 	}))
 }
@@ -81,4 +81,14 @@ func TestKitFailsATestWhoseStepCannotBeStored(t *testing.T) {
 		t.Fatal("failures: ", len(log.failures))
 	}
 	test.Mentions(t, <-log.failures, `the step "mail" cannot be stored`)
+}
+
+func TestAStepWhoseResultWouldLoseAFieldDoesNotRun(t *testing.T) {
+	type article struct {
+		ID int `json:"-"`
+	}
+	_, err := semel.RunSteps(t.Context(), semeltest.New(t).Client, test.Params(), func(ctx context.Context) ([]*article, error) {
+		return semel.Once(ctx, "publish", func(context.Context) ([]*article, error) { panic("it ran") })
+	})
+	test.Mentions(t, err, "leaves out the field ID")
 }

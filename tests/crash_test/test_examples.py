@@ -58,6 +58,7 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
         "PYTHONPATH": str(ROOT / "clients/python/src"),
         "CARGO_TARGET_DIR": TARGET,
         "MAIL_FILE": str(box.dir / "mails"),
+        "MAIL_DIR": str(box.dir / "outbox"),
     }
     subprocess.run(MIGRATIONS[language], shell=True, cwd=APPS / language, env=box.env, check=True)
     config = APPS / language / "crash-test.toml"

@@ -176,7 +176,7 @@ def serve(client: semel.Client) -> None:
         else:
             inboxes[command["id"]].put(command)
 
-    emit("ready", cancel=False, connect=True, report_bytes_max=True, fails_fast=True, steps=True)
+    emit("ready", cancel=False, connect=True, report_bytes_max=True, fails_fast=True, steps=True, threads=True)
     for command in map(json.loads, sys.stdin.buffer):
         dispatch(command)
 

@@ -13,7 +13,8 @@ import {
   type NestInterceptor,
   UseFilters,
 } from '@nestjs/common';
-import { type Observable, tap } from 'rxjs';
+import type { Observable } from 'rxjs';
+import { tap } from 'rxjs/operators';
 import { Semel } from './claims/client.js';
 import { stepsOf } from './claims/steps.js';
 import type { HttpResponse } from './contract/message.js';
@@ -166,6 +167,8 @@ function addInnermost(prototype: object | null): void {
   addInnermost(Object.getPrototypeOf(prototype));
 }
 
+let interceptors = 0;
+
 /** Each use of the decorator has its own class, so that Nest checks its options and the module at start-up. */
 function interceptorFor(options: Options, inherited: () => Options, prototype: object): object {
   class IdempotencyInterceptor implements NestInterceptor {
@@ -188,6 +191,8 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
       return nearest === options ? intercept(this.#guard, context, next) : next.handle();
     }
   }
+  // Nest 7 tells providers apart by their names.
+  Object.defineProperty(IdempotencyInterceptor, 'name', { value: `IdempotencyInterceptor${++interceptors}` });
   Inject(Semel)(IdempotencyInterceptor, undefined, 0);
   Inject(DEFAULTS)(IdempotencyInterceptor, undefined, 1);
   Injectable()(IdempotencyInterceptor);

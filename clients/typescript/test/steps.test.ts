@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { createServer, type Server } from 'node:http';
 import { after, beforeEach, describe, it } from 'node:test';
 import { createAdaptorServer } from '@hono/node-server';
+import { Exclude } from 'class-transformer';
 import express from 'express';
 import Fastify from 'fastify';
 import { Hono } from 'hono';
@@ -208,6 +209,20 @@ describe('a checkout', { skip: skipWithoutPostgres }, async () => {
         [1, 1, 1],
       ],
     );
+  });
+
+  it('rolls back a result whose class hides fields from a serializer', async () => {
+    class User {
+      password = 'secret';
+    }
+    Exclude()(User.prototype, 'password');
+    const attempt = (result: unknown) =>
+      semel.run(request(), ({ steps }) =>
+        steps.transaction('order', receipts, (tx) => tx.query(INSERT).then(() => result)),
+      );
+    await assert.rejects(attempt({ users: [new User()] }), /returns a User, which would lose its @Exclude/);
+    await attempt({ at: new Date(0), other: new (class Other {})() });
+    assert.deepEqual(await effects(), [1, 0, 0]);
   });
 
   it('refuses a write that would outlive a rollback, and a transaction that it cannot commit', async () => {

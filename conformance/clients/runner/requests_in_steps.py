@@ -9,6 +9,7 @@ from typing import Any
 
 from .cluster import Json
 from .gateway import always, in_turn, refusal
+from .outages import LOST, NO_LEADER, USUAL_DEADLINE_MS
 from .session import Scenarios, Session, command
 from .steps import expect
 from .waiting import Failure
@@ -17,7 +18,6 @@ from .waiting import Failure
 scenarios = Scenarios("steps", needs=())
 
 KEYS = json.loads((Path(__file__).resolve().parents[3] / "tests/vectors/step-keys.json").read_bytes())["cases"]
-LOST = refusal(500, "internal", "unknown")
 THROW: Json = {"kind": "throw"}
 
 
@@ -144,6 +144,19 @@ async def an_unanswered_claim_of_a_request_or_step_is_withdrawn(s: Session) -> N
 
 
 @scenarios.add("steps")
+async def no_substitute_starts_for_a_step_that_may_have_acted(s: Session) -> None:
+    await s.connect()
+    await attempt(s, [resend("charge", "throw", catch=True), once("other", catch=True)], "indeterminate", "charge")
+
+
+@scenarios.add("steps")
+async def no_success_is_recorded_without_a_required_step(s: Session) -> None:
+    await s.connect()
+    await attempt(s, [once("row", "no_effect", catch=True), once("mail")], "indeterminate", "row mail")
+    await attempt(s, [once("row"), once("mail")], "ran", "row")
+
+
+@scenarios.add("steps")
 async def a_step_that_has_failed_may_be_called_again(s: Session) -> None:
     await s.connect()
     await attempt(s, [resend("charge", "throw", catch=True), resend("charge")], "ran", "charge charge")
@@ -179,6 +192,13 @@ async def a_step_whose_result_is_not_recorded_stops_its_request(s: Session) -> N
     await s.connect(None, share_requests=False, report_ms=100)
     s.gateway.routes["complete"] = always(refusal(503, "unavailable", retryable=True))
     await attempt(s, [once("row"), once("mail")], "unrecorded", "row")
+
+
+@scenarios.add("steps", "threads")
+async def a_step_does_not_wait_for_a_store_that_is_down(s: Session) -> None:
+    await s.connect(None, share_requests=False, deadline_ms=USUAL_DEADLINE_MS, report_ms=3_600_000)
+    s.gateway.routes["claim"], s.gateway.default = s.gateway.forward, always(NO_LEADER)
+    await attempt(s, [once("row")], "unrecorded", "row")
 
 
 @scenarios.add("steps")

@@ -452,7 +452,7 @@ impl Claim {
     }
 
     async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> wire::Outcome>) -> Result<(), Error> {
-        if let Some(skipped) = self.progress.as_ref().and_then(|progress| progress.end()) {
+        if let Some(skipped) = self.progress.as_ref().and_then(|progress| progress.end(outcome.status >= 400)) {
             return Err(Box::pin(self.leave_unfinished(skipped)).await);
         }
         let message = outcome.clone().into_message();
@@ -569,7 +569,7 @@ impl Claim {
 
     fn end_steps(&self) {
         if let Some(progress) = &self.progress {
-            progress.end();
+            progress.end(false);
         }
     }
 

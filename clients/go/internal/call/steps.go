@@ -43,3 +43,6 @@ func GoroutineID() string {
 	id, _, _ := bytes.Cut(header[:runtime.Stack(header[:], false)], []byte("["))
 	return string(id)
 }
+
+// Unstorable is the format of the error for a step's result type.
+const Unstorable = "the step %q returns a type that cannot be stored; return an id or plain data: %v"

@@ -42,6 +42,33 @@ func Decode(text []byte, headers map[string]string, into any) (err error) {
 	return cmp.Or(decodeNumbers(text, into), restoreTypes(reflect.ValueOf(into), types))
 }
 
+// CheckStepResult is like [CheckResult]. It also refuses an exported field that JSON ignores, because a handler goes on
+// with what was stored, and would find that field empty.
+func CheckStepResult(t reflect.Type) error {
+	return cmp.Or(CheckResult(t), ignoredField(t, map[reflect.Type]bool{}))
+}
+
+func ignoredField(t reflect.Type, seen map[reflect.Type]bool) (err error) {
+	if seen[t] || marshals(reflect.PointerTo(t)) {
+		return nil
+	}
+	seen[t] = true
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return ignoredField(t.Elem(), seen)
+	case reflect.Struct:
+		for i := 0; i < t.NumField() && err == nil; i++ {
+			switch f := t.Field(i); {
+			case f.IsExported() && f.Tag.Get("json") == "-":
+				err = fmt.Errorf("JSON leaves out the field %s of %v", f.Name, t)
+			case f.IsExported() || f.Anonymous:
+				err = ignoredField(f.Type, seen)
+			}
+		}
+	}
+	return err
+}
+
 // Lenient turns the body that a person gave a step into JSON: none is null, and plain text is a string.
 func Lenient(body []byte) []byte {
 	switch {

@@ -3,9 +3,11 @@ package receipt
 import (
 	"context"
 	"fmt"
+	"reflect"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
 
 // A request is the value of [call.StepsKey]. It checks a step, and gives it the client and parameters of its claim.
@@ -20,6 +22,9 @@ func Step[T any](
 	steps, ok := call.Value(ctx, call.StepsKey{}).(request)
 	if !ok {
 		return value, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)}
+	}
+	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
+		return value, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)}
 	}
 	err = steps.Transaction(ctx, name, options, func(ctx context.Context, client *semel.Client, params semel.Params) (started bool, _ error) {
 		if Running(ctx, receipts.Database.Pool()) != nil {

@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 from ._transport.bridge import resolved, run_blocking, sleep
 from ._transport.reports import name_of
 from ._transport.proof import Granted
-from ._transport.retry import Backoff, repeat
+from ._transport.retry import Repeats, Backoff, repeat
 from ._transport.session import Session
 from ._transport.withdrawal import Tries, Withdrawal
 from ._values.arguments import MISSING
@@ -92,7 +92,7 @@ class Commands(Generic[R]):
         """A call that a claim makes first. Like the claim, it fails at once while the store is down."""
         return self._call(path, body, False, None, for_claim=True)
 
-    def _call(self, path: str, body: Mapping[str, Any], owner: bool, give_up: Optional[float], *, for_claim: bool, repeats: bool = True) -> R:
+    def _call(self, path: str, body: Mapping[str, Any], owner: bool, give_up: Optional[float], *, for_claim: bool, repeats: Repeats = True) -> R:
         client = self._client
         until = client.give_up() if give_up is None else give_up
 
@@ -103,7 +103,7 @@ class Commands(Generic[R]):
 
     async def _repeat(
         self, path: str, body: Mapping[str, Any], owner: bool, give_up: float, attempt: Callable[[], Any],
-        *, for_claim: bool, repeats: bool = True,
+        *, for_claim: bool, repeats: Repeats = True,
     ) -> Answer:
         budget, outage = self._client.budget, self._client._outage
 
@@ -116,7 +116,8 @@ class Commands(Generic[R]):
             try:
                 answer = await repeat(
                     budget, owner, give_up, observed, self._sleep,
-                    outage=outage if for_claim else None, is_probe=bool(probe), repeats=repeats,
+                    outage=outage if for_claim or repeats == "unless_down" else None,
+                    is_probe=bool(probe), repeats=bool(repeats),
                 )
             finally:
                 if probe:
@@ -124,10 +125,10 @@ class Commands(Generic[R]):
         self._client._reports.wake()
         return answer
 
-    def _owner(self, verb: str, record: Mapping[str, Any], fence: str, fields: Mapping[str, Any], *, _repeats: bool = True, **kw: Any) -> R:
+    def _owner(self, verb: str, record: Mapping[str, Any], fence: str, fields: Mapping[str, Any], *, _repeats: Repeats = True, **kw: Any) -> R:
         body = {"record": self._client.named(record), "fence": str(fence), **fields}
-        if not _repeats:
-            return self._call(f"/v1/{verb}", body, True, kw.get("give_up"), for_claim=False, repeats=False)
+        if _repeats is not True:
+            return self._call(f"/v1/{verb}", body, True, kw.get("give_up"), for_claim=False, repeats=_repeats)
         return self.call(f"/v1/{verb}", body, owner=True, **kw)
 
     def claim(

@@ -13,7 +13,7 @@ import {
   UnrecordedError,
 } from '../values/errors.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
-import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
+import { fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
 import { type Instant, Lease, now } from './lease.js';
@@ -206,7 +206,8 @@ export class Claim {
     if (this.#steps) {
       const { progress } = this.#steps;
       await progress.claimed();
-      if (progress.obstacle) return this.#leaveUnfinished(progress.obstacle);
+      const obstacle = progress.obstacle(result instanceof Outcome ? result.status : 200);
+      if (obstacle) return this.#leaveUnfinished(obstacle);
     }
     let outcome: Outcome | undefined;
     let stored: Outcome;

@@ -11,8 +11,8 @@ const enclosing = new AsyncLocalStorage<{ progress: Progress; name: string; isRu
 export class Progress {
   readonly #unreached: Map<string, string>;
   readonly #taken = new Set<string>();
-  /** Steps that failed before their function started. The store may not know of them. */
-  readonly #unstarted = new Set<string>();
+  /** The steps that have failed, each with whether its function started. If not, the store may not know. */
+  readonly #failed = new Map<string, boolean>();
   readonly #claims: Promise<void>[] = [];
 
   constructor(earlier: readonly RecordId[] = []) {
@@ -20,8 +20,8 @@ export class Progress {
   }
 
   /** Why this attempt may not record an outcome, as far as it knows without the store. */
-  get obstacle(): string | undefined {
-    if (this.#unstarted.size > 0) return rules.STEP_OPEN;
+  obstacle(status: number): string | undefined {
+    if ([...this.#failed.values()].some((hasStarted) => status < 400 || !hasStarted)) return rules.STEP_OPEN;
     const skipped = this.#unreached.values().next().value;
     return skipped && rules.STEP_SKIPPED.replace('{value}', () => skipped);
   }
@@ -43,7 +43,7 @@ export class Progress {
     }
     this.#taken.add(id);
     this.#unreached.delete(id);
-    this.#unstarted.delete(id);
+    this.#failed.delete(id);
     let hasStarted = false;
     let answered = (): void => {};
     this.#claims.push(
@@ -59,7 +59,7 @@ export class Progress {
       });
     } catch (error) {
       this.#taken.delete(id);
-      if (!hasStarted) this.#unstarted.add(id);
+      this.#failed.set(id, hasStarted);
       throw error;
     } finally {
       current.isRunning = false;

@@ -1,6 +1,7 @@
 // Runs each effect of a request as a record of its own. The store decides what may run; see conformance/steps.md.
 import type { CallOptions } from '../transport/options.js';
 import { ConfigurationError, hasCode, messageOf } from '../values/errors.js';
+import { refuseHiddenFields } from '../values/hidden-fields.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import type { Jsonified } from '../values/outcome.js';
 import { RESEND_SECONDS_MAX, type RecoveryOptions } from '../values/recovery.js';
@@ -84,9 +85,9 @@ export class Steps {
     if (optional) throw new ConfigurationError(`The step "${name}" is a transaction, so it cannot be optional.`);
     const params = { ...this.#params(name, work, { id }), strict: true };
     return this.progress.step(name, params.key, async (granted) => {
-      const result = await receipts.run(params as never, (tx) => {
+      const result = await receipts.run(params as never, async (tx) => {
         granted();
-        return work(tx);
+        return refuseHiddenFields(name, await work(tx));
       });
       return storedValue(result as RunResult<T>);
     });
@@ -143,10 +144,10 @@ export class Steps {
       let own: Claim | undefined;
       let result: RunResult<unknown>;
       try {
-        result = await this.#semel.run(params, (claim) => {
+        result = await this.#semel.run(params, async (claim) => {
           own = claim;
           granted();
-          return effect(claim);
+          return refuseHiddenFields(name, await effect(claim));
         });
       } catch (error) {
         // Otherwise the step may not be in the queue, and would be lost.

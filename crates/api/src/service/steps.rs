@@ -2,6 +2,7 @@
 
 use semel_core::{
     id::{Fence, RecordId},
+    json::Json,
     records::{
         command::RecordRef,
         former::Name,
@@ -73,6 +74,18 @@ impl<L: Log> Replica<L> {
         }
         let request = Name::of(&Target::under(target.names.clone(), request).record);
         Ok(Some(StepOf { request, fence: of.fence, is_optional: of.is_optional }))
+    }
+
+    /// A handler goes on with a step's verdict, which can't be changed. So mistyped JSON must not pass as text.
+    pub(super) fn check_step_result(&self, target: &Target, body: &[u8]) -> Result<(), Refusal> {
+        let head = self.records.read().head(&target.record);
+        let is_step = head.is_some_and(|head| head.grant().is_some_and(|grant| Terms::of(grant).step_of.is_some()));
+        if is_step && matches!(body.trim_ascii_start(), [b'{' | b'[' | b'"', ..]) && Json::parse(body).is_err() {
+            return Err(Refusal::invalid(
+                "the step's result is not valid JSON; correct it, and resolve the step again",
+            ));
+        }
+        Ok(())
     }
 
     /// Adds a request's steps, or a step's request, as far as the caller may see their operations.

@@ -1,7 +1,7 @@
 //! One attempt at a request with steps: what its steps claim, and which of them it has reached.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -39,8 +39,8 @@ pub(crate) struct Progress {
 struct State {
     /// The required steps of earlier attempts that this one has yet to call, in their order.
     unreached: Vec<Id>,
-    /// The steps that failed before their function started. The store may not know of them.
-    unstarted: BTreeSet<Id>,
+    /// The steps that have failed the handler, each with whether the store knows how.
+    failed: BTreeMap<Id, bool>,
     /// The steps that are running or have returned.
     taken: BTreeSet<Id>,
     has_ended: bool,
@@ -66,7 +66,7 @@ impl Progress {
             service: request.service.clone(),
             state: Mutex::new(State {
                 unreached: earlier.collect(),
-                unstarted: BTreeSet::new(),
+                failed: BTreeMap::new(),
                 taken: BTreeSet::new(),
                 has_ended: false,
             }),
@@ -74,10 +74,10 @@ impl Progress {
     }
 
     /// Refuses further steps. Returns why no outcome may be reported, as far as that is known without the store.
-    pub(crate) fn end(&self) -> Option<String> {
+    pub(crate) fn end(&self, is_refusal: bool) -> Option<String> {
         let mut state = self.lock();
         state.has_ended = true;
-        if !state.unstarted.is_empty() {
+        if state.failed.values().any(|is_known| !(is_refusal && *is_known)) {
             return Some(STEP_OPEN.to_owned());
         }
         state.unreached.first().map(|(name, _)| STEP_SKIPPED.replace("{value}", name))
@@ -93,7 +93,7 @@ impl Progress {
             format!("it is inside the step `{outer}`; call one after the other")
         } else if state.taken.insert(id.clone()) {
             state.unreached.retain(|step| *step != id);
-            state.unstarted.remove(&id);
+            state.failed.remove(&id);
             return Ok(Entered { progress: self, id, is_known: AtomicBool::new(false), has_returned: false });
         } else {
             "the request has two steps of this name; in a loop, use steps.item(id)".to_owned()
@@ -152,9 +152,7 @@ impl Drop for Entered<'_> {
         if !self.has_returned {
             let mut state = self.progress.lock();
             state.taken.remove(&self.id);
-            if !*self.is_known.get_mut() {
-                state.unstarted.insert(self.id.clone());
-            }
+            state.failed.insert(self.id.clone(), *self.is_known.get_mut());
         }
     }
 }

@@ -173,7 +173,10 @@ impl Steps {
         }
         match self.checked(name, ended)?.value(name) {
             Err(error) if !is_queued => Err(error),
-            result => Ok(result.inspect(|_| step.returned())),
+            result => {
+                step.returned();
+                Ok(result)
+            }
         }
     }
 

@@ -74,7 +74,8 @@
 //! - R31 the request may run again at once, and only in steps. Once a step may have acted, nothing frees it; while none
 //!   may have, it needs no verdict
 //! - R32 a finished step keeps its result for as long as its request is open
-//! - R33 while a required step is running or held, the request gets no further attempt
+//! - R33 while a required step is running or held, the request gets no further attempt. An attempt in which one has failed
+//!   starts no new step until that one has a result
 //! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed
 //! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
 

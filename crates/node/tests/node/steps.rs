@@ -48,6 +48,9 @@ async fn a_held_step_is_named_and_its_request_goes_on_once_it_is_resolved() {
     }
 
     let verdict = json!({"record": ship["record"], "version": held["version"], "verdict": "completed", "outcome": {"status": 0}, "evidence": "shipped"});
+    let mut mistyped = verdict.clone();
+    mistyped["outcome"]["body_text"] = "{sent: 1}".into();
+    assert_eq!(node.call("resolve", mistyped).await["code"], "invalid_argument");
     node.call("resolve", verdict).await;
     assert_eq!(node.call("get", json!({"record": ship["record"]})).await["replay_until"], Value::Null);
     let second = claim_request(&node).await;

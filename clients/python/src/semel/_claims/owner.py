@@ -112,6 +112,7 @@ class Owner:
         self._is_nested = grant.get("nested") is True
         self._proof = proof_of(grant)
         self._progress = Progress(grant) if grant.get("steps") else None
+        self._is_step = "step_of" in self._proof.get("claim", ())
         self._records = records
         # Serializes this owner's commands, so that a retry never overtakes a later command.
         self._order = order
@@ -217,7 +218,7 @@ class Owner:
     ) -> Outcome:
         if isinstance(outcome, int):
             outcome = Outcome(outcome, body.encode() if isinstance(body, str) else body or b"", content_type)
-        if self._progress and (obstacle := self._progress.obstacle):
+        if self._progress and (obstacle := self._progress.obstacle(outcome.status)):
             await self._leave_unfinished(obstacle)
         if self._waits_for_commit and (connections := ambient.open_connections()):
             return self._complete_after_commit(connections, outcome)
@@ -324,8 +325,7 @@ class Owner:
                 raise
             if current.get("on_lapse") == "retake":
                 return
-        is_step = "step_of" in self._proof.get("claim", ())
-        await self._report("release", evidence=evidence, **({"fenced": True} if fenced and is_step else {}))
+        await self._report("release", evidence=evidence, **({"fenced": True} if fenced and self._is_step else {}))
 
     async def _try_free(self, evidence: str, *, fenced: bool = False) -> None:
         try:
@@ -355,8 +355,10 @@ class Owner:
         try:
             if self._receipt_decides and not self._is_nested:
                 self._client._outage.refuse_if_down()
+            # A request with steps goes on in its retry, so it need not hold a worker through an outage.
+            repeats = "unless_down" if self._is_step or self._progress else not self._receipt_decides
             async with self._order:
-                await self._send(self._records, verb, give_up=give_up, _repeats=not self._receipt_decides, **fields)
+                await self._send(self._records, verb, give_up=give_up, _repeats=repeats, **fields)
             self._count(_RESULTS[verb])
         except BaseException as error:
             if not is_final(error):

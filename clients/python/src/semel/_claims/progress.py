@@ -21,14 +21,13 @@ class Progress:
         self._lock = threading.Lock()
         self._unreached = {(step["operation"], step["key"]): None for step in grant.get("earlier_steps") or ()}
         self._taken: set[tuple[str, str]] = set()
-        #: Steps that failed before their function started. The store may not know of them.
-        self._unstarted: set[tuple[str, str]] = set()
+        #: The steps that have failed, each with whether its function started. If not, the store may not know.
+        self._failed: dict[tuple[str, str], bool] = {}
 
-    @property
-    def obstacle(self) -> str | None:
+    def obstacle(self, status: int) -> str | None:
         """Why this attempt may not record an outcome, as far as it knows without the store."""
         with self._lock:
-            if self._unstarted:
+            if any(status < 400 or not has_started for has_started in self._failed.values()):
                 return rules.STEP_OPEN
             return next((rules.STEP_SKIPPED.replace("{value}", name) for name, _ in self._unreached), None)
 
@@ -42,15 +41,14 @@ class Progress:
                 raise ConfigurationError(f"the request has two steps {name!r}; in a loop, give each item its own id=")
             self._taken.add((name, key))
             self._unreached.pop((name, key), None)
-            self._unstarted.discard((name, key))
+            self._failed.pop((name, key), None)
         token, started = _enclosing.set((self, name)), threading.Event()
         try:
             yield started.set
         except BaseException:
             with self._lock:
                 self._taken.discard((name, key))
-                if not started.is_set():
-                    self._unstarted.add((name, key))
+                self._failed[name, key] = started.is_set()
             raise
         finally:
             _enclosing.reset(token)

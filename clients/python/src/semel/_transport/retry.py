@@ -9,11 +9,14 @@ from __future__ import annotations
 import random
 import threading
 import time
-from typing import Any, Awaitable, Callable, Optional, TypeVar, Union
+from typing import Any, Awaitable, Callable, Literal, Optional, TypeVar, Union
 
 from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError
 from .bridge import resolved
 from .outage import Outage, is_failure
+
+#: Whether a call is repeated after a failure.
+Repeats = Union[bool, Literal["unless_down"]]
 
 RETRIES_MAX = 1000
 #: Kept back for owners' reports.

@@ -60,7 +60,8 @@ impl Model {
     fn answer(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, actual: &Said) -> Result<Said, Said> {
         let of = &claim.record;
         let declared = self.declared(claim, options, of.operation);
-        let may_start = self.may_start(of, options.step_of.as_ref());
+        let step_of = options.step_of.as_ref();
+        let may_start = self.may_go_on(of, step_of).and(self.may_start(of, step_of));
         let Some((word, record)) = self.read(of) else {
             if self.is_too_old(claim, *actual == TOO_OLD) {
                 return Ok(TOO_OLD);

@@ -48,6 +48,16 @@ impl Model {
         if is_full { Err(Said::Refused(Code::InvalidArgument)) } else { Ok(()) }
     }
 
+    /// Refuses a new step of an attempt in which a required step has failed.
+    pub(super) fn may_go_on(&self, step: &RecordRef, of: Option<&StepOf>) -> Result<(), Said> {
+        let Some(of) = of.filter(|of| !self.is_listed(step, of)) else { return Ok(()) };
+        let grant = self.running_request(step, of).map_err(Said::Refused)?;
+        let has_failed = self.steps_of(grant).any(|(other, is_optional, word)| {
+            !is_optional && matches!(word, Word::Doubtful(_)) && self.records[other].grant.fence > grant.fence
+        });
+        if has_failed { Err(Said::Refused(Code::WrongState)) } else { Ok(()) }
+    }
+
     /// If a restore may have lost an attempt at this step: the earliest time at which that began.
     pub(super) fn lost_since(&self, step: &RecordRef, of: &StepOf) -> Option<u64> {
         let grant = self.running_request(step, of).ok()?;
@@ -112,11 +122,11 @@ impl Model {
 
     /// From when the required steps let their request run. None: one of them is held.
     pub(super) fn steps_ready_at(&self, grant: &Grant) -> Option<u64> {
-        let required = self.steps_of(grant).filter(|(_, is_optional, _)| !is_optional);
-        required.fold(Some(0), |ready_at, (step, _, word)| match word {
-            Word::Owned { lapsed: false } => Some(ready_at?.max(self.records[step].grant.deadline)),
-            Word::Doubtful(_) => Some(ready_at?.max(self.next_attempt_at(step, &word)?)),
-            _ => ready_at,
+        let mut required = self.steps_of(grant).filter(|(_, is_optional, _)| !is_optional);
+        required.try_fold(0, |ready_at, (step, _, word)| match word {
+            Word::Owned { lapsed: false } => Some(ready_at.max(self.records[step].grant.deadline)),
+            Word::Doubtful(_) => Some(ready_at.max(self.next_attempt_at(step, &word)?)),
+            _ => Some(ready_at),
         })
     }
 

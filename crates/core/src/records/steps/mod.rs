@@ -169,7 +169,21 @@ impl StepOf {
     /// Refuses a step that may not start.
     pub(super) fn check(&self, state: &impl State, step: &RecordRef, now: Time) -> Result<(), Refusal> {
         let steps = self.steps(state, &step.tenant, now)?;
-        if steps.started.len() >= STEPS_MAX && steps.find(step).is_none() {
+        if steps.find(step).is_some() {
+            return Ok(());
+        }
+        // R33: the new step may be a substitute for the failed one, such as a charge at a second provider.
+        let has_failed = |other| {
+            let head = late_report::read(state, &other, now);
+            let standing = Standing::of(head.as_deref(), now, state.globals());
+            matches!(standing, Standing::Indeterminate { grant, .. } if grant.fence().0 > self.fence.0)
+        };
+        if steps.required(&step.tenant).any(has_failed) {
+            let detail = "a required step of this request has failed and may have taken effect, so no other step can \
+                          start; let its error propagate";
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
+        if steps.started.len() >= STEPS_MAX {
             return Err(Refusal::invalid(format!(
                 "a request may have at most {STEPS_MAX} steps; put several items into one step, or use an import"
             )));

@@ -60,7 +60,7 @@ final class Api {
     }
 
     /** Decides when a call stops trying. */
-    private enum Kind { CALL, CLAIM, REPORT }
+    private enum Kind { CALL, CLAIM, REPORT, STEP_REPORT }
 
     /** {@link #call} or one of its variants. */
     interface Sender {
@@ -101,6 +101,11 @@ final class Api {
     /** Sends an owner's report. Nobody else knows the outcome, so it gets more time and outlasts an interrupt. */
     JsonNode report(String verb, JsonNode body) {
         return observed(verb, reportNanos, Kind.REPORT, post(verb, body));
+    }
+
+    /** A request with steps goes on in its retry, so it need not hold a thread and a connection through an outage. */
+    JsonNode reportUnlessDown(String verb, JsonNode body) {
+        return observed(verb, reportNanos, Kind.STEP_REPORT, post(verb, body));
     }
 
     /**
@@ -207,7 +212,7 @@ final class Api {
     }
 
     private JsonNode retry(long timeoutNanos, Kind kind, boolean isProbe, Attempt attempt) {
-        boolean isReport = kind == Kind.REPORT;
+        boolean isReport = kind == Kind.REPORT || kind == Kind.STEP_REPORT;
         long deadline = System.nanoTime() + timeoutNanos;
         boolean interrupted = isReport && Thread.interrupted();
         boolean inDoubt = false;
@@ -236,7 +241,7 @@ final class Api {
                     pause = probesNext ? 0 : e.retryAfter().orElse(Duration.ZERO).toNanos()
                             + ThreadLocalRandom.current().nextLong(bound);
                     boolean hasTime = deadline - System.nanoTime() > pause + MIN_BACKOFF_NANOS;
-                    boolean isOver = kind == Kind.CLAIM && outage.endsClaim(failures)
+                    boolean isOver = (kind == Kind.CLAIM || kind == Kind.STEP_REPORT) && outage.endsClaim(failures)
                             || isReport && isExitOverdue.getAsBoolean();
                     // A verdict that came too early needs fresh evidence, not a repeat.
                     if (!e.retryable() || e.code().equals("owner_may_act") || !hasTime || isOver

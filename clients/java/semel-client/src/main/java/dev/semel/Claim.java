@@ -193,7 +193,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
      */
     public void complete(Outcome outcome) {
         requireNonNull(outcome, "outcome");
-        Optional<String> obstacle = progress == null ? Optional.empty() : progress.obstacle();
+        Optional<String> obstacle = progress == null ? Optional.empty() : progress.obstacle(outcome.status());
         if (obstacle.isPresent()) {
             suspendEnded(obstacle.get());
             throw IndeterminateException.unfinished(obstacle.get());
@@ -499,7 +499,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
         }
         try {
             if (!isNested()) {
-                client.reports().send(report, triesOnce ? api::onceUnlessDown : api::report);
+                Api.Sender usual = isStep || progress != null ? api::reportUnlessDown : api::report;
+                client.reports().send(report, triesOnce ? api::onceUnlessDown : usual);
             }
             api.telemetry().endRun(result);
         } catch (SemelException e) {

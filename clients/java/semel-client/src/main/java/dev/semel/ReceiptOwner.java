@@ -51,7 +51,9 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
                 claim.suspendEnded(e.getMessage());
                 throw e;
             } catch (SQLException | RuntimeException e) {
-                if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e)) {
+                // The rollback has detached the entities that were loaded earlier, so changes to them would be lost.
+                boolean hasStaleEntities = OptionalLibraries.SPRING_JDBC && SpringTransaction.hasOpenSession();
+                if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e) || hasStaleEntities) {
                     String evidence = Claim.provesNoEffect(e) ? e.getMessage() : e.getClass().getName();
                     // Otherwise the step would stay open, and its request could never record a refusal.
                     boolean isFenced = claim.isStep() && claim.isRecovering() && receipts.fenceOffEarlier(claim);

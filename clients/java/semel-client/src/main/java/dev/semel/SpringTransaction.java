@@ -46,6 +46,12 @@ final class SpringTransaction implements Transaction {
                 && !holder.getConnection().getAutoCommit() ? holder.getConnection() : null;
     }
 
+    /** Whether the thread has a JPA session that outlives its transactions, as with open-in-view. */
+    static boolean hasOpenSession() {
+        return TransactionSynchronizationManager.getResourceMap().values().stream()
+                .anyMatch(holder -> holder.getClass().getName().startsWith("org.springframework.orm."));
+    }
+
     static Transaction begin(DataSource source, List<?> managers) throws SQLException {
         PlatformTransactionManager manager = managerOf(source, managers);
         TransactionStatus status;

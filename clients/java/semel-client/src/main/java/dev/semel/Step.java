@@ -33,6 +33,7 @@ final class Step<T> {
     /** Null unless the function has started. */
     private Claim own;
     private T value;
+    private boolean hasReturned;
 
     Step(Claim request, String name, List<String> ids, Type type, boolean isOptional) {
         if (!request.isOpen()) {
@@ -43,7 +44,11 @@ final class Step<T> {
         this.client = request.client();
         this.name = name;
         this.key = request.downstreamKey() + keySuffix(ids);
-        this.type = client.codec().resultType(type);
+        try {
+            this.type = client.codec().resultType(type);
+        } catch (IllegalArgumentException e) {
+            throw unstorable(e);
+        }
         this.isOptional = isOptional;
     }
 
@@ -75,13 +80,31 @@ final class Step<T> {
         RunRequest run = newRequest().build();
         RunResult<T> result = during(() -> {
             requireOwnTransaction(receipts);
-            return receipts.runStrict(run, type, claim -> db -> {
-                own = claim;
-                return function.handle(db);
-            });
+            try {
+                return receipts.runStrict(run, type, claim -> db -> {
+                    own = claim;
+                    hasReturned = false;
+                    T returned = function.handle(db);
+                    hasReturned = true;
+                    return returned;
+                });
+            } catch (IllegalArgumentException e) {
+                if (!hasReturned) {
+                    throw e;
+                }
+                // This is no refusal by the function, so the step stays open.
+                own = null;
+                throw unstorable(e);
+            }
         });
         value = result.value();
         return result.replayed() ? value : recorded();
+    }
+
+    /** Applications often answer an IllegalArgumentException with a 4xx, which would be recorded. */
+    private ConfigurationException unstorable(IllegalArgumentException cause) {
+        return new ConfigurationException("The result of the step '" + name + "' cannot be stored. Return an id or "
+                + "plain data. " + cause.getMessage());
     }
 
     private void requireOwnTransaction(JdbcReceipts receipts) throws SQLException {

@@ -2,8 +2,10 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConfigurationException;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
+import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
@@ -20,8 +22,8 @@ final class StepProgress {
     // Guarded by this.
     private final Set<Name> unreached = new LinkedHashSet<>();
     private final Set<Name> taken = new HashSet<>();
-    /** Steps that failed before their function started. The store may not know of them. */
-    private final Set<Name> unstarted = new HashSet<>();
+    /** The steps that have failed, each with whether its function started. If not, the store may not know. */
+    private final Map<Name, Boolean> failed = new HashMap<>();
 
     StepProgress(JsonNode grant) {
         grant.path("earlier_steps")
@@ -37,8 +39,8 @@ final class StepProgress {
     }
 
     /** Why this attempt may not record an outcome, as far as it knows without the store. */
-    synchronized Optional<String> obstacle() {
-        if (!unstarted.isEmpty()) {
+    synchronized Optional<String> obstacle(int status) {
+        if (failed.values().stream().anyMatch(hasStarted -> status < 400 || !hasStarted)) {
             return Optional.of(OPEN);
         }
         return unreached.stream().findFirst().map(step -> SKIPPED.replace("{value}", step.operation()));
@@ -69,13 +71,11 @@ final class StepProgress {
                     + "'. In a loop, use steps.forItem(id) with each item's own id.");
         }
         unreached.remove(step);
-        unstarted.remove(step);
+        failed.remove(step);
     }
 
     private synchronized void giveBack(Name step, boolean hasStarted) {
         taken.remove(step);
-        if (!hasStarted) {
-            unstarted.add(step);
-        }
+        failed.put(step, hasStarted);
     }
 }

@@ -72,7 +72,7 @@ public final class ConformanceDriver {
                 .apiCallTimeout(timeout).reportTimeout(timeout).drainTimeout(Duration.ZERO).build());
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         OUT.println(JSON.createObjectNode().put("event", "ready").put("cancel", true).put("connect", true)
-                .put("fails_fast", true).put("steps", true)
+                .put("fails_fast", true).put("steps", true).put("threads", true)
                 .put("knows_unsent", true));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             driver.dispatch(JSON.readTree(line));

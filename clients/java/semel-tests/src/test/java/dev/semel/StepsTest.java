@@ -93,7 +93,7 @@ class StepsTest {
 
     @Test
     void aResultThatCannotBeStoredIsRefusedByItsTypeOrByTheKit() throws Exception {
-        assertThrows(IllegalArgumentException.class, () -> run(steps -> steps.once("future", CompletableFuture.class,
+        assertThrows(ConfigurationException.class, () -> run(steps -> steps.once("future", CompletableFuture.class,
                 () -> CompletableFuture.completedFuture(effects.add(1)))));
         assertThat(effects).isEmpty();
         run(steps -> {
