@@ -60,7 +60,7 @@ impl Schemas<'_> {
                 member = nullable(member);
                 // A claim's answer has only the members of its kind, and later additions appear only if set.
                 required.extend((name != "ClaimAnswer" && !comment.contains(" Since ")).then_some(field.name()));
-            } else if field.oneof_index.is_none() {
+            } else if field.oneof_index.is_none() && !comment.contains(" Since ") {
                 required.push(field.name());
             }
             member["description"] = comment.into();

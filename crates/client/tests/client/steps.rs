@@ -231,7 +231,7 @@ async fn a_transaction_step_that_was_cut_short_can_be_refused() {
                 }
                 Err::<(), _>("sold out".into())
             });
-            Ok(order.await.unwrap_err().to_string())
+            Ok(order.await?)
         })
     };
     tokio::select! {
@@ -239,6 +239,8 @@ async fn a_transaction_step_that_was_cut_short_can_be_refused() {
         () = started.notified() => {}
     }
     semel_testkit::until("the reports", async || shop.client.backlog().reports == 0).await;
-    assert_eq!(attempt(false).await.unwrap(), "`order` failed: sold out");
+    assert_eq!(attempt(false).await.unwrap_err().to_string(), "`order` failed: sold out");
+    // An open step would have to be reached first.
+    assert_eq!(charge(&shop.client, "k").run_steps(async |_| Ok(7)).await.unwrap(), 7);
     assert_eq!(shop.count("semel_receipts WHERE fence > 0 AND outcome IS NULL").await, 1);
 }

@@ -159,7 +159,7 @@ def _value(done: Done) -> Any:
     try:
         return done.value
     except ValueError:
-        return done.outcome.body.decode(errors="replace") or None
+        return (done.outcome.body or b"").decode(errors="replace") or None
 
 
 class Steps(_Steps):

@@ -138,16 +138,19 @@ class StepRoutesTest {
                     throw new LinkageError();
                 }))).isInstanceOf(LinkageError.class);
         FAULTS.put("in order", new ResponseStatusException(HttpStatus.GONE));
-        assertThat(List.of(routes.placeOrRefuse("k"), routes.placeOrRefuse("k"))).containsOnly("sold out");
+        assertThatThrownBy(() -> routes.placeOrder("k")).isInstanceOf(ResponseStatusException.class);
+        // An open step would have to be reached first.
+        assertThat(client.runOnce(r -> r.operation("order.place").key("k").payload("k").steps(true), String.class,
+                claim -> "sold out").value()).isEqualTo("sold out");
         assertThat(effects()).containsExactly(0, 0, 0);
     }
 
     @Test
     void aStepWhoseReportIsLostInACrashIsReadFromItsReceipt() throws Exception {
         Fixtures.KIT.crashAfterEffect();
-        assertThatThrownBy(() -> routes.placeOrRefuse("k")).isInstanceOf(UnrecordedException.class);
+        assertThatThrownBy(() -> routes.placeOrder("k")).isInstanceOf(UnrecordedException.class);
         assertThat(effects()).containsExactly(1, 0, 0);
-        assertThat(routes.placeOrRefuse("k")).isEqualTo(sql.queryForObject("SELECT id FROM orders", String.class));
+        assertThat(routes.placeOrder("k")).isEqualTo(sql.queryForObject("SELECT id FROM orders", String.class));
         assertThat(effects()).containsExactly(1, 1, 1);
     }
 
@@ -155,7 +158,7 @@ class StepRoutesTest {
     void aTransactionStepRefusesAnEnclosingTransaction() {
         assertThatThrownBy(() -> context.getBean(TransactionTemplate.class).executeWithoutResult(status -> {
             try {
-                routes.placeOrRefuse("k");
+                routes.placeOrder("k");
             } catch (SQLException e) {
                 throw new IllegalStateException(e);
             }
@@ -251,12 +254,8 @@ class StepRoutesTest {
         }
 
         @Idempotent(operation = "order.place", key = "#key", steps = true)
-        String placeOrRefuse(String key) throws SQLException {
-            try {
-                return place(CurrentClaim.steps());
-            } catch (ResponseStatusException e) {
-                return "sold out";
-            }
+        String placeOrder(String key) throws SQLException {
+            return place(CurrentClaim.steps());
         }
 
         @PostMapping("/ship")
