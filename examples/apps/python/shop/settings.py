@@ -22,4 +22,4 @@ REST_FRAMEWORK = {
     "EXCEPTION_HANDLER": "shop.errors.handle",
 }
 EMAIL_BACKEND = "django.core.mail.backends.filebased.EmailBackend"
-EMAIL_DIR_PATH = os.environ.get("MAIL_DIR", "mails")
+EMAIL_FILE_PATH = os.environ.get("MAIL_DIR", "mails")
