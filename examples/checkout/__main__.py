@@ -12,16 +12,18 @@ from pathlib import Path
 
 from .audit import ABANDONED, CORRECT
 from .processes import Failure, Processes
-from .systems import RedisSystem, SemelSystem, System
+from .systems import RedisSystem, SemelSystem, StepsSystem, System
 from .timing import DEFAULT, SHORT, Timers
-from .trial import DROPPED, FAULTS, FINISHED, OPEN_KEYS, Plan, Report, Trial
+from .trial import DROPPED, FAULTS, FINISHED, MAILED_TWICE, MAILS_LOST, OPEN_KEYS, Plan, Report, Trial
 
 #: Whether the provider of each column has idempotency keys.
-COLUMNS = {"semel-resend": True, "redis-keys": True, "semel-hold": False, "redis-lookup": False}
+COLUMNS = {"semel-steps": True, "semel-resend": True, "redis-keys": True, "semel-hold": False, "redis-lookup": False}
 
 
 def create_system(column: str, timers: Timers, binary: str, directory: Path) -> System:
     arguments = column, Processes(directory / column), COLUMNS[column], timers
+    if column == "semel-steps":
+        return StepsSystem(*arguments, binary)
     return SemelSystem(*arguments, binary) if column.startswith("semel") else RedisSystem(*arguments)
 
 
@@ -48,10 +50,12 @@ def print_tables(reports: dict[str, Report]) -> None:
 
 
 def verify(system: System, counts: dict[str, int]) -> None:
-    if counts[CORRECT] + counts[ABANDONED] != counts["checkouts"] or counts[OPEN_KEYS]:
+    if counts[CORRECT] + counts[ABANDONED] != counts["checkouts"] or any(
+        counts[row] for row in (OPEN_KEYS, MAILED_TWICE, MAILS_LOST)
+    ):
         raise Failure(f"{system.name}: not every checkout ended correctly")
     if system.provider_has_keys and (counts[DROPPED] or not counts[FINISHED]):
-        raise Failure(f"{system.name}: the resolver did not finish the checkouts of customers who left")
+        raise Failure(f"{system.name}: nothing finished the checkouts of customers who left")
 
 
 def first_cause(error: BaseException) -> BaseException:

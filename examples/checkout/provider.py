@@ -1,4 +1,4 @@
-"""A fake payment provider. It has either idempotency keys or a lookup that lags, never both."""
+"""A fake payment provider. It has either idempotency keys or a lookup that lags, never both. It also takes mails."""
 
 import asyncio
 import random
@@ -33,11 +33,13 @@ class Provider:
         #: The provider's books, by checkout.
         self.charges: defaultdict[int, list[Charge]] = defaultdict(list)
         self.calls: Counter[int] = Counter()
+        self.mails: Counter[int] = Counter()
         #: Set whenever a call arrives.
         self.called = asyncio.Event()
         self.faults = 0
         self.app = web.Application()
         self.app.router.add_post("/charges", self._charge)
+        self.app.router.add_post("/mails", self._mail)
         if not has_keys:
             self.app.router.add_get("/charges", self._find)
         self._has_keys = has_keys
@@ -77,6 +79,11 @@ class Provider:
         if fault in (LOST, HANGS):
             await asyncio.sleep(self._timers.late_s)
         raise web.HTTPBadGateway()
+
+    async def _mail(self, request: web.Request) -> web.Response:
+        self.mails[(await request.json())["checkout"]] += 1
+        await asyncio.sleep(LATENCY_S)
+        return web.json_response(None)
 
     def _choose_fault(self, checkout: int) -> str | None:
         if checkout < SCRIPTED and self.calls[checkout] == 1:

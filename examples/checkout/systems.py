@@ -78,6 +78,10 @@ class System(abc.ABC):
     async def open_keys(self) -> int:
         """How many checkouts the system has yet to settle."""
 
+    async def held_mails(self) -> int | None:
+        """How many mails wait for a person. None if the shop sends none."""
+        return None
+
     async def _start(self, role: str, port: int, command: list[str], **variables: str) -> str:
         self._roles[role] = await self.processes.start(role, port, command, variables)
         return self._roles[role].url
@@ -139,10 +143,13 @@ class SemelSystem(System):
     async def open_keys(self) -> int:
         async with self._client() as client:
             found = [record for state in OPEN_STATES async for record in client.records.list(state=state)]
-            if count := sum(map(is_open, found)):
+            if count := sum(map(self._is_unsettled, found)):
                 return count
             # Those listings could miss a key that moved from one state to the other.
-            return sum([is_open(record) async for record in client.records.list(page_size=1000)])
+            return sum([self._is_unsettled(record) async for record in client.records.list(page_size=1000)])
+
+    def _is_unsettled(self, record: Mapping[str, Any]) -> bool:
+        return is_open(record) and (record["record"]["operation"], record["state"]) != ("mail", "indeterminate")
 
     def _client(self) -> semel.AsyncClient:
         return semel.AsyncClient(self._endpoints, token=self._token, tenant="default", deadline_s=STALL_S)
@@ -167,3 +174,22 @@ class SemelSystem(System):
                 if (await response.json()).get("role") == "leader":
                     return node
         return None
+
+
+class StepsSystem(SemelSystem):
+    """No proxy. A second instance of the shop finishes abandoned checkouts, in the place of the reconciler."""
+
+    async def start(self, shop_settings: dict[str, str]) -> str:
+        await self._start_cluster()
+        if self.timers != DEFAULT:
+            async with self._client() as client:
+                await client.records.set_policy({"lease_ms_default": self.lease_s * 1000})
+        settings = shop_settings | {"SEMEL_ENDPOINT": self._endpoints, "SEMEL_TOKEN": self._token}
+        await self._start_module(
+            "reconciler", "steps_shop", settings | {"FINISH_AFTER_S": str(self.timers.finish_after_s)}
+        )
+        return await self._start_module("shop", "steps_shop", settings)
+
+    async def held_mails(self) -> int:
+        async with self._client() as client:
+            return len([one async for one in client.records.list(state="indeterminate", operation="mail")])

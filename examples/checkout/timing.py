@@ -12,6 +12,7 @@ class Timers(NamedTuple):
     resend_lease_s: int
     hold_lease_s: int
     effect_max_s: int
+    finish_after_s: int
     #: How long the provider takes for a late charge, and how long until its lookup shows a charge.
     late_s: float
     lookup_lag_s: float
@@ -24,11 +25,12 @@ class Timers(NamedTuple):
     request_life_s: float
 
 
-#: The first three restate Semel's defaults. They are not passed to it.
+#: The first four restate Semel's defaults. They are not passed to it.
 DEFAULT = Timers(
     resend_lease_s=5,
     hold_lease_s=30,
     effect_max_s=60,
+    finish_after_s=60,
     late_s=10,
     lookup_lag_s=20,
     provider_timeout_s=5,
@@ -40,6 +42,7 @@ SHORT = Timers(
     resend_lease_s=2,
     hold_lease_s=2,
     effect_max_s=4,
+    finish_after_s=1,
     late_s=1.5,
     lookup_lag_s=1,
     provider_timeout_s=1,

@@ -23,6 +23,8 @@ from .timing import STALL_S
 from .waits import Waits
 
 OPEN_KEYS = "keys left open"
+MAILED_TWICE = "mailed more than once"
+MAILS_LOST = "mails neither sent nor held"
 FINISHED = "  whose order was placed anyway"
 DROPPED = "  sent to the provider, but no order"
 #: Bounds the customers who are still retrying, so that they can't swamp a slow machine.
@@ -170,6 +172,8 @@ class Trial:
         checkouts, confirmations = self._plan.checkouts, self._customers.confirmations
         left = set(range(checkouts)) - confirmations.keys()
         ordered = {order.checkout for order in orders}
+        held, mails = await self._system.held_mails(), self._provider.mails
+        unsent = 0 if held is None else len(ordered - mails.keys())
         counts = {
             "checkouts": checkouts,
             "requests, including retries": self._customers.requests,
@@ -179,6 +183,9 @@ class Trial:
             FINISHED: len(left & ordered),
             DROPPED: len((left - ordered) & self._provider.calls.keys()),
             **audit(checkouts, orders, self._provider.charges, confirmations),
+            MAILED_TWICE: sum(count > 1 for count in mails.values()),
+            "mails held": held or 0,
+            MAILS_LOST: max(0, unsent - (held or 0)),
             OPEN_KEYS: await self._system.open_keys(),
         }
         return Report(counts, self._waits.summary())
