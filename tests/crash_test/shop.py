@@ -262,7 +262,7 @@ def middleware_outside_authentication():
     return middleware(authenticated(route(mail_handler)), principal=claimed_user)
 
 
-def session_checked_inside(**settings):
+def unverified_cookie_as_principal():
     """The middleware sees a request before its session cookie is checked."""
 
     def check(environ, start_response):
@@ -271,11 +271,7 @@ def session_checked_inside(**settings):
         start_response("302 Found", [("Location", "/login")])
         return [b""]
 
-    return middleware(check, **settings)
-
-
-def unverified_cookie_as_principal():
-    return session_checked_inside(principal=lambda environ: environ.get("HTTP_COOKIE", "").split(".")[0])
+    return middleware(check, principal=lambda environ: environ.get("HTTP_COOKIE", "").split(".")[0])
 
 
 def constant_principal():

@@ -65,7 +65,7 @@ def test_a_session_cookie_is_forged_too(shop):
 @pytest.mark.slow
 def test_an_expired_pasted_cookie_is_replaced_by_the_login(shop):
     options = ["--request", "curl -X POST localhost/orders -b session=expired", "--login=Cookie: session=a.signature"]
-    report = shop.report("session_checked_inside", "mails", *options, "--only=lost-response")
+    report = shop.report("unverified_cookie_as_principal", "mails", *options, "--only=lost-response")
     assert (report["status"], report["verdicts"]["lost-response"]) == (0, "once")
 
 
