@@ -14,6 +14,7 @@ BEYOND_THE_SCHEMA = re.compile(
             # Depends on the server's state or clock.
             "the cursor is not valid",
             "a token must expire between",
+            "evidence is required to release a begun record",
             "evidence_s would be shorter than replay_s",
             "lease_ms_default would be longer than lease_ms_max",
             "on_failure=resend",
