@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import collections
+import copy
 import dataclasses
 import enum
 import functools
+import itertools
 import pickle
 import sys
 from datetime import date, datetime, timedelta, timezone
@@ -16,6 +18,7 @@ from unittest import mock
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
+import attrs
 import pydantic
 import pytest
 import semel
@@ -23,12 +26,13 @@ from flask import request
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from semel._results import result_of
-from semel._values.arguments import fingerprint_of
+from semel._values.arguments import fingerprint_of, fingerprints_of
 from semel._values.codec import decode
-from semel.receipts import Rollback
+from semel.imports import import_rows
+from semel.receipts import Receipts, Rollback, SQLite
 from werkzeug.datastructures import MultiDict
 
-from .support import ClientTest, must_not_run
+from .support import ClientTest, must_not_run, raising
 
 
 class Currency(enum.Enum):
@@ -303,3 +307,99 @@ class Decorator(ClientTest):
         self.assertWarnsRegex(UserWarning, "cannot be stored", self.decorate, opaque)
         for view in [lambda: 1, lambda order_id: request.json]:
             self.assertWarnsRegex(UserWarning, "nothing to fingerprint", self.decorate, view)
+
+
+def make_model(name, fields):
+    return pydantic.create_model(name, **{field: (Any, default) for field, default in fields.items()})
+
+
+def make_dataclass(name, fields):
+    factories = {field: functools.partial(copy.copy, default) for field, default in fields.items()}
+    declared = [
+        (field, Any, dataclasses.field(default_factory=factories[field]) if type(default).__hash__ is None else default)
+        for field, default in fields.items()
+    ]
+    return dataclasses.make_dataclass(name, declared)
+
+
+def make_attrs(name, fields):
+    declared = {field: attrs.Factory(list) if default == [] else default for field, default in fields.items()}
+    return attrs.make_class(name, {field: attrs.field(default=default) for field, default in declared.items()})
+
+
+def make_named_tuple(name, fields):
+    return collections.namedtuple(name, fields, defaults=fields.values())
+
+
+MAKERS = [make_model, make_dataclass, make_attrs, make_named_tuple]
+ZEROS = [None, False, 0, "", []]
+
+
+class AddedFields(ClientTest):
+    def run_with(self, key, request, handler=lambda _: "ran", **options):
+        return self.client.run(self.operation, key, handler, request=request, **options)
+
+    def test_a_failed_payment_is_resent_by_the_next_deploy_and_by_the_previous_one(self):
+        resend = {"on_failure": "resend", "resend_for_s": 600}
+        for make in MAKERS:
+            old = make("Pay", {"cents": 1, "coupon": None})
+            added = {f"new{at}": zero for at, zero in enumerate([*ZEROS, make("Options", {"gift": False})()])}
+            new = make("Pay", {"cents": 1, "coupon": None, **added})
+            for direction, (first, second) in enumerate([(old, new), (new, old)]):
+                key = f"{make.__name__}-{direction}"
+                self.assertRaises(TimeoutError, self.run_with, key, [first(cents=5)], raising(TimeoutError()), **resend)
+                self.assertRaises(semel.Conflict, self.run_with, key, [second(cents=6)], **resend)
+                self.assertFalse(self.run_with(key, [second(cents=5)], **resend).replayed)
+                self.assertTrue(self.run_with(key, [first(cents=5)], **resend).replayed)
+
+    def test_values_that_a_handler_can_tell_apart_conflict(self):
+        values = [*ZEROS, {}, {"a": None}, [None], "eur"]
+        for make, (number, default) in itertools.product(MAKERS, enumerate([*ZEROS, "eur"])):
+            kind = make("Pay", {"note": default})
+            sent = [one for value in values for one in fingerprints_of(kind(note=value))]
+            self.assertEqual(len(set(sent)), 2 * len(values), (make, number))
+        charge, refund = (make_model("Order", {"kind": kind})() for kind in ("charge", "refund"))
+        extras = pydantic.create_model("Open", __config__={"extra": "allow"})
+        for key, first, other in [("kind", charge, refund), ("map", {}, {"a": None}), ("x", extras(), extras(a=None))]:
+            self.run_with(key, first)
+            self.assertRaises(semel.Conflict, self.run_with, key, other)
+
+    def test_records_of_release_0_3_0(self):
+        order = make_model("Pay", {"cents": 5, "note": None})()
+        old = semel.Fingerprint.json({"cents": 5})
+        for name, key in [(self.operation, "k"), (f"{self.operation}-old", "renamed"), (self.operation, "row")]:
+            self.client.run(name, key, lambda _: "first", fingerprint=old)
+        self.assertEqual(self.run_with("k", order).value, "first")
+        self.assertEqual(self.run_with("renamed", order, formerly=[f"{self.operation}-old"]).value, "first")
+        self.assertEqual(
+            import_rows(self.client, self.operation, [order], must_not_run, key=lambda _: "row").skipped, 1
+        )
+        self.assertRaises(semel.Conflict, self.run_with, "k", type(order)(note="x"))
+
+        call = semel.Fingerprint.json({"args": [], "kwargs": {"key": "call", "order": {"cents": 5}}})
+        self.client.run(self.operation, "call", lambda _: "first", fingerprint=semel.Fingerprint(101, call.digest))
+        function = self.client.idempotent(self.operation, key=lambda key, order: key)(lambda key, order: "second")
+        self.assertEqual(function("call", order), "first")
+
+    def test_a_decorated_function_gains_a_parameter(self):
+        decorate = self.client.idempotent(self.operation, key=lambda key, *_: key)
+        old, new = decorate(lambda key, cents: "old"), decorate(lambda key, cents, note=None, gift=False: "new")
+        self.assertEqual(
+            [old("a", 5), new("a", 5, None), new("b", 5, None, False), old("b", 5)], ["old"] * 2 + ["new"] * 2
+        )
+        for other in [("", False), (None, None), (None, True)]:
+            self.assertRaises(semel.Conflict, new, "a", 5, *other)
+
+    def test_the_next_deploy_finds_a_receipt_whose_report_was_lost(self):
+        receipts = Receipts(self.client, SQLite(self.directory() / "db"))
+        receipts.create_table()
+        old, new = make_model("Pay", {"coupon": None}), make_model("Pay", {"coupon": None, "note": None})
+        with mock.patch.object(Receipts, "_complete", lambda _, claim, outcome: claim._suspend("killed")):
+            receipts.run(self.operation, "k", lambda *_: "first", request=old())
+        self.assertEqual(receipts.run(self.operation, "k", must_not_run, request=new()).value, "first")
+
+    def test_the_stored_format(self):
+        self.run_with("k", make_model("Pay", {"cents": 5, "note": None})())
+        digests = [semel.Fingerprint.json(value).hex for value in ({"cents": 5, "note": None}, {"cents": 5})]
+        stored = self.client.records.get(self.record())["fingerprints"]
+        self.assertEqual(stored, [{"scheme": 1, "digest": digests[0]}, {"scheme": 4, "digest": digests[1]}])

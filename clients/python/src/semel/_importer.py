@@ -20,7 +20,8 @@ from ._transport.bridge import run_blocking
 from ._transport.proof import Granted, proof_of
 from ._transport.reports import Report, is_final, log_fields, name_of
 from ._transport.retry import Backoff
-from ._values.former import former_identities, located
+from ._values.arguments import before_added_fields
+from ._values.former import former_identities, located, with_former_request
 from ._values.kept import identify
 from ._values.message_keys import message_key
 from ._values.recovery import check_recovery, check_time_function, creation_time, resend_seconds
@@ -320,9 +321,10 @@ class Importer:
     def _claim(self, item: Item) -> Answer:
         # Where attempts may overlap, the store picks a shorter lease.
         lease_s = self.lease_s or (None if self.on_failure in ("resend", "receipt") else LEASE_S)
+        renamed = former_identities(item.claimed, self.formerly, self.reserve_former)
         return given(
             record=item.claimed,
-            formerly=former_identities(item.claimed, self.formerly, self.reserve_former) or None,
+            formerly=with_former_request(item.claimed, renamed, prints(before_added_fields(item.fingerprints))) or None,
             never_retake=True,
             fingerprints=prints(item.fingerprints),
             attempt_id=str(uuid.uuid4()),

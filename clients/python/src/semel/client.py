@@ -12,7 +12,7 @@ import ssl
 import time
 import uuid
 import warnings
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
@@ -32,14 +32,15 @@ from ._transport.outage import Outage
 from ._transport.reports import ReportQueue, name_of
 from ._transport.retry import Budget
 from ._transport.settings import endpoints_and_tls, flag
-from ._values.former import former_identities
+from ._values.arguments import before_added_fields
+from ._values.former import former_identities, with_former_request
 from ._values.kept import identify
 from ._values.recovery import check_recovery, check_service
 from .claim import Claim, Once, found
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
 from .outcome import Outcome
-from .records import MISSING, Answer, Commands, Records, record_id
+from .records import MISSING, Answer, Commands, Records, prints, record_id
 
 __all__ = ["Client", "Done"]
 
@@ -263,11 +264,15 @@ class Client:
             record["key"] = str(record["key"])
         renamed = former_identities(record, options.get("formerly"), options.pop("reserve_former", True))
         options.update(fingerprints=fingerprints, formerly=[*identities, *renamed], _withdraws=True)
-        lease_ms = None if lease_s is None else int(lease_s * 1000)
+        options.update(lease_ms=None if lease_s is None else int(lease_s * 1000), wait_ms=int(wait_s * 1000), staged=not begun)
         sent_at = time.monotonic()
         try:
-            sent = records.claim(record, lease_ms=lease_ms, wait_ms=int(wait_s * 1000), staged=not begun, **options)
-            answer = await resolved(sent)
+            answer = await resolved(records.claim(record, **options))
+            if answer.get("answer") == "conflict" and not options.get("_step_of") and (former := before_added_fields(fingerprints)):
+                # Only now, because nodes before 0.3.0 refuse `formerly`.
+                options["formerly"] = [*identities, *with_former_request(record, renamed, prints(former))]
+                with suppress(ConfigurationError):
+                    answer = await resolved(records.claim(record, **options))
             if answer.get("recovering") and not begun:
                 # The record is begun, but this attempt is not: its `begin` checks the resend window.
                 answer = {**answer, "phase": "staged"}

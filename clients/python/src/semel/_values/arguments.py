@@ -8,13 +8,14 @@ import datetime
 import decimal
 import enum
 import inspect
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from dataclasses import dataclass
 from typing import Any
 
 from ..errors import ConfigurationError
-from ..fingerprint import DEPTH_MAX, Fingerprint, FingerprintError, canonical
+from ..fingerprint import DEPTH_MAX, SCHEME, Fingerprint, FingerprintError, canonical
 from .codec import SCALARS, contains, has_repeated_keys, multi_values
-from .models import fields_of, generated_fields, hidden_inputs
+from .models import defaults_of, fields_of, generated_fields, hidden_inputs, is_named_tuple
 
 #: A request that was not given: None is the request `null`.
 MISSING: Any = object()
@@ -23,6 +24,9 @@ MISSING: Any = object()
 BOUND_CALL_SCHEME = 101
 #: The scheme of a request without the ids and times that its pydantic models generated.
 AS_SENT_SCHEME = 102
+#: The schemes of a typed request and of a call without their empty fields, so that a deploy may add such a field.
+FILLED_SCHEME = 4
+FILLED_CALL_SCHEME = 103
 
 
 def fingerprints_of(
@@ -32,7 +36,7 @@ def fingerprints_of(
     if (request is MISSING) == (fingerprint is None):
         raise ConfigurationError("pass exactly one of `request` and `fingerprint`; request=None if only the key counts")
     if fingerprint is None:
-        return _with_as_sent(request, ignore)
+        return _in_each_scheme(request, ignore)
     if ignore:
         raise ConfigurationError("`ignore` applies to `request`; with `fingerprint`, pass it to Fingerprint.json")
     return [fingerprint] if isinstance(fingerprint, Fingerprint) else list(fingerprint)
@@ -40,21 +44,81 @@ def fingerprints_of(
 
 def fingerprint_of(request: Any, ignore: Iterable[str] = ()) -> Fingerprint:
     """Scheme 1 over the request's JSON form."""
-    return _with_as_sent(request, ignore)[-1]
+    return _in_each_scheme(request, ignore)[-1]
 
 
-def _with_as_sent(request: Any, ignore: Iterable[str]) -> list[Fingerprint]:
-    """Scheme 102 if it applies, then scheme 1. A receipt keeps only the first, so retries must share that one."""
+def before_added_fields(fingerprints: Sequence[Fingerprint]) -> list[Fingerprint]:
+    """What release 0.3.0 stored for this request, if its class did not have the empty fields yet."""
+    for one in fingerprints:
+        whole = {FILLED_SCHEME: SCHEME, FILLED_CALL_SCHEME: BOUND_CALL_SCHEME}.get(one.scheme)
+        if whole and Fingerprint(whole, one.digest) not in fingerprints:
+            return [Fingerprint(scheme, one.digest) for scheme in (whole, AS_SENT_SCHEME)]
+    return []
+
+
+@dataclass
+class _Omissions:
+    """Makes `_normalize` omit generated fields, and notes what it finds."""
+
+    #: Whether to omit empty fields too.
+    of_empty: bool
+    is_typed: bool = False
+    has_generated: bool = False
+    has_empty: bool = False
+
+
+def _in_each_scheme(request: Any, ignore: Iterable[str]) -> list[Fingerprint]:
+    """Schemes 4 and 102 if they apply, then scheme 1. A receipt keeps only the first, so retries must share that one."""
     ignore = ignore if isinstance(ignore, str) else list(ignore)
     with contextlib.suppress(FingerprintError):
         plain = Fingerprint.json(request, ignore)
-        if not contains(request, _is_lossy):
+        if not contains(request, lambda part: _is_lossy(part) or is_named_tuple(type(part))):
             return [plain]
-    left_out: list[str] = []
-    as_sent = Fingerprint.json(_normalize(request, 0, left_out), ignore)
-    if not left_out:
-        return [as_sent]
-    return [Fingerprint(AS_SENT_SCHEME, as_sent.digest), Fingerprint.json(_normalize(request, 0), ignore)]
+
+    def digest(omit: _Omissions | None) -> Fingerprint:
+        return Fingerprint.json(_normalize(request, 0, omit), ignore)
+
+    filled = digest(found := _Omissions(of_empty=True))
+    fingerprints = [Fingerprint(FILLED_SCHEME, filled.digest)] if found.is_typed else []
+    if found.has_generated:
+        fingerprints.append(Fingerprint(AS_SENT_SCHEME, digest(_Omissions(of_empty=False)).digest))
+    return [*fingerprints, digest(None) if found.has_generated or found.has_empty else filled]
+
+
+def _is_zero(plain: Any) -> bool:
+    if plain is None or isinstance(plain, (str, int, float, decimal.Decimal, list)):
+        return not plain
+    return isinstance(plain, dict) and plain in ({}, {"$bytes": ""})
+
+
+def _is_empty(plain: Any, default: Any, factory: Callable[[], Any] | None = None) -> bool:
+    """Whether a field has its default, if that is a zero value, and otherwise None.
+
+    So only one value of each field is omitted. Another default may be all that tells two classes apart.
+    """
+    if not _is_zero(plain):
+        return False
+    if factory not in (None, str, int, float, bool, decimal.Decimal) and not isinstance(plain, (list, dict)):
+        return False  # It may be a counter or a clock, so it is not called.
+    with contextlib.suppress(Exception):  # Such as a factory that takes the other fields.
+        usual = _normalize(factory() if factory else default, 0, _Omissions(of_empty=True))
+        return canonical(plain) == canonical(usual) if _is_zero(usual) else plain is None
+    return False
+
+
+def _without_empty(kind: type, plain: Any, omit: _Omissions) -> Any:
+    """The JSON form of a typed object without its empty fields. A named tuple can lose only its last ones."""
+    size, defaults = len(plain), defaults_of(kind)
+    if isinstance(plain, list):
+        while plain and _is_empty(plain[-1], *list(defaults.values())[len(plain) - 1]):
+            plain.pop()
+    else:
+        plain = {
+            name: item for name, item in plain.items() if not (name in defaults and _is_empty(item, *defaults[name]))
+        }
+    omit.is_typed = True
+    omit.has_empty |= len(plain) < size
+    return plain
 
 
 def _is_lossy(value: Any) -> bool:
@@ -64,11 +128,8 @@ def _is_lossy(value: Any) -> bool:
     return isinstance(value, Mapping) and has_repeated_keys(value)
 
 
-def _normalize(value: Any, depth: int, left_out: list[str] | None = None) -> Any:
-    """One JSON form for equal values. An unsupported object is left in place, where `ignore` can still exclude it.
-
-    Given `left_out`, it omits generated fields and lists them there.
-    """
+def _normalize(value: Any, depth: int, omit: _Omissions | None = None) -> Any:
+    """One JSON form for equal values. An unsupported object is left in place, where `ignore` can still exclude it."""
     if depth > DEPTH_MAX:
         raise FingerprintError(f"the request is circular or nested more than {DEPTH_MAX} deep")
     if isinstance(value, decimal.Decimal) and _is_lossy(value):
@@ -77,26 +138,36 @@ def _normalize(value: Any, depth: int, left_out: list[str] | None = None) -> Any
         return value
     depth += 1
     if isinstance(value, enum.Enum):
-        return _normalize(value.value, depth, left_out)
+        return _normalize(value.value, depth, omit)
     if isinstance(value, (list, tuple, range, collections.deque)):
-        return [_normalize(item, depth, left_out) for item in value]
+        items = [_normalize(item, depth, omit) for item in value]
+        return (
+            _without_empty(type(value), items, omit)
+            if omit and omit.of_empty and is_named_tuple(type(value))
+            else items
+        )
     if isinstance(value, Set):
-        return sorted((_normalize(item, depth, left_out) for item in value), key=canonical)
+        return sorted((_normalize(item, depth, omit) for item in value), key=canonical)
     if isinstance(value, Mapping) and (hasattr(value, "getlist") or has_repeated_keys(value)):
         value = multi_values(value) or value
     fields = value if isinstance(value, Mapping) else fields_of(value)
     if fields is not None and fields is not value:
         fields = {**fields, **hidden_inputs(value)}
-        if left_out is not None:
+        if omit:
             for name in generated_fields(value):
-                left_out.append(name)
+                omit.has_generated = True
                 fields.pop(name, None)
     if fields is not None:
-        keys = (_normalize(key, depth, left_out) for key in fields)
+        keys = (_normalize(key, depth, None if omit and omit.of_empty else omit) for key in fields)
         names = [key if isinstance(key, str) else canonical(key) for key in keys]
         if len(set(names)) != len(names):
             raise FingerprintError("two dictionary keys have the same JSON form")
-        return {name: _normalize(item, depth, left_out) for name, item in zip(names, fields.values())}
+        plain = {name: _normalize(item, depth, omit) for name, item in zip(names, fields.values())}
+        return (
+            _without_empty(type(value), plain, omit)
+            if omit and omit.of_empty and not isinstance(value, Mapping)
+            else plain
+        )
     if isinstance(value, datetime.datetime) and value.utcoffset() is not None:
         value = value.astimezone(datetime.timezone.utc)
     for tag, (kind, to_json, _) in SCALARS.items():
@@ -104,7 +175,7 @@ def _normalize(value: Any, depth: int, left_out: list[str] | None = None) -> Any
             return {"$bytes": to_json(value)} if tag == "bytes" else to_json(value)
     if type(value).__module__.startswith("pydantic"):
         if hasattr(value, "get_secret_value"):
-            return _normalize(value.get_secret_value(), depth, left_out)
+            return _normalize(value.get_secret_value(), depth, omit)
         if hasattr(value, "unicode_string"):
             return str(value)
     return value
@@ -152,9 +223,9 @@ class Parameters:
             skipped, args = self._receiver, (None, *args[1:])
         written = {"args": args, "kwargs": kwargs}
         if bound is None or "/args" in ignore or "/kwargs" in ignore:
-            return _with_as_sent(written, ignore)
+            return _in_each_scheme(written, ignore)
         named: dict[str, Any] = {"args": (), "kwargs": {}}
-        positional = []
+        positional, empty = [], set()
         for name, value in bound.arguments.items():
             parameter = self.signature.parameters[name]
             if parameter.kind is parameter.VAR_POSITIONAL:
@@ -167,12 +238,26 @@ class Parameters:
                     positional.append(label)
                 if name != skipped and (value is not parameter.default or _has_fingerprint(value)):
                     named["kwargs"][label] = value
-        *as_sent, whole = _with_as_sent(named, [_by_name(pointer, positional) for pointer in ignore])
-        by_name = Fingerprint(BOUND_CALL_SCHEME, whole.digest)
-        try:
-            return [*as_sent, fingerprint_of(written, ignore), by_name]
-        except FingerprintError:
-            return [*as_sent, by_name]
+                    if _is_empty_argument(value, parameter.default):
+                        empty.add(label)
+        pointers = [_by_name(pointer, positional) for pointer in ignore]
+        filled = whole = _in_each_scheme(named, pointers)
+        if empty:
+            named["kwargs"] = {label: value for label, value in named["kwargs"].items() if label not in empty}
+            filled = _in_each_scheme(named, pointers)
+        fingerprints = [one for one in whole if one.scheme == AS_SENT_SCHEME]
+        with contextlib.suppress(FingerprintError):
+            fingerprints.append(fingerprint_of(written, ignore))
+        by_name = Fingerprint(BOUND_CALL_SCHEME, whole[-1].digest)
+        return [*fingerprints, by_name, Fingerprint(FILLED_CALL_SCHEME, filled[0].digest)]
+
+
+def _is_empty_argument(value: Any, default: Any) -> bool:
+    if default is inspect.Parameter.empty or default is None:
+        return value is None
+    with contextlib.suppress(FingerprintError):
+        return _is_empty(_normalize(value, 0, _Omissions(of_empty=True)), default)
+    return False
 
 
 def _has_fingerprint(value: Any) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from .._contract.rules import NAME_OPERATION_BYTES_MAX
@@ -29,6 +29,16 @@ def former_identities(record: Mapping[str, Any], formerly: object, reserve: bool
     """The record's principal and key under each earlier operation name, as the API takes them."""
     same = {name: record[name] for name in ("principal", "key") if name in record}
     return [{**same, "operation": name, "reserve": reserve} for name in former_names(formerly)]
+
+
+def with_former_request(
+    record: Mapping[str, Any], renamed: Sequence[Mapping[str, Any]], fingerprints: list[dict[str, Any]]
+) -> list[Mapping[str, Any]]:
+    """Lists these fingerprints, if there are any, under the record's own name and each earlier one."""
+    if not fingerprints:
+        return list(renamed)
+    own = {name: record[name] for name in ("principal", "operation", "key") if name in record}
+    return [{**identity, "fingerprints": fingerprints} for identity in (own, *renamed)]
 
 
 def located(claimed: dict[str, Any], answer: Mapping[str, Any]) -> dict[str, Any]:

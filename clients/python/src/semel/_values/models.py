@@ -73,6 +73,22 @@ def unset_fields(value: Any) -> list[str]:
     return [] if given is None else [name for name in type(value).model_fields if name not in given]
 
 
+def defaults_of(kind: Any) -> dict[str, tuple[Any, Callable[[], Any] | None]]:
+    """Each declared field's default and its factory. Without a default, the first is None or the library's marker."""
+    if is_named_tuple(kind):
+        return {name: (getattr(kind, "_field_defaults", {}).get(name), None) for name in kind._fields}
+    if is_model(kind):
+        declared = kind.model_fields if hasattr(kind, "model_dump") else kind.__fields__
+    elif dataclasses.is_dataclass(kind):
+        declared = getattr(kind, "__pydantic_fields__", None) or {one.name: one for one in dataclasses.fields(kind)}
+    else:
+        return {one.name: (one.default, getattr(one.default, "factory", None)) for one in kind.__attrs_attrs__}
+    return {
+        name: (field.default, field.default_factory if callable(field.default_factory) else None)
+        for name, field in declared.items()
+    }
+
+
 def generated_fields(value: Any) -> list[str]:
     """The unset fields that got a new id or the current time, and so differ when a retry is parsed."""
     factories = {name: type(value).model_fields[name].default_factory for name in unset_fields(value)}
