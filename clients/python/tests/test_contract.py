@@ -9,15 +9,28 @@ from pathlib import Path
 
 import pytest
 from semel import Fingerprint, Outcome
-from semel._contract import answers, claims, encoding, first_sent, identity, keys, options, outcomes, verdicts
+from semel._contract import (
+    answers,
+    callers,
+    claims,
+    encoding,
+    first_sent,
+    identity,
+    keys,
+    options,
+    outcomes,
+    redirects,
+    verdicts,
+)
 from semel._contract.message import Headers, Request
 from semel._contract.problems import Problem
 
 ROOT = Path(__file__).resolve().parents[3]
+VECTORS = ROOT / "conformance/http/vectors"
 
 
 def load(name):
-    text = (ROOT / f"conformance/http/vectors/{name}.json").read_text()
+    text = (VECTORS / f"{name}.json").read_text()
     return json.loads(re.sub(r"<<(\d+)\*(.*?)>>", lambda match: match[2] * int(match[1]), text))
 
 
@@ -34,6 +47,15 @@ def body_member(body):
 
 def present(**members):
     return {name: value for name, value in members.items() if value is not None}
+
+
+def described(found):
+    formerly = []
+    for former in found.formerly:
+        members = {**former._asdict(), "fingerprints": [f"{f.scheme}:{f.hex}" for f in former.fingerprints] or ()}
+        changed = {name: members[name] for name, usual in former._field_defaults.items() if members[name] != usual}
+        formerly.append(present(**former.name._asdict(), **changed))
+    return present(**found.name._asdict(), tenant=found.tenant, fingerprint=found.fingerprint.hex, formerly=formerly)
 
 
 class Run:
@@ -68,20 +90,32 @@ class Run:
         return identity.identify(self.settings, self.request, self.body, "k", self.resolved).fingerprint.hex
 
     def identity(self):
+        return described(self.identify())
+
+    def caller(self):
+        found = callers.bind(self.settings, self.request, self.resolved, self.identify())
+        return {**described(found), "bound": found.bound and found.bound.hex}
+
+    def redirect(self):
+        first, stored = self.case["first"].encode(), self.case.get("outcome")
+        target = redirects.target(stored and Outcome(stored["status"], headers=stored.get("headers", {})), first)
+        return {
+            "relation": redirects.relation(self.request, first),
+            "target": target and target.decode(),
+            "next_key": redirects.next_key(self.case.get("key", "k")),
+        }
+
+    def instruction(self):
+        attempt = verdicts.Attempt(**self.case.get("attempt", {}))
+        return dict(verdicts.instructions(self.settings, self.request, *self.head(), attempt))
+
+    def identify(self):
         legacy = []
         for old in self.case.get("legacy", ()):
             name = identity.Name(old["operation"], old.get("principal"), old["key"])
             fingerprints = [Fingerprint(int(text[0]), bytes.fromhex(text[2:])) for text in old["fingerprints"]]
             legacy.append(identity.Legacy(name, fingerprints, old["covers"]))
-        found = identity.identify(self.settings, self.request, self.body, self.key(), self.resolved, legacy)
-        formerly = []
-        for former in found.formerly:
-            members = {**former._asdict(), "fingerprints": [f"{f.scheme}:{f.hex}" for f in former.fingerprints] or ()}
-            changed = {name: members[name] for name, usual in former._field_defaults.items() if members[name] != usual}
-            formerly.append(present(**former.name._asdict(), **changed))
-        return present(
-            **found.name._asdict(), tenant=found.tenant, fingerprint=found.fingerprint.hex, formerly=formerly
-        )
+        return identity.identify(self.settings, self.request, self.body, self.key(), self.resolved, legacy)
 
     def claim(self):
         found = {
@@ -128,9 +162,7 @@ def run(function, case):
         return {"problem": problem.code.name, "detail": problem.detail}
 
 
-@pytest.mark.parametrize(
-    "function", "options key operation fingerprint identity claim first_sent verdict outcome answer".split()
-)
+@pytest.mark.parametrize("function", sorted({file.stem for file in VECTORS.glob("*.json")} - {"steps"}))
 def test_vectors(function):
     cases = load(function)
     assert {case["name"]: run(function, case) for case in cases} == {case["name"]: case["expect"] for case in cases}

@@ -117,7 +117,7 @@ def test_a_receipt_recovers_from_a_rollback_and_from_a_crash(shop, semel_store):
     shop.failed_commits.append(OSError())
     assert (shop.post(key=None), shop.post(), shop.orders()) == (400, 500, 0)
     semel_store.crash_after_effect()
-    assert (shop.post(), shop.post(None), shop.post(), shop.orders()) == (502, 409, 1, 1)
+    assert (shop.post(), shop.post(None), shop.post(), shop.orders()) == (502, 422, 1, 1)
 
 
 def test_moving_from_the_middleware_runs_no_key_again(shop):

@@ -111,16 +111,12 @@ class Cases(Served):
 
     def test_no_other_spelling_of_a_path_runs(self):
         self.assertEqual((self.result("/required/7"), self.result("/a/../r%65quired/7")), ("ran", "replayed"))
-        for path in [
-            "/required/7/",
-            "/Required/7",
-            "/required//7",
-            "/required/07",
-            "/required;v/7",
+        for result, paths in [
+            ("replayed", ["/required/7/", "/required//7"]),
+            ("key_reused", ["/Required/7", "/required/07", "/required;v/7"]),
         ]:
-            self.assertEqual(
-                (self.result(path), self.result(path, idempotency_key=None)), ("key_reused", "key_missing")
-            )
+            for path in paths:
+                self.assertEqual((self.result(path), self.result(path, idempotency_key=None)), (result, "key_missing"))
 
     def test_an_error_handler_frees_the_key_only_for_a_refusal(self):
         for prefix in self.prefixes:

@@ -180,5 +180,5 @@ class Engine(ClientTest):
         self.serve()
         with mock.patch.object(self.client.records, "complete", side_effect=semel.TimedOut(1)):
             problem = self.post().json
-        self.assertEqual((problem["code"], problem["effect"]), ("store_unavailable", "unknown"))
+        self.assertEqual((problem["code"], problem["effect"]), ("outcome_indeterminate", "unknown"))
         self.assertEqual(self.post().headers["idempotent-replayed"], "true")

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from kit import until
 
 from .entries import Entry
-from .messages import FORM, KEY, Request
+from .messages import FORM, KEY, Answer, Request
 from .trial import Trial
 
 Steps = Callable[[Trial, Entry, Entry], None]
@@ -106,8 +106,10 @@ def paths_name_one_record(t: Trial, a: Entry, b: Entry) -> None:
 @scenario()
 def another_spelling_never_runs(t: Trial, a: Entry, b: Entry) -> None:
     t.first(a, Request("/orders/7"))
-    t.expect(b, Request("/%6Frders/7"), "replayed")
-    for path in ("/Orders/7", "/orders/7/", "/orders/007", "/orders/7.json", "/orders;v=1/7"):
+    for path in ("/%6Frders/7", "/orders/7/"):
+        t.expect(b, Request(path), "replayed")
+    t.expect(b, Request("/orders/7/", body=OTHER.body), "key_reused")
+    for path in ("/Orders/7", "/orders/007", "/orders/7.json", "/orders;v=1/7"):
         t.expect(b, Request(path), "key_reused")
     t.expect(b, Request("/orders/8"), "ran")
 
@@ -310,6 +312,111 @@ def a_forged_claim_header(t: Trial, a: Entry, b: Entry) -> None:
             t.expect(b, request, "in_progress")
     t.expect(b, forged[0], "replayed")
     t.expect(b, forged[0].header("X-User-Id", "b"), "key_reused")
+
+
+@scenario("default user", "cases mixed behind")
+def a_router_redirects_to_a_final_slash(t: Trial, a: Entry, b: Entry) -> None:
+    for t.profile in ("default", "user"):
+        request = ORDER.header("X-User", "42")
+        t.first(a, request.responds(307, ("location", "/orders/")))
+        t.expect(a, request.but(target="/orders/"), "ran")
+        t.expect(b, request, "replayed")
+        t.expect(b, request.but(body=OTHER.body), "key_reused")
+
+
+@scenario("renamed", "cases mixed behind")
+def a_handler_redirects_under_a_fixed_operation(t: Trial, a: Entry, b: Entry) -> None:
+    v1, v2, v3, v4 = (Request(f"/v{number}/orders") for number in range(1, 5))
+    t.first(a, v1.responds(308, ("location", v2.target)))
+    t.expect(b, v1, "replayed")
+    for unrelated in (v3, v2.but(body=OTHER.body), v2.header("Authorization", "Bearer b")):
+        t.expect(b, unrelated, "key_reused")
+    t.expect(b, v2.responds(307, ("location", f"https://shop.test{v3.target}")), "ran")
+    t.expect(a, v3, "ran")
+    t.expect(b, v3, "replayed")
+    t.expect(b, v4, "key_reused")
+    t.check("the first redirect", t.send(a, v1).headers.get("location"), v2.target)
+    # The handler may have acted before it redirected to its own path, or back to an earlier one.
+    t.first(a, v1.responds(307, ("location", f"{v1.target}?done=1")))
+    t.expect(b, v1.but(target=f"{v1.target}?done=1"), "key_reused")
+    t.first(a, v1.responds(307, ("location", v2.target)))
+    t.expect(a, v2.responds(307, ("location", f"{v1.target}?done=1")), "ran")
+    t.expect(b, v1.but(target=f"{v1.target}?done=1"), "key_reused")
+
+
+@scenario(parts="cases behind")
+def a_relayed_error_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
+    proof = ("semel-refused", f"{uuid.uuid4()} POST /orders")
+    for status, code in [(502, "upstream_unreachable"), (429, "rate_limited"), (422, "key_reused")]:
+        answer = t.first(a, ORDER.responds(status, ("semel-error", code), proof))
+        t.check("Semel-Effect", answer.headers.get("semel-effect"), "unknown")
+        t.expect(b, ORDER, "outcome_indeterminate")
+
+
+@scenario("user", "cases mixed behind")
+def one_user_with_two_accounts(t: Trial, a: Entry, b: Entry) -> None:
+    platform = ORDER.header("X-User", "42")
+    first, second = (platform.header("X-Merchant-Id", merchant) for merchant in ("m1", "m2"))
+    for one, others in [(first, (second, platform)), (platform, (first,))]:
+        t.first(a, one)
+        for other in others:
+            t.expect(b, other, "key_reused")
+        t.expect(b, one.header("Authorization", "Bearer renewed"), "replayed")
+
+
+@scenario("user readable", "cases mixed")
+def a_login_expires_before_the_retry(t: Trial, a: Entry, b: Entry) -> None:
+    user = ORDER.header("X-User", "42")
+    # The proxy refuses every request without a principal.
+    if "proxy" in (a.name, b.name):
+        t.expect(a if a.name == "proxy" else b, ORDER, "invalid_argument")
+        return
+    for t.profile in ("user", "readable"):
+        t.first(a, user)
+        for guest in (ORDER, ORDER.header("Cookie", "session=expired")):
+            t.expect(b, guest, "key_reused")
+        t.expect(b, user, "replayed")
+        t.expect(b, OTHER, "ran")
+        t.first(a, ORDER)
+        t.expect(b, user, "key_reused")
+        t.expect(b, ORDER, "replayed")
+
+
+@scenario("user", "cases mixed")
+def a_placeholder_is_no_user(t: Trial, a: Entry, b: Entry) -> None:
+    guest = ORDER.header("X-User", "anonymousUser")
+    t.first(a, guest.header("Cookie", "cart=1"))
+    t.expect(b, guest.header("Cookie", "cart=2"), "key_reused")
+    t.expect(b, guest.header("Cookie", "cart=1"), "replayed")
+
+
+@scenario("window", "cases behind")
+def a_double_click_gets_the_first_response(t: Trial, a: Entry, b: Entry) -> None:
+    form = KEYLESS.header("Content-Type", FORM).header("Accept", "text/html").but(body=f"ref={KEY}".encode())
+    with ThreadPoolExecutor(1) as pool:
+        with t.running(a, form.responds(303, ("location", "/done"))):
+            second = pool.submit(t.send, b, form)
+            time.sleep(0.3)
+        t.check("the second click", (second.result().kind, second.result().status), ("replayed", 303))
+
+
+@scenario(parts="cases behind")
+def every_caller_can_read_one_instruction(t: Trial, a: Entry, b: Entry) -> None:
+    def exposed(answer: Answer) -> set[str]:
+        return set(re.findall(r"[^, ]+", answer.headers.get("access-control-expose-headers", "").lower()))
+
+    request = ORDER.header("Origin", "https://app.test")
+    cors = ("access-control-allow-origin", "https://app.test"), ("access-control-expose-headers", "X-Order")
+    t.first(a, request.responds(201, *cors))
+    t.check("a replay exposes", {"x-order", "idempotent-replayed"} - exposed(t.expect(b, request, "replayed")), set())
+    failure = t.first(a, request.responds(500, *cors))
+    held = t.expect(b, request, "outcome_indeterminate")
+    t.check("retryable", json.loads(held.body)["retryable"], False)
+    t.check("the handler's own list is kept", "x-order" in exposed(failure), True)
+    for answer, should_retry in [(failure, None), (held, "false")]:
+        instruction = {"x-should-retry": should_retry, "stripe-should-retry": should_retry, "semel-effect": "unknown"}
+        t.check("the instruction", {name: answer.headers.get(name) for name in instruction}, instruction)
+        t.check("hidden headers", {*instruction, "retry-after"} - exposed(answer), set())
 
 
 @scenario(parts="calls")

@@ -93,6 +93,15 @@ var WebhookVolatileWords = []string{
 var WebhookVolatileNames = []string{"t", "ts"}
 var WebhookRotatingWords = []string{"auth", "cert", "key"}
 
+// Fingerprint scheme 3, and the keys of a guest's retry and of a followed redirect. Frozen.
+
+var CallerPlaceholders = []string{
+	"anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
+}
+
+const CallerGuestKeyPrefix = "guest:"
+const CallerRedirectKeySuffix = ":redirected"
+
 // What a response's status does to its key.
 
 var StatusReleased = []int{401, 403, 407, 421, 425, 429}
@@ -111,6 +120,7 @@ const HeaderOwnPrefix = "semel-"
 const HeaderClaim = "semel-claim"
 const HeaderError = "semel-error"
 const HeaderEffect = "semel-effect"
+const HeaderRefused = "semel-refused"
 const HeaderReplayed = "idempotent-replayed"
 const HeaderCompletedAt = "semel-completed-at"
 const HeaderConnectRPC = "connect-protocol-version"
@@ -162,7 +172,7 @@ var ReplayOfEncoding = []string{
 	"content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 }
 
-const ReplayExposed = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry"
+const ReplayExposed = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect"
 
 var ReplayStreamTypes = []string{
 	"text/event-stream", "application/x-ndjson", "application/ndjson", "application/jsonl",
@@ -183,6 +193,7 @@ const LimitNames = 32
 const LimitPointers = 16
 const LimitKeyParts = 8
 const LimitFormerOperations = 4
+const LimitRedirects = 4
 const LimitTenantBytes = 64
 const LimitServiceBytes = 128
 const LimitLabelBytes = 256
@@ -353,7 +364,7 @@ var ProblemKeyInBatch = ProblemText{
 }
 var ProblemReused = ProblemText{
 	"key_reused", 422, "none",
-	"this key was already used for a different request; use a new key for each new request",
+	"this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
 }
 var ProblemReusedOrOtherCaller = ProblemText{
 	"key_reused", 422, "none",
@@ -365,7 +376,7 @@ var ProblemInProgress = ProblemText{
 }
 var ProblemIndeterminate = ProblemText{
 	"outcome_indeterminate", 409, "unknown",
-	"the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+	"the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
 }
 var ProblemReceiptMissing = ProblemText{
 	"outcome_indeterminate", 409, "unknown",
@@ -386,7 +397,7 @@ var ProblemNotRecorded = ProblemText{
 	"outcome_indeterminate", 502, "unknown", "the request ran, but its response could not be recorded",
 }
 var ProblemNotRecordedYet = ProblemText{
-	"store_unavailable", 503, "unknown",
+	"outcome_indeterminate", 503, "unknown",
 	"the request ran, but its response is not recorded yet; retry with the same key",
 }
 var ProblemExpired = ProblemText{

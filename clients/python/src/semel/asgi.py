@@ -66,7 +66,7 @@ class IdempotencyMiddleware:
                 else:
                     await self._run(scope, admitted, Channel(engine, admitted, scope, receive, send), body)
         except Problem as problem:
-            await engine.refuse(problem).to_asgi(send)
+            await engine.refuse(incoming.sent, problem).to_asgi(send)
 
     async def _run(self, scope: Message, recorder: Recorder, channel: Channel, body: bytes) -> None:
         try:

@@ -98,14 +98,14 @@ class IdempotencyMiddleware:
             work = self._protect(engine, incoming, plan, claims_in_view=view is not None and rest.runs_checks(view.cls))
             return await (_outlive_disconnect(asyncio.ensure_future(work)) if self._is_async else work)
         except Problem as problem:
-            return _to_django(engine.refuse(problem))
+            return _to_django(engine.refuse(incoming.sent, problem))
 
     async def _protect(self, engine: Engine, incoming: FromEnviron, plan: rest.Plan, *, claims_in_view: bool) -> Any:
         async def admit() -> Recorder | Response | None:
             try:
                 return await engine.admit(incoming, body)
             except Problem as problem:
-                return engine.refuse(problem)
+                return engine.refuse(incoming.sent, problem)
 
         native, was_parsed = incoming.native, is_consumed(incoming.native)
         async with engine.buffered(incoming, read_body(incoming)) as body:
@@ -135,7 +135,9 @@ class IdempotencyMiddleware:
                 plan.admitted = None  # The recorder must not live as long as the request object.
 
     async def _record(self, recorder: Recorder, response: Any) -> None:
-        response.headers = type(response.headers)(dict(recorder.start(response.status_code, response.items())))
+        lines, response.headers = recorder.start(response.status_code, response.items()), type(response.headers)({})
+        for name, value in lines:
+            response[name] = f"{response[name]}, {value}" if name in response else value
         if not response.streaming:
             recorder.feed(response.content)
             await recorder.finish()

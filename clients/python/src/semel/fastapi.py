@@ -144,7 +144,7 @@ async def _handle(self: APIRoute, scope: Message, receive: Receive, send: Send) 
             scope["semel.exchange"] = Exchange(engine, incoming, body, receive, send)
             await scope["semel.exchange"].serve(functools.partial(_handle_unprotected, self), scope)
     except Problem as problem:
-        await engine.refuse(problem).to_asgi(send)
+        await engine.refuse(incoming.sent, problem).to_asgi(send)
     finally:
         del scope["semel.exchange"]
         _is_blocking.reset(token)

@@ -46,7 +46,7 @@ class IdempotencyMiddleware:
                 return self.app(environ, start_response)
             return run_blocking(self._protect(engine, incoming, start_response))
         except Problem as problem:
-            return engine.refuse(problem).to_wsgi(start_response)
+            return engine.refuse(incoming.sent, problem).to_wsgi(start_response)
 
     async def _protect(
         self, engine: Engine, incoming: FromEnviron, start_response: Callable[..., Any]

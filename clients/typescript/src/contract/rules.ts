@@ -84,6 +84,13 @@ export const WEBHOOK_VOLATILE_WORDS: ReadonlyArray<string> = [
 export const WEBHOOK_VOLATILE_NAMES: ReadonlyArray<string> = ["t", "ts"];
 export const WEBHOOK_ROTATING_WORDS: ReadonlyArray<string> = ["auth", "cert", "key"];
 
+// Fingerprint scheme 3, and the keys of a guest's retry and of a followed redirect. Frozen.
+export const CALLER_PLACEHOLDERS: ReadonlyArray<string> = [
+  "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
+];
+export const CALLER_GUEST_KEY_PREFIX: string = "guest:";
+export const CALLER_REDIRECT_KEY_SUFFIX: string = ":redirected";
+
 // What a response's status does to its key.
 export const STATUS_RELEASED: ReadonlyArray<number> = [401, 403, 407, 421, 425, 429];
 export const STATUS_RELEASED_AFTER_EXCEPTION: ReadonlyArray<number> = [401, 403];
@@ -98,6 +105,7 @@ export const HEADER_OWN_PREFIX: string = "semel-";
 export const HEADER_CLAIM: string = "semel-claim";
 export const HEADER_ERROR: string = "semel-error";
 export const HEADER_EFFECT: string = "semel-effect";
+export const HEADER_REFUSED: string = "semel-refused";
 export const HEADER_REPLAYED: string = "idempotent-replayed";
 export const HEADER_COMPLETED_AT: string = "semel-completed-at";
 export const HEADER_CONNECT_RPC: string = "connect-protocol-version";
@@ -144,7 +152,7 @@ export const REPLAY_NEVER: ReadonlyArray<string> = [
 export const REPLAY_OF_ENCODING: ReadonlyArray<string> = [
   "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 ];
-export const REPLAY_EXPOSED: string = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry";
+export const REPLAY_EXPOSED: string = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
 export const REPLAY_STREAM_TYPES: ReadonlyArray<string> = [
   "text/event-stream", "application/x-ndjson", "application/ndjson", "application/jsonl",
   "application/json-seq", "application/stream+json", "application/connect+json",
@@ -162,6 +170,7 @@ export const LIMIT_NAMES: number = 32;
 export const LIMIT_POINTERS: number = 16;
 export const LIMIT_KEY_PARTS: number = 8;
 export const LIMIT_FORMER_OPERATIONS: number = 4;
+export const LIMIT_REDIRECTS: number = 4;
 export const LIMIT_TENANT_BYTES: number = 64;
 export const LIMIT_SERVICE_BYTES: number = 128;
 export const LIMIT_LABEL_BYTES: number = 256;
@@ -335,7 +344,7 @@ export const PROBLEM_KEY_IN_BATCH: ProblemText = {
 };
 export const PROBLEM_REUSED: ProblemText = {
   code: "key_reused", status: 422, effect: "none",
-  detail: "this key was already used for a different request; use a new key for each new request",
+  detail: "this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
 };
 export const PROBLEM_REUSED_OR_OTHER_CALLER: ProblemText = {
   code: "key_reused", status: 422, effect: "none",
@@ -347,7 +356,7 @@ export const PROBLEM_IN_PROGRESS: ProblemText = {
 };
 export const PROBLEM_INDETERMINATE: ProblemText = {
   code: "outcome_indeterminate", status: 409, effect: "unknown",
-  detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+  detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
 };
 export const PROBLEM_RECEIPT_MISSING: ProblemText = {
   code: "outcome_indeterminate", status: 409, effect: "unknown",
@@ -370,7 +379,7 @@ export const PROBLEM_NOT_RECORDED: ProblemText = {
   detail: "the request ran, but its response could not be recorded",
 };
 export const PROBLEM_NOT_RECORDED_YET: ProblemText = {
-  code: "store_unavailable", status: 503, effect: "unknown",
+  code: "outcome_indeterminate", status: 503, effect: "unknown",
   detail: "the request ran, but its response is not recorded yet; retry with the same key",
 };
 export const PROBLEM_EXPIRED: ProblemText = {

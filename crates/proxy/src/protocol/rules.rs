@@ -94,6 +94,14 @@ pub(crate) const WEBHOOK_VOLATILE_WORDS: &[&str] = &[
 pub(crate) const WEBHOOK_VOLATILE_NAMES: &[&str] = &["t", "ts"];
 pub(crate) const WEBHOOK_ROTATING_WORDS: &[&str] = &["auth", "cert", "key"];
 
+// Fingerprint scheme 3, and the keys of a guest's retry and of a followed redirect. Frozen.
+#[rustfmt::skip]
+pub(crate) const CALLER_PLACEHOLDERS: &[&str] = &[
+    "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
+];
+pub(crate) const CALLER_GUEST_KEY_PREFIX: &str = "guest:";
+pub(crate) const CALLER_REDIRECT_KEY_SUFFIX: &str = ":redirected";
+
 // What a response's status does to its key.
 pub(crate) const STATUS_RELEASED: &[u16] = &[401, 403, 407, 421, 425, 429];
 pub(crate) const STATUS_RELEASED_AFTER_EXCEPTION: &[u16] = &[401, 403];
@@ -108,6 +116,7 @@ pub(crate) const HEADER_OWN_PREFIX: &str = "semel-";
 pub(crate) const HEADER_CLAIM: &str = "semel-claim";
 pub(crate) const HEADER_ERROR: &str = "semel-error";
 pub(crate) const HEADER_EFFECT: &str = "semel-effect";
+pub(crate) const HEADER_REFUSED: &str = "semel-refused";
 pub(crate) const HEADER_REPLAYED: &str = "idempotent-replayed";
 pub(crate) const HEADER_COMPLETED_AT: &str = "semel-completed-at";
 pub(crate) const HEADER_CONNECT_RPC: &str = "connect-protocol-version";
@@ -165,7 +174,7 @@ pub(crate) const REPLAY_OF_ENCODING: &[&str] = &[
     "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 ];
 #[rustfmt::skip]
-pub(crate) const REPLAY_EXPOSED: &str = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry";
+pub(crate) const REPLAY_EXPOSED: &str = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
 #[rustfmt::skip]
 pub(crate) const REPLAY_STREAM_TYPES: &[&str] = &[
     "text/event-stream", "application/x-ndjson", "application/ndjson", "application/jsonl",
@@ -184,6 +193,7 @@ pub(crate) const LIMIT_NAMES: usize = 32;
 pub(crate) const LIMIT_POINTERS: usize = 16;
 pub(crate) const LIMIT_KEY_PARTS: usize = 8;
 pub(crate) const LIMIT_FORMER_OPERATIONS: usize = 4;
+pub(crate) const LIMIT_REDIRECTS: usize = 4;
 pub(crate) const LIMIT_TENANT_BYTES: usize = 64;
 pub(crate) const LIMIT_SERVICE_BYTES: usize = 128;
 pub(crate) const LIMIT_LABEL_BYTES: usize = 256;
@@ -377,7 +387,7 @@ pub(crate) const PROBLEM_KEY_IN_BATCH: ProblemText = ProblemText {
 #[rustfmt::skip]
 pub(crate) const PROBLEM_REUSED: ProblemText = ProblemText {
     code: "key_reused", status: 422, effect: "none",
-    detail: "this key was already used for a different request; use a new key for each new request",
+    detail: "this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
 };
 #[rustfmt::skip]
 pub(crate) const PROBLEM_REUSED_OR_OTHER_CALLER: ProblemText = ProblemText {
@@ -392,7 +402,7 @@ pub(crate) const PROBLEM_IN_PROGRESS: ProblemText = ProblemText {
 #[rustfmt::skip]
 pub(crate) const PROBLEM_INDETERMINATE: ProblemText = ProblemText {
     code: "outcome_indeterminate", status: 409, effect: "unknown",
-    detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+    detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
 };
 #[rustfmt::skip]
 pub(crate) const PROBLEM_RECEIPT_MISSING: ProblemText = ProblemText {
@@ -421,7 +431,7 @@ pub(crate) const PROBLEM_NOT_RECORDED: ProblemText = ProblemText {
 };
 #[rustfmt::skip]
 pub(crate) const PROBLEM_NOT_RECORDED_YET: ProblemText = ProblemText {
-    code: "store_unavailable", status: 503, effect: "unknown",
+    code: "outcome_indeterminate", status: 503, effect: "unknown",
     detail: "the request ran, but its response is not recorded yet; retry with the same key",
 };
 #[rustfmt::skip]

@@ -7,10 +7,10 @@ from typing import NamedTuple
 from ..errors import _HELD
 from ..outcome import Outcome
 from . import rules
-from .claims import preferred_wait_ms
+from .claims import preferred_wait_ms, proof_of_refusal
 from .identity import Resolved, binds_credentials
 from .message import Request, Response
-from .outcomes import replay
+from .outcomes import EXPOSE_HEADERS, replay
 from .problems import CODES, Problem
 from .settings import Settings
 
@@ -41,11 +41,19 @@ def respond(settings: Settings, request: Request, resolved: Resolved, answer: An
         if settings.preset and problem.code.name in ("key_expired", "outcome_not_stored"):
             # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
             response = Response(200, {rules.HEADER_REPLAYED: "true"}, b"")
-        elif (response := problem.response(settings)).status != 409:
+        elif (response := refuse(settings, request, problem)).status != 409:
             return response
     if seconds := (preferred_wait_ms(settings, request) or 0) // 1000:
         return response._replace(headers={**response.headers, "preference-applied": f"wait={seconds}"})
     return response
+
+
+def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
+    response = problem.response(settings)
+    headers = {**response.headers, **dict(proof_of_refusal(request) if problem.effect == "none" else ())}
+    if "origin" in request.headers:
+        headers[EXPOSE_HEADERS] = rules.REPLAY_EXPOSED
+    return response._replace(headers=headers)
 
 
 def _problem(answer: Answer, binds: bool) -> Problem:

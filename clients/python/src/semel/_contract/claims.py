@@ -7,7 +7,7 @@ import json
 import re
 
 from . import forms, names, rules
-from .identity import Resolved, principal_text
+from .identity import Resolved, operation, principal_text
 from .message import Request, is_ascii_text, is_printable
 from .problems import Problem
 from .settings import Settings
@@ -32,6 +32,12 @@ def within(request: Request) -> str | None:
     return value.decode() if _ATTEMPT_ID.fullmatch(value) else None
 
 
+def proof_of_refusal(request: Request) -> list[tuple[str, str]]:
+    """The header line that shows a proxy in front that its own request was refused, and not one that a handler sent."""
+    attempt_id = within(request)
+    return [(rules.HEADER_REFUSED, f"{attempt_id} {operation(request, None)}")] if attempt_id else []
+
+
 def preferred_wait_ms(settings: Settings, request: Request) -> int | None:
     """`Prefer: wait=N` (RFC 7240), capped. Only the first counts, and not if it is malformed or 0."""
     for line in filter(is_ascii_text, request.headers.lines("prefer")):
@@ -44,8 +50,12 @@ def preferred_wait_ms(settings: Settings, request: Request) -> int | None:
 
 
 def wait_ms(settings: Settings, request: Request) -> int:
-    preferred = preferred_wait_ms(settings, request)
-    return round(settings.wait_s * 1000) if preferred is None else preferred
+    if (preferred := preferred_wait_ms(settings, request)) is not None:
+        return preferred
+    # After a double click, a browser shows only the second response.
+    is_form = request.headers.media_type in ("application/x-www-form-urlencoded", "multipart/form-data")
+    is_page = is_form and b"text/html" in request.headers.joined("accept")
+    return round(settings.wait_s * 1000) or (settings.wait_ms_max if is_page else 0)
 
 
 def kept_request(settings: Settings, request: Request, raw_body: bytes, resolved: Resolved) -> str | None:

@@ -62,6 +62,10 @@ class Identity(NamedTuple):
     name: Name
     fingerprint: Fingerprint
     formerly: Sequence[Former]
+    #: The fingerprint without any credentials.
+    content: Fingerprint
+    #: What the claim compares in place of `fingerprint`, if anything. Receipts keep that one.
+    bound: Fingerprint | None = None
 
 
 def binds_credentials(settings: Settings, resolved: Resolved) -> bool:
@@ -98,9 +102,7 @@ def identify(
     if resolved.tenant and not TENANT.fullmatch(resolved.tenant):
         raise Problem(rules.PROBLEM_TENANT_INVALID)
     binds = binds_credentials(settings, resolved)
-    if settings.steps and callable(settings.principal) and binds:
-        raise Problem(rules.PROBLEM_PRINCIPAL_MISSING)
-    found = credentials(settings, request) if binds else _accounts(settings, request)
+    found = credentials(settings, request) if binds else []
     fingerprint_with = fingerprinter(settings, request, body)
     fingerprint = fingerprint_with(found)
 
@@ -138,7 +140,7 @@ def identify(
         for one in legacy:
             keep = reserve and bool(one.fingerprints) and needed <= set(one.covers)
             formerly.append(Former(one.name, one.fingerprints, reserve, keep, shared=True, optional=True))
-    return Identity(resolved.tenant or None, name, fingerprint, formerly)
+    return Identity(resolved.tenant or None, name, fingerprint, formerly, fingerprint_with([]))
 
 
 def _derived_operations(settings: Settings, request: Request, current: str) -> list[str]:
@@ -150,14 +152,6 @@ def _derived_operations(settings: Settings, request: Request, current: str) -> l
         if one not in (current, *settings.formerly, *derived):
             derived.append(one)
     return derived
-
-
-def _accounts(settings: Settings, request: Request) -> list[Field]:
-    """With steps, one user's requests for two accounts are different requests."""
-    if not settings.steps or settings.shared:
-        return []
-    counted = {f"header:{name}".encode() for name in account_headers(settings, request)}
-    return [entry for entry in credentials(settings, request) if entry[0] in counted]
 
 
 def _account_suffix(settings: Settings, request: Request) -> str:

@@ -45,6 +45,12 @@ def find(value: Any, pointer: str) -> Any:
     return value
 
 
+def passes_batch(value: Any, pointer: str) -> bool:
+    """Whether the pointer selects one of several items of an array."""
+    parents = (find(value, pointer[:at]) for at, character in enumerate(pointer) if character == "/")
+    return any(isinstance(parent, list) and len(parent) > 1 for parent in parents)
+
+
 class _Canonical(list[str]):
     """Takes the place of the writer's list of pieces, which needs many times the memory of their text."""
 

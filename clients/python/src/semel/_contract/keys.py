@@ -100,6 +100,7 @@ def _invalid(source: Source, text: rules.ProblemText) -> Problem:
 class _Reader:
     def __init__(self, settings: Settings, request: Request, body: Body | None) -> None:
         self._request, self._is_required, self._body = request, settings.key == "required", b""
+        self._is_key_only = settings.fingerprint == "none"
         if needs_body(settings, request):
             if body is None or body.decoded is None:
                 raise Problem(rules.PROBLEM_KEY_BAD_CODING)
@@ -162,6 +163,8 @@ class _Reader:
             return None
         if (value := json_values.find(self._document, source.name)) is None:
             return None
+        if self._is_key_only and json_values.passes_batch(self._document, source.name):
+            raise _invalid(source, rules.PROBLEM_KEY_IN_BATCH)
         if not isinstance(value, str):
             raise _invalid(source, rules.PROBLEM_KEY_NOT_SCALAR)
         return value.encode()

@@ -14,7 +14,7 @@ from .problems import Problem
 from .settings import Settings
 
 _ALLOW_ORIGIN = "access-control-allow-origin"
-_EXPOSE_HEADERS = "access-control-expose-headers"
+EXPOSE_HEADERS = "access-control-expose-headers"
 
 
 def is_stream(status: int, headers: Headers) -> bool:
@@ -86,8 +86,8 @@ def _replayed_headers(request: Request, outcome: Outcome) -> dict[str, str]:
         for name, value in stored.items()
         if names.is_recordable(name) and (may_read or name not in rules.REPLAY_SAME_ORIGIN)
     }
-    if origin is not None and _ALLOW_ORIGIN in headers:
-        headers[_EXPOSE_HEADERS] = ", ".join(filter(None, (headers.get(_EXPOSE_HEADERS), rules.REPLAY_EXPOSED)))
+    if origin is not None:
+        headers[EXPOSE_HEADERS] = ", ".join(filter(None, (headers.get(EXPOSE_HEADERS), rules.REPLAY_EXPOSED)))
     if outcome.content_type:
         headers["content-type"] = outcome.content_type.encode().decode("latin-1")
     if outcome.completed_at:

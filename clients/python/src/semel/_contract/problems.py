@@ -33,7 +33,8 @@ class Problem(Exception):
         status = settings.expired_status if code.name == "key_expired" else self.status
         url = settings.problem_base + code.name.replace("_", "-")
         headers = {"cache-control": "no-store", rules.HEADER_ERROR: code.name}
-        headers.update(dict.fromkeys(rules.HEADER_SHOULD_RETRY, json.dumps(code.retryable and not self.needs_operator)))
+        retryable = code.retryable and not self.needs_operator
+        headers.update(dict.fromkeys(rules.HEADER_SHOULD_RETRY, json.dumps(retryable)))
         if code.retryable:
             headers["retry-after"] = str(math.ceil(self.retry_after_ms / 1000))
         if self.effect == "unknown":
@@ -47,5 +48,5 @@ class Problem(Exception):
         else:
             headers["content-type"] = "application/problem+json"
             document = {"type": url, "title": code.title, "status": status, "detail": self.detail}
-            document.update(code=code.name, retryable=code.retryable, effect=self.effect)
+            document.update(code=code.name, retryable=retryable, effect=self.effect)
         return Response(status, headers, json.dumps(document, separators=(",", ":")).encode())

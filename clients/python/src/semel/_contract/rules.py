@@ -89,6 +89,13 @@ WEBHOOK_VOLATILE_WORDS: Final[Sequence[str]] = [
 WEBHOOK_VOLATILE_NAMES: Final[Sequence[str]] = ["t", "ts"]
 WEBHOOK_ROTATING_WORDS: Final[Sequence[str]] = ["auth", "cert", "key"]
 
+# Fingerprint scheme 3, and the keys of a guest's retry and of a followed redirect. Frozen.
+CALLER_PLACEHOLDERS: Final[Sequence[str]] = [
+    "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
+]
+CALLER_GUEST_KEY_PREFIX: Final[str] = "guest:"
+CALLER_REDIRECT_KEY_SUFFIX: Final[str] = ":redirected"
+
 # What a response's status does to its key.
 STATUS_RELEASED: Final[Sequence[int]] = [401, 403, 407, 421, 425, 429]
 STATUS_RELEASED_AFTER_EXCEPTION: Final[Sequence[int]] = [401, 403]
@@ -103,6 +110,7 @@ HEADER_OWN_PREFIX: Final[str] = "semel-"
 HEADER_CLAIM: Final[str] = "semel-claim"
 HEADER_ERROR: Final[str] = "semel-error"
 HEADER_EFFECT: Final[str] = "semel-effect"
+HEADER_REFUSED: Final[str] = "semel-refused"
 HEADER_REPLAYED: Final[str] = "idempotent-replayed"
 HEADER_COMPLETED_AT: Final[str] = "semel-completed-at"
 HEADER_CONNECT_RPC: Final[str] = "connect-protocol-version"
@@ -149,7 +157,7 @@ REPLAY_NEVER: Final[Sequence[str]] = [
 REPLAY_OF_ENCODING: Final[Sequence[str]] = [
     "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 ]
-REPLAY_EXPOSED: Final[str] = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry"
+REPLAY_EXPOSED: Final[str] = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect"
 REPLAY_STREAM_TYPES: Final[Sequence[str]] = [
     "text/event-stream", "application/x-ndjson", "application/ndjson", "application/jsonl",
     "application/json-seq", "application/stream+json", "application/connect+json",
@@ -167,6 +175,7 @@ LIMIT_NAMES: Final[int] = 32
 LIMIT_POINTERS: Final[int] = 16
 LIMIT_KEY_PARTS: Final[int] = 8
 LIMIT_FORMER_OPERATIONS: Final[int] = 4
+LIMIT_REDIRECTS: Final[int] = 4
 LIMIT_TENANT_BYTES: Final[int] = 64
 LIMIT_SERVICE_BYTES: Final[int] = 128
 LIMIT_LABEL_BYTES: Final[int] = 256
@@ -328,7 +337,7 @@ PROBLEM_KEY_IN_BATCH: Final[ProblemText] = ProblemText(
 )
 PROBLEM_REUSED: Final[ProblemText] = ProblemText(
     "key_reused", 422, "none",
-    "this key was already used for a different request; use a new key for each new request",
+    "this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
 )
 PROBLEM_REUSED_OR_OTHER_CALLER: Final[ProblemText] = ProblemText(
     "key_reused", 422, "none",
@@ -340,7 +349,7 @@ PROBLEM_IN_PROGRESS: Final[ProblemText] = ProblemText(
 )
 PROBLEM_INDETERMINATE: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 409, "unknown",
-    "the first request with this key may have taken effect; it is not sent again until its outcome is resolved",
+    "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
 )
 PROBLEM_RECEIPT_MISSING: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 409, "unknown",
@@ -361,7 +370,7 @@ PROBLEM_NOT_RECORDED: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 502, "unknown", "the request ran, but its response could not be recorded",
 )
 PROBLEM_NOT_RECORDED_YET: Final[ProblemText] = ProblemText(
-    "store_unavailable", 503, "unknown",
+    "outcome_indeterminate", 503, "unknown",
     "the request ran, but its response is not recorded yet; retry with the same key",
 )
 PROBLEM_EXPIRED: Final[ProblemText] = ProblemText(

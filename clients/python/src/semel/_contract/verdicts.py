@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from typing import Literal, NamedTuple
 
-from . import paths, rules
+from . import paths, redirects, rules
 from .message import Headers, Request
-from .problems import CODES
+from .outcomes import EXPOSE_HEADERS
 from .scheme2 import form_digest
 from .settings import Settings
 
 #: The last two leave the key indeterminate: the handler has ended, or may still be running.
 Verdict = Literal["completed", "released", "failed", "in_flight"]
-
-_LOCATION = re.compile(rb"((?:https?:)?//[^/?#]+)?([^?#]*)\??([^#]*)", re.IGNORECASE)
 
 
 class Attempt(NamedTuple):
@@ -45,10 +42,24 @@ def decide(settings: Settings, request: Request, status: int, headers: Headers, 
     return Decision(verdict, may_run_again and not any(name in headers for name in rules.HEADER_SHOULD_RETRY))
 
 
+def instructions(
+    settings: Settings, request: Request, status: int, headers: Headers, attempt: Attempt
+) -> list[tuple[str, str]]:
+    """The header lines that tell the caller of a failed handler what to do."""
+    decision = decide(settings, request, status, headers, attempt)
+    if decision.verdict in ("completed", "released"):
+        return []
+    lines = [] if rules.HEADER_EFFECT in headers else [(rules.HEADER_EFFECT, "unknown")]
+    if decision.invites_retry:
+        lines += [(name, "true") for name in rules.HEADER_SHOULD_RETRY]
+    if "origin" in request.headers:
+        lines.append((EXPOSE_HEADERS, rules.REPLAY_EXPOSED))
+    return lines
+
+
 def _classify(settings: Settings, request: Request, status: int, headers: Headers) -> Verdict:
     if rules.HEADER_ERROR in headers:
-        code = CODES.get(headers.joined(rules.HEADER_ERROR).decode("latin-1"))
-        return "released" if code and code.effect == "none" and rules.HEADER_EFFECT not in headers else "in_flight"
+        return "in_flight"  # The handler may have acted, and then relayed another service's error.
     if status in settings.release:
         return "released"
     if status in settings.record_statuses:
@@ -73,13 +84,9 @@ def _classify(settings: Settings, request: Request, status: int, headers: Header
 
 
 def _is_same_resource_elsewhere(request: Request, headers: Headers) -> bool:
-    location = _LOCATION.match(headers.first("location"))
+    location = redirects.location(headers.first("location"), request.path)
     if not location or len(headers.lines("location")) != 1:
         return False
-    origin, path, query = location.groups()
-    if not origin and not path:
-        return False
-    if not origin and not path.startswith(b"/"):
-        path = paths.normalize(request.path.rpartition(b"/")[0] + b"/" + path)
+    origin, path, query = location
     is_same = paths.fold(path) == paths.fold(request.path) and form_digest(query) == form_digest(request.query or b"")
     return is_same and (bool(origin) or path != request.path)

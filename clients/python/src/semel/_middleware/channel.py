@@ -100,7 +100,7 @@ class Channel:
             # A stream that has begun is left unfinished, so that the server breaks the connection.
             if self._head is not None:
                 with contextlib.suppress(OSError):
-                    await self._engine.refuse(problem).to_asgi(self._send)
+                    await self._engine.refuse(self.recorder.request, problem).to_asgi(self._send)
         self._ended.set()
 
     async def _forward(self, body: bytes, *, more: bool) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import hashlib
 import inspect
 import io
@@ -17,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from .._claims import writes
 from .._claims.owner import Owner
-from .._contract import answers, claims, first_sent, keys, message, rules
+from .._contract import answers, callers, claims, first_sent, keys, message, paths, redirects, rules
 from .._contract.encoding import Body, codings, read_body
 from .._contract.identity import Former, Identity, Legacy, Name, Resolved, binds_credentials, identify, principal_text
 from .._contract.options import OptionError
@@ -62,6 +63,7 @@ class Identified(NamedTuple):
     scope: Resolved
     identity: Identity
     kept: str | None
+    body: bytes
 
 
 class Engine:
@@ -103,11 +105,11 @@ class Engine:
             return False
         return keys.needs_body(self._settings, incoming.sent) or self._key(incoming) is not None
 
-    def refuse(self, problem: Problem) -> Response:
+    def refuse(self, request: message.Request, problem: Problem) -> Response:
         if problem.effect == "none":  # Otherwise the request had a claim, which has counted it.
             operation = self._settings.operation if isinstance(self._settings.operation, str) else None
             self.client.blocking._telemetry.emit("run", "run", operation, problem.code.name, time.monotonic())
-        return _sendable(problem.response(self._settings))
+        return _sendable(answers.refuse(self._settings, request, problem))
 
     @contextlib.asynccontextmanager
     async def buffered(self, incoming: Incoming, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -155,13 +157,13 @@ class Engine:
             request.headers.by_name.setdefault("remote-user", []).append(request.peer[0][1].encode())
         scope = await self._resolve(incoming)
         identity = await self._parse(request, body, lambda read: self._identify(incoming, read, key, scope))
-        return Identified(key, scope, identity, claims.kept_request(settings, request, body, scope))
+        return Identified(key, scope, identity, claims.kept_request(settings, request, body, scope), body)
 
     async def claim(self, incoming: Incoming, identified: Identified) -> Recorder | Response | None:
-        settings, request, (key, scope, identity, kept) = self._settings, incoming.sent, identified
+        settings, request, key, scope = self._settings, incoming.sent, identified.key, identified.scope
         try:
             is_taken = await self._ran_as_another_user(incoming, key, scope)
-            found = answers.Answer("conflict") if is_taken else await self._claim(incoming, identity, kept)
+            found = answers.Answer("conflict") if is_taken else await self._claim_or_follow(incoming, identified)
         except SemelError as error:
             found = _failure(error)
         if isinstance(found, answers.Answer):
@@ -172,7 +174,8 @@ class Engine:
             if found.recovering and self._promise.is_broken:
                 await found._try_free("the handler was never started: its route writes without a receipt")
                 after_ms = rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS
-                return self.refuse(Problem(rules.PROBLEM_RECEIPT_MISSING, retry_after_ms=after_ms, needs_operator=True))
+                problem = Problem(rules.PROBLEM_RECEIPT_MISSING, retry_after_ms=after_ms, needs_operator=True)
+                return self.refuse(request, problem)
             writes.hook()
         incoming.grant(found)
         return Recorder(found, settings, request, incoming.commits, self._promise)
@@ -217,14 +220,18 @@ class Engine:
     def _identify(self, incoming: Incoming, body: Body, key: str, scope: Resolved) -> Identity:
         settings, request = self._settings, incoming.sent
         identity = identify(settings, request, body, key, scope, self._legacy(incoming, body.raw, key, scope))
+        identity = callers.bind(settings, request, scope, identity)
         if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
             return identity
         anonymous = scope._replace(principal=None)
         outer = identify(settings, request, body, key, anonymous)
+        # A route with steps refuses guests, but the middleware that it replaces did not.
+        bound = callers.bind(dataclasses.replace(settings, steps=False), request, anonymous, outer).bound
+        digests = [outer.fingerprint, *([bound] if bound else ())]
         [released] = self._legacy(incoming, body.raw, key, anonymous)
         added = [
             Former(name, fingerprints, settings.upgrade == "rolling", shared=True, optional=True)
-            for name, fingerprints in ((outer.name, [outer.fingerprint]), (released.name, released.fingerprints))
+            for name, fingerprints in ((outer.name, digests), (released.name, released.fingerprints))
         ]
         return identity._replace(formerly=[*identity.formerly, *added])
 
@@ -236,15 +243,19 @@ class Engine:
         if not incoming.outer_principal or incoming.outer_principal == scope.principal:
             return False
         principal = hashlib.sha256(incoming.outer_principal).hexdigest()
-        name = record_id(incoming.decoded.operation, key, principal, scope.tenant or None)
-        body = {"record": self.client.blocking.named(name)}
+        record = await self._get(Name(incoming.decoded.operation, principal, key), scope.tenant or None)
+        return bool(record) and all(one["scheme"] == 1 for one in record.get("fingerprints") or ())
+
+    async def _get(self, name: Name, tenant: str | None) -> Answer:
+        """The record without its outcome, or nothing."""
+        body = {"record": self.client.blocking.named(record_id(name.operation, name.key, name.principal, tenant))}
         try:
             record: Answer = await resolved(self._records._call_for_claim("/v1/get", body))
         except SemelError as error:
             if error.code != "not_found":
                 raise
-            return False
-        return all(one["scheme"] == 1 for one in record.get("fingerprints") or ())
+            return {}
+        return record
 
     def _legacy(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Legacy]:
         """What release 0.2.0 claimed. It named every operation by its path."""
@@ -260,14 +271,44 @@ class Engine:
         name = Name(old.operation, hashlib.sha256(principal).hexdigest() if principal else None, key)
         return [Legacy(name, [fingerprint], names)]
 
-    async def _claim(self, incoming: Incoming, identity: Identity, kept: str | None) -> Owner | answers.Answer:
+    async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | answers.Answer:
+        """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
+        settings, request, (key, scope, identity, kept, body) = self._settings, incoming.sent, identified
+
+        async def claim_at(path: bytes) -> Owner | answers.Answer:
+            moved = request._replace(path=path)
+            found = await self._parse(request, body, lambda read: identify(settings, moved, read, key, scope))
+            return await self._claim(incoming, moved, callers.bind(settings, moved, scope, found), kept)
+
+        answer = await self._claim(incoming, request, identity, kept)
+        for _ in range(rules.LIMIT_REDIRECTS):
+            if not _is_conflict(answer):
+                break
+            record = await self._get(identity.name._replace(key=key), identity.tenant)
+            first = (record.get("labels") or {}).get("path", "").encode()
+            relation = redirects.relation(request, first) if first else None
+            if relation == "slashes":
+                return await claim_at(first)
+            if not (relation and scope.operation and record.get("state") == "completed"):
+                break
+            if not isinstance(earlier := await claim_at(first), answers.Answer):
+                return earlier
+            if (target := redirects.target(earlier.outcome, first)) is None:
+                break
+            key = redirects.next_key(key)
+            if target == paths.fold(request.path):
+                answer = await claim_at(request.path)
+        return answer
+
+    async def _claim(
+        self, incoming: Incoming, request: message.Request, identity: Identity, kept: str | None
+    ) -> Owner | answers.Answer:
         settings, client, name = self._settings, self.client.blocking, identity.name
-        request = incoming.sent
         within = incoming.enclosing._attempt_id if incoming.enclosing else claims.within(request)
         record, answer, sent_at = await client._claim(
             self._records,
             record_id(name.operation, name.key, name.principal, identity.tenant),
-            [identity.fingerprint],
+            [identity.bound or identity.fingerprint],
             [_to_wire(former, client.principal) for former in identity.formerly],
             begun=True,
             never_retake=True,
@@ -292,6 +333,10 @@ class Engine:
         claim._receipt_fingerprint = identity.fingerprint
         await claim._start()
         return claim
+
+
+def _is_conflict(answer: Owner | answers.Answer) -> bool:
+    return isinstance(answer, answers.Answer) and answer.kind == "conflict"
 
 
 def _sendable(response: message.Response) -> Response:

@@ -67,7 +67,7 @@ class Exchange:
             identified = await self._engine.identify(self._incoming, self._body)
             admitted = identified and await self._claim(identified)
         except Problem as problem:
-            admitted = self._engine.refuse(problem)
+            admitted = self._engine.refuse(self._incoming.sent, problem)
         if isinstance(admitted, Recorder):
             scope = self._incoming.native.scope
             # A dependency with `yield` ends after the response was sent, and that may be when it commits.

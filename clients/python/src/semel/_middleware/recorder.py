@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from .._claims.commits import Commits
 from .._claims.owner import Owner, has_ended, proves_no_effect
-from .._contract import outcomes, rules, verdicts
+from .._contract import claims, outcomes, rules, verdicts
 from .._contract.message import Headers, Request
 from .._contract.problems import Problem
 from .._contract.settings import Settings
@@ -41,7 +41,7 @@ class Recorder:
         self.claim, self.commits, self._promise = claim, commits, promise
         self.is_event_stream = False
         self.passes_through = claim._is_nested
-        self._settings, self._request = settings, request
+        self._settings, self.request = settings, request
         self._status, self._headers = 500, Headers()
         self._verdict: verdicts.Verdict = "in_flight"
         self._no_effect: BaseException | None = None
@@ -83,18 +83,19 @@ class Recorder:
         self.passes_through &= not self._is_false_success
         self.is_event_stream = outcomes.is_stream(status, self._headers)
         attempt = verdicts.Attempt(self.claim.on_failure, self.claim.recovering, self._has_raised)
-        self._verdict, invites_retry = verdicts.decide(self._settings, self._request, status, self._headers, attempt)
+        self._verdict = verdicts.decide(self._settings, self.request, status, self._headers, attempt).verdict
         if self._had_no_effect:
             self._verdict = "released"
         if self.claim._is_nested:
             # The proxy cannot see the exception behind a status.
-            seen = verdicts.decide(self._settings, self._request, status, self._headers, verdicts.Attempt())
+            seen = verdicts.decide(self._settings, self.request, status, self._headers, verdicts.Attempt())
             if seen.verdict == "released" and self._verdict != "released":
                 lines += [(rules.HEADER_ERROR, rules.PROBLEM_INTERRUPTED.code), (rules.HEADER_EFFECT, "unknown")]
             elif seen.verdict != "released" and self._had_no_effect and rules.HEADER_ERROR not in given:
                 lines.append((rules.HEADER_ERROR, "unavailable"))  # A code whose effect is `none`.
-        elif invites_retry and not self.claim._reported:
-            lines += [(name, "true") for name in rules.HEADER_SHOULD_RETRY]
+                lines += claims.proof_of_refusal(self.request)
+        elif not (self._had_no_effect or self.claim._reported):
+            lines += verdicts.instructions(self._settings, self.request, status, self._headers, attempt)
         return lines
 
     def feed(self, chunk: bytes) -> bytes:
@@ -182,7 +183,7 @@ class Recorder:
 
     async def _complete(self) -> None:
         body = None if self._body is None else bytes(self._body)
-        outcome = outcomes.record(self._settings, self._request, self._status, self._headers, body)
+        outcome = outcomes.record(self._settings, self.request, self._status, self._headers, body)
         try:
             await self.claim._complete_or_omit(outcome)
         except Indeterminate as error:

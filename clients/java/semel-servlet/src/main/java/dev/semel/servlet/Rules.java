@@ -72,6 +72,12 @@ final class Rules {
     static final List<String> WEBHOOK_VOLATILE_NAMES = List.of("t", "ts");
     static final List<String> WEBHOOK_ROTATING_WORDS = List.of("auth", "cert", "key");
 
+    // Fingerprint scheme 3, and the keys of a guest's retry and of a followed redirect. Frozen.
+    static final List<String> CALLER_PLACEHOLDERS = List.of(
+        "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined");
+    static final String CALLER_GUEST_KEY_PREFIX = "guest:";
+    static final String CALLER_REDIRECT_KEY_SUFFIX = ":redirected";
+
     // What a response's status does to its key.
     static final List<Integer> STATUS_RELEASED = List.of(401, 403, 407, 421, 425, 429);
     static final List<Integer> STATUS_RELEASED_AFTER_EXCEPTION = List.of(401, 403);
@@ -86,6 +92,7 @@ final class Rules {
     static final String HEADER_CLAIM = "semel-claim";
     static final String HEADER_ERROR = "semel-error";
     static final String HEADER_EFFECT = "semel-effect";
+    static final String HEADER_REFUSED = "semel-refused";
     static final String HEADER_REPLAYED = "idempotent-replayed";
     static final String HEADER_COMPLETED_AT = "semel-completed-at";
     static final String HEADER_CONNECT_RPC = "connect-protocol-version";
@@ -129,7 +136,7 @@ final class Rules {
     static final List<String> REPLAY_OF_ENCODING = List.of(
         "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest");
     static final String REPLAY_EXPOSED = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-"
-        + "Retry, X-Should-Retry";
+        + "Retry, X-Should-Retry, Semel-Error, Semel-Effect";
     static final List<String> REPLAY_STREAM_TYPES = List.of(
         "text/event-stream", "application/x-ndjson", "application/ndjson", "application/jsonl",
         "application/json-seq", "application/stream+json", "application/connect+json",
@@ -146,6 +153,7 @@ final class Rules {
     static final int LIMIT_POINTERS = 16;
     static final int LIMIT_KEY_PARTS = 8;
     static final int LIMIT_FORMER_OPERATIONS = 4;
+    static final int LIMIT_REDIRECTS = 4;
     static final int LIMIT_TENANT_BYTES = 64;
     static final int LIMIT_SERVICE_BYTES = 128;
     static final int LIMIT_LABEL_BYTES = 256;
@@ -287,8 +295,9 @@ final class Rules {
             + "itself, or handle each with an SDK's `consume`");
     static final ProblemText PROBLEM_REUSED = new ProblemText(
         "key_reused", 422, "none",
-        "this key was already used for a different request; use a new key for "
-            + "each new request");
+        "this key was already used for a different request, which may have "
+            + "taken effect; to retry it, send it unchanged, and use another key only"
+            + " for a request that should take effect as well");
     static final ProblemText PROBLEM_REUSED_OR_OTHER_CALLER = new ProblemText(
         "key_reused", 422, "none",
         "this key was already used for a different request or with different "
@@ -301,7 +310,8 @@ final class Rules {
     static final ProblemText PROBLEM_INDETERMINATE = new ProblemText(
         "outcome_indeterminate", 409, "unknown",
         "the first request with this key may have taken effect; it is not sent "
-            + "again until its outcome is resolved");
+            + "again until its outcome is resolved, and another key could repeat its "
+            + "effect");
     static final ProblemText PROBLEM_RECEIPT_MISSING = new ProblemText(
         "outcome_indeterminate", 409, "unknown",
         "the first request with this key may have taken effect; it is not run "
@@ -318,7 +328,7 @@ final class Rules {
     static final ProblemText PROBLEM_NOT_RECORDED = new ProblemText(
         "outcome_indeterminate", 502, "unknown", "the request ran, but its response could not be recorded");
     static final ProblemText PROBLEM_NOT_RECORDED_YET = new ProblemText(
-        "store_unavailable", 503, "unknown",
+        "outcome_indeterminate", 503, "unknown",
         "the request ran, but its response is not recorded yet; retry with the "
             + "same key");
     static final ProblemText PROBLEM_EXPIRED = new ProblemText(

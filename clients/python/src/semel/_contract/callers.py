@@ -1,0 +1,40 @@
+"""Keeps a user's accounts apart, and a login that has expired from running a request again."""
+
+from __future__ import annotations
+
+from ..fingerprint import Fingerprint
+from . import rules
+from .credentials import account_headers, credentials
+from .identity import Former, Identity, Resolved, principal_text
+from .message import Request
+from .problems import Problem
+from .scheme2 import digest, fields, header_fields, values
+from .settings import Settings
+
+SCHEME = 3
+
+
+def bind(settings: Settings, request: Request, resolved: Resolved, identity: Identity) -> Identity:
+    """Adds scheme 3 where the principal depends on the request. Raises `Problem`."""
+    if not callable(settings.principal):
+        return identity
+    principal = principal_text(resolved.principal)
+    is_placeholder = principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS
+    if settings.steps and (is_placeholder or not principal):
+        raise Problem(rules.PROBLEM_PRINCIPAL_MISSING)
+    if not principal:
+        caller = values(b"guest")
+    elif is_placeholder:
+        caller = values(b"placeholder") + fields(credentials(settings, request))
+    else:
+        caller = values(b"user") + header_fields(request.headers, account_headers(settings, request))
+    name, older = identity.name, [identity.fingerprint]
+    # Records and instances of earlier releases know only scheme 2.
+    formerly = [Former(name, older, keep_fingerprints=True)]
+    formerly += [former._replace(fingerprints=former.fingerprints or older) for former in identity.formerly]
+    if not settings.steps:
+        # The store keeps two users apart under this name, but not a user and a guest.
+        key = rules.CALLER_GUEST_KEY_PREFIX + digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
+        formerly.append(Former(name._replace(principal=None, key=key), optional=True))
+    bound = Fingerprint(SCHEME, digest(b"c", values(identity.fingerprint.digest), caller))
+    return identity._replace(formerly=formerly, bound=bound)
