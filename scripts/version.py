@@ -12,7 +12,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 VERSION = r"\d+\.\d+\.\d+"
 WORKSPACE = r'^\[workspace\.package\]\n(?:.+\n)*?version = "'
-NPM = r'"name": "semel",\s+"version": "'
+NPM = r'"name": "semel(?:-fetch)?",\s+"version": "'
 MAVEN = r"<artifactId>semel-[\w-]+</artifactId>\s*<version>"
 IMAGE = r"/semel:"
 # A glob, and a regular expression for the text before each version in those files.
@@ -24,6 +24,7 @@ PLACES = [
     ("clients/python/pyproject.toml", r'^version = "'),
     ("clients/python/src/semel/__init__.py", r'^__version__ = "'),
     ("clients/typescript/package*.json", NPM),
+    ("clients/fetch/package*.json", NPM),
     ("examples/*/package-lock.json", NPM),
     ("clients/java/pom.xml", MAVEN),
     ("clients/java/*/pom.xml", MAVEN),

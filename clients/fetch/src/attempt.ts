@@ -1,0 +1,88 @@
+// Sends one attempt, and says what its response proves. CORS can hide any header, so a missing one proves nothing.
+
+const ERROR_BYTES_MAX = 65_536;
+
+export interface Attempt {
+  /**
+   * `replayed_refusal` is the recorded outcome of the key. `no_effect` speaks for one attempt, and `repeated_refusal`
+   * for two. A single `refusal` proves nothing, because the server may be holding the key as indeterminate.
+   */
+  kind: 'success' | 'replayed_refusal' | 'repeated_refusal' | 'refusal' | 'no_effect' | 'unknown';
+  retry: boolean;
+  /** The server has recorded the refusal, so the key can't be used again. */
+  recorded?: boolean;
+  reason?: string;
+  response?: Response;
+  error?: unknown;
+}
+
+export async function attempt(url: string, init: RequestInit): Promise<Attempt> {
+  try {
+    // A redirect's target says nothing about the effect: a login page is a 200, and a receipt may be a 404.
+    const head = await fetch(url, { ...init, redirect: 'manual' });
+    const { status, statusText, headers } = head;
+    // React Native follows redirects anyway, and shows that only in the URL, which it may also encode.
+    const letters = (text: string) => text.replace(/%\w\w/g, unescape).replace(/\W/g, '').toLowerCase();
+    const followed = head.redirected ?? letters(head.url || url) !== letters(url);
+    if (status === 0 || followed) return { kind: 'unknown', retry: false, reason: 'redirected' };
+    // A response that breaks off is a lost response.
+    const body = await head.blob();
+    const text = body.size <= ERROR_BYTES_MAX ? await new Response(body).text() : '';
+    const response = new Response(body.size ? body : null, { status, statusText, headers });
+    return { ...classify(status, headers, text), response };
+  } catch (error) {
+    return { kind: 'unknown', retry: true, reason: 'no_response', error };
+  }
+}
+
+export function classify(status: number, headers: Headers, text: string): Attempt {
+  const hint = headers.get('x-should-retry') ?? headers.get('stripe-should-retry');
+  const replayed = headers.get('idempotent-replayed') === 'true';
+  const mayRetry = hint !== 'false' && !replayed;
+  const isTransient = status >= 500 || [408, 425, 429, 499].includes(status);
+  const markedUnknown = headers.get('semel-effect') === 'unknown';
+
+  const error = status >= 400 && semelError(text);
+  if (error) {
+    const reason = error.code === 'idempotency_key_in_use' ? 'in_progress' : error.code;
+    // Release 0.3.0 calls a held key retryable in the body.
+    const isHeld = status === 409 && reason === 'outcome_indeterminate' && hint !== 'true';
+    const retry = mayRetry && !isHeld && (error.retryable ?? (isTransient || reason === 'in_progress')) === true;
+    // Keys are random, so only an attempt of this intent can have used one.
+    if (markedUnknown || error.effect !== 'none' || reason === 'key_reused') return { kind: 'unknown', retry, reason };
+    return retry ? { kind: 'no_effect', retry, reason } : { kind: 'refusal', retry: true, reason };
+  }
+  if (status < 300 && !markedUnknown) return { kind: 'success', retry: false };
+  if (status >= 300 && status < 400) return { kind: 'unknown', retry: false, reason: 'redirected' };
+  const reason = 'status';
+  if (replayed && status < 500) return { kind: 'replayed_refusal', retry: false, recorded: true, reason };
+  // Even a 429 can follow an effect, as when a handler passes on its provider's error.
+  if (markedUnknown || isTransient || hint === 'true') return { kind: 'unknown', retry: mayRetry, reason };
+  return { kind: 'refusal', retry: true, reason };
+}
+
+/** Reads an attempt together with the one before it. */
+export function combine(before: Attempt | undefined, now: Attempt): Attempt {
+  if (before?.kind !== 'refusal') return now;
+  const status = before.response?.status;
+  const repeated = { kind: 'repeated_refusal', retry: false } as const;
+  if (now.kind === 'refusal' && now.response?.status === status) return { ...now, ...repeated };
+  // A refusal that sets a cookie makes its own repeat another caller's request. A 401 or 403 is not recorded.
+  const isRecorded = now.reason === 'key_reused' && before.reason === 'status' && status !== 401 && status !== 403;
+  return isRecorded ? { ...before, ...repeated, recorded: true } : now;
+}
+
+/** Reads one of Semel's own errors, as a problem document or in Stripe's shape. */
+function semelError(text: string): { code: string; effect: string; retryable?: unknown } | undefined {
+  try {
+    const body = JSON.parse(text);
+    return [body, body.error].find((one) => typeof one?.code === 'string' && ['none', 'unknown'].includes(one.effect));
+  } catch {
+    return undefined;
+  }
+}
+
+export function retryAfterMs(response?: Response): number {
+  const value = response?.headers.get('retry-after') ?? '';
+  return /^\d+$/.test(value) ? Number(value) * 1000 : Date.parse(value) - Date.now() || 0;
+}

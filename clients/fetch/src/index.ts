@@ -1,0 +1,198 @@
+// `fetch` with one idempotency key for each intent. docs/guides/callers.md explains the rules.
+
+import { type Attempt, attempt, combine, retryAfterMs } from './attempt.js';
+import { checksumOf, newKey, type SendInit, serialize } from './request.js';
+import { type Intent, type KeyValueStorage, openStorage } from './storage.js';
+
+// For each user. Together they stay below the 2 MB that one AsyncStorage item can have on Android.
+const NAME_CHARS_MAX = 200;
+const PENDING_MAX = 100;
+const PENDING_CHARS_MAX = 400_000;
+const FINISHED_MAX = 500;
+
+const BACKOFF_MS_MIN = 200;
+const BACKOFF_MS_MAX = 8_000;
+const TIMER_MS_MAX = 2 ** 31 - 1;
+
+export interface Options {
+  /** A stable id of the user whose intents these are. */
+  user: string;
+  /** Called before every attempt: who is signed in now, and their credentials. Nothing is sent for another user. */
+  login(): Login | Promise<Login>;
+  /** Required outside browsers, which use IndexedDB. With `'memory'`, a restart loses the keys. */
+  storage?: KeyValueStorage | 'memory';
+  /** How long one call tries before it returns `pending`. The default is 30 s. */
+  timeoutMs?: number;
+  /** The age at which an intent is no longer sent. Keep it below the server's evidence window. The default is 24 h. */
+  maxAgeMs?: number;
+}
+
+type Login = { user: string | null | undefined; headers?: RequestInit['headers'] };
+
+export interface Result {
+  /** `done`: it took effect. `refused`: it did not. `pending`: it may have, so resume it later. */
+  state: 'done' | 'refused' | 'pending';
+  key: string;
+  /** Missing if none arrived, or if another call finished the intent. */
+  response?: Response;
+  /** Why it isn't done: one of Semel's error codes, or a reason listed in README.md. */
+  reason?: string;
+  /** What `fetch`, `login` or the storage threw. */
+  error?: unknown;
+}
+
+export interface Intents {
+  /** Sends the intent `name`, such as `checkout:CART_ID`, by default as a POST. If it throws, it has sent nothing. */
+  send(name: string, url: string | URL, init?: SendInit): Promise<Result>;
+  /** Sends the stored request of a pending intent again. */
+  resume(intent: { key: string }): Promise<Result>;
+  /** The pending intents, oldest first. */
+  pending(): Promise<{ name: string; key: string }[]>;
+  /** Deletes an intent, so its name gets a new key. If it is pending, first look up whether it took effect. */
+  forget(intent: { key: string }): Promise<void>;
+}
+
+export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAgeMs = 86_400_000 }: Options): Intents {
+  if (typeof user !== 'string' || !user) throw new TypeError("`user` must be a non-empty string, such as 'guest'");
+  if (typeof login !== 'function') throw new TypeError('`login` must be a function that returns { user, headers }');
+  if (!(timeoutMs > 0 && timeoutMs <= TIMER_MS_MAX && maxAgeMs > 0) || typeof timeoutMs !== 'number') {
+    throw new RangeError(`\`timeoutMs\` must be a number from 1 to ${TIMER_MS_MAX}, and \`maxAgeMs\` above 0`);
+  }
+  const update = openStorage(user, storage);
+  const isFresh = (intent: Intent) => Math.abs(Date.now() - Date.parse(intent.firstSent)) < maxAgeMs;
+
+  /** Returns the stored intent of this name. Only a new or refused one takes the request. */
+  function admit(intents: Intent[], name: string, request: string): Intent {
+    const old = intents.find((one) => one.name === name);
+    const checksum = checksumOf(request);
+    if (old?.state === 'done' && old.checksum !== checksum) {
+      throw new Error(`the intent ${name} was done with a different request; give each intent its own name`);
+    }
+    // Browsers and gateways repeat requests unseen, so even a 401 could hide an effect. The same request keeps its key.
+    const keepsKey = old?.checksum === checksum && isFresh(old);
+    if (old && (old.state !== 'refused' || (keepsKey && old.spent))) return old;
+    const requests = [request, ...intents.flatMap((one) => one.request ?? [])];
+    if (requests.length > PENDING_MAX || JSON.stringify(requests).length > PENDING_CHARS_MAX) {
+      const limit = `${PENDING_MAX} requests and ${PENDING_CHARS_MAX} characters`;
+      throw new RangeError(`pending intents are limited to ${limit}; resume some, or send a smaller body`);
+    }
+    const { key, firstSent } = keepsKey ? old : { key: newKey(), firstSent: new Date().toISOString() };
+    const intent: Intent = { name, key, firstSent, state: 'pending', request, checksum, unknown: 0 };
+    remove(intents, (one) => one === old);
+    intents.push(intent);
+    return intent;
+  }
+
+  async function sendOnce(intent: Intent, signal: AbortSignal, aborted: Promise<void>): Promise<Attempt> {
+    try {
+      const [url, init] = JSON.parse(intent.request as string);
+      // Nothing is awaited between this and `fetch`, since cookies can change at any time.
+      const current = await Promise.race([login(), aborted]);
+      if (signal.aborted) return { kind: 'no_effect', retry: true, reason: 'no_response' };
+      if (current?.user !== user) return { kind: 'no_effect', retry: false, reason: 'other_user' };
+      const headers = new Headers(init.headers);
+      new Headers(current.headers).forEach((value, name) => void headers.set(name, value));
+      headers.set('idempotency-key', intent.key);
+      headers.set('idempotency-first-sent', intent.firstSent);
+      return attempt(url, { ...init, headers, signal });
+    } catch (error) {
+      return { kind: 'no_effect', retry: true, reason: 'login_failed', error };
+    }
+  }
+
+  async function deliver(key: string, signal?: AbortSignal | null): Promise<Result> {
+    const deadline = Date.now() + timeoutMs;
+    const controller = new AbortController();
+    const aborted = new Promise<void>((resolve) => controller.signal.addEventListener('abort', () => resolve()));
+    const abort = () => controller.abort();
+    const timers = [setTimeout(abort, timeoutMs)];
+    signal?.addEventListener('abort', abort);
+    if (signal?.aborted) abort();
+    // Other calls and tabs share the intent, so every step starts from what is stored.
+    const step = (edit: (intent: Intent, intents: Intent[]) => void) =>
+      update((intents) => {
+        const intent = intents.find((one) => one.key === key);
+        if (intent?.state === 'pending') edit(intent, intents);
+        return intent;
+      });
+    let last: Attempt | undefined;
+    try {
+      for (let backoff = BACKOFF_MS_MIN; ; backoff = Math.min(2 * backoff, BACKOFF_MS_MAX)) {
+        let obstacle: string | undefined;
+        const intent = await step((stored) => {
+          obstacle = stored.spent ? 'key_expired' : isFresh(stored) ? undefined : 'too_old';
+          if (!obstacle) stored.unknown++;
+        });
+        if (!intent) return { state: 'pending', key, reason: 'forgotten' };
+        if (obstacle) return { state: 'pending', key, reason: obstacle };
+        if (intent.state !== 'pending') return { state: intent.state, key };
+
+        const now = combine(last, await sendOnce(intent, controller.signal, aborted));
+        last = now;
+        const { kind, retry, recorded: _, ...details } = now;
+        const state = (await step((stored, intents) => settle(intents, stored, now)))?.state;
+        if (kind === 'success') return { state: 'done', key, ...details };
+        if (state === 'refused' && kind !== 'unknown') return { state, key, ...details };
+        if (state && state !== 'pending') return { state, key };
+
+        const waitMs = Math.max(retryAfterMs(now.response), backoff * (0.5 + Math.random() / 2));
+        const goesOn = retry && Date.now() + waitMs < deadline;
+        if (goesOn) await Promise.race([aborted, new Promise((resolve) => timers.push(setTimeout(resolve, waitMs)))]);
+        if (!goesOn || controller.signal.aborted) return { state: 'pending', key, ...details };
+      }
+    } catch (error) {
+      // The stored intent is still pending, so resuming it gets the replay.
+      if (last?.kind === 'success') return { state: 'done', key, response: last.response };
+      return { state: 'pending', key, reason: 'storage_failed', error };
+    } finally {
+      timers.forEach(clearTimeout);
+      signal?.removeEventListener('abort', abort);
+    }
+  }
+
+  return {
+    async send(name, url, init = {}) {
+      if (typeof name !== 'string' || !name || name.length > NAME_CHARS_MAX) {
+        throw new TypeError(`an intent's name must be a string of 1 to ${NAME_CHARS_MAX} characters`);
+      }
+      if (init.signal?.aborted) throw init.signal.reason ?? new Error('the signal was already aborted');
+      const request = serialize(url, init);
+      const intent = await update((intents) => admit(intents, name, request));
+      const isChanged = intent.state === 'pending' && intent.request !== request;
+      if (isChanged) return { state: 'pending', key: intent.key, reason: 'request_changed' };
+      return deliver(intent.key, init.signal);
+    },
+    resume: async (intent) => deliver(keyOf(intent)),
+    pending: () =>
+      update((intents) => intents.filter((one) => one.state === 'pending').map(({ name, key }) => ({ name, key }))),
+    async forget(intent) {
+      const key = keyOf(intent);
+      await update((intents) => remove(intents, (one) => one.key === key));
+    },
+  };
+}
+
+function keyOf(intent: { key: string }): string {
+  if (typeof intent?.key !== 'string') throw new TypeError('pass a result of `send` or an item of `pending`');
+  return intent.key;
+}
+
+/** Applies an attempt to its pending intent. */
+function settle(intents: Intent[], intent: Intent, { kind, retry, reason, recorded }: Attempt): void {
+  if (kind === 'no_effect') intent.unknown -= 1;
+  if (kind === 'repeated_refusal') intent.unknown -= 2;
+  const isRefused = kind === 'replayed_refusal' || (intent.unknown === 0 && !retry);
+  if (reason === 'key_expired' || (isRefused && recorded)) intent.spent = true;
+  if (kind !== 'success' && !isRefused) return;
+  intent.state = isRefused ? 'refused' : 'done';
+  delete intent.request;
+  // The latest finished intents stay, so that a late tab finds them.
+  const others = intents.filter((one) => one.state !== 'pending' && one !== intent);
+  const dropped = others.slice(0, 1 - FINISHED_MAX);
+  remove(intents, (one) => one === intent || dropped.includes(one));
+  intents.push(intent);
+}
+
+function remove(intents: Intent[], matches: (intent: Intent) => boolean): void {
+  intents.splice(0, intents.length, ...intents.filter((one) => !matches(one)));
+}

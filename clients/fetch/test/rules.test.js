@@ -1,0 +1,152 @@
+// Input, limits, the stored format, and the reading of responses. `fetch` is a mock here.
+
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { classify, retryAfterMs } from '../dist/attempt.js';
+import { createIntents } from '../dist/index.js';
+import { asyncStorage } from './servers.js';
+
+const API = 'https://shop.example/orders';
+const options = { user: 'u1', login: () => ({ user: 'u1' }), storage: 'memory' };
+const read = (path) => readFileSync(new URL(path, import.meta.url), 'utf8');
+const answer = (t, status, headers) =>
+  t.mock.method(globalThis, 'fetch', () => new Response(null, { status, headers }));
+const mapStorage = (items = new Map()) => ({ getItem: (key) => items.get(key), setItem: items.set.bind(items) });
+
+test('bad options are refused', () => {
+  for (const [change, message] of [
+    [{ storage: undefined }, /no IndexedDB/],
+    [{ storage: {} }, /getItem and setItem/],
+    [{ user: undefined }, /`user` must/],
+    [{ login: undefined }, /`login` must/],
+    [{ timeoutMs: Infinity }, /`timeoutMs` must/],
+    [{ timeoutMs: '5000' }, /`timeoutMs` must/],
+    [{ maxAgeMs: Number.NaN }, /`maxAgeMs`/],
+  ]) {
+    assert.throws(() => createIntents({ ...options, ...change }), message);
+  }
+});
+
+test('a request that cannot be stored or repeated is neither stored nor sent', async (t) => {
+  const fetch = answer(t, 201);
+  const storage = asyncStorage();
+  const intents = createIntents({ ...options, storage });
+  for (const body of [new ReadableStream(), new FormData(), new Blob(['x']), new Uint8Array(1), { item: 'tea' }]) {
+    await assert.rejects(intents.send('a', API, { body }), /body must be a string/);
+  }
+  for (const name of ['Authorization', 'Cookie', 'X-Api-Key', 'X-CSRF-Token', 'Idempotency-Key']) {
+    await assert.rejects(intents.send('a', API, { headers: { [name]: 'x' } }), /can't be stored/);
+  }
+  for (const name of ['', undefined, 'n'.repeat(201)]) await assert.rejects(intents.send(name, API), /name must/);
+  await assert.rejects(intents.send('a', '/relative'), /URL/);
+  await assert.rejects(intents.send('a', new Request(API)), /URL must/);
+  await assert.rejects(intents.send('a', API, { signal: AbortSignal.abort() }), /abort/);
+  await assert.rejects(intents.send('a', API, { body: 'x'.repeat(400_000) }), /limited to/);
+  await assert.rejects(intents.resume('a'), /pass a result/);
+  await assert.rejects(intents.forget('a'), /pass a result/);
+  assert.deepEqual([fetch.mock.callCount(), storage.items.size], [0, 0]);
+});
+
+test('the limits refuse a new intent and drop old finished ones, but never a pending one', async (t) => {
+  const intents = createIntents({ ...options, storage: mapStorage() });
+  const send = (name) => intents.send(String(name), API);
+  const fetch = answer(t, 500, { 'x-should-retry': 'false' });
+  const oldest = await send('oldest');
+  for (let at = 1; at < 100; at++) await send(`pending ${at}`);
+  await assert.rejects(send('one more'), /limited to 100 requests/);
+  for (const intent of (await intents.pending()).slice(1)) await intents.forget(intent);
+
+  fetch.mock.mockImplementation(() => new Response(null, { status: 204 }));
+  for (let at = 0; at <= 500; at++) await send(at);
+  assert.equal((await send(1)).response, undefined);
+  assert.equal((await send(0)).response.status, 204);
+  assert.deepEqual(await intents.pending(), [{ name: 'oldest', key: oldest.key }]);
+});
+
+test("'memory' is shared within the process", async (t) => {
+  const fetch = answer(t, 201);
+  for (const _ of [1, 2]) assert.equal((await createIntents(options).send('__proto__', API)).state, 'done');
+  assert.equal(fetch.mock.callCount(), 1);
+});
+
+test('the document in FORMAT.md is what is read and written', async (t) => {
+  const golden = JSON.stringify(JSON.parse(/```json\n(.*?)```/s.exec(read('../FORMAT.md'))[1]));
+  const [pending] = JSON.parse(golden).intents;
+  const items = new Map([['semel-fetch:u1', golden]]);
+  const intents = createIntents({ ...options, storage: mapStorage(items), maxAgeMs: Infinity });
+  const fetch = answer(t, 201);
+  assert.equal((await intents.send('cart-1', API, { body: 'tea' })).key, pending.key);
+  assert.equal(fetch.mock.calls[0].arguments[1].headers.get('idempotency-first-sent'), pending.firstSent);
+  const { request: _, ...done } = { ...pending, state: 'done', unknown: 2 };
+  assert.deepEqual(JSON.parse(items.get('semel-fetch:u1')), { version: 1, intents: [done] });
+  assert.deepEqual(await intents.send('cart-1', API, { body: 'tea' }), { state: 'done', key: pending.key });
+});
+
+test('a damaged document stops sending and is left as it is', async (t) => {
+  const fetch = answer(t, 201);
+  const wrongIntents = fc.array(fc.jsonValue(), { minLength: 1 }).map((intents) => ({ version: 1, intents }));
+  const texts = fc.oneof(fc.string(), fc.json(), wrongIntents.map(JSON.stringify));
+  const property = fc.asyncProperty(texts, async (text) => {
+    const items = new Map([['semel-fetch:u1', text]]);
+    await assert.rejects(createIntents({ ...options, storage: mapStorage(items) }).send('a', API), /damaged/);
+    assert.equal(items.get('semel-fetch:u1'), text);
+  });
+  await fc.assert(property, { examples: [['{"version":2,"intents":[]}']] });
+  assert.equal(fetch.mock.callCount(), 0);
+});
+
+test('React Native: keys need only getRandomValues, and a followed redirect is noticed', async (t) => {
+  const intents = createIntents({ ...options, storage: asyncStorage() });
+  const real = crypto;
+  let current;
+  t.mock.getter(globalThis, 'crypto', () => current);
+  await assert.rejects(intents.send('a', API), /react-native-get-random-values/);
+  current = { getRandomValues: (bytes) => real.getRandomValues(bytes) };
+  const urls = ['https://shop.example/login', `${API}?a[]=%c3%a9`.replace('[]', '%5B%5D')];
+  t.mock.method(globalThis, 'fetch', () =>
+    Object.defineProperties(new Response('ok'), { redirected: { value: undefined }, url: { value: urls.shift() } }),
+  );
+  const result = await intents.send('a', `${API}?a[]=é`);
+  assert.equal(result.reason, 'redirected');
+  assert.match(result.key, /^[\da-f]{8}-[\da-f]{4}-4[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
+  assert.equal((await intents.resume(result)).state, 'done');
+});
+
+test("each of the contract's errors is read from its body, in both shapes", () => {
+  const { codes, problems } = JSON.parse(read('../../../conformance/http/rules.json'));
+  for (const [name, problem] of Object.entries(problems)) {
+    const { code, status, effect, retryable, stripe_code } = { ...codes[problem.code], ...problem };
+    const isHeld = code === 'outcome_indeterminate' && status === 409;
+    const isUnknown = effect === 'unknown' || code === 'key_reused';
+    const expected = isUnknown
+      ? { kind: 'unknown', retry: retryable && !isHeld, reason: code }
+      : { kind: retryable ? 'no_effect' : 'refusal', retry: true, reason: code };
+    assert.deepEqual(classify(status, new Headers(), JSON.stringify({ code, effect, retryable })), expected, name);
+    const stripe = classify(status, new Headers(), JSON.stringify({ error: { code: stripe_code, effect } }));
+    assert.deepEqual([stripe.kind === 'unknown', stripe.reason], [isUnknown, code], name);
+  }
+});
+
+test('a response that may follow an effect is never a refusal', () => {
+  const bodies = fc.oneof(fc.string(), fc.json(), fc.constant('{"code":"key_missing","effect":"none"}'));
+  const statuses = fc.integer({ min: 200, max: 599 });
+  const marked = new Headers({ 'semel-effect': 'unknown' });
+  fc.assert(fc.property(statuses, bodies, (status, body) => classify(status, marked, body).kind === 'unknown'));
+  const failures = fc.oneof(fc.integer({ min: 500, max: 599 }), fc.constantFrom(408, 429, 499));
+  const headers = fc.subarray([
+    ['idempotent-replayed', 'false'],
+    ['x-should-retry', 'false'],
+  ]);
+  const isUnknown = (status, pairs, body) => classify(status, new Headers(pairs), body).kind === 'unknown';
+  fc.assert(fc.property(failures, headers, fc.json(), isUnknown));
+  assert.ok(isUnknown(500, { 'idempotent-replayed': 'true' }, ''));
+  assert.ok(isUnknown(409, { 'stripe-should-retry': 'true' }, ''));
+});
+
+test('Retry-After is seconds or a date', () => {
+  const wait = (value) => retryAfterMs(new Response(null, { headers: { 'retry-after': value } }));
+  assert.deepEqual([wait('2'), wait('soon'), retryAfterMs()], [2000, 0, 0]);
+  assert.ok(wait('Fri, 01 Jan 2100 00:00:00 GMT') > 86_400_000);
+});
