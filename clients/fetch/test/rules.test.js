@@ -78,7 +78,9 @@ test('the document in FORMAT.md is what is read and written', async (t) => {
   const intents = createIntents({ ...options, storage: mapStorage(items), maxAgeMs: Infinity });
   const fetch = answer(t, 201);
   assert.equal((await intents.send('cart-1', API, { body: 'tea' })).key, pending.key);
-  assert.equal(fetch.mock.calls[0].arguments[1].headers.get('idempotency-first-sent'), pending.firstSent);
+  const { headers } = fetch.mock.calls[0].arguments[1];
+  assert.equal(headers.get('idempotency-key'), pending.key);
+  assert.equal(headers.get('idempotency-first-sent'), pending.firstSent);
   const { request: _, ...done } = { ...pending, state: 'done', unknown: 2 };
   assert.deepEqual(JSON.parse(items.get('semel-fetch:u1')), { version: 1, intents: [done] });
   assert.deepEqual(await intents.send('cart-1', API, { body: 'tea' }), { state: 'done', key: pending.key });
