@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import json
 import sqlite3
+import subprocess
+import sys
 import time
 import uuid
 from operator import itemgetter
@@ -29,13 +31,13 @@ class Rows(ClientTest):
     def load(self, rows, handler, **options):
         return import_rows(self.client, self.operation, rows, handler, key=itemgetter("id"), **options)
 
-    def test_two_calls_a_batch_and_nothing_twice(self):
+    def test_one_call_a_row_two_more_a_batch_and_nothing_twice(self):
         seen, totals = [], []
         with mock.patch.object(self.client.transport, "post", wraps=self.client.transport.post) as post:
             self.load(
                 iter(ROWS), lambda row, _: seen.append(row), batch_size=4, progress=lambda r: totals.append(r.total)
             )
-        self.assertEqual((seen, totals, post.call_count), (ROWS, [4, 8, 10], 6))
+        self.assertEqual((seen, totals, post.call_count), (ROWS, [4, 8, 10], 16))
         self.client.records.forget(self.record("3"))
         self.assertEqual(counts(self.load(ROWS, must_not_run)), (0, 10, []))
 
@@ -51,14 +53,40 @@ class Rows(ClientTest):
         self.assert_in_flight("2")
         self.assertEqual(counts(self.load(ROWS, mock.Mock())), (7, 2, [(3, "indeterminate")]))
 
+    def test_a_kill_leaves_only_its_own_row_in_doubt(self):
+        program = f"""
+import os, semel
+from semel.imports import import_rows
+client, send = semel.Client({self.node.endpoint!r}), lambda row, _: row["id"] == 3 and os.kill(os.getpid(), 9)
+import_rows(client, {self.operation!r}, {ROWS}, send, key=lambda row: row["id"], lease_s=2)
+"""
+        self.assertEqual(subprocess.run([sys.executable, "-c", program], timeout=60).returncode, -9)
+        sent = []
+        self.assertEqual(counts(self.load(ROWS, lambda row, _: sent.append(row))), (6, 3, [(4, "indeterminate")]))
+        self.assertEqual(sent, ROWS[4:])
+
+    def test_an_outage_between_rows_starts_no_row_and_loses_no_outcome(self):
+        down = mock.patch.object(self.client.records, "call", side_effect=semel.TimedOut(1))
+        with contextlib.ExitStack() as stack:
+            handler = mock.Mock(side_effect=lambda row, _: row["id"] == 1 and stack.enter_context(down))
+            self.assertRaises(semel.Unrecorded, self.load, ROWS, handler)
+            self.assertEqual((handler.call_count, self.client.records.call.call_count), (2, 1))
+        self.assertEqual(counts(self.load(ROWS, mock.Mock())), (8, 2, []))
+
     def test_rows_of_another_import_are_left_alone(self):
         self.client.records.claim(self.record("0"), request=ROWS[0])
         self.assertEqual(counts(self.load(ROWS, mock.Mock(), wait_s=0.3)), (9, 0, [(1, "in_progress")]))
 
     def test_leases_are_renewed(self):
         states = []
-        self.load(ROWS[:1], lambda *_: time.sleep(2.2) or states.append(self.state("0")), lease_s=2)
-        self.assertEqual(states, ["in_progress"])
+
+        def handler(row, _):
+            if row["id"] == 1:
+                time.sleep(2.2)
+                states.extend(map(self.state, "012"))
+
+        self.assertEqual(counts(self.load(ROWS[:3], handler, lease_s=2)), (3, 0, []))
+        self.assertEqual(states, ["completed", "in_progress", "in_progress"])
 
     def test_a_full_quota_stops_the_import_and_loses_nothing(self):
         self.set_policy(records_max="4")

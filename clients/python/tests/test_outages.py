@@ -56,11 +56,11 @@ def test_reports_of_every_entry_point_outlast_an_outage_without_a_retry_budget(s
         for call in (
             lambda: client.run("op", "a", fail, request=1),
             lambda: asyncio.run(semel.AsyncClient(client).run("op", "b", fail, request=1)),
-            lambda: import_rows(client, "op", "cd", fail, key=str),
+            lambda: import_rows(client, "op", "c", fail, key=str),
         ):
             with ExitStack() as outage:
                 pytest.raises(semel.Unrecorded, call)
-    assert {semel_store.client.records.get(semel.record_id("op", key))["state"] for key in "abcd"} == {"completed"}
+    assert {semel_store.client.records.get(semel.record_id("op", key))["state"] for key in "abc"} == {"completed"}
 
 
 def test_a_claim_that_never_connected_is_not_queued_even_if_it_is_cancelled(semel_store):
@@ -131,6 +131,6 @@ def test_every_entry_point_sends_created_at_only_if_it_has_one(store):
         assert sent == ["-"] * 5 + [text] * 6
         store.refusal = lambda body: {"items": [{}]}
         import_rows(client, "op", [60], lambda *_: None, key=str, created_at=int)
-        assert store.seen[-2][1]["items"][0]["claim"]["created_at"] == text
+        assert store.seen[-3][1]["items"][0]["claim"]["created_at"] == text
         pytest.raises(semel.ConfigurationError, client.claim, "op", "k", request=1, created_at=datetime(2026, 1, 1))
         pytest.raises(semel.ConfigurationError, client.idempotent, "op", key=str, created_at=60)

@@ -1,4 +1,4 @@
-"""The import loop: one batch call to claim up to 256 rows, and one to report them."""
+"""The import loop, which claims up to 256 rows in one call."""
 
 from __future__ import annotations
 
@@ -139,9 +139,10 @@ class Batch:
     """Rows that this process owns. Their leases are renewed together until they are reported."""
 
     def __init__(self, client: Client, items: list[Item], lease: Lease, watch: SuspendWatch) -> None:
+        #: The rows that are not reported yet.
         self.items = items
         self._client, self._lease, self._watch = client, lease, watch
-        self._reported = False
+        self._reported = self._has_failed = False
         self._trace = client._telemetry.trace()
         client._reports.running[self] = threading.get_ident()
         self._schedule()
@@ -152,13 +153,16 @@ class Batch:
         return time.monotonic() < self._lease.last_start_at
 
     def begin(self, item: Item) -> bool:
-        """Whether the row may start. For one that an earlier attempt left, the store checks the resend window."""
-        if self.is_live and item.grant.get("recovering"):
-            try:
-                self._client.records.begin(item.record, item.fence)
-            except OwnershipLost:
-                return False
-        return self.is_live
+        """Whether the row may start. The same call reports the rows before it, so only this one is ever in doubt."""
+        if not self.is_live:
+            return False
+        at = self.items.index(item)
+        ended, self.items, self._has_failed = self.items[:at], self.items[at:], True
+        [answer] = self._report(ended, item.command("begin", {}))
+        self._has_failed = False
+        if "refused" in answer and not isinstance(error := refused(answer["refused"]), OwnershipLost):
+            raise error
+        return "refused" not in answer and self.is_live
 
     def confirm(self) -> None:
         """Renews the leases if they may have expired, and raises if that fails."""
@@ -166,38 +170,51 @@ class Batch:
             self._renew()
 
     def report(self) -> None:
-        unsent = self.items
         try:
-            answers = _send(self._client, [item.command(*item.report) for item in self.items], self._client.report_s)
-            self._prove(answers)
-            unsent = [
-                item
-                for item, answer in zip(self.items, answers)
-                if "refused" in answer and not is_final(refused(answer["refused"]))
-            ]
-            for item, answer in zip(self.items, answers):
-                # A refused release or suspend is safe: the lease expires instead.
-                if "refused" in answer and item.report[0] == "complete":
-                    raise refused(answer["refused"])
-        except SemelError as error:
-            if any(item.report[0] == "complete" for item in self.items):
-                raise Unrecorded(IMPORTED, error) from error
-            raise
+            if self._has_failed:
+                self._queue(self.items)  # The caller has waited for the store once already.
+            else:
+                self._report(self.items)
         finally:
-            for item in unsent:
-                [(verb, body)] = item.command(*item.report).items()
-                self._client._reports.add(
-                    Report(name_of(item.claimed), verb, body, self._trace, proof=proof_of(item.grant))
-                )
             self._client._reports.running.pop(self, None)
             self._reported = True
             self._client.renewals.cancel(self._ticket)
 
-    def _prove(self, answers: list[Answer]) -> None:
+    def _report(self, items: list[Item], *further: Answer) -> list[Answer]:
+        """Returns the answers to the further commands."""
+        unsent, commands = items, [*(item.command(*item.report) for item in items), *further]
+        try:
+            answers = _send(self._client, commands, self._client.report_s)
+            self._prove(items, answers)
+            unsent = [
+                item
+                for item, answer in zip(items, answers)
+                if "refused" in answer and not is_final(refused(answer["refused"]))
+            ]
+            for item, answer in zip(items, answers):
+                # A refused release or suspend is safe: the lease expires instead.
+                if "refused" in answer and item.report[0] == "complete":
+                    raise refused(answer["refused"])
+            return answers[len(items) :]
+        except SemelError as error:
+            if any(item.report[0] == "complete" for item in items):
+                raise Unrecorded(IMPORTED, error) from error
+            raise
+        finally:
+            self._queue(unsent)
+
+    def _queue(self, items: list[Item]) -> None:
+        for item in items:
+            [(verb, body)] = item.command(*item.report).items()
+            self._client._reports.add(
+                Report(name_of(item.claimed), verb, body, self._trace, proof=proof_of(item.grant))
+            )
+
+    def _prove(self, items: list[Item], answers: list[Answer]) -> None:
         """Repeats with its proof each `complete` whose fence the store does not know, and replaces its answer."""
         again = {
             at: item.command("complete", {**item.report[1], **proof})
-            for at, item in enumerate(self.items)
+            for at, item in enumerate(items)
             if item.report[0] == "complete" and answers[at].get("refused", {}).get("code") == "stale_fence"
             if (proof := proof_of(item.grant))
         }
@@ -213,8 +230,9 @@ class Batch:
         self._ticket = self._client.renewals.at(when, self._keep_alive)
 
     def _renew(self) -> None:
-        sent_at = time.monotonic()
-        answers = _send(self._client, [item.command("renew", {}) for item in self.items], self._client.deadline_s)
+        sent_at, items = time.monotonic(), self.items
+        answers = _send(self._client, [item.command("renew", {}) for item in items], self._client.deadline_s)
+        answers = answers[-len(self.items) :]  # The first ones may have been reported meanwhile.
         for answer in answers:
             if "refused" in answer:
                 raise refused(answer["refused"])
@@ -326,6 +344,8 @@ class Importer:
             record=item.claimed,
             formerly=with_former_request(item.claimed, renamed, prints(before_added_fields(item.fingerprints))) or None,
             never_retake=True,
+            # With receipts nothing is in doubt, and a batch starts as a whole.
+            staged=self.on_failure != "receipt" or None,
             fingerprints=prints(item.fingerprints),
             attempt_id=str(uuid.uuid4()),
             lease_ms=lease_s and int(lease_s * 1000),

@@ -32,10 +32,10 @@ def import_rows(
 
     If the handler raises `NoEffect`, the row is reported as failed, its key stays free and the import goes on. Any
     other exception makes that row indeterminate, frees the rows not yet started, and propagates. A killed process
-    leaves its current batch indeterminate. `on_failure` says whether the next run repeats such rows.
+    leaves only the row that it was at indeterminate. `on_failure` says whether the next run repeats such a row.
 
     Options: `request(row)` is what to fingerprint (the row). `progress(report)` is called after each batch.
-    `created_at(row)` is when the row came to exist, which lets new rows run after a restore.
+    `created_at(row)` is when the row came to exist, not when it was exported, which lets new rows run after a restore.
     `batch_size` (256). `wait_s` (120) bounds a batch's wait for rows that another import holds. `lease_s` (10),
     `principal`, `evidence_s`, `on_failure`, `resend_for_s`, `keep_request`, `service`, `formerly` and
     `reserve_former` are as in `Client.claim`.
