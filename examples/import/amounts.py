@@ -32,6 +32,14 @@ class Amounts:
         return parse_cents(text)
 
 
+def is_amount(text: str) -> bool:
+    try:
+        parse_cents(text)
+    except ValueError:
+        return False
+    return True
+
+
 def parse_cents(text: str) -> int:
     if re.search(rf"[\d.,](?:{_CURRENCY.pattern})+[\d.,]", text, re.I):
         raise ValueError(f"{text[:40]!r} has a currency between its digits; write it like 1234.50")

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple, TextIO
 
-from amounts import Amounts
+from amounts import Amounts, is_amount
 
 COLUMNS = ("id", "name", "amount")
 DELIMITERS = ",;\t|"
@@ -36,22 +36,50 @@ class Payment(NamedTuple):
 
 
 def read(path: Path, encoding: str | None = None) -> Iterator[tuple[int, Payment]]:
-    """Each payment with its line number. Raises `ValueError` at the first line that is malformed or ambiguous."""
+    """Each payment with its line number. Raises `ValueError` for a bad line, so read to the end before using any."""
     with path.open(encoding=encoding or _detect_encoding(path)) as file:
         lines = _lines(file)
         header_line, delimiter, header = _find_header(lines)
         reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=True)
-        rows = _Rows(header)
+        rows, splits = _Rows(header), _Splits(header, delimiter)
         try:
             for raw in reader:
                 cells = [_clean(cell) for cell in raw]
                 if not any(cells) or [cell.lower() for cell in cells] == header:
                     continue
-                yield header_line + reader.line_num, rows.payment(cells)
+                payment = rows.payment(cells)
+                splits.note(header_line + reader.line_num, cells)
+                yield header_line + reader.line_num, payment
         except UnicodeError:
             raise
         except (csv.Error, ValueError) as error:
             raise ValueError(f"line {header_line + reader.line_num}: {error}") from None
+        splits.check()
+
+
+class _Splits:
+    """Finds an amount such as 1,234.50 whose comma, for lack of quotes, has moved a part of it into the next column."""
+
+    def __init__(self, header: list[str], delimiter: str) -> None:
+        self._at, self._delimiter = header.index("amount"), delimiter
+        self._first: str | None = None
+        self._next_has_numbers = False
+
+    def note(self, line: int, cells: list[str]) -> None:
+        amount, *rest = cells[self._at :]
+        if not (rest and rest[0]):
+            return
+        joined = f"{amount}{self._delimiter}{rest[0]}"
+        if is_amount(joined) or ("," not in amount and re.fullmatch(r"\D*\d{1,3},\d{3}\W*", joined)):
+            advice = "if that is one amount, put it in quotes; otherwise write the amount with two decimal places"
+            self._first = self._first or f"line {line}: {joined[:40]!r} is in two cells; {advice}"
+        else:
+            self._next_has_numbers |= is_amount(rest[0])
+
+    def check(self) -> None:
+        """Two numbers side by side are as they should be if another row shows that the second column has numbers."""
+        if self._first and not self._next_has_numbers:
+            raise ValueError(self._first)
 
 
 class _Rows:
@@ -67,14 +95,21 @@ class _Rows:
             warnings.warn("there is no id column, so a row that you edit later will count as a new one", stacklevel=1)
 
     def payment(self, cells: list[str]) -> Payment:
-        if len(cells) <= self._last_needed or any(cells[len(self._header) :]):
-            raise ValueError(f"expected {len(self._header)} cells, found {len(cells)}; fix or remove the line")
         row = dict(zip(self._header, cells, strict=False))
+        if self._may_have_shifted(cells, row.get("name", "")):
+            advice = "put quotes around a cell that contains the separator, and leave no cell out"
+            raise ValueError(f"expected {len(self._header)} cells, found {len(cells)}; {advice}")
         name, cents = row["name"], self._amounts.read(row["amount"], row.get("currency", ""))
         if self._is_total(row.get("id"), name, cents):
             raise ValueError("this row looks like a total; remove it, or give the payment an id and a name")
         self._sum += cents
         return Payment(_id(row["id"]) if "id" in row else self._derived_id(cells, cents), name, cents)
+
+    def _may_have_shifted(self, cells: list[str], name: str) -> bool:
+        """A row may have more or fewer cells than the header only if that can't have moved one that counts."""
+        if len(cells) > len(self._header):
+            return any(cells[self._last_needed + 1 :])
+        return len(cells) <= self._last_needed or (any(self._header[len(cells) :]) and is_amount(name))
 
     def _is_total(self, key: str | None, name: str, cents: int) -> bool:
         adds_up = cents == self._sum != 0

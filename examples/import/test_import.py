@@ -76,6 +76,41 @@ def test_doubtful_rows_are_refused(file, line):
         list(read(file))
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "id,name,amount,note\np1,Rent,1,234.50,",
+        "id,name,amount,note\np1,Rent,1,234.50",
+        "id,name,amount,note\np1,Rent,12,50 €\np2,Tea,3.00,May",
+        "id,name,amount,\np1,Rent,-$1,234.50",
+        "id,name,amount,note,memo\np1,Rent,(1,234,567.00)",
+        "id,name,amount,note\np1,Rent,1,234",
+        "amount,id,name,note\n1,234.50,p1,Rent",
+        "id,name,amount,fee\np1,Rent,1,234.50,\np2,Tea,3.00,0.10",
+        "id;name;amount;note\np1;Rent;2024;500,00;",
+        "id,name,amount,fee\np1,500.00,2.00",
+    ],
+)
+def test_shifted_cells_are_refused(file, text):
+    file.write_text(text, "utf-8")
+    with pytest.raises(ValueError, match="line 2"):
+        list(read(file))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "id,name,amount,fee\np1,Rent,1,234.50\np2,Tea,3.00,0.10",
+        "id,name,amount,year\np1,Rent,1,2024\np2,Tea,3,2025",
+        "id,name,amount,note\np1,Rent,1,,\np2,Tea,3,12 May",
+        "id;name;amount;fee\np1;Rent;1;234,50\np2;Tea;3;",
+    ],
+)
+def test_whole_amounts_beside_other_columns(file, text):
+    file.write_text(text)
+    assert [payment.cents for _, payment in read(file)] == [100, 300]
+
+
 @settings(deadline=None, database=None, derandomize=True)
 @given(st.integers(-(10**13), 10**13), st.sampled_from([",.", ".,", " ,", "'."]))
 def test_amounts_in_any_locale(cents, separators):
