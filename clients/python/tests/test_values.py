@@ -13,6 +13,7 @@ import sys
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import PureWindowsPath
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest import mock
 from uuid import UUID, uuid4
@@ -27,7 +28,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from semel._results import result_of
 from semel._values.arguments import fingerprint_of, fingerprints_of
-from semel._values.codec import decode
+from semel._values.codec import decode, register
 from semel.imports import import_rows
 from semel.receipts import Receipts, Rollback, SQLite
 from werkzeug.datastructures import MultiDict
@@ -65,6 +66,20 @@ class Login(pydantic.BaseModel):
 
 class Opaque:
     pass
+
+
+class Generated:
+    """A model as OpenAPI Generator writes it."""
+
+    def __init__(self, at):
+        self.at = at
+
+    def to_dict(self):
+        return {"createdAt": self.at}
+
+    @classmethod
+    def from_dict(cls, fields):
+        return cls(fields["createdAt"])
 
 
 PRICE = Money(Decimal("19.90"))
@@ -151,14 +166,40 @@ def test_a_replay_keeps_hidden_state_and_never_differs_from_the_first_result():
         pytest.raises(TypeError, result_of, value)
 
 
-def test_errors_survive_the_pickling_of_a_process_pool():
+def through_celery(error, serializer):
+    from celery import Celery
+
+    backend = Celery(
+        backend="cache+memory://", result_serializer=serializer, result_accept_content=[serializer]
+    ).backend
+    backend.mark_as_failure(task_id := str(uuid4()), error)
+    return backend.get_result(task_id)
+
+
+COPIERS = [
+    lambda error: pickle.loads(pickle.dumps(error)),
+    copy.deepcopy,
+    functools.partial(through_celery, serializer="json"),
+    functools.partial(through_celery, serializer="pickle"),
+]
+
+
+class Declined(semel.NoEffect):
+    def __init__(self, card, reason):
+        super().__init__(f"{card}: {reason}")
+        self.card = card
+
+
+def test_errors_keep_their_type_and_attributes_in_another_process():
     lost, answer = semel.Lost("node", "reset"), {"code": "c", "state": "completed", "retry_after_ms": 5}
     errors = [kind(answer) for kind in (*semel.NotOwned.__subclasses__(), semel.Refused, semel.OwnershipLost)]
     errors += [lost, semel.Unrecorded(semel.Outcome(201), lost), semel.RefusedAtLast(lost, lost), semel.TimedOut(1)]
-    errors += [semel.LeaseSpent(), semel.ClusterChanged("a", "b"), semel.FingerprintError("a"), Rollback(1)]
-    for error in errors:
-        copy = pickle.loads(pickle.dumps(error))
-        assert (repr(copy), repr(vars(copy))) == (repr(error), repr(vars(error)))
+    errors += [semel.LeaseSpent(), semel.ClusterChanged("a", "b"), semel.FingerprintError("a"), semel.NoEffect("no")]
+    errors += [semel.Unreachable("a", "b"), semel.ConfigurationError("a"), Declined("visa", "stolen")]
+    for error, copier in [*itertools.product(errors, COPIERS), (Rollback(1), COPIERS[0])]:
+        copied = copier(error)
+        assert (repr(copied), str(copied), repr(vars(copied))) == (repr(error), str(error), repr(vars(error)))
+    assert (lost.args[0], semel.NoEffect("no").args) == (str(lost), ("no",))
 
 
 class Decorator(ClientTest):
@@ -170,6 +211,41 @@ class Decorator(ClientTest):
             first = self.decorate(lambda key, value: value)(number, value)
             again = self.decorate(lambda key, value: must_not_run())(number, value)
             self.assertEqual((repr(first), repr(again)), (repr(value), repr(value)))
+
+    def test_the_objects_of_a_providers_sdk_replay_without_its_credentials(self):
+        import stripe
+        from google.protobuf import timestamp_pb2, type_pb2
+        from twilio.rest import Client
+        from twilio.rest.api.v2010.account.message import MessageInstance
+
+        charge = {"object": "charge", "id": "ch_1", "description": "", "metadata": {"items": "2"}}
+        fields = {"object": "payment_intent", "id": "pi_1", "latest_charge": charge, "shipping": {"name": "A"}}
+        intent = stripe.PaymentIntent.construct_from(fields, "sk_hush")
+        price = stripe.Price.construct_from({"id": "p", "unit_amount_decimal": "1.5"}, "sk_hush")
+        listed = stripe.ListObject.construct_from({"object": "list", "data": [charge]}, "sk_hush")
+        sent = {"sid": "SM1", "date_sent": "Thu, 24 Aug 2023 05:01:45 +0000"}
+        message = MessageInstance(Client("AC1", "hush").api.v2010, sent, "AC1")
+        for number, (value, read) in enumerate(
+            [
+                (intent, lambda one: (one.latest_charge, one.shipping.name, one["id"])),
+                ({"price": price}, lambda one: one["price"].unit_amount_decimal),
+                (listed, lambda one: [item.id for item in one]),
+                (message, lambda one: (one.sid, one.date_sent, repr(one))),
+                (type_pb2.Type(name="a", fields=[{"number": 1}]), lambda one: one),
+                (timestamp_pb2.Timestamp(seconds=1), lambda one: one),
+                (Generated(NOON), lambda one: one.at),
+                (SimpleNamespace(price=PRICE), lambda one: one),
+            ]
+        ):
+            first, again = (
+                self.client.run(self.operation, number, f, request=1)
+                for f in (mock.Mock(side_effect=[value], spec=[]), must_not_run)
+            )
+            self.assertIs(first.value, value)
+            self.assertEqual((type(again.value), read(again.value)), (type(value), read(value)))
+            self.assertNotIn(b"hush", again.outcome.body)
+            self.assertTrue(register(type(value)))
+        self.assertEqual(semel.Outcome.json(201, intent).value(), fields)
 
     def test_the_stored_format(self):
         self.decorate(lambda key, amount=1: PRICE)("k")
@@ -197,7 +273,7 @@ class Decorator(ClientTest):
     def test_stored_types_import_and_call_nothing(self):
         self.assertRaises(KeyError, decode, {}, ["object", None, "this:Gone"])
         self.assertNotIn("this", sys.modules)
-        for tag in ["object", "enum", "namedtuple", "model"]:
+        for tag in ["object", "enum", "namedtuple", "model", "exported"]:
             self.assertRaises(TypeError, decode, {}, [tag, None, "tests.test_values:Opaque"])
 
     def test_a_class_that_changed_replays_as_json(self):
@@ -269,6 +345,14 @@ class Decorator(ClientTest):
 
         self.assertEqual(task.apply(["free"]).result, "ran")
         self.assertIsInstance(task.apply(["held"]).result, semel.Indeterminate)
+
+    def test_no_effect_from_another_process_frees_only_the_first_key_that_it_reaches(self):
+        for number, copier in enumerate(COPIERS):
+            inner, outer, error = f"inner-{number}", f"outer-{number}", copier(semel.NoEffect("declined"))
+            self.assertRaises(semel.NoEffect, self.client.run, self.operation, inner, raising(error), request=1)
+            # The copy is older than the outer claim, as it may seem to be by another machine's clock.
+            self.assertRaises(semel.NoEffect, self.client.run, self.operation, outer, raising(copier(error)), request=1)
+            self.assertEqual((self.state(inner), self.state(outer)), ("absent", "indeterminate"))
 
     def test_ignored_arguments(self):
         function = self.decorate(lambda key, amount, db: amount, ignore=["/args/2"])

@@ -6,13 +6,14 @@ succeed later; `effect`, whether it may still take place: "none" (it did not and
 
 from __future__ import annotations
 
+import functools
+import json
 import re
-from typing import TYPE_CHECKING, Any, Mapping, Optional
+import sys
+from typing import Any, Mapping, Optional
 
 from ._contract import rules
-
-if TYPE_CHECKING:
-    from .outcome import Outcome
+from .outcome import Outcome
 
 __all__ = [
     "ClusterChanged",
@@ -38,6 +39,9 @@ __all__ = [
 
 NONE = "none"
 UNKNOWN = "unknown"
+#: The attribute in which an exception notes when it freed a key, on the monotonic clock.
+_USED_AT = "_semel_used_at"
+_ATTRIBUTES = "semel_attributes"
 _HELD = {
     "method_changed": rules.HELD_METHOD_CHANGED,
     "attempts_max": rules.HELD_ATTEMPTS_MAX,
@@ -61,11 +65,59 @@ class SemelError(Exception):
 
     def __reduce__(self) -> Any:
         # The default would call __init__ with the message, which breaks a process pool.
-        return _unpickle, (type(self), self.args), vars(self)
+        return _unpickle, (type(self), super().args), _portable(self)
+
+    @property
+    def args(self) -> tuple[Any, ...]:
+        """The message, and the attributes as JSON unless it implies them. Celery copies an error as `type(e)(*e.args)`."""
+        if type(self) in (SemelError, ConfigurationError, ProtocolError, NoEffect) and _USED_AT not in vars(self):
+            return super().args
+        return (*super().args, {_ATTRIBUTES: {name: _to_json(value) for name, value in _portable(self).items()}})
+
+    @args.setter
+    def args(self, args: tuple[Any, ...]) -> None:
+        BaseException.args.__set__(self, [one for one in args if not _has_attributes(one)])
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        initialize = cls.__init__
+
+        @functools.wraps(initialize)
+        def initialize_or_copy(self: SemelError, *args: Any, **kwargs: Any) -> None:
+            if not (args and _has_attributes(args[-1])):
+                return initialize(self, *args, **kwargs)
+            self.args = args
+            vars(self).update({name: _from_json(value) for name, value in args[-1][_ATTRIBUTES].items()})
+
+        cls.__init__ = initialize_or_copy
 
 
 def _unpickle(kind: Any, args: Any) -> SemelError:
     return kind.__new__(kind, *args)
+
+
+def _portable(error: SemelError) -> dict[str, Any]:
+    """Another process has another clock, so there an error that has freed a key is used up for good."""
+    return {name: sys.float_info.max if name == _USED_AT else value for name, value in vars(error).items()}
+
+
+def _has_attributes(argument: object) -> bool:
+    return isinstance(argument, dict) and _ATTRIBUTES in argument
+
+
+def _to_json(value: Any) -> list[Any]:
+    if isinstance(value, SemelError):
+        return ["error", type(value).__name__, list(value.args)]
+    if isinstance(value, Outcome):
+        return ["outcome", value.to_wire()]
+    return ["value", json.loads(json.dumps(value, default=repr, skipkeys=True))]
+
+
+def _from_json(value: list[Any]) -> Any:
+    if value[0] == "error":
+        kind = globals().get(value[1])
+        return (kind if isinstance(kind, type) and issubclass(kind, SemelError) else ProtocolError)(*value[2])
+    return Outcome.of_wire(value[1]) if value[0] == "outcome" else value[1]
 
 
 class ConfigurationError(SemelError, ValueError):
@@ -225,7 +277,11 @@ class Conflict(NotOwned):
     effect = NONE
 
     def __init__(self, answer: Mapping[str, Any]) -> None:
-        super().__init__("this key was already used with a different request; use a new key", answer)
+        super().__init__(
+            "this key was already used with a different request, which may have taken effect; to retry that request, "
+            "send it unchanged. Use another key only for a request that should take effect as well",
+            answer,
+        )
         #: The state of that request's record.
         self.state = str(answer.get("state"))
 

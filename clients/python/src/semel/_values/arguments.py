@@ -68,7 +68,7 @@ class _Omissions:
 
 
 def _in_each_scheme(request: Any, ignore: Iterable[str]) -> list[Fingerprint]:
-    """Schemes 4 and 102 if they apply, then scheme 1. A receipt keeps only the first, so retries must share that one."""
+    """Schemes 4 and 102 if they apply, then scheme 1. A receipt keeps only the first, which retries must share."""
     ignore = ignore if isinstance(ignore, str) else list(ignore)
     with contextlib.suppress(FingerprintError):
         plain = Fingerprint.json(request, ignore)

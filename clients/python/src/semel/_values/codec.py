@@ -25,6 +25,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 from . import rows
+from .exports import converter_of
 from .models import field_names, fields_of, hidden_state, is_model, is_named_tuple, unset_fields
 
 
@@ -94,7 +95,9 @@ def register(annotation: Any) -> bool:
     _name(annotation)
     supported: Any = (type(None), str, int, enum.Enum, *_COLLECTIONS.values(), *(row[0] for row in SCALARS.values()))
     # A metaclass marks a model, a TypedDict or an abstract type, whose values may well be supported.
-    return type(annotation) is not type or issubclass(annotation, (dict, *supported)) or bool(field_names(annotation))
+    if type(annotation) is not type or issubclass(annotation, (dict, *supported)):
+        return True
+    return bool(field_names(annotation) or converter_of(annotation))
 
 
 def register_result_of(function: Callable[..., Any]) -> bool:
@@ -179,6 +182,8 @@ def _related(row: Any) -> dict[str, Any]:
 def _object(value: Any) -> tuple[Any, Any]:
     fields = fields_of(value)
     if fields is None:
+        if converter := converter_of(type(value)):
+            return _instance("exported", value, converter.export(value))
         raise TypeError(f"{type(value).__name__} is not JSON-serializable")
     try:
         return _instance("object", value, fields)
@@ -242,6 +247,8 @@ def is_same(value: Any, copy: Any, *, in_type: bool) -> bool:
         parts = zip(value, copy)
     elif (fields := fields_of(value)) is not None:
         parts = [(item, getattr(copy, name)) for name, item in fields.items()]
+    elif type(value) is type(copy) and (converter := converter_of(type(value))):
+        return bool(converter.export(value) == converter.export(copy))
     else:
         return bool(value == copy or (value != value and copy != copy))
     return all(is_same(*pair, in_type=in_type) for pair in parts)
@@ -283,6 +290,8 @@ def decode(plain: Any, shape: Any) -> Any:
         return kind(content)
     if tag == "namedtuple" and is_named_tuple(kind):
         return kind._make(content)
+    if tag == "exported" and (converter := converter_of(kind)):
+        return converter.restore(content)
     is_json = tag == "model" and is_model(kind)
     instance = kind.model_validate_json(json.dumps(content)) if is_json else _rebuild(kind, content)
     if len(shape) > 3:
