@@ -31,16 +31,16 @@ receipts = Receipts(semel.Client(), SQLite(DATABASE))
 
 # `max_retries=None` means no limit only here. In `self.retry` it means the task's limit.
 @app.task(bind=True, max_retries=None)  # type: ignore[untyped-decorator]
-def credit(self: Task, payment_id: str, cents: int, created_at: float) -> None:
+def credit(self: Task, payment_id: str, cents: int) -> None:
     decision = consume(
         receipts,
         "ledger.credit",
         payment_id,  # Not `self.request.id`, which is new each time the payment is published.
         lambda db, claim: insert(db, payment_id, cents),
         request=cents,
-        created_at=created_at,
     )
     if decision.action is Action.RETRY:
+        # This publishes a new message, so waiting uses up no broker's delivery limit.
         raise self.retry(countdown=min(decision.delay_s, RETRY_DELAY_S_MAX))
     if decision.action is Action.DEAD_LETTER:
         sql("UPDATE outbox SET error = ? WHERE payment = ? AND cents = ?", str(decision.error), payment_id, cents)
@@ -54,23 +54,20 @@ def insert(db: sqlite3.Connection, payment_id: str, cents: int) -> None:
 
 def submit(payment_id: str, cents: int) -> None:
     """Stores the payment before it publishes it, because Celery can lose a message on Redis."""
-    message = (payment_id, cents, time.time())
-    sql("INSERT INTO outbox VALUES (?, ?, ?, NULL)", *message)
-    credit.delay(*message)
+    sql("INSERT INTO outbox VALUES (?, ?, ?, NULL)", payment_id, cents, time.time())
+    credit.delay(payment_id, cents)
 
 
 def republish(older_than_s: float = 600) -> None:
     """Publishes unfinished payments again. Call it periodically."""
-    unfinished = "SELECT payment, cents, created_at FROM outbox WHERE error IS NULL AND created_at <= ?"
+    unfinished = "SELECT payment, cents FROM outbox WHERE error IS NULL AND stored_at <= ?"
     for message in sql(unfinished, time.time() - older_than_s):
         credit.delay(*message)
 
 
 def create_tables() -> None:
     receipts.create_table()
-    sql(
-        "CREATE TABLE IF NOT EXISTS outbox (payment text NOT NULL, cents integer NOT NULL, created_at real, error text)"
-    )
+    sql("CREATE TABLE IF NOT EXISTS outbox (payment text NOT NULL, cents integer NOT NULL, stored_at real, error text)")
     # No unique constraint, so that a second effect would show as a second row.
     sql("CREATE TABLE IF NOT EXISTS ledger (payment text, cents integer)")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
 import os
@@ -10,11 +11,13 @@ import subprocess
 import sys
 import textwrap
 import threading
+import time
 import unittest
 import uuid
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Dict, List
+from unittest import mock
 
 import semel
 from semel import Client
@@ -81,6 +84,63 @@ class Powertools(WithNode):
         # In another process of the same function, too.
         self.assertEqual(self.handler(self.layer())(self.event, Context()), first)
         self.assertEqual((self.ran, self.state()), (1, "completed"))
+
+    def test_a_message_waits_for_its_key_instead_of_using_up_deliveries(self) -> None:
+        def first(event: Any) -> str:
+            started.set()
+            self.assertTrue(may_end.wait(30))
+            return "first"
+
+        def count(event: Any) -> None:
+            if event.kind == "run" and event.result == "in_progress":
+                asked.append(event)
+
+        started, may_end, asked = threading.Event(), threading.Event(), []
+        self.client = Client(self.node.endpoint, on_event=count)
+        self.addCleanup(self.client.close)
+        message = {**self.event, "eventSource": "aws:sqs"}
+        with ThreadPoolExecutor() as pool:
+            pool.submit(self.handler(self.layer(), first), message, Context())
+            self.assertTrue(started.wait(30))
+            try:
+                self.assertRaises(IdempotencyAlreadyInProgressError, self.handler(self.layer()), self.event, Context())
+                self.assertEqual(len(asked), 1)
+                # Later in a batch, the wait is used up.
+                batch = self.handler(self.layer())
+                batch({**message, "order": str(uuid.uuid4())}, Context(60_000))
+                self.assertRaises(IdempotencyAlreadyInProgressError, batch, message, Context(29_000))
+                self.assertEqual(len(asked), 2)
+                duplicate = pool.submit(batch, message, Context(60_000))
+                until("it has asked again", lambda: len(asked) > 3 or duplicate.done())
+            finally:
+                may_end.set()
+            self.assertEqual((duplicate.result(), self.ran), ("first", 2))
+
+    def test_a_message_waits_through_an_outage_but_does_not_start_too_late(self) -> None:
+        message, claim = {**self.event, "Records": []}, self.client.claim
+        down = semel.Unreachable(self.node.endpoint, "refused")
+
+        def slow(*args: Any, **options: Any) -> Any:
+            if patched.call_count == 1:
+                raise down
+            time.sleep(2.3)
+            return claim(*args, **options)
+
+        with mock.patch.object(self.client, "claim", side_effect=slow) as patched:
+            self.assertRaises(IdempotencyPersistenceLayerError, self.handler(self.layer()), message, Context(3000))
+        self.assertEqual((self.ran, self.state()), (0, "absent"))
+        with mock.patch.object(self.client, "claim", wraps=claim, side_effect=[down, down, mock.DEFAULT]):
+            self.assertEqual(self.handler(self.layer())(message, Context())["n"], 1)
+
+    def test_the_claim_follows_the_context_into_a_thread(self) -> None:
+        layer = self.layer()
+
+        def does(event: Any) -> bool:
+            with ThreadPoolExecutor() as pool:  # Such a thread could be working for any event.
+                self.assertRaises(semel.ConfigurationError, pool.submit(lambda: layer.claim).result)
+            return asyncio.run(asyncio.to_thread(lambda: layer.claim)) is layer.claim
+
+        self.assertIs(self.handler(layer, does)(self.event, Context()), True)
 
     def test_a_response_hook_sees_when_it_expires(self) -> None:
         seen: List[Any] = []

@@ -203,8 +203,8 @@ class Client:
         `formerly` lists earlier names of the operation: a key that ran under one does not run again. `reserve_former` also
         keeps code that still uses those names from running a key that ran under this one.
 
-        `created_at` is when the request was first made, such as a message's timestamp, and the same for every retry. After a
-        restore it proves that the key is new. Never pass the current time.
+        `created_at` is when the request was first made, and the same for every retry. After a restore it proves that the key
+        is new. Never pass the current time or a broker's timestamp, which is new when a message is published again.
 
         Raises `Conflict`, `InProgress`, `Indeterminate` or `Expired` where the key isn't free.
         """

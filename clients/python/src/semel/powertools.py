@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 import threading
 import time
+from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import Any, Callable, Dict, Mapping, Optional, Sequence, Tuple, Type, Union
 
@@ -30,11 +31,12 @@ from aws_lambda_powertools.utilities.idempotency.persistence.datarecord import S
 from ._claims.owner import proves_no_effect
 from ._results import NOT_STORED, not_stored
 from ._transport.bridge import run_blocking
+from ._transport.retry import Backoff
 from ._values.kept import without_credentials
 from ._values.recovery import check_recovery, check_time_function
-from .claim import Claim
+from .claim import Claim, Once
 from .client import Client
-from .errors import ConfigurationError, Conflict, Expired, InProgress, Indeterminate, NoEffect, NotStored, Refused
+from .errors import ConfigurationError, Conflict, Expired, InProgress, Indeterminate, NoEffect, NotStored, Refused, SemelError
 from .fingerprint import Fingerprint
 from .outcome import Outcome
 from .records import MISSING, record_id
@@ -45,6 +47,11 @@ __all__ = ["SemelPersistenceLayer"]
 RUN_S_MAX = 900.0
 #: What a name of an operation may take, bytes.
 OPERATION_BYTES_MAX = 128
+#: The longest pause of a message that waits for its key.
+POLL_S_MAX = 1.0
+
+#: The claims of this context's handlers, for threads that got a copy of it, as from `asyncio.to_thread`.
+_running: ContextVar[Tuple[Claim, ...]] = ContextVar("semel.powertools_claims", default=())
 
 
 class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-ignore]
@@ -58,7 +65,11 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
     `on_failure`, `resend_for_s` and `service` are as in `Client.claim`. The key is a hash, so give a resolver something
     to look for: `labels(event)` returns the record's labels, and `keep_request` keeps the event.
     After renaming the function or its `key_prefix`, list the earlier operation in `formerly`.
-    `created_at(event)` returns when the event was produced, which lets new events run after a restore.
+    `created_at(event)` returns a time that the producer put in the payload, which lets new events run after a restore.
+    A broker's own time, such as `SentTimestamp`, is no proof: a republished message gets a new one.
+
+    An event from a queue, stream or bus has few deliveries. So while its key is in progress or Semel is down, it waits
+    for up to half of the function's time-out.
     """
 
     def __init__(
@@ -95,15 +106,20 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         self._labels = labels
         check_time_function(created_at)
         self._created_at = created_at
+        #: The most time that a call had left, which is about the function's time-out.
+        self._timeout_s = 0.0
 
     @property
     def claim(self) -> Claim:
-        """The claim of the handler that runs on this thread, with its `downstream_key`."""
+        """The claim of the handler that runs on this thread or in this context, with its `downstream_key`."""
         thread = threading.get_ident()
         with self._lock:
-            claims = [owners[thread] for owners in self._owned.values() if thread in owners]
+            owned = [pair for owners in self._owned.values() for pair in owners.items()]
+        claims = [claim for owner, claim in owned if owner == thread or claim in _running.get()]
         if not claims:
-            raise ConfigurationError("no claim: read `claim` in the decorated function, for an event that has a key")
+            raise ConfigurationError(
+                "no claim: read `claim` in the decorated function, for an event that has a key, and pass it to your threads"
+            )
         return max(claims, key=lambda claim: claim._claimed_at)
 
     def save_inprogress(self, data: Any, remaining_time_in_millis: Optional[int] = None) -> None:
@@ -147,7 +163,8 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         event = getattr(self._claiming, "event", None)
         labels = None if self._labels is None else {name: str(value) for name, value in self._labels(event).items()}
         try:
-            once = self.client.claim(
+            once = self._claim_patiently(
+                run_s if _is_message(event) else None,
                 operation,
                 key,
                 principal=self.principal,
@@ -178,6 +195,28 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         once.claim.start()
         with self._lock:
             self._owned.setdefault(data_record.idempotency_key, {})[threading.get_ident()] = once.claim
+        _running.set((*(claim for claim in _running.get() if not claim._reported), once.claim))
+
+    def _claim_patiently(self, run_s: Optional[float], operation: str, key: str, **options: Any) -> Once:
+        """Given the time left, asks again until half of the time-out remains. The messages of a batch share that wait."""
+        self._timeout_s = max(self._timeout_s, run_s or 0)
+        ends_at, backoff = time.monotonic() + (run_s or 0), Backoff()
+        earlier: Optional[SemelError] = None
+        while True:
+            try:
+                once = self.client.claim(operation, key, **options)
+            except SemelError as error:
+                pause = min(POLL_S_MAX, backoff.pause_s(error.retry_after_ms))
+                is_held = isinstance(error, Indeterminate) and error.answer.get("next") != "retry"
+                if is_held or not error.retryable or time.monotonic() + pause > ends_at - self._timeout_s / 2:
+                    raise
+                earlier = error
+                time.sleep(pause)
+                continue
+            if earlier and once.claim and time.monotonic() > ends_at - self._timeout_s / 4:
+                once.claim.close()  # The answer came so late that Lambda might stop the handler in its effect.
+                raise earlier
+            return once
 
     def _update_record(self, data_record: DataRecord) -> None:
         claim = self._take(data_record.idempotency_key)
@@ -260,6 +299,13 @@ class _OwnedElsewhere(DataRecord):  # type: ignore[misc, unused-ignore]
             f"Execution already in progress with idempotency key: {self.idempotency_key}. Retry later. "
             "In a durable function, use idempotent_function inside a step instead of decorating the handler."
         )
+
+
+def _is_message(event: Any) -> bool:
+    """Whether it is an event or a record of SQS, SNS, S3, Kinesis, DynamoDB, Kafka, Amazon MQ or EventBridge."""
+    if isinstance(event, list):  # From EventBridge Pipes.
+        return any(map(_is_message, event[:1]))
+    return isinstance(event, Mapping) and any(name in event for name in ("Records", "eventSource", "EventSource", "detail-type"))
 
 
 def _caught_in(exception: Exception) -> Optional[str]:

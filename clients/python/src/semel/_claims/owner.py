@@ -23,7 +23,7 @@ from ..errors import ConfigurationError, Indeterminate, LeaseSpent, NoEffect, Se
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import Answer, Commands, statement
-from . import ambient
+from . import ambient, pauses
 from .lease import Lease, SuspendWatch
 from .progress import Progress
 from .session import ClaimSession
@@ -294,8 +294,14 @@ class Owner:
             await self._suspend(reason, ended=True)
             outlook = {"next": "retry", "retry_after_ms": 0} if self._may_run_again else {"retry_after_ms": 60_000}
             raise Indeterminate({"reason": reason, **outlook})
-        else:
+        elif not pauses.is_pause(error) or self._progress:
             await self._suspend(self._describe(error), ended=has_ended(error))
+        elif pauses.precedes_any_effect(error):
+            await self._try_free("the handler called interrupt() before anything else")
+        else:
+            if not self._may_run_again:
+                log.error("%r is held: %s", self.record["operation"], pauses.UNSAFE_PAUSE)
+            await self._suspend(pauses.UNSAFE_PAUSE, ended=True)
 
     async def _close(self) -> None:
         if self._reported:
