@@ -46,7 +46,8 @@ class SemelShop(Shop):
         elif found := await self.find_charge(question.downstream_key):
             charge = found
         else:
-            # Semel ignores this verdict, and asks again, for as long as a charge could still arrive.
+            # This provider guarantees a bound on its lookup's lag, and `effect_ms_max` covers it: until that is over,
+            # Semel ignores this verdict and asks again. A real provider's search has no such bound, so answer unknown.
             return Verdict.no_effect("the provider has no such charge")
         # The headers that the proxy would send. Of the record's fingerprints, it sends that of the newest scheme.
         attempt = {
