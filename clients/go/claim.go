@@ -65,7 +65,7 @@ func newClaim(ctx context.Context, client *Client, request claimRequest, answer 
 		Attempt:       answer.Attempt,
 		OnFailure:     answer.OnFailure,
 		Recovering:    answer.Recovering,
-		Fingerprints:  request.Fingerprints,
+		Fingerprints:  request.known,
 		Checkpoint:    answer.Checkpoint,
 		client:        client,
 		ctx:           context.WithoutCancel(ctx),

@@ -184,6 +184,7 @@ func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, err
 	request := claimRequest{
 		Record:       p.ID(),
 		Fingerprints: fingerprints,
+		known:        fingerprints,
 		AttemptID:    newUUID(),
 		Staged:       !options.Steps && c.stepOf == nil,
 		Steps:        options.Steps,
@@ -204,6 +205,9 @@ func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, err
 	if h := options.HTTP; h != nil {
 		request.Formerly, request.Within, request.KeptRequest = h.Formerly, h.Within, h.KeptRequest
 		request.NeverRetake, request.Staged = true, false
+		if h.Compared != nil {
+			request.Fingerprints = h.Compared
+		}
 	}
 	return request, err
 }

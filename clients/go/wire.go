@@ -49,6 +49,8 @@ type claimRequest struct {
 	NeverRetake  bool                      `json:"never_retake,omitempty"`
 	Steps        bool                      `json:"steps,omitempty"`
 	StepOf       *stepOf                   `json:"step_of,omitempty"`
+
+	known []fingerprint.Fingerprint // all of the request's, of which the store may compare only some
 }
 
 // stepOf names the attempt of a request that a claim is a step of.

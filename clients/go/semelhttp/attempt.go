@@ -84,13 +84,12 @@ func hadNoEffect(found call.Findings) bool { return found.NoEffect && !found.Rai
 
 // leaveUnanswered ends an attempt that failed without a response.
 func (a *attempt) leaveUnanswered(found call.Findings) error {
-	err, mark := failed("it ended without a response", found), markUnknown
+	err, mark := failed("it ended without a response", found), a.markUnknown
 	if hadNoEffect(found) {
-		err, mark = semel.NoEffect(err), markNoEffect
+		err, mark = semel.NoEffect(err), a.markNoEffect
 	}
-	if a.out.detach(); a.extras.Nested {
-		mark(a.w.Header())
-	}
+	a.out.detach()
+	mark(a.w.Header())
 	if !found.Unanswered { // Nobody else will answer.
 		a.w.WriteHeader(http.StatusInternalServerError)
 	}
@@ -113,9 +112,7 @@ func (a *attempt) callHandler(ctx context.Context) {
 				a.out.breakOff()
 			}
 			a.out.detach()
-		}
-		if !returned && a.extras.Nested {
-			markUnknown(a.w.Header()) // for the response of outer recovery middleware
+			a.markUnknown(a.w.Header()) // for the response of outer recovery middleware
 		}
 	}()
 	a.serveCopy(a.out, r)
@@ -137,31 +134,34 @@ func (a *attempt) decide() {
 	}
 	switch {
 	case hadNoEffect(found):
-		if a.verdict = contract.Released; a.extras.Nested {
-			markNoEffect(a.out.sent)
-		}
+		a.verdict = contract.Released
+		a.markNoEffect(a.out.sent)
 	case a.extras.Nested:
 		if found.Running || found.Raised && (a.verdict == contract.Failed || a.verdict == contract.InFlight) {
-			markUnknown(a.out.sent)
+			a.markUnknown(a.out.sent)
 		}
-	case invitesRetry:
-		for _, name := range contract.HeaderShouldRetry {
-			a.out.sent.Set(name, "true")
-		}
-		expose(a.out.sent, a.out.outer)
+	default:
+		setHeaders(a.out.sent, a.head.Instructions(lowerCase(a.out.sent), a.verdict, invitesRetry))
 	}
 }
 
-// markUnknown keeps the proxy in front from judging a failure by its status alone.
-func markUnknown(header http.Header) {
-	header.Set(contract.HeaderError, contract.ProblemInterrupted.Code)
-	header.Set(contract.HeaderEffect, contract.ProblemInterrupted.Effect)
+// markUnknown keeps the caller, or the proxy in front, from judging a failure by its status alone.
+func (a *attempt) markUnknown(header http.Header) {
+	if a.extras.Nested {
+		header.Set(contract.HeaderError, contract.ProblemInterrupted.Code)
+		header.Set(contract.HeaderEffect, contract.ProblemInterrupted.Effect)
+	} else {
+		setHeaders(header, a.head.Instructions(nil, contract.Failed, false))
+	}
 }
 
-// markNoEffect has the proxy in front free the key.
-func markNoEffect(header http.Header) {
-	header.Set(contract.HeaderError, string(semel.CodeUnavailable))
-	header.Del(contract.HeaderEffect)
+// markNoEffect has the proxy in front, if there is one, free the key.
+func (a *attempt) markNoEffect(header http.Header) {
+	if a.extras.Nested {
+		header.Set(contract.HeaderError, string(semel.CodeUnavailable))
+		header.Set(contract.HeaderRefused, a.head.ProofOfRefusal())
+		header.Del(contract.HeaderEffect)
+	}
 }
 
 // finish ends the response. A client gets a whole response that is still to be recorded only if a receipt backs it.
@@ -182,11 +182,11 @@ func (a *attempt) finish(err error) {
 		a.out.breakOff()
 		panic(http.ErrAbortHandler)
 	case isUnfinished:
-		writeResponse(a.w, a.settings.Render(contract.ProblemUnfinished.New()))
+		a.refuse(contract.ProblemUnfinished.New())
 	case a.cut:
 		a.writeLost(contract.ProblemInterrupted)
 	case a.extras.Queued:
-		writeResponse(a.w, a.settings.Render(contract.ProblemNotRecordedYet.New()))
+		a.refuse(contract.ProblemNotRecordedYet.New())
 	default:
 		a.writeLost(contract.ProblemNotRecorded)
 	}
@@ -194,7 +194,7 @@ func (a *attempt) finish(err error) {
 
 // writeLost answers a request that reached the handler, but has no response to deliver.
 func (a *attempt) writeLost(text contract.ProblemText) {
-	reply := a.settings.Render(&problem{ProblemText: text, NeedsOperator: !a.claim.OnFailure.MayRunAgain()})
+	reply := a.settings.Render(a.head, &problem{ProblemText: text, NeedsOperator: !a.claim.OnFailure.MayRunAgain()})
 	if a.claim.OnFailure == semel.OnFailureResend {
 		reply.Headers["retry-after"] = "0"
 	}

@@ -25,7 +25,9 @@ type exchange struct {
 	key      string
 	scope    contract.Scope
 	extras   call.HTTP
-	route    string // the pattern of the request that the handler got
+	claimed  semel.RecordID // what the last claim asked for
+	detach   func() bool    // keeps the client's leaving from canceling the context, unless it has left already
+	route    string         // the pattern of the request that the handler got
 }
 
 func (x *exchange) serve() *problem {
@@ -46,11 +48,7 @@ func (x *exchange) serve() *problem {
 		}
 	default:
 		x.extras.Within = cmp.Or(x.head.Within(), outer.within)
-		params, p := x.prepare()
-		if p == nil {
-			x.serveOnce(params)
-		}
-		return p
+		return x.serveOnce()
 	}
 	ctx := x.r.Context()
 	if !isInner {
@@ -100,34 +98,26 @@ func (x *exchange) ask(option func(*http.Request) string) string {
 	return option(r)
 }
 
-// prepare works out what the request claims.
-func (x *exchange) prepare() (none semel.Params, p *problem) {
-	if p := x.buffer(); p != nil {
-		return none, p
-	}
-	x.scope = contract.Scope{
-		Operation: cmp.Or(x.ask(x.operation), x.options.Operation),
-		Tenant:    x.ask(x.tenant),
-		Principal: x.ask(x.options.Principal),
-	}
+// prepare works out what the request claims, with this head and key.
+func (x *exchange) prepare(head *contract.Request, key string) (none semel.Params, p *problem) {
 	settings := x.settings.AlsoFormerly(x.client.Formerly(x.head.Operation(x.scope.Operation)))
 	var id contract.Identity
 	p = x.bodies.parse(x.head.Headers, x.body, func(body contract.Body) (p *problem) {
-		id, p = x.identify(settings, body)
+		id, p = x.identify(settings, head, key, body)
 		return p
 	})
 	if p != nil {
 		return none, p
 	}
-	x.extras.Formerly = id.Formerly
+	x.extras.Formerly, x.extras.Compared = id.Formerly, id.Bound
 	x.extras.KeptRequest, p = settings.KeptRequest(x.head, x.body, x.scope)
 	return semel.Params{
 		Tenant:         x.scope.Tenant,
 		Operation:      id.Operation,
 		Principal:      id.Principal,
 		Key:            id.Key,
-		Fingerprints:   []fingerprint.Fingerprint{id.Fingerprint},
-		Labels:         x.head.Labels(),
+		Fingerprints:   append([]fingerprint.Fingerprint{id.Fingerprint}, id.Bound...),
+		Labels:         head.Labels(),
 		Wait:           settings.Wait(x.head),
 		Lease:          x.options.Lease,
 		ReplayWindow:   time.Duration(settings.ReplayS) * time.Second,
@@ -135,26 +125,34 @@ func (x *exchange) prepare() (none semel.Params, p *problem) {
 	}, p
 }
 
-func (x *exchange) identify(settings *contract.Settings, body contract.Body) (contract.Identity, *problem) {
+func (x *exchange) identify(
+	settings *contract.Settings, head *contract.Request, key string, body contract.Body,
+) (contract.Identity, *problem) {
+	// Release 0.2.0 followed no redirects.
+	isAsSent := head == x.head && key == x.key
 	under := func(settings *contract.Settings, scope contract.Scope) (contract.Identity, *problem) {
-		return settings.Identify(x.head, body, x.key, scope, func() []contract.Legacy {
-			return x.options.legacyClaims(x.r, x.body, x.key, scope, settings.Formerly)
+		return settings.Identify(head, body, key, scope, func() []contract.Legacy {
+			if !isAsSent {
+				return nil
+			}
+			return x.options.legacyClaims(x.r, x.body, key, scope, settings.Formerly)
 		})
 	}
 	id, p := under(settings, x.scope)
+	if p == nil {
+		id, p = settings.Bind(head, x.scope, id)
+	}
 	if p != nil || x.scope.Principal == "" || settings.Upgrade == "done" || x.r.Context().Value(call.FrameworkKey{}) == nil {
 		return id, p
 	}
 	// Before it had an adapter, the route may have been behind middleware that did not know the user.
-	before := *settings
+	before, guest := *settings, contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant}
 	before.Steps = false
-	old, p := under(&before, contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant})
-	if !settings.Steps { // Otherwise this name is listed already.
-		old.Formerly = append([]contract.Former{{Name: old.Name}}, old.Formerly...)
-	}
-	for _, former := range old.Formerly {
+	old, p := under(&before, guest)
+	bound, _ := before.Bind(head, guest, old) // Only a route with steps refuses guests.
+	for _, former := range append([]contract.Former{{Name: old.Name}}, old.Formerly...) {
 		if former.Fingerprints == nil {
-			former.Fingerprints = []fingerprint.Fingerprint{old.Fingerprint}
+			former.Fingerprints = append([]fingerprint.Fingerprint{old.Fingerprint}, bound.Bound...)
 		}
 		former.Reserve, former.Shared, former.Optional = settings.Upgrade == "rolling", true, true
 		if former.WindowS == 0 {
@@ -164,7 +162,15 @@ func (x *exchange) identify(settings *contract.Settings, body contract.Body) (co
 	return id, p
 }
 
-func (x *exchange) serveOnce(params semel.Params) {
+func (x *exchange) serveOnce() *problem {
+	if p := x.buffer(); p != nil {
+		return p
+	}
+	x.scope = contract.Scope{
+		Operation: cmp.Or(x.ask(x.operation), x.options.Operation),
+		Tenant:    x.ask(x.tenant),
+		Principal: x.ask(x.options.Principal),
+	}
 	options := call.Options{HTTP: &x.extras, Steps: x.settings.Steps}
 	if x.scope.Operation == "" {
 		options.EventOperation = x.r.Method
@@ -173,13 +179,26 @@ func (x *exchange) serveOnce(params semel.Params) {
 	ctx, cancel := call.KeepDeadline(call.With(call.WithTrace(x.r.Context(), trace), options))
 	defer cancel()
 	// The client's leaving cancels the claim, but not a handler that has started.
-	detach := context.AfterFunc(x.r.Context(), cancel)
-	defer detach()
+	x.detach = context.AfterFunc(x.r.Context(), cancel)
+	defer x.detach()
+	answer, p := x.claimOrFollow(ctx)
+	if answer != nil {
+		writeResponse(x.w, x.settings.Respond(x.head, x.scope, *answer))
+	}
+	return p
+}
 
+// claimAt claims the request with this head and key. It returns nothing if the handler has run and answered.
+func (x *exchange) claimAt(ctx context.Context, head *contract.Request, key string) (*contract.Answer, *problem) {
+	params, p := x.prepare(head, key)
+	if p != nil {
+		return nil, p
+	}
+	x.claimed = params.ID()
 	client := x.client.WithCreatedAt(x.head.CreatedAt())
 	var started *attempt
 	result, err := client.Do(ctx, params, func(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
-		if !detach() {
+		if !x.detach() {
 			return semel.Outcome{}, semel.NoEffect(x.r.Context().Err())
 		}
 		started = &attempt{exchange: x, claim: claim, out: newRecorder(x.w, x.settings.OutcomeBytesMax)}
@@ -187,11 +206,7 @@ func (x *exchange) serveOnce(params semel.Params) {
 	})
 	if started != nil {
 		started.finish(err)
-		return
+		return nil, nil
 	}
-	reply := x.settings.Respond(x.head, x.scope, storeAnswer(result, err))
-	if err != nil && reply.Status >= http.StatusInternalServerError && x.r.Context().Err() != context.Canceled {
-		x.logger.Error("semel: rejected a request because its key could not be claimed", "error", err)
-	}
-	writeResponse(x.w, reply)
+	return x.storeAnswer(result, err), nil
 }

@@ -90,18 +90,19 @@ func removeUploads(r *http.Request, inherited *multipart.Form) {
 	}
 }
 
+func (x *exchange) refuse(p *problem) { writeResponse(x.w, x.settings.Render(x.head, p)) }
+
 func writeResponse(w http.ResponseWriter, reply contract.Response) {
-	expose(w.Header(), w.Header())
-	for name, value := range reply.Headers {
-		w.Header().Set(name, value)
-	}
+	setHeaders(w.Header(), reply.Headers)
 	w.WriteHeader(reply.Status)
 	_, _ = w.Write(reply.Body)
 }
 
-// expose lets a browser's script read Semel's headers, if outer CORS middleware has allowed the request.
-func expose(header, outer http.Header) {
-	if outer.Get("Access-Control-Allow-Origin") != "" {
-		header.Add("Access-Control-Expose-Headers", contract.ReplayExposed)
+func setHeaders(header http.Header, lines map[string]string) {
+	for name, value := range lines {
+		if name == contract.ExposeHeaders && header.Get(name) != "" {
+			value = joined(header, name) + ", " + value
+		}
+		header.Set(name, value)
 	}
 }

@@ -109,7 +109,7 @@ func (e *engine) wrap(next http.Handler) http.Handler {
 		defer func() { e.bodies.free(len(x.body)) }()
 		defer x.showRoute()
 		if p := x.serve(); p != nil {
-			writeResponse(w, e.settings.Render(p))
+			x.refuse(p)
 		}
 	})
 }

@@ -167,7 +167,7 @@ func TestStoreFailuresFailClosed(t *testing.T) {
 
 	forgetful := semel.Config{RecordTimeout: short, WrapTransport: test.Drop("complete")}
 	queued := serve(t, forgetful, Options{}, unique).post(request{})
-	test.Equal(t, queued.summary+" "+queued.Get("Semel-Effect"), "503 store_unavailable unknown")
+	test.Equal(t, queued.summary+" "+queued.Get("Semel-Effect"), "503 outcome_indeterminate unknown")
 	stream := serve(t, forgetful, Options{}, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "4")
 		io.WriteString(w, "paid")

@@ -1,6 +1,7 @@
 package semelhttp
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strings"
@@ -19,9 +20,9 @@ func misconfigured(detail string) *problem {
 }
 
 // storeAnswer says in the contract's terms why a request did not reach the handler.
-func storeAnswer(result semel.Result[semel.Outcome], err error) contract.Answer {
+func (x *exchange) storeAnswer(result semel.Result[semel.Outcome], err error) *contract.Answer {
 	if stored := result.Value; err == nil {
-		return contract.Answer{Outcome: &contract.Outcome{
+		return &contract.Answer{Outcome: &contract.Outcome{
 			Status: stored.Status, Headers: stored.Headers, ContentType: stored.ContentType, Body: stored.Body,
 			Stale: result.Stale, CompletedAt: result.CompletedAt,
 		}}
@@ -44,5 +45,8 @@ func storeAnswer(result semel.Result[semel.Outcome], err error) contract.Answer 
 			answer.Kind = "store_too_old"
 		}
 	}
-	return answer
+	if x.r.Context().Err() != context.Canceled && x.settings.Respond(x.head, x.scope, answer).Status >= http.StatusInternalServerError {
+		x.logger.Error("semel: rejected a request because its key could not be claimed", "error", err)
+	}
+	return &answer
 }

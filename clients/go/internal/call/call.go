@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 )
 
@@ -65,6 +66,8 @@ type Options struct {
 type HTTP struct {
 	Formerly            []contract.Former
 	Within, KeptRequest string
+	// Compared, if set, is sent in place of the fingerprints that the handler and its receipts get.
+	Compared []fingerprint.Fingerprint
 	// Nested is set before the handler is called, if the attempt in Within owns the key.
 	Nested bool
 	// Durable is like that of Options, and is set by the handler.

@@ -49,7 +49,7 @@ func (s *Settings) Respond(r *Request, scope Scope, a Answer) (response Response
 		// A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
 		response = Response{Status: 200, Headers: map[string]string{HeaderReplayed: "true"}}
 	default:
-		if response = s.Render(problem); response.Status != ProblemInProgress.Status {
+		if response = s.Render(r, problem); response.Status != ProblemInProgress.Status {
 			return response
 		}
 	}

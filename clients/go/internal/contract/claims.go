@@ -35,6 +35,15 @@ func (r *Request) Labels() map[string]string {
 // Within returns the attempt id of a proxy in front, or "". Only the store can tell whether it is genuine.
 func (r *Request) Within() string { return attemptID.FindString(r.Headers.joined(HeaderClaim)) }
 
+// ProofOfRefusal shows a proxy in front that its own request was refused, and not one that a handler sent. Without a
+// proxy it is "".
+func (r *Request) ProofOfRefusal() string {
+	if r.Within() == "" {
+		return ""
+	}
+	return r.Within() + " " + r.Operation("")
+}
+
 // preferredWait reads and caps "Prefer: wait=N" (RFC 7240). Only the first counts, and not if it is malformed or 0.
 func (s *Settings) preferredWait(r *Request) (time.Duration, bool) {
 	for _, line := range r.Headers["prefer"] {
@@ -57,7 +66,13 @@ func (s *Settings) Wait(r *Request) time.Duration {
 	if wait, ok := s.preferredWait(r); ok {
 		return wait
 	}
-	return time.Duration(math.Round(*s.WaitS*1000)) * time.Millisecond
+	waitMs := int64(math.Round(*s.WaitS * 1000))
+	// After a double click, a browser shows only the second response.
+	isForm := slices.Contains([]string{"application/x-www-form-urlencoded", "multipart/form-data"}, r.Headers.mediaType())
+	if waitMs == 0 && isForm && strings.Contains(r.Headers.joined("accept"), "text/html") {
+		waitMs = s.WaitMsMax
+	}
+	return time.Duration(waitMs) * time.Millisecond
 }
 
 // KeptRequest returns the JSON that a resolver gets, or "" if the request is not to be kept.

@@ -52,15 +52,6 @@ func (s *Settings) accountHeaders(r *Request) (names []string) {
 	return names
 }
 
-// accounts returns the credentials that name an account. With steps they count even if there is a principal.
-func (s *Settings) accounts(r *Request) []field {
-	names := s.accountHeaders(r)
-	return slices.DeleteFunc(s.credentials(r, Scope{}, false), func(entry field) bool {
-		name, isHeader := strings.CutPrefix(entry.name, "header:")
-		return !isHeader || !slices.Contains(names, name)
-	})
-}
-
 func (s *Settings) headerCounts(name string, released bool) bool {
 	switch {
 	case name == "cookie":

@@ -48,6 +48,10 @@ type Identity struct {
 	Name
 	Fingerprint fingerprint.Fingerprint
 	Formerly    []Former
+	// Bound is what the claim compares in place of Fingerprint, if anything. Receipts keep that one.
+	Bound []fingerprint.Fingerprint
+
+	content fingerprint.Digest // Fingerprint without any credentials
 }
 
 func hexDigest(text string) string { return fingerprint.Digest(sha256.Sum256([]byte(text))).String() }
@@ -85,18 +89,13 @@ func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, lega
 	if scope.Tenant != "" && !tenantName.MatchString(scope.Tenant) {
 		return Identity{}, ProblemTenantInvalid.New()
 	}
-	if s.Steps && s.IdentifiesCallers && s.bindsCredentials(scope) {
-		return Identity{}, ProblemPrincipalMissing.New()
-	}
 	digestWith, problem := s.fingerprinter(r, body)
 	if problem != nil {
 		return Identity{}, problem
 	}
 	credentials := s.credentials(r, scope, false)
-	if s.Steps && !s.bindsCredentials(scope) {
-		credentials = s.accounts(r)
-	}
 	id := s.currentIdentity(r, key, scope, digestWith(credentials))
+	id.content = digestWith(nil)
 	if s.wasAnonymous && scope.Principal != "" {
 		anonymous := fingerprint.Fingerprint{Scheme: scheme, Digest: digestWith(s.credentials(r, Scope{}, false))}
 		id.Formerly = append(id.Formerly, Former{

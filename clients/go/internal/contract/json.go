@@ -87,6 +87,17 @@ func valueAt(value []byte, pointer string) (_ []byte, ok bool) {
 	return value, true
 }
 
+// passesBatch reports whether the pointer selects one of several items of an array.
+func passesBatch(value []byte, pointer string) bool {
+	for token := range strings.SplitSeq(pointer[1:], "/") {
+		if isContainer(value) && value[0] == '[' && element(value, "1") != nil {
+			return true
+		}
+		value, _ = valueAt(value, "/"+token)
+	}
+	return false
+}
+
 func member(object []byte, wanted string) (found []byte, unique bool) {
 	for quoted, value := range children(object) {
 		if name, ok := unquote(quoted); ok && name == wanted {

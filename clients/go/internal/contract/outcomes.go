@@ -8,10 +8,17 @@ import (
 	"unicode/utf8"
 )
 
-const (
-	allowOrigin   = "access-control-allow-origin"
-	exposeHeaders = "access-control-expose-headers"
-)
+const allowOrigin = "access-control-allow-origin"
+
+// ExposeHeaders is a list, so its value must be added to what the application has set.
+const ExposeHeaders = "access-control-expose-headers"
+
+// expose lets a script of another origin read Semel's headers.
+func (r *Request) expose(headers map[string]string) {
+	if r.Headers.has("origin") {
+		headers[ExposeHeaders] = strings.TrimPrefix(headers[ExposeHeaders]+", "+ReplayExposed, ", ")
+	}
+}
 
 // An Outcome is a stored response, in the proxy's format.
 type Outcome struct {
@@ -114,9 +121,7 @@ func (o *Outcome) replayedHeaders(r *Request) map[string]string {
 			headers[name] = value
 		}
 	}
-	if _, allowed := headers[allowOrigin]; allowed && r.Headers.has("origin") {
-		headers[exposeHeaders] = strings.TrimPrefix(headers[exposeHeaders]+", "+ReplayExposed, ", ")
-	}
+	r.expose(headers)
 	if o.ContentType != "" {
 		headers["content-type"] = o.ContentType
 	}

@@ -34,20 +34,24 @@ func errorCode(name string) ErrorCode {
 }
 
 // Render writes a problem in the configured style.
-func (s *Settings) Render(p *Problem) Response {
+func (s *Settings) Render(r *Request, p *Problem) Response {
 	code, status, link := errorCode(p.Code), p.Status, s.ProblemBase+strings.ReplaceAll(p.Code, "_", "-")
 	if p.Code == ProblemExpired.Code {
 		status = s.ExpiredStatus
 	}
 	headers := map[string]string{"cache-control": "no-store", HeaderError: p.Code}
+	r.expose(headers)
+	retryable := code.Retryable && !p.NeedsOperator
 	for _, name := range HeaderShouldRetry {
-		headers[name] = strconv.FormatBool(code.Retryable && !p.NeedsOperator)
+		headers[name] = strconv.FormatBool(retryable)
 	}
 	if code.Retryable {
 		headers["retry-after"] = fmt.Sprint((cmp.Or(p.RetryAfterMs, DefaultRetryAfterMs) + 999) / 1000)
 	}
 	if p.Effect == "unknown" {
 		headers[HeaderEffect] = p.Effect
+	} else if proof := r.ProofOfRefusal(); proof != "" {
+		headers[HeaderRefused] = proof
 	}
 	if s.Errors == "stripe" {
 		if p.Code == ProblemReused.Code {
@@ -61,6 +65,6 @@ func (s *Settings) Render(p *Problem) Response {
 	headers["content-type"] = "application/problem+json"
 	return Response{status, headers, marshal(map[string]any{
 		"type": link, "title": code.Title, "status": status, "detail": p.Detail,
-		"code": p.Code, "retryable": code.Retryable, "effect": p.Effect,
+		"code": p.Code, "retryable": retryable, "effect": p.Effect,
 	})}
 }

@@ -39,6 +39,7 @@ type keyReader struct {
 	request  *Request
 	body     []byte
 	required bool
+	keyOnly  bool // nothing but the key is compared
 }
 
 func (k keyReader) first(alternatives [][]Source) (string, *Problem) {
@@ -141,6 +142,9 @@ func (k keyReader) readJSON(source Source) (*string, *Problem) {
 		return nil, k.checkBatch(trimmed, source)
 	}
 	value, ok := valueAt(trimmed, source.Name)
+	if value != nil && k.keyOnly && passesBatch(trimmed, source.Name) {
+		return nil, source.invalid(ProblemKeyInBatch)
+	}
 	text := string(value)
 	if strings.HasPrefix(text, `"`) {
 		text, ok = unquote(value)

@@ -51,11 +51,12 @@ func (m message) headers() contract.Headers {
 }
 
 type vector struct {
-	Name, Function           string
-	Untyped                  bool
-	Options, Attempt, Answer object
-	Request, Response        message
-	Legacy                   []struct {
+	Name, Function, First, Key string
+	Outcome                    *contract.Outcome
+	Untyped                    bool
+	Options, Attempt, Answer   object
+	Request, Response          message
+	Legacy                     []struct {
 		contract.Name
 		Fingerprints, Covers []string
 	}
@@ -264,9 +265,41 @@ func (r *run) digest() (any, *contract.Problem) {
 	return id.Fingerprint.Digest, problem
 }
 
-func (r *run) identity() (any, *contract.Problem) {
+func (r *run) identify() (contract.Identity, *contract.Problem) {
 	key, keyProblem := r.settings.FindKey(r.request, r.body)
 	id, problem := r.settings.Identify(r.request, r.body, key, r.scope, r.legacy)
+	return id, cmp.Or(keyProblem, problem)
+}
+
+func (r *run) identity() (any, *contract.Problem) {
+	id, problem := r.identify()
+	return r.describe(id), problem
+}
+
+func (r *run) caller() (any, *contract.Problem) {
+	id, problem := r.identify()
+	id, bindProblem := r.settings.Bind(r.request, r.scope, id)
+	result := r.describe(id)
+	if result["bound"] = nil; id.Bound != nil {
+		result["bound"] = id.Bound[0].Digest
+	}
+	return result, cmp.Or(problem, bindProblem)
+}
+
+func (r *run) redirect() (any, *contract.Problem) {
+	return object{
+		"relation": orNull(string(r.request.RelationTo(r.First))), "target": orNull(contract.RedirectTarget(r.Outcome, r.First)),
+		"next_key": contract.RedirectedKey(cmp.Or(r.Key, "k")),
+	}, nil
+}
+
+func (r *run) instruction() (any, *contract.Problem) {
+	attempt := convert[contract.Attempt](asFields(r.Attempt))
+	verdict, invites := r.settings.Decide(r.request, r.Response.Status, r.Response.headers(), attempt)
+	return r.request.Instructions(r.Response.headers(), verdict, invites), nil
+}
+
+func (r *run) describe(id contract.Identity) object {
 	result, formerly := convert[object](id.Name), []object{}
 	for _, former := range id.Formerly {
 		members := convert[object](former)
@@ -279,7 +312,7 @@ func (r *run) identity() (any, *contract.Problem) {
 		formerly = append(formerly, members)
 	}
 	result["tenant"], result["fingerprint"], result["formerly"] = r.scope.Tenant, id.Fingerprint.Digest, formerly
-	return present(result), cmp.Or(keyProblem, problem)
+	return present(result)
 }
 
 func (r *run) claim() (any, *contract.Problem) {
@@ -323,6 +356,7 @@ func TestVectors(t *testing.T) {
 		"options": (*run).options, "key": (*run).key, "operation": (*run).operation,
 		"fingerprint": (*run).digest, "identity": (*run).identity, "claim": (*run).claim,
 		"verdict": (*run).verdict, "outcome": (*run).outcome, "answer": (*run).answer,
+		"caller": (*run).caller, "redirect": (*run).redirect, "instruction": (*run).instruction,
 	} {
 		all := vectors(name)
 		test.Equal(t, len(all) > 0, true)

@@ -1,9 +1,7 @@
 package contract
 
 import (
-	"regexp"
 	"slices"
-	"strings"
 )
 
 // A Verdict is what a response says about the effect. Every status that frees a key is decided in this file.
@@ -16,8 +14,6 @@ const (
 	Failed    Verdict = "failed"
 	InFlight  Verdict = "in_flight"
 )
-
-var locationParts = regexp.MustCompile(`^((?i:https?:)?//[^/?#]+)?([^?#]*)\??([^#]*)`)
 
 // An Attempt is one run of the handler.
 type Attempt struct {
@@ -44,14 +40,29 @@ func (s *Settings) Decide(r *Request, status int, headers Headers, a Attempt) (v
 	return verdict, invitesRetry
 }
 
+// Instructions returns the header lines that tell the caller of a failed handler what to do.
+func (r *Request) Instructions(headers Headers, verdict Verdict, invitesRetry bool) map[string]string {
+	lines := map[string]string{}
+	if verdict == Completed || verdict == Released {
+		return lines
+	}
+	if !headers.has(HeaderEffect) {
+		lines[HeaderEffect] = "unknown"
+	}
+	if invitesRetry {
+		for _, name := range HeaderShouldRetry {
+			lines[name] = "true"
+		}
+	}
+	r.expose(lines)
+	return lines
+}
+
 func (s *Settings) classify(r *Request, status int, headers Headers) Verdict {
 	isTrue := func(name string) bool { return lower(headers.first(name)) == "true" }
 	switch {
 	case headers.has(HeaderError):
-		if errorCode(headers.joined(HeaderError)).Effect == "none" && !headers.has(HeaderEffect) {
-			return Released
-		}
-		return InFlight
+		return InFlight // The handler may have acted, and then relayed another service's error.
 	case slices.Contains(s.Release, status):
 		return Released
 	case slices.Contains(s.RecordStatuses, status):
@@ -78,13 +89,6 @@ func isSameResourceElsewhere(r *Request, location []string) bool {
 	if len(location) != 1 {
 		return false
 	}
-	match, sent := locationParts.FindStringSubmatch(location[0]), r.path()
-	origin, path, query := match[1], match[2], match[3]
-	if origin == "" && path == "" {
-		return false
-	}
-	if origin == "" && path[0] != '/' {
-		path = normalizePath(sent[:max(0, strings.LastIndexByte(sent, '/'))] + "/" + path)
-	}
-	return foldPath(path) == foldPath(sent) && formDigest(query) == formDigest(r.query()) && (origin != "" || path != sent)
+	origin, path, query, ok := parseLocation(location[0], r.path())
+	return ok && foldPath(path) == r.FoldedPath() && formDigest(query) == formDigest(r.query()) && (origin != "" || path != r.path())
 }

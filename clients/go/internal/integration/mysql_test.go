@@ -45,9 +45,11 @@ func TestMySQLOldSnapshotSeesTheReceipt(t *testing.T) {
 
 func TestMySQLSwallowedDeadlockWritesNothing(t *testing.T) {
 	s, calls := newMySQLShop(t), 0
-	s.exec("CREATE TABLE stock (id int PRIMARY KEY) SELECT seq AS id FROM seq_1_to_2")
+	s.exec("CREATE TABLE stock (id int PRIMARY KEY) SELECT 1 AS id UNION SELECT 2")
 	rival := s.begin()
-	test.Must(rival.Exec("INSERT INTO stock SELECT seq FROM seq_3_to_100")) // The smaller transaction is the victim.
+	for id := 3; id <= 100; id++ { // The smaller transaction is the victim.
+		test.Must(rival.Exec("INSERT INTO stock VALUES (?)", id))
+	}
 	test.NoError(t, errOf(s.order(func(tx semelsql.Tx) error {
 		if calls++; calls == 1 {
 			test.NoError(t, statement("DELETE FROM stock WHERE id = 1")(tx))
@@ -64,7 +66,9 @@ func TestMySQLSwallowedDeadlockWritesNothing(t *testing.T) {
 func TestMySQLCleanUp(t *testing.T) {
 	s := newMySQLShop(t)
 	s.crashAfterCommit()
-	s.exec("INSERT INTO semel_receipts (id, fence, touched_at) SELECT seq, 1, UTC_TIMESTAMP() FROM seq_1_to_3")
+	for _, id := range []string{"1", "2", "3"} {
+		s.exec("INSERT INTO semel_receipts (id, fence, touched_at) VALUES (" + id + ", 1, UTC_TIMESTAMP())")
+	}
 	s.exec("UPDATE semel_receipts SET touched_at = touched_at - INTERVAL 2 HOUR WHERE id <> '1'")
 	test.Equal(t, test.Must(s.CleanUp(t.Context(), time.Hour)), 2)
 	s.expectOneOrder(true)

@@ -95,7 +95,12 @@ func checkRollback(t *testing.T, begin conflict) {
 	}
 }
 
-func TestMySQLIgnoredChangedRowWritesOnce(t *testing.T) { checkRollback(t, changedRow) }
+func TestMySQLIgnoredChangedRowWritesOnce(t *testing.T) {
+	if os.Getenv("SEMEL_TEST_MYSQL_SERVER") == "mysql" {
+		t.Skip("only MariaDB has snapshot conflicts")
+	}
+	checkRollback(t, changedRow)
+}
 
 // The setting cannot change while a server runs, so this test runs itself again beside a server of its own.
 func TestMySQLIgnoredLockTimeoutWritesOnce(t *testing.T) {

@@ -30,6 +30,12 @@ func (r receipt) matches(fingerprints []fingerprint.Fingerprint) bool {
 	})
 }
 
+// storedDigest picks the fingerprint that every retry shares: scheme 2 of an HTTP request, however its record lists them.
+func storedDigest(fingerprints []fingerprint.Fingerprint) []byte {
+	i := slices.IndexFunc(fingerprints, func(f fingerprint.Fingerprint) bool { return f.Scheme == 2 })
+	return fingerprints[max(0, i)].Digest[:]
+}
+
 func (r receipt) completed() semel.Resolution {
 	return semel.Resolution{Verdict: semel.VerdictCompleted, Evidence: "its receipt committed", Outcome: r.outcome}
 }
@@ -99,7 +105,7 @@ func (t table) write(ctx context.Context, claim *semel.Claim, outcome semel.Outc
 	if err != nil {
 		return err
 	}
-	return t.exec(ctx, writeSQL, int64(claim.Fence), claim.Fingerprints[0].Digest[:], stored, claim.DownstreamKey)
+	return t.exec(ctx, writeSQL, int64(claim.Fence), storedDigest(claim.Fingerprints), stored, claim.DownstreamKey)
 }
 
 var savepoints atomic.Uint64

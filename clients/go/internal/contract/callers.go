@@ -1,0 +1,45 @@
+package contract
+
+import (
+	"slices"
+
+	"github.com/semel-db/semel/clients/go/fingerprint"
+)
+
+// Fingerprint scheme 3, as crates/proxy/src/FORMAT.md defines it. It never changes.
+
+const callerScheme = 3
+
+// Bind adds scheme 3 where the principal depends on the request. That keeps a user's accounts apart, and keeps a request
+// from running again after its login has expired.
+func (s *Settings) Bind(r *Request, scope Scope, id Identity) (Identity, *Problem) {
+	if !s.IdentifiesCallers {
+		return id, nil
+	}
+	isPlaceholder := slices.Contains(CallerPlaceholders, lower(scope.Principal))
+	bound := preimage{}.digest(id.Fingerprint.Digest)
+	switch {
+	case s.Steps && (isPlaceholder || scope.Principal == ""):
+		return Identity{}, ProblemPrincipalMissing.New()
+	case scope.Principal == "":
+		bound = bound.value("guest")
+	case isPlaceholder:
+		bound = bound.value("placeholder").fields(s.credentials(r, Scope{}, false))
+	default:
+		bound = bound.value("user").headers(r.Headers, s.accountHeaders(r))
+	}
+	id.Bound = []fingerprint.Fingerprint{{Scheme: callerScheme, Digest: bound.sum('c')}}
+	// Records and instances of earlier releases know only scheme 2.
+	id.Formerly = append([]Former{{Name: id.Name, Reserve: true, KeepFingerprints: true}}, id.Formerly...)
+	for i, former := range id.Formerly {
+		if len(former.Fingerprints) == 0 {
+			id.Formerly[i].Fingerprints = []fingerprint.Fingerprint{id.Fingerprint}
+		}
+	}
+	if !s.Steps {
+		// The store keeps two users apart under this name, but not a user and a guest.
+		key := CallerGuestKeyPrefix + preimage{}.value(id.Key).digest(id.content).sum('g').String()
+		id.Formerly = append(id.Formerly, Former{Name: Name{Operation: id.Operation, Key: key}, Reserve: true, Optional: true})
+	}
+	return id, nil
+}
