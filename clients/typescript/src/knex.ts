@@ -13,6 +13,7 @@ import {
   toResult,
 } from './receipts/receipts.js';
 import { ConfigurationError } from './values/errors.js';
+import { receiptDigest } from './values/fingerprint.js';
 import { checkRange } from './values/limits.js';
 import { Outcome } from './values/outcome.js';
 
@@ -93,14 +94,14 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
   }
 
   async #claimUntilEnd(root: Knex.Transaction, id: string, params: Prepared): Promise<Joined | Outcome> {
-    const { digest } = params.fingerprint;
+    const digest = receiptDigest(params.fingerprints);
     const earlier = this.#joined.get(id);
     if (earlier?.root === root && earlier.digest === digest) return earlier;
     // The wait is bounded, because settling may need the connection that this transaction holds.
     if (earlier?.root.isCompleted()) await within(SETTLE_WAIT_MS, earlier.settled);
     const claim = await this.acquire(params);
     if (claim instanceof Outcome) return claim;
-    const settlement = this.#settleAfter(root, claim, digest);
+    const settlement = this.#settleAfter(root, claim, params);
     const settled = settlement
       .then(({ reported }) => reported)
       .finally(() => {
@@ -112,9 +113,9 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
   }
 
   /** The table decides. Knex also resolves a transaction after `rollback()`, or one that lost a savepoint. */
-  async #settleAfter(root: Knex.Transaction, claim: Claim, digest: string): Promise<Settlement> {
+  async #settleAfter(root: Knex.Transaction, claim: Claim, { fingerprints }: Prepared): Promise<Settlement> {
     claim.detach();
-    if (await within(this.#joinTimeoutMs, root.executionPromise)) return this.reportFromTable(claim, digest);
+    if (await within(this.#joinTimeoutMs, root.executionPromise)) return this.reportFromTable(claim, fingerprints);
     return { committed: false, reported: claim.suspend('the transaction did not end within joinTimeoutMs') };
   }
 }

@@ -81,6 +81,20 @@ describe('importRows and leases', { concurrency: true }, () => {
     );
   });
 
+  it('leaves only the rows of running calls in doubt after a crash', async () => {
+    const params = { ...short(), ...job(30), batchSize: 1, concurrency: 2 };
+    const sent: number[] = [];
+    const send = (items: { row: { cents: number } }[]) => sent.push(...items.map(({ row }) => row.cents));
+    const fetch = intercept((_, send) => (sent.length >= 10 ? Promise.reject(new Error('crashed')) : send()));
+    const crashing = kit.connect({ fetch, timeoutMs: 3000, reportTimeoutMs: 1000 });
+    await assert.rejects(importRows(crashing, params, send));
+    await crashing.close();
+    const { failures } = await importRows(semel, params, send);
+    assert.ok(failures.length >= 1 && failures.length <= params.concurrency);
+    assert.equal(new Set(sent).size, sent.length);
+    assert.equal(new Set([...sent, ...failures.map(({ index }) => index)]).size, 30);
+  });
+
   it('retakes the batch of a crashed run with the same downstream keys', async () => {
     const params = { ...short(), onLapse: 'retake' } as const;
     const keys: string[] = [];

@@ -52,6 +52,24 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.equal(atob(JSON.parse(rows[0].outcome).body), String(results[0]?.value));
   });
 
+  it('finds the receipt of a request whose class has gained or lost a field', async () => {
+    class Order {
+      cents = 5;
+      coupon = null;
+    }
+    class WithNote extends Order {
+      note = null;
+    }
+    for (const [First, Second] of [
+      [Order, WithNote],
+      [WithNote, Order],
+    ] as const) {
+      const params = { ...order(), leaseMs: SHORT_LEASE_MS };
+      const { value } = await crashing().run({ ...params, request: new First() }, insert(params));
+      assert.equal((await receipts.run({ ...params, request: new Second() }, mustNotRun)).value, value);
+    }
+  });
+
   it('rolls back and frees the key on any failure before the commit', async () => {
     const params = order();
     const failures: [(tx: pg.PoolClient) => unknown, object][] = [

@@ -336,6 +336,14 @@ it('refuses a result that cannot be stored by its type, and in the test kit', as
   const handlers: ((steps: Steps) => Promise<unknown>)[] = [
     // @ts-expect-error A response cannot be stored.
     (steps) => steps.once('mail', async () => new Response('sent')),
+    // @ts-expect-error Nor can an error, such as that of a declined card.
+    (steps) =>
+      steps.once('mail', () =>
+        Promise.reject().then(
+          () => 1,
+          () => new RangeError('declined'),
+        ),
+      ),
     (steps) => steps.once('mail', () => Number.NaN, { optional: true }),
     (steps) => steps.once('mail', () => 'x'.repeat(3 << 20)),
   ];

@@ -4,6 +4,7 @@ import { failureReason, failureReport, releaseReport } from '../transport/failur
 import type { CallOptions } from '../transport/options.js';
 import { isTemporary, type Owner, type Report } from '../transport/reports.js';
 import { type Call, type Transport, withTrace } from '../transport/transport.js';
+import { shareClasses, shared } from '../values/copies.js';
 import {
   ConfigurationError,
   hasCode,
@@ -336,7 +337,9 @@ export class Claim {
   }
 }
 
-const spentEvidence = new WeakSet<NoEffectError>();
+shareClasses({ Claim });
+
+const spentEvidence = shared('spentEvidence', () => new WeakSet<NoEffectError>());
 
 /** Each `NoEffectError` frees one key. One that escapes a nested run proves nothing about the outer handler. */
 export function provesNoEffect(error: unknown): error is NoEffectError {

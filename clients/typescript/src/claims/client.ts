@@ -12,6 +12,7 @@ import {
   IndeterminateError,
   InProgressError,
   NotStoredError,
+  needsServerUpgrade,
   SemelError,
   unsupported,
 } from '../values/errors.js';
@@ -20,7 +21,7 @@ import { keptJson } from '../values/kept-request.js';
 import { checkRange } from '../values/limits.js';
 import { fromWire, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, checkService, type RecoveryOptions } from '../values/recovery.js';
-import { formerIdentities, type RenameOptions } from '../values/rename.js';
+import { formerIdentities, forOlderServer, type RenameOptions } from '../values/rename.js';
 import type {
   ClaimAnswer,
   ClaimCommand,
@@ -67,7 +68,7 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
   firstSentAt?: Date;
   /**
    * When the sender created the request or message: a date, Unix milliseconds or RFC 3339. After a restore it proves that the
-   * key is new, so it must be the same in every retry. Never pass the time of arrival.
+   * key is new, so it must be the same in every retry. Never pass the time of arrival or a broker's timestamp.
    */
   createdAt?: Date | number | string;
   /** Promises that each effect of the handler is in one of `claim.steps`, so that a retry goes on after any failure. */
@@ -101,22 +102,25 @@ export interface Replay {
 
 type Claimed = { claim: Claim; outcome?: undefined } | Replay;
 
-export function fingerprintOf({ request, ignore, fingerprint, keepRequest }: ClaimParams): Fingerprint {
+export function fingerprintsOf(params: ClaimParams): WireFingerprint[] {
+  const { request, ignore, fingerprint, fingerprints, keepRequest } = params;
+  if (fingerprints) return fingerprints;
   if (fingerprint ? (request !== undefined && !keepRequest) || ignore : request === undefined) {
     throw new ConfigurationError(
       'Pass either request (with ignore) or fingerprint. Use request: null if the key alone counts.',
     );
   }
-  return fingerprint ?? Fingerprint.json(request, ignore);
+  return fingerprint ? [fingerprint] : Fingerprint.ofRequest(request, ignore);
 }
 
 export function claimCommand(record: RecordId, params: ClaimParams, defaultService: string | undefined): ClaimCommand {
   const { leaseMs, replaySeconds, evidenceSeconds, waitMs, timeoutMs } = params;
   checkRange({ leaseMs, replaySeconds, evidenceSeconds, waitMs, timeoutMs }, 0);
+  const fingerprints = fingerprintsOf(params);
   return {
     record,
-    fingerprints: params.fingerprints ?? [fingerprintOf(params)],
-    formerly: formerIdentities(record, params),
+    fingerprints,
+    formerly: params.stepOf ? undefined : formerIdentities(record, fingerprints, params),
     attempt_id: randomUUID(),
     staged: true,
     lease_ms: leaseMs,
@@ -312,9 +316,8 @@ export class Semel {
     try {
       return await this.transport.call('claim', command, call);
     } catch (error) {
-      if (!(error instanceof ConfigurationError && error.message.includes('created_at'))) throw error;
-      // Servers before 0.3.0 don't know it. Without it, a claim only lacks its proof of being new.
-      return this.transport.call('claim', { ...command, created_at: undefined }, call);
+      if (!needsServerUpgrade(error) || !(command.created_at || command.formerly)) throw error;
+      return this.transport.call('claim', forOlderServer(command), call);
     }
   }
 }

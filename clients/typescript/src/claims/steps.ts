@@ -36,10 +36,13 @@ interface Transactions<Tx> {
 type Unstorable =
   { arrayBuffer(): unknown } | { getReader(): unknown } | { pipe(to: never): unknown } | (() => unknown);
 
+/** Plain data with a name and a message also fits the type `Error`, but has no stack. */
+type Errors<T> = T extends Error ? ('stack' extends keyof T ? T : never) : never;
+
 /** Makes a function with such a result a type error. */
 type Storable<T> = unknown extends T
   ? unknown
-  : [Extract<T, Unstorable>] extends [never]
+  : [Extract<T, Unstorable> | Errors<T>] extends [never]
     ? unknown
     : 'This result cannot be stored. Return an id or plain data.';
 

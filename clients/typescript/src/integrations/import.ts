@@ -15,12 +15,12 @@ import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
 import { NOT_STARTED } from '../transport/withdrawal.js';
-import { hasCode, SemelError, UnrecordedError } from '../values/errors.js';
+import { hasCode, needsServerUpgrade, SemelError, UnrecordedError } from '../values/errors.js';
 import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
 import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
-import { checkRename, type RenameOptions } from '../values/rename.js';
+import { checkRename, forOlderServer, type RenameOptions } from '../values/rename.js';
 import type { ClaimAnswer, ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;
@@ -37,7 +37,10 @@ export interface ImportParams<Row>
   rows: Iterable<Row> | AsyncIterable<Row>;
   /** A row's own identifier. Its position is a poor key: it changes when the file is edited. */
   key: (row: Row) => MessageId;
-  /** Rows in each call of the handler: at most 256, which is the default. */
+  /**
+   * Rows in each call of the handler: at most 256, which is the default. A crash leaves all rows of a call in doubt, so
+   * use 1 if each row is an effect of its own, such as a mail.
+   */
   batchSize?: number;
   /** Batches handled at once. Defaults to 1. */
   concurrency?: number;
@@ -167,10 +170,7 @@ class Import<Row> {
         pending.flatMap((entry) => recordsOf(entry.command)),
         { signal },
       );
-      const answers = await this.semel.transport.batch<ClaimAnswer>(
-        'claim',
-        pending.map((entry) => entry.command),
-      );
+      const answers = await this.#claim(pending.map((entry) => entry.command));
       const owned: Owned<Row>[] = [];
       const busy: Entry<Row>[] = [];
       let fatal: SemelError | undefined;
@@ -196,6 +196,17 @@ class Import<Row> {
       if (fatal) throw fatal;
       pending = busy;
     }
+  }
+
+  async #claim(commands: ClaimCommand[]): Promise<(ClaimAnswer | SemelError)[]> {
+    const { transport } = this.semel;
+    try {
+      const answers = await transport.batch<ClaimAnswer>('claim', commands);
+      if (!answers.some(needsServerUpgrade)) return answers;
+    } catch (error) {
+      if (!needsServerUpgrade(error)) throw error;
+    }
+    return transport.batch('claim', commands.map(forOlderServer));
   }
 
   async #begin(owned: Owned<Row>[]): Promise<Lease> {

@@ -4,7 +4,7 @@ import type { Claim } from '../claims/claim.js';
 import {
   type ClaimParams,
   checkHandler,
-  fingerprintOf,
+  fingerprintsOf,
   type RunParams,
   type RunResult,
   runResult,
@@ -24,10 +24,10 @@ import {
   messageOf,
   SemelError,
 } from '../values/errors.js';
-import type { Fingerprint } from '../values/fingerprint.js';
+import { receiptDigest } from '../values/fingerprint.js';
 import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
 import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
-import type { StoredRecord } from '../values/wire.js';
+import type { StoredRecord, WireFingerprint } from '../values/wire.js';
 import type { Database, Timeouts } from './database.js';
 import { CommitUnknown, endedByHandler, isConflict } from './errors.js';
 import { Scope } from './scope.js';
@@ -67,7 +67,7 @@ interface Params extends Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSec
   /** @internal See `ScopeOptions`. */
   strict?: boolean;
 }
-export type Prepared = ClaimParams & { fingerprint: Fingerprint; strict?: boolean };
+export type Prepared = ClaimParams & { fingerprints: WireFingerprint[]; strict?: boolean };
 export type Settlement = { committed: boolean; reported?: Promise<unknown> };
 type Applied = { outcome: Outcome; replayed: boolean };
 
@@ -131,8 +131,8 @@ export class BaseReceipts<Tx> {
     const { request, ignore: _ignore, onLapse: _onLapse, onFailure = 'receipt', ...rest }: ClaimParams = params;
     if (onFailure !== 'receipt') throw new ConfigurationError('Receipts sets onFailure itself. Remove onFailure.');
     if (rest.steps) throw new ConfigurationError('Set steps on the client, and pass Receipts to steps.transaction().');
-    const fingerprint = fingerprintOf(params);
-    const claimParams = { ...rest, fingerprint, onFailure, request: params.keepRequest ? request : undefined };
+    const fingerprints = fingerprintsOf(params);
+    const claimParams = { ...rest, fingerprints, onFailure, request: params.keepRequest ? request : undefined };
     return this.#semel.transport.telemetry.run(params.operation, (entered) =>
       run(claimParams, (tx, claim) => {
         entered();
@@ -241,10 +241,10 @@ export class BaseReceipts<Tx> {
    * @internal Ends a claim by what is committed, and says whether its receipt is. Neither promise rejects: the client
    * queues or logs a report that fails.
    */
-  protected async reportFromTable(claim: Claim, digest: string): Promise<Settlement> {
+  protected async reportFromTable(claim: Claim, fingerprints: WireFingerprint[]): Promise<Settlement> {
     try {
       const { outcome, fingerprint } = await this.#transaction((tx) => this.lock(tx, claim));
-      const committed = outcome !== null && fingerprint === digest;
+      const committed = outcome !== null && fingerprints.some(({ digest }) => digest === fingerprint);
       const report = committed
         ? claim.complete(decodeOutcome(JSON.parse(outcome)))
         : claim.release('the transaction was rolled back');
@@ -266,8 +266,7 @@ export class BaseReceipts<Tx> {
     params: Prepared,
     handler: Handler<Tx, T>,
   ): Promise<Applied> {
-    const { fingerprints = [params.fingerprint] } = params;
-    const { digest } = fingerprints[0] ?? params.fingerprint;
+    const { fingerprints } = params;
     if (receipt.outcome !== null) {
       if (!fingerprints.some((one) => one.digest === receipt.fingerprint)) throw new ConflictError();
       return { outcome: decodeOutcome(JSON.parse(receipt.outcome)), replayed: true };
@@ -276,7 +275,7 @@ export class BaseReceipts<Tx> {
     // During a long pause another attempt may have committed, and `cleanUp` may have deleted its receipt.
     await claim.confirm();
     const query = this.#database.query(tx);
-    await this.#table.write(query, claim.downstreamKey, claim.fence, digest, PROVISIONAL);
+    await this.#table.write(query, claim.downstreamKey, claim.fence, receiptDigest(fingerprints), PROVISIONAL);
     const scope = new Scope({
       strict: params.strict === true,
       hasReceipt: () => this.#table.hasReceipt(query, claim.downstreamKey, claim.fence),

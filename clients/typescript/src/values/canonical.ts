@@ -1,5 +1,6 @@
 // Canonical JSON of fingerprint scheme 1: RFC 8785, except that integers keep all their digits.
 
+import type { Defaults } from './defaults.js';
 import { ConfigurationError, InvalidInputError } from './errors.js';
 import { DEPTH_MAX, ExactNumber } from './json-parser.js';
 import { isInvalidDate, lostFromRequest } from './lossy.js';
@@ -75,8 +76,12 @@ function toData(value: unknown): unknown {
   return 'toJSON' in value && typeof value.toJSON === 'function' ? value.toJSON() : value;
 }
 
-/** One text for all ways to write a value, without the parts that `ignore` points to. */
-export function canonical(root: unknown, ignore: readonly string[]): string {
+/** One text for all ways to write a value, without the parts that `ignore` points to and the members at their default. */
+export function canonical(
+  root: unknown,
+  ignore: readonly string[],
+  defaultsOf?: (value: object) => Defaults | undefined,
+): string {
   let expansion = 0;
 
   function write(input: unknown, pointers: Pointers, depth: number): string {
@@ -94,9 +99,12 @@ export function canonical(root: unknown, ignore: readonly string[]): string {
     if (depth === DEPTH_MAX) reject(`a cycle or more than ${DEPTH_MAX} levels of nesting`);
 
     const parts: string[] = [];
-    const add = (token: string | number, prefix: string, child: unknown): void => {
+    const add = (token: string | number, prefix: string, child: unknown, omitted?: string): void => {
       const below = pointers.filter((pointer) => pointer[0] === String(token)).map((pointer) => pointer.slice(1));
-      if (below.every((pointer) => pointer.length > 0)) parts.push(prefix + write(child, below, depth + 1));
+      if (below.some((pointer) => pointer.length === 0)) return;
+      // A handler can tell undefined from the default.
+      const text = omitted && child === undefined ? 'undefined' : write(child, below, depth + 1);
+      if (text !== omitted) parts.push(prefix + text);
     };
     if (Array.isArray(value) || value instanceof Set) {
       if (/\D/.test(Object.keys(value).at(-1) ?? '')) reject('a list with named properties');
@@ -104,8 +112,9 @@ export function canonical(root: unknown, ignore: readonly string[]): string {
       for (const item of value) add(index++, '', item);
       return `[${(value instanceof Set ? parts.sort() : parts).join(',')}]`;
     }
+    const defaults = defaultsOf?.(value);
     for (const [name, member] of members(value).sort(([a], [b]) => (a < b ? -1 : 1))) {
-      if (member !== undefined) add(name, `${string(name)}:`, member);
+      if (member !== undefined || defaults?.has(name)) add(name, `${string(name)}:`, member, defaults?.get(name));
     }
     return `{${parts.join(',')}}`;
   }

@@ -1,4 +1,5 @@
 import * as rules from '../contract/rules.js';
+import { shareClasses } from './copies.js';
 import type { Outcome } from './outcome.js';
 import type { RecordId, Refusal } from './wire.js';
 
@@ -79,7 +80,12 @@ export class ClusterChangedError extends SemelError {
 /** The key was used for a different request. */
 export class ConflictError extends SemelError {
   constructor() {
-    super('conflict', 'This key was used for a different request. Use a new key.', { effect: 'none' });
+    super(
+      'conflict',
+      'This key was already used for a different request, which may have taken effect. To retry that request, send it ' +
+        'unchanged. Use another key only for a request that should take effect as well.',
+      { effect: 'none' },
+    );
   }
 }
 
@@ -187,6 +193,10 @@ export class NoEffectError extends SemelError {
   }
 }
 
+shareClasses({ SemelError, ConfigurationError, InvalidInputError, ApiError, UnavailableError, ClusterChangedError });
+shareClasses({ ConflictError, InProgressError, IndeterminateError, ExpiredError, NotStoredError, LeaseLostError });
+shareClasses({ UnrecordedError, NoEffectError });
+
 const UNKNOWN_OPTION =
   /\b(on_failure|resend_for_s|services?|kept_request|resend|basis|formerly|within|never_retake|created_at|steps|step_of): unknown field/;
 const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps|upgrade every node)\b/;
@@ -198,7 +208,7 @@ export function unsupported(feature: string, cause: unknown): ConfigurationError
   });
 }
 
-export function needsServerUpgrade(error: SemelError): boolean {
+export function needsServerUpgrade(error: unknown): boolean {
   return error instanceof ConfigurationError && error.message.includes('upgrade every node');
 }
 

@@ -1,11 +1,14 @@
 import { isUtf8 } from 'node:buffer';
 import { createHash } from 'node:crypto';
 import { canonical } from './canonical.js';
+import { declaredDefaults } from './defaults.js';
 import { InvalidInputError } from './errors.js';
 import { parseExact } from './json-parser.js';
 import type { WireFingerprint } from './wire.js';
 
 type Bytes = string | Uint8Array;
+
+export const SCHEME_WITHOUT_DEFAULTS = 4;
 
 /** One part of a multipart body. */
 export interface Part {
@@ -53,6 +56,19 @@ export class Fingerprint implements WireFingerprint {
     return new Fingerprint('j', [canonical(value, ignore)]);
   }
 
+  /** @internal `json`, and scheme 4 if the value holds an instance of a class. */
+  static ofRequest(value: unknown, ignore: readonly string[] = []): WireFingerprint[] {
+    let isTyped = false;
+    const text = canonical(value, ignore, (object) => {
+      const defaults = declaredDefaults(object);
+      isTyped ||= defaults !== undefined;
+      return defaults;
+    });
+    const bare = new Fingerprint('j', [text]);
+    if (!isTyped) return [bare];
+    return [Fingerprint.json(value, ignore), { scheme: SCHEME_WITHOUT_DEFAULTS, digest: bare.digest }];
+  }
+
   /** Of JSON text, keeping integers that a `number` cannot hold. */
   static jsonText(text: Bytes, ignore: readonly string[] = []): Fingerprint {
     if (typeof text === 'string') return Fingerprint.json(parseExact(text), ignore);
@@ -90,4 +106,9 @@ export class Fingerprint implements WireFingerprint {
   toJSON(): WireFingerprint {
     return { scheme: this.scheme, digest: this.digest };
   }
+}
+
+/** What a receipt stores: the digest of the highest scheme, which every attempt at the request has. */
+export function receiptDigest(fingerprints: readonly WireFingerprint[]): string {
+  return fingerprints.reduce((highest, one) => (one.scheme > highest.scheme ? one : highest)).digest;
 }

@@ -1,5 +1,6 @@
 import { types } from 'node:util';
 import { OUTCOME_NOT_STORED as NOT_STORED_HEADER } from '../contract/rules.js';
+import { shareClasses } from './copies.js';
 import { InvalidInputError, messageOf, NotStoredError, SemelError } from './errors.js';
 import { isInvalidDate, lostFromResult } from './lossy.js';
 import type { WireOutcome } from './wire.js';
@@ -106,6 +107,8 @@ export class Outcome {
     };
   }
 }
+
+shareClasses({ Outcome });
 
 export function fromValue(value: unknown): Outcome {
   return value instanceof Outcome ? value : Outcome.json(value, { headers: { [VALUE_HEADER]: '1' } });

@@ -1,7 +1,8 @@
 // Renaming an operation without running its keys again.
 import { ConfigurationError } from './errors.js';
+import { SCHEME_WITHOUT_DEFAULTS } from './fingerprint.js';
 import { isName, NAME_BYTES_MAX } from './limits.js';
-import type { FormerIdentity, RecordId } from './wire.js';
+import type { ClaimCommand, FormerIdentity, RecordId, WireFingerprint } from './wire.js';
 
 const FORMER_NAMES_MAX = 16;
 
@@ -23,8 +24,25 @@ export function checkRename({ formerly = [], reserveFormer = true }: RenameOptio
 }
 
 /** Undefined if there are none, because older servers refuse the member. */
-export function formerIdentities({ principal, key }: RecordId, options: RenameOptions): FormerIdentity[] | undefined {
+export function formerIdentities(
+  { operation, principal, key }: RecordId,
+  current: readonly WireFingerprint[],
+  options: RenameOptions,
+): FormerIdentity[] | undefined {
   checkRename(options);
-  const { formerly, reserveFormer: reserve } = options;
-  return formerly?.length ? formerly.map((operation) => ({ operation, principal, key, reserve })) : undefined;
+  const { formerly = [], reserveFormer: reserve } = options;
+  // Release 0.3.0 stored only scheme 1, and its request may lack the fields that have their default here.
+  const digest = current.find(({ scheme }) => scheme === SCHEME_WITHOUT_DEFAULTS)?.digest;
+  const fingerprints = digest && digest !== current[0]?.digest ? [{ scheme: 1, digest }] : undefined;
+  const operations = fingerprints ? [operation, ...formerly] : formerly;
+  const names = operations.map((name) => ({ operation: name, principal, key, reserve, fingerprints }));
+  return names.length > 0 ? names : undefined;
+}
+
+/** The claim without what servers before 0.3.0 refuse and it can do without: it may then be held or conflict. */
+export function forOlderServer(command: ClaimCommand): ClaimCommand {
+  const { record, formerly } = command;
+  const isOwn = ({ operation, principal, key }: FormerIdentity): boolean =>
+    operation === record.operation && principal === record.principal && key === record.key;
+  return { ...command, created_at: undefined, formerly: formerly?.every(isOwn) ? undefined : formerly };
 }
