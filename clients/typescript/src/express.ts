@@ -44,7 +44,9 @@ export function idempotency(semel: Semel, options: MiddlewareOptions<Request> = 
     }
     const budget = new BodyBudget(guard.settings);
     whenDone(res, () => budget.close());
-    const body = req.readableEnded ? consumedBody(req) : await budget.read((limit) => peekBody(req, limit));
+    // A multipart parser may go on at the last boundary, before the request has ended.
+    const isConsumed = req.readableEnded || (req.readableDidRead && req.readableFlowing !== null);
+    const body = isConsumed ? consumedBody(req) : await budget.read((limit) => peekBody(req, limit));
     const decision = await guard.admit(req, headOf(req), body);
     if (!decision) return true;
     if (!(decision instanceof Recorder)) {

@@ -2,11 +2,10 @@ import type { Context, Env, HonoRequest, MiddlewareHandler, Next } from 'hono';
 import type { StatusCode } from 'hono/utils/http-status';
 import type { Claim } from './claims/claim.js';
 import type { Semel } from './claims/client.js';
-import { FORM_TYPE } from './contract/forms.js';
 import { HeaderLines, type HttpResponse } from './contract/message.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { BodyBudget } from './middleware/body-budget.js';
-import type { ConsumedBody } from './middleware/consumed-body.js';
+import { type ConsumedBody, rebuildForm } from './middleware/consumed-body.js';
 import { mountedTwice } from './middleware/guard.js';
 import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
 import { allowsBody, isCorsHeader, Recorder } from './middleware/recorder.js';
@@ -44,11 +43,11 @@ function headOf({ req, env }: Context): Head {
 
 async function consumedBody(req: HonoRequest): Promise<ConsumedBody> {
   const [readAs] = Object.keys(req.bodyCache);
+  if (!readAs) return { content: { parsed: undefined } };
   const bytes = Buffer.from(await req.arrayBuffer());
   if (readAs === 'json') return { content: { parsed: await req.json() }, legacy: bytes };
-  if (readAs === 'formData' && new HeaderLines(req.raw.headers).mediaType === FORM_TYPE) {
-    const fields = [...(await req.formData())] as [string, string][];
-    return { content: Buffer.from(String(new URLSearchParams(fields))), legacy: bytes };
+  if (readAs === 'formData') {
+    return { content: await rebuildForm(new HeaderLines(req.raw.headers), await req.formData()), legacy: bytes };
   }
   return { content: bytes, asSent: readAs === 'arrayBuffer' };
 }

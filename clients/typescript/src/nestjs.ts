@@ -13,18 +13,20 @@ import {
   type NestInterceptor,
   UseFilters,
 } from '@nestjs/common';
-import type { Observable } from 'rxjs';
+import { Observable } from 'rxjs';
 import { tap } from 'rxjs/operators';
 import { Semel } from './claims/client.js';
 import { stepsOf } from './claims/steps.js';
 import type { HttpResponse } from './contract/message.js';
 import { refuse } from './contract/options.js';
-import { hasLeft } from './middleware/disconnect.js';
+import { hasLeft } from './middleware/awareness.js';
 import { Guard, mountedTwice } from './middleware/guard.js';
 import { NestExchange } from './middleware/nest-exchange.js';
+import { calling, documentKey, isWatched, routesOf, watchCalls } from './middleware/nest-routes.js';
 import { type MiddlewareOptions, routeOptions } from './middleware/options.js';
 import { CUT_OFF, Recorder } from './middleware/recorder.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
+import { shareClasses, shared } from './values/copies.js';
 import { ConfigurationError, NoEffectError } from './values/errors.js';
 
 /** What the requests of Express and Fastify have in common. */
@@ -42,8 +44,8 @@ export interface SemelModuleOptions<Request = NestRequest> extends IdempotencyOp
 
 type Options = MiddlewareOptions<never>;
 
-const DEFAULTS = Symbol('the options of SemelModule.forRoot()');
-const ROUTE_OPTIONS = Symbol('semel.options');
+const DEFAULTS = Symbol.for('the options of SemelModule.forRoot()');
+const ROUTE_OPTIONS = Symbol.for('semel.options');
 /** Where `@UseInterceptors` keeps its list. */
 const INTERCEPTORS = '__interceptors__';
 /** Placeholders that several callers share. */
@@ -53,11 +55,18 @@ const NOBODY = /^(|0|-1|anon(ymous(user)?)?|guest|null|undefined|\[object .*)$/i
 interface Attempt {
   exchange: NestExchange;
   recorder: Recorder;
+  /** Whether the request has passed all interceptors. */
   entered?: boolean;
+  /** Whether it has also passed the pipes. */
+  started?: boolean;
+  /** Whether it has failed before its handler, which now cannot start. */
+  rejected?: boolean;
   failure?: unknown;
 }
 
 const admitted = new WeakMap<object, Attempt>();
+/** The class is the injection token, and each copy of this package has its own. */
+const clientClasses = shared('nest.clients', () => new Set<typeof Semel>()).add(Semel);
 
 /** The id of the user that a guard has set. Without one, the request's credentials keep callers apart. */
 function authenticatedUser({ user }: NestRequest): string | number | undefined {
@@ -73,6 +82,8 @@ export class IdempotencyResponse extends HttpException {
     super('Semel answered this request without running its handler.', status);
   }
 }
+
+shareClasses({ IdempotencyResponse });
 
 class IdempotencyFilter implements ExceptionFilter {
   catch(_: IdempotencyResponse, host: ArgumentsHost): void {
@@ -114,7 +125,17 @@ async function intercept(
     throw new HttpException('The request ended before its handler started.', 408);
   }
   exchange.record(recorder);
-  return observe(attempt, next);
+  const handled = recorder.commits.collect(() => next.handle());
+  const error = (thrown: unknown): void => {
+    attempt.rejected ||= !attempt.entered && isWatched(context.getHandler()) && refusesUpload(exchange, thrown);
+    if (attempt.rejected) recorder.threw(new NoEffectError(NOT_STARTED));
+  };
+  return observe(attempt, handled.pipe(tap({ error })));
+}
+
+/** As `FileInterceptor` does. An interceptor that fails in any other way may have acted in the handler's place. */
+function refusesUpload({ request }: NestExchange, error: unknown): boolean {
+  return /^multipart\//i.test(request.headers['content-type'] ?? '') && [400, 413].includes(Object(error).status);
 }
 
 /** An interceptor that retries must not run the handler again under the same claim. */
@@ -122,27 +143,26 @@ function refuseRepeat({ failure }: Attempt): never {
   throw failure ?? new ConfigurationError('An interceptor must not repeat an @Idempotent() route.');
 }
 
-function observe(attempt: Attempt, next: CallHandler): Observable<unknown> {
+function observe(attempt: Attempt, handled: Observable<unknown>): Observable<unknown> {
   const { exchange, recorder } = attempt;
-  return recorder.commits
-    .collect(() => next.handle())
-    .pipe(
-      tap({
-        complete: () => recorder.returned(exchange.res.statusCode),
-        error(error: unknown) {
-          attempt.failure = error;
-          if (Object(error).name === 'TimeoutError') recorder.timedOut();
-          recorder.threw(error);
-          // The default filter answers an error that has a statusCode with that status.
-          recorder.errorHandled = !Object(error).statusCode;
-        },
-        // An outer timeout, or Nest cancels an Observable whose caller has left.
-        unsubscribe() {
-          recorder.timedOut();
-          if (hasLeft(exchange.res)) void recorder.abandon(CUT_OFF);
-        },
-      }),
-    );
+  return handled.pipe(
+    tap({
+      complete: () => recorder.returned(exchange.res.statusCode),
+      error(error: unknown) {
+        attempt.failure = error;
+        if (attempt.rejected) return;
+        if (Object(error).name === 'TimeoutError') recorder.timedOut();
+        recorder.threw(error);
+        // The default filter answers an error that has a statusCode with that status.
+        recorder.errorHandled = !Object(error).statusCode;
+      },
+      // An outer timeout, or Nest cancels an Observable whose caller has left.
+      unsubscribe() {
+        recorder.timedOut();
+        if (hasLeft(exchange.res)) void recorder.abandon(CUT_OFF);
+      },
+    }),
+  );
 }
 
 /** Sees the handler itself, which the interceptors after the claim may repeat, abandon or answer for. */
@@ -150,21 +170,33 @@ const innermost: NestInterceptor = {
   intercept(context: ExecutionContext, next: CallHandler): Observable<unknown> {
     const attempt = admitted.get(context.switchToHttp().getRequest());
     if (!attempt) return next.handle();
-    if (attempt.entered) refuseRepeat(attempt);
+    if (attempt.entered || attempt.rejected) refuseRepeat(attempt);
     attempt.entered = true;
-    return observe(attempt, next);
+    // Some versions of Nest run the pipes in the context of handle(), and others in that of subscribe().
+    const handled = new Observable((subscriber) =>
+      calling.run(attempt, () => attempt.recorder.commits.collect(() => next.handle().subscribe(subscriber))),
+    );
+    const error = (): void => {
+      attempt.rejected = !attempt.started && isWatched(context.getHandler());
+    };
+    return observe(attempt, handled.pipe(tap({ error })));
   },
 };
 
+/** The options that apply to a route. */
+function nearestOptions(method: object, controller: object): Options | undefined {
+  return Reflect.getMetadata(ROUTE_OPTIONS, method) ?? Reflect.getMetadata(ROUTE_OPTIONS, controller);
+}
+
 /** Must run after all decorators, and before Nest builds its routes. */
-function addInnermost(prototype: object | null): void {
-  if (!prototype || prototype === Object.prototype) return;
-  for (const [name, { value: method }] of Object.entries(Object.getOwnPropertyDescriptors(prototype))) {
-    if (name === 'constructor' || typeof method !== 'function') continue;
+function prepareRoutes(controller: object, options: Options, guard: Guard<never>): void {
+  for (const [prototype, name, method] of routesOf(controller)) {
+    if (nearestOptions(method, controller.constructor) !== options) continue;
     const others: unknown[] = Reflect.getMetadata(INTERCEPTORS, method) ?? [];
     if (!others.includes(innermost)) Reflect.defineMetadata(INTERCEPTORS, [...others, innermost], method);
+    documentKey(guard.settings, prototype, name, method);
+    watchCalls(prototype, name, method);
   }
-  addInnermost(Object.getPrototypeOf(prototype));
 }
 
 let interceptors = 0;
@@ -175,19 +207,17 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
     readonly #guard: Guard<never>;
 
     constructor(semel: Semel, defaults: Options) {
-      addInnermost(prototype);
       const merged = routeOptions(routeOptions(defaults, inherited()), options);
       this.#guard = new Guard(
         semel,
         { ...merged, principal: merged.principal ?? authenticatedUser },
         { addsPrincipal: true, mayLackUser: Boolean(merged.preset) && !merged.principal },
       );
+      prepareRoutes(prototype, options, this.#guard);
     }
 
     async intercept(context: ExecutionContext, next: CallHandler): Promise<Observable<unknown>> {
-      const nearest =
-        Reflect.getMetadata(ROUTE_OPTIONS, context.getHandler()) ??
-        Reflect.getMetadata(ROUTE_OPTIONS, context.getClass());
+      const nearest = nearestOptions(context.getHandler(), context.getClass());
       return nearest === options ? intercept(this.#guard, context, next) : next.handle();
     }
   }
@@ -233,14 +263,16 @@ export const CurrentSteps: () => ParameterDecorator = createParamDecorator((_: u
 export class SemelModule {
   static forRoot<Request = NestRequest>({ client, ...defaults }: SemelModuleOptions<Request> = {}): DynamicModule {
     if (defaults.steps) refuse('steps', 'set it on each route, as @Idempotent({ steps: true }).');
+    const otherCopies = [...clientClasses].filter((type) => type !== Semel);
     return {
       module: SemelModule,
       global: true,
       providers: [
         { provide: Semel, useFactory: () => client ?? new Semel() },
         { provide: DEFAULTS, useValue: defaults },
+        ...otherCopies.map((provide) => ({ provide, useExisting: Semel })),
       ],
-      exports: [Semel, DEFAULTS],
+      exports: [Semel, DEFAULTS, ...otherCopies],
     };
   }
 

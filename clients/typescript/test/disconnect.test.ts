@@ -1,9 +1,10 @@
 // The caller leaves. Its retry gets the whole response or an indeterminate key, and never a part.
 import assert from 'node:assert/strict';
 import { createReadStream, writeFileSync } from 'node:fs';
-import { createServer, type Server } from 'node:http';
+import { createServer, type Server, type ServerResponse } from 'node:http';
 import { PassThrough, Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
+import { finished, pipeline } from 'node:stream/promises';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createGzip } from 'node:zlib';
@@ -12,7 +13,7 @@ import compression from 'compression';
 import express from 'express';
 import Fastify, { type RouteHandlerMethod, type RouteShorthandOptions } from 'fastify';
 import { type Handler, Hono } from 'hono';
-import { streamText } from 'hono/streaming';
+import { streamSSE, streamText } from 'hono/streaming';
 import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
@@ -23,6 +24,7 @@ import { listen, startNode } from './server.js';
 const node = await startNode();
 const semel = node.client({ drainTimeoutMs: 60_000 });
 const options = { storeTimeoutMs: 30_000 };
+const impatient = { ...options, abandonAfterMs: 100 };
 const CUT = '409 outcome_indeterminate';
 const CONTENT = 'x'.repeat(200_000);
 const FILE = `${node.directory}/invoice.txt`;
@@ -62,6 +64,31 @@ function retryGets(name: string, expected: string, create: (leave: () => Promise
   });
 }
 
+const EVENTS = { 'content-type': 'text/event-stream' };
+
+async function* events(leave: () => Promise<void>, stops: () => boolean) {
+  yield '1';
+  await sleep(20).then(leave);
+  yield stops() ? 'stopped' : '2';
+}
+
+const WATCHERS: [name: string, expected: string, watch: (res: ServerResponse) => () => boolean][] = [
+  ['go on', '200 12', () => () => false],
+  ['ask the response', CUT, (res) => () => res.closed],
+  ['ask the socket', CUT, (res) => () => !res.req.socket.writable],
+  [
+    'listen',
+    CUT,
+    (res) => {
+      let closed = false;
+      res.once('close', () => {
+        closed = true;
+      });
+      return () => closed;
+    },
+  ],
+];
+
 describe('the caller leaves', { concurrency: true }, () => {
   retryGets('Express: events that stop', CUT, (leave) =>
     onExpress(async (_, res) => {
@@ -71,9 +98,48 @@ describe('the caller leaves', { concurrency: true }, () => {
     }),
   );
   retryGets('Express: a piped stream', CUT, (leave) =>
+    createServer(
+      express().use(forExpress(semel, impatient), (_, res) => {
+        new PassThrough().pipe(res).write('1');
+        return leave();
+      }),
+    ),
+  );
+  for (const [name, expected, watch] of WATCHERS) {
+    async function respond(res: ServerResponse, leave: () => Promise<void>) {
+      res.writeHead(200, EVENTS);
+      for await (const event of events(leave, watch(res))) res.write(event);
+      res.end();
+    }
+    retryGets(`Express: events that ${name}`, expected, (leave) => onExpress((_, res) => respond(res, leave)));
+    retryGets(`Express: piped events that ${name}`, expected, (leave) =>
+      onExpress((_, res) => void Readable.from(events(leave, watch(res))).pipe(res.set(EVENTS))),
+    );
+    retryGets(`Fastify: raw events that ${name}`, expected, (leave) =>
+      onFastify((_, reply) => respond(reply.hijack().raw, leave)),
+    );
+    retryGets(`Fastify: events that ${name}`, expected, (leave) =>
+      onFastify(async (_, reply) => reply.headers(EVENTS).send(Readable.from(events(leave, watch(reply.raw))))),
+    );
+  }
+  retryGets('Express: a pipeline, which is told to stop', CUT, (leave) =>
+    onExpress((_, res) => pipeline(Readable.from(events(leave, () => false)), res.set(EVENTS))),
+  );
+  retryGets('Express: a pipe that is only a part of the response', CUT, (leave) =>
+    onExpress(async (_, res) => {
+      const source = Readable.from(events(leave, () => false));
+      source.pipe(res.set(EVENTS), { end: false });
+      await finished(source).then(() => sleep(20));
+      res.end('3');
+    }),
+  );
+  retryGets('Express: piped events without an end', CUT, (leave) =>
     onExpress((_, res) => {
-      new PassThrough().pipe(res).write('1');
-      return leave();
+      async function* endless() {
+        yield* events(leave, () => false);
+        for (;;) yield await sleep(1, CONTENT);
+      }
+      Readable.from(endless()).pipe(res.set(EVENTS));
     }),
   );
   retryGets('Express: a file', '200 file', (leave) =>
@@ -118,6 +184,13 @@ describe('the caller leaves', { concurrency: true }, () => {
         await stream.write('1');
         await leave();
         if (!c.req.raw.signal.aborted && !stream.aborted) await stream.write('2');
+      }),
+    ),
+  );
+  retryGets('Hono: events that go on', '200 data: 1\n\ndata: 2\n\n', (leave) =>
+    onHono((c) =>
+      streamSSE(c, async (stream) => {
+        for await (const data of events(leave, () => stream.aborted)) await stream.writeSSE({ data });
       }),
     ),
   );

@@ -1,13 +1,14 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { createServer, METHODS } from 'node:http';
+import { createRequire } from 'node:module';
 import { PassThrough, Readable } from 'node:stream';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import compression from 'compression';
 import express from 'express';
 import Fastify from 'fastify';
-import { Hono } from 'hono';
+import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { HTTPException } from 'hono/http-exception';
 import { validator } from 'hono/validator';
 import { type Claim, ConfigurationError, NoEffectError } from 'semel';
@@ -417,6 +418,86 @@ describe('beside other middleware', () => {
     assert.equal(await (await post(upload('one'))).json(), 'é');
     assert.equal(await result(post(upload('one'))), 'replayed');
     assert.equal(await result(post(upload('two'))), 'key_reused');
+  });
+
+  it('Hono: after any of its body parsers', async () => {
+    const form = (content: string, note = 'é\r\n') => {
+      const body = new FormData();
+      body.set('a"b', note);
+      body.set('file', new Blob([Buffer.from(content, 'latin1')], { type: 'image/png' }), 'c:\\é.png');
+      return { body };
+    };
+    for (const parser of ['formData', 'parseBody', 'blob', 'arrayBuffer'] as const) {
+      const parse: MiddlewareHandler = async (c, next) => c.req[parser]().then(next);
+      const route = async (c: Context) => c.text(String((await c.req.formData()).get('a"b')));
+      const parsed = new Hono().use(parse, forHono(semel)).post('*', route);
+      const raw = new Hono().use(forHono(semel)).post('*', route);
+      const apps = [parsed, parsed, raw, parsed, parsed];
+      const post = caller('', (url, init) => (apps.shift() as Hono).request(url, init));
+      const results: unknown[] = [await (await post(form('\xfe'))).text()];
+      for (const init of [form('\xfe'), form('\xfe'), form('\xff'), form('\xfe', 'é')])
+        results.push(await result(post(init)));
+      assert.deepEqual([parser, ...results], [parser, 'é\r\n', 'replayed', 'replayed', 'key_reused', 'key_reused']);
+    }
+  });
+
+  it('refuses an upload that a parser has taken away', async (t) => {
+    const handler = t.mock.fn(() => new Response());
+    const multer = createRequire(import.meta.url)('multer');
+    const hono = new Hono().onError((error, c) => c.text(error.message, 500));
+    hono.use((c, next) => c.req.raw.formData().then(next), forHono(semel), handler);
+    const atLastChunk: express.RequestHandler = (req, _, next) =>
+      req.on('data', (chunk) => String(chunk).trimEnd().endsWith('--') && next());
+    const posts = [caller('', hono.request)];
+    for (const parser of [multer().any(), atLastChunk]) {
+      posts.push(
+        caller(await listen(createServer(express().set('env', 'test').use(parser, forExpress(semel), handler)))),
+      );
+    }
+    for (const post of posts) {
+      const response = await post({ ...upload('one'), signal: AbortSignal.timeout(60_000) });
+      assert.match(await response.text(), /Mount idempotency\(\) before/);
+    }
+    assert.equal(handler.mock.callCount(), 0);
+  });
+
+  it('sends and replays a response that an error follows', async (t) => {
+    const seen = t.mock.fn<express.ErrorRequestHandler>((error, _req, _res, next) => next(error));
+    const respond: express.ErrorRequestHandler = (_error, _req, res, _next) => void res.status(500).send('failed');
+    const routes: express.RequestHandler[] = [
+      (_, res) => {
+        res.status(201).send('paid');
+        throw new Error('audit');
+      },
+      (_, res, next) => {
+        res.status(201).send('paid');
+        setImmediate(next, new NoEffectError('the audit was refused'));
+      },
+    ];
+    const servers = [];
+    for (const framework of [express, createRequire(import.meta.url)('express4')]) {
+      for (const route of routes) {
+        for (const last of [[], [respond]]) {
+          const report: express.ErrorRequestHandler = (error, req, res, next) => seen(error, req, res, next);
+          servers.push(
+            createServer(
+              framework()
+                .set('env', 'test')
+                .use(forExpress(semel), route, report, ...last),
+            ),
+          );
+        }
+      }
+    }
+    const fastify = Fastify();
+    await fastify.register(forFastify(semel));
+    await fastify.post('/orders', async (_, reply) => void reply.code(201).send('paid') ?? timeOut()).ready();
+    for (const server of [...servers, fastify.server]) {
+      const post = caller(await listen(server));
+      const first = await post({ headers: { connection: 'close' } });
+      assert.deepEqual([first.status, await first.text(), await result(post())], [201, 'paid', 'replayed']);
+    }
+    assert.equal(seen.mock.callCount(), servers.length);
   });
 
   it("an error handler's 429 frees no key", async () => {

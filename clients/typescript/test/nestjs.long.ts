@@ -1,15 +1,20 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
-import { createServer } from 'node:http';
+import { createServer, type ServerResponse } from 'node:http';
+import { createRequire } from 'node:module';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
+  BadRequestException,
+  Body,
   type CallHandler,
   Controller,
   ForbiddenException,
   HttpException,
   type INestApplication,
+  ParseIntPipe,
   Post,
+  Res,
   UnauthorizedException,
   UploadedFile,
   UseInterceptors,
@@ -19,7 +24,7 @@ import { ExpressAdapter, FileInterceptor } from '@nestjs/platform-express';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import compression from 'compression';
 import express from 'express';
-import { catchError, map, mergeMap, type OperatorFunction, retry, takeUntil, throwIfEmpty } from 'rxjs';
+import { catchError, map, mergeMap, type OperatorFunction, retry, takeUntil, throwError, throwIfEmpty } from 'rxjs';
 import { type Claim, NoEffectError } from 'semel';
 import { idempotency } from 'semel/express';
 import { CurrentClaim, type IdempotencyOptions, Idempotent, SemelModule } from 'semel/nestjs';
@@ -41,10 +46,14 @@ interface Setup {
   inner?: OperatorFunction<unknown, unknown>;
   configure?(app: INestApplication): void;
   withoutModule?: boolean;
+  Module?: typeof SemelModule;
 }
 
 for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
-  async function start(handler: (claim: Claim) => unknown = () => randomUUID(), setup: Setup = {}) {
+  async function start(
+    handler: (claim: Claim, res?: ServerResponse) => unknown = () => randomUUID(),
+    setup: Setup = {},
+  ) {
     const inner = UseInterceptors({
       intercept: (_: unknown, next: CallHandler) => next.handle().pipe(setup.inner ?? map((data) => data)),
     });
@@ -64,14 +73,27 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
         return handler(claim);
       }
 
+      @Post('piped')
+      @inner
+      piped(@Body('cents', ParseIntPipe) _cents: number, @CurrentClaim() claim: Claim) {
+        return handler(claim);
+      }
+
+      @Post('raw')
+      raw(@Res() res: ServerResponse, @CurrentClaim() claim: Claim) {
+        return handler(claim, Object(res).raw ?? res);
+      }
+
       @Post('files')
-      @UseInterceptors(FileInterceptor('file'))
+      @UseInterceptors(FileInterceptor('file', { limits: { fileSize: 10 } }))
       upload(@UploadedFile() file: { buffer: Buffer }) {
         return String(file.buffer);
       }
     }
     const client = node.client({ drainTimeoutMs: 60_000 });
-    const imports = setup.withoutModule ? [] : [SemelModule.forRoot({ client, storeTimeoutMs: 30_000 })];
+    const imports = setup.withoutModule
+      ? []
+      : [(setup.Module ?? SemelModule).forRoot({ client, storeTimeoutMs: 30_000 })];
     const app = await NestFactory.create({ module: class Root {}, imports, controllers: [Orders] }, new Adapter(), {
       logger: false,
       abortOnError: false,
@@ -223,6 +245,49 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
       });
     }
 
+    it('frees the key if a pipe rejects the request, but not if the handler does', async (t) => {
+      const failing = { transform: (value: unknown) => (value === 'down' ? timeOut() : sleep(1, value)) };
+      const errors = [new BadRequestException()];
+      const handler = t.mock.fn(() => (errors.length > 0 ? throwError(() => errors.shift()) : 'paid'));
+      const { post, url } = await start(handler, { configure: (app) => app.useGlobalPipes(failing) });
+      const results = [];
+      for (const send of [post, caller(url)]) {
+        for (const cents of ['x', 'down', 1, 1, 2]) {
+          results.push(await result(send(as('ann.1', JSON.stringify({ cents })), '/piped')));
+        }
+      }
+      assert.deepEqual(results, [400, 500, 400, 'replayed', 'key_reused', 400, 500, 201, 'replayed', 'key_reused']);
+      assert.equal(handler.mock.callCount(), 2);
+    });
+
+    it("records an interceptor's own answer to a pipe's error", async () => {
+      const { post } = await start(undefined, { inner: catchError(async () => 'queued') });
+      for (const expected of [201, 'replayed']) assert.equal(await result(post(as('ann.1', '{}'), '/piped')), expected);
+    });
+
+    it('sends and replays a response that an error follows', async () => {
+      const { post } = await start((_, res) => res?.writeHead(201).end('paid') && timeOut());
+      assert.deepEqual([await (await post({}, '/raw')).text(), await result(post({}, '/raw'))], ['paid', 'replayed']);
+    });
+
+    it('replays events that went on after their caller had left', async () => {
+      const [controller, closed] = [new AbortController(), gate()];
+      const { app, post } = await start(async (_, res) => {
+        res?.writeHead(200, { 'content-type': 'text/event-stream' }).write('1');
+        controller.abort();
+        await closed.opened.then(() => sleep(20));
+        res?.end('2');
+      });
+      app.getHttpServer().prependListener('request', (_: unknown, res: ServerResponse) => res.on('close', closed.open));
+      await assert.rejects(result(post({ signal: controller.signal }, '/raw')));
+      assert.equal(await (await post({ headers: { prefer: 'wait=30' } }, '/raw')).text(), '12');
+    });
+
+    it('takes the module of the CommonJS build', async () => {
+      const { post } = await start(undefined, { Module: createRequire(import.meta.url)('semel/nestjs').SemelModule });
+      for (const expected of [201, 'replayed']) assert.equal(await result(post(as())), expected);
+    });
+
     it('frees the key if an outer timeout comes during the claim', async () => {
       let calls = 0;
       const { post } = await start(undefined, {
@@ -277,6 +342,7 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
         body.set('file', new Blob([content]), 'a.txt');
         return post({ body }, '/files');
       };
+      assert.equal(await result(upload('far too large')), 413);
       assert.deepEqual(await (await upload('one')).json(), { data: 'one' });
       assert.deepEqual([await result(upload('one')), await result(upload('two'))], ['replayed', 'key_reused']);
     });

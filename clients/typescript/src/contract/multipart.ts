@@ -15,9 +15,13 @@ export interface Part {
 }
 
 /** Like the functions below, it returns undefined for malformed input. */
-export function parseMultipart(headers: HeaderLines, body: Buffer): Part[] | undefined {
+export function boundaryOf(headers: HeaderLines): ByteString | undefined {
   const boundaries = parseParameters(headers.first('content-type'))?.filter(([name]) => name === 'boundary');
-  const boundary = boundaries?.length === 1 && boundaries[0]?.[1];
+  return boundaries?.length === 1 ? boundaries[0]?.[1] : undefined;
+}
+
+export function parseMultipart(headers: HeaderLines, body: Buffer): Part[] | undefined {
+  const boundary = boundaryOf(headers);
   if (!boundary || boundary.length > rules.SCHEME2_BOUNDARY_BYTES_MAX) return undefined;
   const pattern = new RegExp(`\r\n--${boundary.replace(/\W/g, '\\$&')}(?:(--)|[ \t]*\r\n)`, 'g');
   const text = `\r\n${trim(body.toString('latin1'), WHITE_SPACE)}`;

@@ -6,6 +6,7 @@ import { FORM_TYPE } from '../contract/forms.js';
 import { findMember, isJsonType } from '../contract/json.js';
 import { needsBody } from '../contract/keys.js';
 import { HeaderLines, type HttpRequest } from '../contract/message.js';
+import { boundaryOf } from '../contract/multipart.js';
 import { keySources, type Settings } from '../contract/settings.js';
 import { canonical } from '../values/canonical.js';
 import { ConfigurationError } from '../values/errors.js';
@@ -45,6 +46,18 @@ export function rebuildBody(settings: Settings, request: HttpRequest, { content,
     if (!kind || isNumber) mountFirst(`The key ${source.name} cannot be read exactly from a parsed body`);
   }
   return { ...body, lossy };
+}
+
+/** Writes a form as browsers do. `Response` would pick a boundary of its own, and change the line ends in values. */
+export async function rebuildForm(headers: HeaderLines, form: FormData): Promise<Buffer> {
+  if (headers.mediaType === FORM_TYPE) return Buffer.from(String(new URLSearchParams([...form] as [string, string][])));
+  const delimiter = Buffer.from(`--${boundaryOf(headers)}`, 'latin1');
+  const quote = (text: string): string => `"${text.replace(/["\r\n]/g, encodeURIComponent).replaceAll('\\', '\\\\')}"`;
+  const parts = [...form].flatMap(([name, value]) => {
+    const file = typeof value === 'string' ? '' : `; filename=${quote(value.name)}\r\nContent-Type: ${value.type}`;
+    return [delimiter, `\r\nContent-Disposition: form-data; name=${quote(name)}${file}\r\n\r\n`, value, '\r\n'];
+  });
+  return Buffer.from(await new Blob([...parts, delimiter, '--\r\n']).arrayBuffer());
 }
 
 /** Only this can be turned back into a body that matches its headers. */

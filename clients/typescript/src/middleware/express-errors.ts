@@ -1,6 +1,7 @@
 // Express has no hook for the errors of later handlers, and an error handler added here would come after the
 // application's own. So this wraps the methods through which its router calls every handler, as tracing libraries do.
-import type { Request } from 'express';
+import type { Request, Response } from 'express';
+import { whenDone } from './node-response.js';
 import type { Recorder } from './recorder.js';
 
 type Next = (error: unknown) => void;
@@ -17,11 +18,14 @@ function wrap(prototype: Record<string, unknown>): void {
   for (const name of METHODS) {
     const handle = prototype[name];
     if (typeof handle !== 'function') continue;
-    prototype[name] = function (this: unknown, req: Request, res: unknown, next: Next): unknown {
+    prototype[name] = function (this: unknown, req: Request, res: Response, next: Next): unknown {
       const recorder = recorders.get(req);
       if (!recorder) return handle.call(this, req, res, next);
       return handle.call(this, req, res, (error: unknown) => {
-        if (error && error !== 'route' && error !== 'router') recorder.threw(error);
+        if (!error || error === 'route' || error === 'router') return next(error);
+        // The default error handler closes the connection, and the response that the route has ended is still held.
+        if (res.writableEnded) return void new Promise<void>((sent) => whenDone(res, sent)).then(() => next(error));
+        recorder.threw(error);
         return next(error);
       });
     };

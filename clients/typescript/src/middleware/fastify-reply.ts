@@ -1,6 +1,6 @@
 // Sends and records the replies of Fastify, for its plugin and for NestJS.
 import type { FastifyReply, FastifyRequest } from 'fastify';
-import { hasLeft } from './disconnect.js';
+import { hasLeft } from './awareness.js';
 import { record } from './node-response.js';
 import type { Recorder } from './recorder.js';
 import type { Head } from './request.js';

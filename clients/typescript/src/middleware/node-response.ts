@@ -4,7 +4,8 @@ import { EventEmitter } from 'node:events';
 import type { OutgoingHttpHeaders, ServerResponse } from 'node:http';
 import { HeaderLines, type HttpResponse } from '../contract/message.js';
 import { isStream } from '../contract/outcomes.js';
-import { hasLeft, watchDisconnect } from './disconnect.js';
+import { hasLeft } from './awareness.js';
+import { watchDisconnect } from './disconnect.js';
 import { allowsBody, isCorsHeader, type Recorder } from './recorder.js';
 
 export function send(res: ServerResponse, { status, headers, body }: HttpResponse): void {
@@ -79,12 +80,11 @@ export function record(res: ServerResponse, recorder: Recorder): void {
   /** NaN if there is none. */
   const declaredLength = (): number => Number(headers.lines('content-length')[0]);
 
-  /** A handler may end its stream early because the caller has left, and nothing shows whether it did. */
   function mayBeCut(): boolean {
     if (!allowsBody(status) || recorder.size >= declaredLength()) return false;
     if (recorder.size < declaredLength()) return true;
     if (recorder.bodyIsFixed || recorder.size === recorder.wholeAtSize) return false;
-    return hasLeft(res) && (streamed || isStream(status, headers));
+    return hasLeft(res) && (streamed || isStream(status, headers)) && !awareness.wentOn;
   }
 
   function checkTimeout(): void {
@@ -199,5 +199,5 @@ export function record(res: ServerResponse, recorder: Recorder): void {
     res.once('close', () => socket.off('timeout', timedOut));
   }
 
-  watchDisconnect(res, recorder);
+  const awareness = watchDisconnect(res, recorder);
 }
