@@ -53,10 +53,21 @@ func serve(c echo.Context, wrap adapter.Middleware, handler echo.HandlerFunc) (e
 	if status != 0 {
 		c.Response().WriteHeader(status) // for loggers; the client has its answer
 	}
+	if errors.As(err, new(*echo.BindingError)) {
+		x.Rejected()
+	}
+	// NewHTTPError(status, err) keeps the error where Unwrap does not find it.
+	if httpError, ok := err.(*echo.HTTPError); ok {
+		if cause, _ := httpError.Message.(error); semel.IsNoEffect(cause) {
+			x.Failed(cause, true)
+		}
+	}
 	return x.Returned(err, isHTTPError(err))
 }
 
-func isHTTPError(err error) bool { return errors.As(err, new(*echo.HTTPError)) }
+func isHTTPError(err error) bool {
+	return errors.As(err, new(*echo.HTTPError)) || errors.As(err, new(*echo.BindingError))
+}
 
 // Record is the middleware that records the responses of protected routes, and leaves other routes alone. It calls the
 // HTTPErrorHandler for them. Add it before any middleware that looks at errors or commits a transaction.

@@ -99,7 +99,8 @@ func mail(user string, order uint) error {
 func (s *Shop) createOrder(c *gin.Context) error {
 	var cart Cart
 	if c.ShouldBindJSON(&cart) != nil {
-		return statusError{http.StatusBadRequest, "send a product and a quantity of at least 1"}
+		// NoEffect lets the corrected request use the same key.
+		return semel.NoEffect(statusError{http.StatusBadRequest, "send a product and a quantity of at least 1"})
 	}
 	purchase, err := s.checkOut(c.Request.Context(), principal(c), cart)
 	if err == nil {

@@ -23,6 +23,13 @@ func TestReplayNeedsTheSameUser(t *testing.T) {
 	equal(t, f.order(f.token("a"), "k", 1), first)
 }
 
+func TestCorrectedOrderKeepsItsKey(t *testing.T) {
+	f := newFixture(t)
+	token := f.token("a")
+	equal(t, f.order(token, "k", 0).status, 400)
+	equal(t, f.order(token, "k", 1).status, 201)
+}
+
 func TestOutOfStock(t *testing.T) {
 	f := newFixture(t)
 	token := f.token("a")

@@ -73,11 +73,24 @@ func (s *shop) order(steps ...func(semelsql.Tx) error) (semel.Result[int], error
 	return semelsql.Run(s.t.Context(), s.Receipts, s.params, placeOrder(steps))
 }
 
-const insertOrder = "INSERT INTO orders VALUES (DEFAULT) RETURNING id"
+const insertOrder = "INSERT INTO orders VALUES (DEFAULT)"
+
+// MySQL has no RETURNING, and PostgreSQL no LastInsertId.
+func insertedID(ctx context.Context, tx semelsql.Tx) (id int, err error) {
+	result, err := tx.ExecContext(ctx, insertOrder)
+	if err != nil {
+		return 0, err
+	}
+	if last, err := result.LastInsertId(); err == nil {
+		return int(last), nil
+	}
+	err = tx.QueryRowContext(ctx, "SELECT lastval()").Scan(&id)
+	return id, err
+}
 
 func placeOrder(steps []func(semelsql.Tx) error) func(context.Context, semelsql.Tx) (int, error) {
 	return func(ctx context.Context, tx semelsql.Tx) (id int, err error) {
-		err = tx.QueryRowContext(ctx, insertOrder).Scan(&id)
+		id, err = insertedID(ctx, tx)
 		for _, step := range steps {
 			err = errors.Join(err, step(tx))
 		}
