@@ -2,6 +2,8 @@
 
 import contextlib
 import hashlib
+import json
+import time
 import unittest
 from unittest import mock
 
@@ -22,8 +24,15 @@ settings.configure(
     ALLOWED_HOSTS=["testserver"],
     ROOT_URLCONF=__name__,
     MIDDLEWARE=[*LOGIN, ADAPTER],
-    INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "rest_framework.authtoken"],
-    MIGRATION_MODULES=dict.fromkeys(["auth", "contenttypes", "authtoken"]),
+    INSTALLED_APPS=[
+        "django.contrib.auth",
+        "django.contrib.contenttypes",
+        "django.contrib.sessions",
+        "rest_framework.authtoken",
+        "drf_spectacular",
+    ],
+    MIGRATION_MODULES=dict.fromkeys(["auth", "contenttypes", "sessions", "authtoken"]),
+    PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
     SESSION_ENGINE="django.contrib.sessions.backends.signed_cookies",
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "ATOMIC_REQUESTS": True}},
     REST_FRAMEWORK={
@@ -34,14 +43,15 @@ settings.configure(
 django.setup()
 
 # ruff: noqa: E402
+from django.contrib import auth
 from django.contrib.auth.models import Group, User
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
 from django.db import transaction
-from django.http import JsonResponse
+from django.http import HttpResponseRedirect, JsonResponse
 from django.test import Client, override_settings
 from django.urls import path
-from rest_framework import permissions, routers, viewsets
+from rest_framework import permissions, routers, serializers, viewsets
 from rest_framework.authtoken.models import Token
 from rest_framework.decorators import action, api_view
 from rest_framework.request import Request
@@ -115,15 +125,53 @@ class OwnRequest(Orders):
         return Request(request, self.get_parsers(), self.get_authenticators())
 
 
+class GroupSerializer(serializers.ModelSerializer):
+    class Meta:
+        model, fields = Group, ["id", "name"]
+
+
+class Groups(viewsets.ModelViewSet):
+    queryset, serializer_class = Group.objects.all(), GroupSerializer
+
+
+class EagerGroups(Groups):
+    def create(self, request):
+        self.counted.append(1)
+        return super().create(request)
+
+
+def sign_up(request):
+    """Acts, and logs in with a restriction that is kept in the session."""
+    form = json.loads(request.body) if request.content_type == "application/json" else request.POST
+    user = auth.authenticate(username="a", password=form.get("password", "hunter2"))
+    if user:
+        insert()
+        auth.login(request, user)
+        request.session["needs_second_factor"] = True
+    return HttpResponseRedirect("/me")
+
+
+def log_out(request):
+    auth.logout(request)
+    return HttpResponseRedirect("/me")
+
+
+def me(request):
+    return JsonResponse([request.user.username, request.session.get("needs_second_factor")], safe=False)
+
+
 def parse_uploads(get_response):
     return lambda request: get_response(request) if request.FILES["file"].size else None
 
 
 router = routers.SimpleRouter(trailing_slash=False)
 router.register("orders", Orders)
+router.register("groups", Groups, "groups")
+router.register("eager-groups", EagerGroups, "eager-groups")
 router.register("own-dispatch", OwnDispatch, "own-dispatch")
 router.register("own-request", OwnRequest, "own-request")
 urlpatterns = [*router.urls, path("required", required), path("hidden", lambda request: required(request))]
+urlpatterns += [path("sign-up", sign_up), path("log-out", log_out), path("me", me)]
 
 
 class Tests(unittest.TestCase):
@@ -232,3 +280,95 @@ class Tests(unittest.TestCase):
         self.assertRaises(semel.ConfigurationError, idempotent, requird=True)
         self.serve()
         self.assertRaisesRegex(semel.ConfigurationError, "MIDDLEWARE", idempotent)
+
+    def test_a_rejected_body_frees_its_key_only_if_a_generic_view_did_nothing_else(self):
+        def statuses(url, key, first):
+            bodies = (first, json.dumps({"name": key}))
+            return [
+                self.post(url, key=key, data=body, content_type="application/json") and self.last.status_code
+                for body in bodies
+            ]
+
+        self.assertEqual([statuses("/groups", "a", "{}"), statuses("/groups", "b", "{")], [[400, 201]] * 2)
+        EagerGroups.counted = []
+        self.assertEqual((statuses("/eager-groups", "c", "{}"), EagerGroups.counted), ([400, 422], [1]))
+
+    def test_schemas_list_the_key_header(self):
+        from drf_spectacular import generators, openapi
+        from rest_framework.schemas import openapi as own
+
+        for module, generator in [(own, own.SchemaGenerator), (openapi, generators.SchemaGenerator)]:
+            views = {"/groups": Groups.as_view({"get": "list", "post": "create"}), "/required": required}
+            with contextlib.ExitStack() as stack:
+                for view in views.values():
+                    stack.enter_context(mock.patch.object(view.cls, "schema", module.AutoSchema()))
+                stack.enter_context(contextlib.redirect_stderr(None))
+                paths = generator(patterns=[path(url[1:], view) for url, view in views.items()]).get_schema(
+                    public=True
+                )["paths"]
+            listed = [
+                [(one["name"], one["required"]) for one in paths[url][method].get("parameters", ())]
+                for url, method in [("/groups", "get"), ("/groups", "post"), ("/required", "post")]
+            ]
+            self.assertEqual(listed, [[], [("Idempotency-Key", False)], [("Idempotency-Key", True)]])
+
+    def start_clicking(self, engine="db", stack=(*LOGIN, OUTER), **options):
+        self.a.set_password("hunter2")
+        self.a.save()
+        options = {"duplicate_window_s": 60, **options}
+        engine = f"django.contrib.sessions.backends.{engine}"
+        self.stack.enter_context(override_settings(MIDDLEWARE=list(stack), SEMEL=options, SESSION_ENGINE=engine))
+        self.form = {"password": "hunter2", "note": str(Group.objects.count())}
+
+    def click(self, url="/sign-up", cookies=(("csrftoken", "c" * 32),), form=None, **more):
+        """Who a browser is afterwards, if it had these cookies and gets only this response."""
+        self.http = Client()
+        self.http.cookies.load(dict(cookies))
+        self.last = self.http.post(url, self.form if form is None else form, **more)
+        self.assertEqual((self.last.status_code, self.last["location"]), (302, "/me"))
+        return self.http.get("/me").json()
+
+    def test_a_double_click_acts_once_and_ends_in_the_first_clicks_session(self):
+        csrf, sessions = "django.middleware.csrf.CsrfViewMiddleware", []
+        setups = [(engine, (*LOGIN, csrf, OUTER)) for engine in ("db", "cache", "cached_db", "signed_cookies")]
+        for number, (engine, stack) in enumerate([*setups, ("db", (OUTER, *LOGIN))], 1):
+            self.start_clicking(engine, stack)
+            for _ in range(3):
+                self.assertEqual((self.click(), Group.objects.count()), (["a", True], number), engine)
+                self.assertEqual("csrftoken" in self.last.cookies, csrf in stack)
+                sessions.append(self.http.cookies["sessionid"].value)
+            self.assertTrue(engine == "signed_cookies" or len(set(sessions[-3:])) == 1)
+            self.assertEqual([self.click("/log-out", {"sessionid": sessions[-1]}) for _ in range(2)], [["", None]] * 2)
+        records = self.store.client.records
+        stored = [records.get(one["record"], with_outcome=True) for one in records.list()]
+        stored = repr([stored, [semel.Outcome.of_wire(one["outcome"]).body for one in stored]])
+        self.assertEqual([secret for secret in ("hunter2", *sessions) if secret in stored], [])
+
+    def test_a_replay_logs_nobody_else_in(self):
+        def assert_replayed_without_login(**request):
+            self.assertEqual((self.click(**request), self.last["idempotent-replayed"]), (["", None], "true"))
+
+        self.start_clicking(principal="shared")
+        self.click()
+        assert_replayed_without_login(cookies={"csrftoken": "d" * 32})
+        assert_replayed_without_login(REMOTE_ADDR="127.0.0.2")
+        with mock.patch("time.time", return_value=time.time() + 11):
+            assert_replayed_without_login()
+        self.assertEqual(self.click(), ["a", True])
+        self.http.post("/log-out")
+        assert_replayed_without_login()
+
+        self.start_clicking(ignore=["/password"])
+        self.assertEqual(self.click(content_type="application/json"), ["a", True])
+        assert_replayed_without_login(form={**self.form, "password": "guess"}, content_type="application/json")
+
+        self.start_clicking()
+        self.click()
+        self.a.set_password("changed")
+        self.a.save()
+        assert_replayed_without_login()
+
+        self.start_clicking()
+        self.assertEqual([self.click(cookies={}) for _ in range(2)], [["a", True]] * 2)
+        self.assertEqual(self.click(cookies={}, form={}), ["a", True])
+        assert_replayed_without_login(cookies={}, form={})  # Without any secret, this could be a stranger.

@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
+import contextlib
+import sqlite3
 from types import SimpleNamespace
 from typing import Annotated
 
 import pydantic
 import pytest
 import semel
-from fastapi import APIRouter, Depends, FastAPI, Header, HTTPException, Request, Response, UploadFile
+from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, Header, HTTPException, Request, Response, UploadFile
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.testclient import TestClient
 from semel.asgi import IdempotencyMiddleware
 from semel.fastapi import idempotent, install
 from semel.receipts import Receipts, SQLAlchemy
 from sqlalchemy import create_engine, text
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from .databases import execute
+from .support import raising
 
 
 class Order(pydantic.BaseModel):
     id: int = 0
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Row(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
 
 
 def current_user(request: Request, authorization: Annotated[str, Header()] = ""):
@@ -143,3 +155,114 @@ def test_half_an_installation_runs_nothing():
     for path, advice in [("/uninstalled", r"install\(app\)"), ("/above", "below")]:
         pytest.raises(semel.ConfigurationError, TestClient(app).post, path).match(advice)
     pytest.raises(semel.ConfigurationError, idempotent, requird=True)
+
+
+def key_headers(app):
+    paths = TestClient(app).get("/openapi.json").json()["paths"]
+    return {
+        f"{method} {path}": [
+            (one["name"], one["required"]) for one in operation.get("parameters", ()) if one["in"] == "header"
+        ]
+        for path, operations in paths.items()
+        for method, operation in operations.items()
+    }
+
+
+def test_openapi_lists_the_key_header_of_protected_routes():
+    def declared(idempotency_key: Annotated[str, Header()]):
+        pass
+
+    app, router = FastAPI(), APIRouter()
+    router.post("/required")(idempotent(required=True)(lambda: None))
+    router.put("/optional")(idempotent(key_headers=["x-request-id"])(lambda: None))
+    router.post("/body")(idempotent(required=True, key_from={"json": "/id"})(lambda: None))
+    router.post("/part")(idempotent(required=True, key_from=[{"header": "x-job"}, {"json": "/id"}])(lambda: None))
+    router.post("/declared")(idempotent()(declared))
+    router.get("/read")(idempotent()(lambda: None))
+    router.post("/plain")(lambda: None)
+    app.include_router(router, prefix="/v1")
+    assert key_headers(app) == {
+        "post /v1/required": [("Idempotency-Key", True)],
+        "put /v1/optional": [("X-Request-Id", False)],
+        "post /v1/body": [],
+        "post /v1/part": [("X-Job", True)],
+        "post /v1/declared": [("idempotency-key", True)],
+        "get /v1/read": [],
+        "post /v1/plain": [],
+    }
+
+
+@pytest.mark.parametrize("is_added", [True, False])
+def test_openapi_lists_the_key_header_of_the_middleware(is_added):
+    app, options = FastAPI(), {"required": ["/orders/{id}"]}
+    for add, path in [(app.post, "/orders/{number}"), (app.patch, "/notes"), (app.get, "/notes")]:
+        add(path)(lambda: None)
+    served = (
+        app.add_middleware(IdempotencyMiddleware, **options) or app
+        if is_added
+        else IdempotencyMiddleware(app, **options)
+    )
+    for _ in range(2):
+        assert key_headers(served) == {
+            "post /orders/{number}": [("Idempotency-Key", True)],
+            "patch /notes": [("Idempotency-Key", False)],
+            "get /notes": [],
+        }
+
+
+def test_under_the_middleware_a_rejected_body_frees_its_key_only_if_nothing_ran(semel_store):
+    import httpx2
+
+    app, effects = FastAPI(), []
+    app.add_middleware(IdempotencyMiddleware)
+
+    @app.post("/plain")
+    @app.post("/metered", dependencies=[Depends(lambda: effects.append("metered"))])
+    def place(order: Order):
+        return order.id
+
+    @app.post("/relaying")
+    async def relay(order: dict):
+        effects.append("relayed")
+        async with httpx2.AsyncClient(transport=httpx2.ASGITransport(app), base_url="http://shop") as http:
+            return Response(status_code=(await http.post("/plain", json=order)).status_code)
+
+    def statuses(path, key, first):
+        headers = {"idempotency-key": key, "content-type": "application/json"}
+        return [TestClient(app).post(path, content=body, headers=headers).status_code for body in (first, '{"id":1}')]
+
+    assert statuses("/plain", "a", '{"id":"x"}') == statuses("/metered", "b", "{") == [422, 200]
+    effects.clear()
+    assert statuses("/metered", "c", '{"id":"x"}') == statuses("/relaying", "d", '{"id":"x"}') == [422, 422]
+    assert effects == ["metered", "relayed"]
+
+
+@pytest.mark.parametrize("error", [OSError(), HTTPException(502)])
+@pytest.mark.parametrize("write", ["committed", "flushed", "added", "raw"])
+def test_a_failed_background_task_changes_the_response_only_if_it_undoes_a_write(shop, write, error):
+    def database():
+        with (
+            contextlib.closing(sqlite3.connect(shop.path, check_same_thread=False))
+            if write == "raw"
+            else Session(shop.engine) as db
+        ):
+            yield db
+            db.commit()
+
+    app = FastAPI()
+    install(app)
+
+    @app.post("/v1/orders", status_code=201)
+    @idempotent()
+    def place(tasks: BackgroundTasks, db=Depends(database)):  # noqa: B008
+        db.execute("INSERT INTO orders DEFAULT VALUES") if write == "raw" else db.add(row := Row())
+        if write == "flushed":
+            db.flush()
+        if write == "committed":
+            db.commit()
+            db.refresh(row)
+        tasks.add_task(raising(error))
+        return {"id": 1}
+
+    shop.http = TestClient(app, raise_server_exceptions=False)
+    assert (shop.post(), shop.post(), shop.orders()) == ((1, 1, 1) if write == "committed" else (500, 409, 0))

@@ -10,9 +10,10 @@ from typing import Any
 from ._contract.problems import Problem
 from ._middleware.channel import Channel, draining, starting_with
 from ._middleware.engine import Engine
-from ._middleware.exceptions import observed
+from ._middleware.exceptions import observed, precedes_route
 from ._middleware.gateway import Message, Receive, Response, Send, asgi_body
 from ._middleware.incoming import FromScope
+from ._middleware.openapi import describe_application
 from ._middleware.options import Options
 from ._middleware.recorder import Recorder
 from .aio import AsyncClient
@@ -34,8 +35,11 @@ class IdempotencyMiddleware:
     ) -> None:
         self.app = app
         self._setup_error: Exception | None = None
+        self._has_been_called = False
         try:
-            self._engine = Engine(client, Options(options), is_async=True, in_thread=asyncio.to_thread)
+            self._options = Options(options)
+            self._engine = Engine(client, self._options, is_async=True, in_thread=asyncio.to_thread)
+            describe_application(app, self._options)
         except Exception as error:
             if not _is_created_by_starlette():
                 raise
@@ -48,6 +52,9 @@ class IdempotencyMiddleware:
                 await receive()
                 await send({"type": "lifespan.startup.failed", "message": message})
             raise ConfigurationError(message) from self._setup_error
+        if not self._has_been_called:  # Under `add_middleware`, only the scope has the application.
+            self._has_been_called = True
+            describe_application(scope.get("app"), self._options)
         if scope["type"] == "lifespan":
             return await self.app(scope, receive, draining(self._engine.client, send))
         if scope["type"] != "http":
@@ -69,8 +76,11 @@ class IdempotencyMiddleware:
             await engine.refuse(incoming.sent, problem).to_asgi(send)
 
     async def _run(self, scope: Message, recorder: Recorder, channel: Channel, body: bytes) -> None:
+        def caught(error: BaseException) -> None:
+            recorder.caught(error, before_handler=precedes_route(error, recorder.claim))
+
         try:
-            with observed(recorder.caught), recorder.commits.watching():
+            with observed(caught), recorder.commits.watching():
                 await self.app(scope, starting_with(body, channel.receive), channel.send)
         except BaseException as error:
             await recorder.raised(error)

@@ -14,10 +14,12 @@ from django.conf import settings
 from django.http import HttpResponse
 from django.utils.module_loading import import_string
 
+from ._contract import rules
 from ._contract.identity import Resolved
 from ._contract.problems import Problem
 from ._middleware import exceptions, legacy, rest
 from ._middleware.django_body import is_consumed, read_body
+from ._middleware.django_session import Handover
 from ._middleware.engine import Engine, async_client
 from ._middleware.gateway import Response, wsgi_headers
 from ._middleware.incoming import FromEnviron
@@ -50,7 +52,7 @@ class IdempotencyMiddleware:
             markcoroutinefunction(self)
         self._client = async_client(_configured({})[0])
         self._engine_for = functools.cache(self._new_engine)
-        self._ignored_methods = {"GET", "HEAD", "OPTIONS"}.difference(self._engine_for(None)[0].methods)
+        self._ignored_methods = {"GET", "HEAD", "OPTIONS"}.difference(self._engine_for(None)[0].settings.methods)
         if self._is_for_rest_only:
             rest.hook()
 
@@ -113,6 +115,7 @@ class IdempotencyMiddleware:
                 native._body, native._stream = body, io.BytesIO(body)
                 if "wsgi.input" in native.META:
                     native.META.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))})
+            handover = Handover(engine.settings, incoming, body) if engine.settings.duplicate_window else None
             if claims_in_view:
                 rest.hook()
                 if incoming.outer_principal is None:
@@ -125,14 +128,23 @@ class IdempotencyMiddleware:
                     with exceptions.observed(plan.caught), incoming.commits.watching():
                         response = await resolved(self._get_response(native))
                 if isinstance(plan.admitted, Recorder):
+                    if handover:
+                        await self._blocking(handover.offer, response)
                     await self._record(plan.admitted, response)
-                return _to_django(plan.admitted) if isinstance(plan.admitted, Response) else response
+                elif isinstance(plan.admitted, Response):
+                    response = _to_django(plan.admitted)
+                    if handover and rules.HEADER_REPLAYED in response:
+                        await self._blocking(handover.take, response)
+                return response
             except BaseException as error:
                 if isinstance(plan.admitted, Recorder):
                     await plan.admitted.raised(error)
                 raise
             finally:
                 plan.admitted = None  # The recorder must not live as long as the request object.
+
+    async def _blocking(self, function: Callable[[Any], None], response: Any) -> None:
+        await resolved((sync_to_async(function) if self._is_async else function)(response))
 
     async def _record(self, recorder: Recorder, response: Any) -> None:
         lines, response.headers = recorder.start(response.status_code, response.items()), type(response.headers)({})

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
+from django.apps import apps
 from django.conf import settings
 from django.utils.module_loading import import_string
 
 from . import django
 from ._middleware import rest
+from ._middleware.openapi import add_key_header
 from ._middleware.options import WRITE_METHODS, Options
 from .errors import ConfigurationError
 
@@ -24,6 +27,10 @@ class IdempotencyMiddleware(django.IdempotencyMiddleware):
 
     _is_for_rest_only = True
 
+    def __init__(self, get_response: Callable[[Any], Any]) -> None:
+        super().__init__(get_response)
+        _hook_schemas()
+
 
 def idempotent(**options: Any) -> Callable[[V], V]:
     """Overrides the `SEMEL` setting for a view class, one of its actions, or a function above its `@api_view`."""
@@ -32,11 +39,11 @@ def idempotent(**options: Any) -> Callable[[V], V]:
         raise ConfigurationError('@idempotent needs "semel.drf.IdempotencyMiddleware" in MIDDLEWARE')
     if "client" in options:
         raise ConfigurationError("client: set it in the SEMEL setting")
-    given = django._configured(options)[1]
-    methods = Options({**given, "principal": given.get("principal") or rest.user_id}, is_route=True).settings.methods
+    methods = _options(options).settings.methods
     if "methods" in options and not set(methods) <= set(WRITE_METHODS):
         raise ConfigurationError(f"methods: a view can list only {', '.join(WRITE_METHODS)}")
     rest.hook()
+    _hook_schemas()
 
     def decorate(view: Any) -> Any:
         if rest.is_view_class(kind := getattr(view, "cls", view)):
@@ -48,3 +55,28 @@ def idempotent(**options: Any) -> Callable[[V], V]:
         return view
 
     return decorate
+
+
+def _options(overrides: Mapping[str, Any] | None) -> Options:
+    given = django._configured(overrides or {})[1]
+    return Options({**given, "principal": given.get("principal") or rest.user_id}, is_route=overrides is not None)
+
+
+@functools.cache
+def _hook_schemas() -> None:
+    """Lists the key header in the framework's own OpenAPI schema, and in that of drf-spectacular."""
+    for module in ["rest_framework.schemas", *(["drf_spectacular"] if apps.is_installed("drf_spectacular") else ())]:
+        schema = import_string(f"{module}.openapi.AutoSchema")
+        schema.get_operation = _with_key_header(schema.get_operation)
+
+
+def _with_key_header(get_operation: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(get_operation)
+    def call(schema: Any, *args: Any, **kwargs: Any) -> Any:
+        if operation := get_operation(schema, *args, **kwargs):
+            given = inspect.signature(get_operation).bind(schema, *args, **kwargs).arguments
+            own = rest.options_of(type(schema.view), getattr(schema.view, "action_map", None), given["method"])
+            add_key_header(operation, _options(own.given if own else None), given["method"], given["path"])
+        return operation
+
+    return call

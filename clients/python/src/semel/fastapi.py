@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast
 
 from fastapi import Depends, FastAPI, Request, params, routing
 from fastapi.concurrency import run_in_threadpool
+from fastapi.openapi import utils as openapi
 from fastapi.routing import APIRoute
 
 from ._claims.decorator import refuse_generator
@@ -22,6 +23,7 @@ from ._middleware.engine import Engine, async_client
 from ._middleware.exchange import Exchange
 from ._middleware.gateway import Message, Receive, Send, asgi_body
 from ._middleware.incoming import FromScope
+from ._middleware.openapi import add_key_header
 from ._middleware.options import WRITE_METHODS, Options
 from .aio import AsyncClient
 from .client import Client
@@ -75,7 +77,7 @@ def idempotent(**options: Any) -> Callable[[F], F]:
             if "semel.exchange" not in scope:
                 raise ConfigurationError("@idempotent is for path operations, not for dependencies")
             scope["semel.user"] = semel_user
-            if scope["semel.exchange"] and (response := await scope["semel.exchange"].admit()):
+            if scope["semel.exchange"] and (response := await scope["semel.exchange"].admit(kwargs.values())):
                 return response
             if parsed.settings.steps:
                 kwargs["steps"] = (AsyncSteps if is_async else Steps).of(scope)
@@ -155,9 +157,20 @@ async def _serialize(**arguments: Any) -> Any:
     return await _serialize_unprotected(**{**arguments, "is_coroutine": False} if _is_blocking.get() else arguments)
 
 
+def _describe(**arguments: Any) -> Any:
+    """A declared parameter would not do, because FastAPI would then check the header itself."""
+    described, route = _describe_unprotected(**arguments), arguments["route"]
+    if options := getattr(route.endpoint, "_semel_options", None):
+        for method, operation in described[0].items():
+            add_key_header(operation, options, method, route.path_format)
+    return described
+
+
 # Only here is the route known, the body unread and the response past the exception handlers. Unlike a `route_class`,
 # the wrapper needs no change to each router, and works with the application's own route classes.
 _handle_unprotected = APIRoute.handle
 APIRoute.handle = _handle  # type: ignore[method-assign]
 _serialize_unprotected = routing.serialize_response
 routing.serialize_response = _serialize
+_describe_unprotected = openapi.get_openapi_path
+openapi.get_openapi_path = _describe

@@ -80,8 +80,7 @@ class Engine:
         """`in_thread(function, request)` keeps the plain functions among the options off the event loop."""
         self._in_thread = in_thread
         self._options = options
-        self._settings = self._options.settings
-        self.methods = self._settings.methods
+        self.settings = self._options.settings
         self.client = async_client(client)
         self._records: Commands[Any] = self.client.records if is_async else self.client.blocking.records
         self._is_async = is_async
@@ -92,7 +91,7 @@ class Engine:
         self._with_steps = options.with_steps and Engine(
             self.client, options.with_steps, is_async=is_async, in_thread=in_thread
         )
-        self._promise = ReceiptPromise() if self._settings.on_failure == "receipt" else None
+        self._promise = ReceiptPromise() if self.settings.on_failure == "receipt" else None
 
     def at(self, incoming: Incoming) -> Engine:
         """The engine for this request, whose path may be listed in `steps`."""
@@ -101,15 +100,15 @@ class Engine:
 
     def applies(self, incoming: Incoming) -> bool:
         """Whether the request has a key, or may have one in its body. Any other passes untouched."""
-        if incoming.decoded.method not in self._settings.methods:
+        if incoming.decoded.method not in self.settings.methods:
             return False
-        return keys.needs_body(self._settings, incoming.sent) or self._key(incoming) is not None
+        return keys.needs_body(self.settings, incoming.sent) or self._key(incoming) is not None
 
     def refuse(self, request: message.Request, problem: Problem) -> Response:
         if problem.effect == "none":  # Otherwise the request had a claim, which has counted it.
-            operation = self._settings.operation if isinstance(self._settings.operation, str) else None
+            operation = self.settings.operation if isinstance(self.settings.operation, str) else None
             self.client.blocking._telemetry.emit("run", "run", operation, problem.code.name, time.monotonic())
-        return _sendable(answers.refuse(self._settings, request, problem))
+        return _sendable(answers.refuse(self.settings, request, problem))
 
     @contextlib.asynccontextmanager
     async def buffered(self, incoming: Incoming, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -121,7 +120,7 @@ class Engine:
                 async for chunk in chunks:
                     self._check_size(body.tell() + len(chunk))
                     with self._lock:
-                        if self._buffered + len(chunk) > self._settings.buffer_bytes_max:
+                        if self._buffered + len(chunk) > self.settings.buffer_bytes_max:
                             raise Problem(rules.PROBLEM_BUFFER_FULL)
                         self._buffered += body.write(chunk)
             except (EOFError, OSError):
@@ -134,7 +133,7 @@ class Engine:
 
     async def before_authentication(self, incoming: Incoming) -> None:
         """Lets `admit` find the record that the same request made when the key was claimed before authentication."""
-        if self._settings.upgrade != "done" and callable(principal := self._settings.principal):
+        if self.settings.upgrade != "done" and callable(principal := self.settings.principal):
             incoming.outer_principal = b""
             with contextlib.suppress(Exception):  # The function may need what authentication provides.
                 incoming.outer_principal = principal_text(await self._call(principal, incoming))
@@ -145,7 +144,7 @@ class Engine:
         return identified and await self.claim(incoming, identified)
 
     async def identify(self, incoming: Incoming, body: bytes) -> Identified | None:
-        settings, request = self._settings, incoming.sent
+        settings, request = self.settings, incoming.sent
         if keys.needs_body(settings, request):
             key = await self._parse(request, body, lambda read: self._key(incoming, read))
         else:
@@ -160,7 +159,7 @@ class Engine:
         return Identified(key, scope, identity, claims.kept_request(settings, request, body, scope), body)
 
     async def claim(self, incoming: Incoming, identified: Identified) -> Recorder | Response | None:
-        settings, request, key, scope = self._settings, incoming.sent, identified.key, identified.scope
+        settings, request, key, scope = self.settings, incoming.sent, identified.key, identified.scope
         try:
             is_taken = await self._ran_as_another_user(incoming, key, scope)
             found = answers.Answer("conflict") if is_taken else await self._claim_or_follow(incoming, identified)
@@ -186,8 +185,8 @@ class Engine:
         return await resolved(await self._in_thread(function, incoming.native))
 
     def _check_size(self, size: int) -> None:
-        if size > self._settings.body_bytes_max:
-            raise Problem(rules.PROBLEM_BODY_TOO_LARGE, self._settings.body_bytes_max)
+        if size > self.settings.body_bytes_max:
+            raise Problem(rules.PROBLEM_BODY_TOO_LARGE, self.settings.body_bytes_max)
 
     def _key(self, incoming: Incoming, body: Body | None = None) -> str | None:
         return keys.find(self._options.at(incoming.decoded.path, incoming.decoded.root), incoming.sent, body)
@@ -196,7 +195,7 @@ class Engine:
         """Calls `function` with the decompressed body, which exists only during that call."""
 
         def call() -> T:
-            return function(read_body(request.headers, body, self._settings.body_bytes_max))
+            return function(read_body(request.headers, body, self.settings.body_bytes_max))
 
         if len(body) <= INLINE_BYTES_MAX and not codings(request.headers):
             return call()
@@ -208,7 +207,7 @@ class Engine:
     async def _resolve(self, incoming: Incoming) -> Resolved:
         values = {}
         for name in Resolved._fields:
-            option = getattr(self._settings, name)
+            option = getattr(self.settings, name)
             value = await self._call(option, incoming) if callable(option) else option
             try:
                 values[name] = principal_text(value)
@@ -218,7 +217,7 @@ class Engine:
         return Resolved(operation, tenant, values["principal"])
 
     def _identify(self, incoming: Incoming, body: Body, key: str, scope: Resolved) -> Identity:
-        settings, request = self._settings, incoming.sent
+        settings, request = self.settings, incoming.sent
         identity = identify(settings, request, body, key, scope, self._legacy(incoming, body.raw, key, scope))
         identity = callers.bind(settings, request, scope, identity)
         if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
@@ -259,7 +258,7 @@ class Engine:
 
     def _legacy(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Legacy]:
         """What release 0.2.0 claimed. It named every operation by its path."""
-        settings, old, principal = self._settings, incoming.decoded, principal_text(scope.principal)
+        settings, old, principal = self.settings, incoming.decoded, principal_text(scope.principal)
         if settings.upgrade == "done":
             return []
         credentials = old.credential_names() if binds_credentials(settings, scope) else ()
@@ -273,7 +272,7 @@ class Engine:
 
     async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | answers.Answer:
         """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
-        settings, request, (key, scope, identity, kept, body) = self._settings, incoming.sent, identified
+        settings, request, (key, scope, identity, kept, body) = self.settings, incoming.sent, identified
 
         async def claim_at(path: bytes) -> Owner | answers.Answer:
             moved = request._replace(path=path)
@@ -303,7 +302,7 @@ class Engine:
     async def _claim(
         self, incoming: Incoming, request: message.Request, identity: Identity, kept: str | None
     ) -> Owner | answers.Answer:
-        settings, client, name = self._settings, self.client.blocking, identity.name
+        settings, client, name = self.settings, self.client.blocking, identity.name
         within = incoming.enclosing._attempt_id if incoming.enclosing else claims.within(request)
         record, answer, sent_at = await client._claim(
             self._records,

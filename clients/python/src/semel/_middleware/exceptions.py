@@ -8,12 +8,15 @@ trackers do. The wrapper changes no argument or result.
 from __future__ import annotations
 
 import functools
+import json
 import logging
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from types import FrameType
 from typing import Any
 
 log = logging.getLogger("semel")
@@ -46,6 +49,25 @@ _observer: ContextVar[Callable[[BaseException], None] | None] = ContextVar("seme
 def is_deliberate(error: BaseException) -> bool:
     """Whether it is a framework's own way to answer with a status, such as `abort(403)`."""
     return any(f"{kind.__module__}.{kind.__name__}" in _DELIBERATE for kind in type(error).__mro__)
+
+
+def frames_of(error: BaseException | None) -> list[FrameType]:
+    """From where it was caught to where it was raised."""
+    return [frame for frame, _ in traceback.walk_tb(getattr(error, "__traceback__", None))]
+
+
+def module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def precedes_route(error: BaseException, claim: object) -> bool:
+    """Whether FastAPI has rejected this claim's request before it called the route or any dependency."""
+    if type(error).__name__ != "RequestValidationError" or not (frames := frames_of(error)):
+        return False
+    seen = frames[-1].f_locals if module_of(frames[-1]) == "fastapi.routing" else {}
+    is_own = getattr(seen.get("request"), "scope", {}).get("semel.claim") is claim
+    has_dependencies = getattr(seen.get("dependant"), "dependencies", True)
+    return is_own and (not has_dependencies or isinstance(error.__cause__, json.JSONDecodeError))
 
 
 @contextmanager

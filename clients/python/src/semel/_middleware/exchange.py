@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
-from collections.abc import Awaitable, Callable
-from typing import NamedTuple, Union
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, NamedTuple, Union
 
 import fastapi
 
+from .._claims import writes
 from .._contract import rules
 from .._contract.problems import Problem
 from .channel import Channel, starting_with
 from .engine import Engine, Identified
-from .exceptions import observed
+from .exceptions import frames_of, module_of, observed
 from .gateway import Message, Receive, Response, Send, to_asgi_lines
 from .incoming import FromScope
 from .recorder import Recorder
@@ -47,6 +48,10 @@ class Exchange:
         self._channel: Channel | None = None
         #: The claim of a request that has left its dependencies, until the route takes it.
         self._pending: _Pending | None = None
+        self._arguments: list[Any] = []
+        self._transactions: set[Any] = set()
+        #: Whether the whole response is known, and no database was seen to wait for a dependency's commit then.
+        self._is_settled = False
 
     async def serve(self, route: Route, scope: Message) -> None:
         try:
@@ -61,8 +66,9 @@ class Exchange:
             if self._pending:
                 await _abandon(self._pending.answer)
 
-    async def admit(self) -> fastapi.Response | None:
-        """The response to send in place of the route's, if any."""
+    async def admit(self, arguments: Iterable[Any]) -> fastapi.Response | None:
+        """Takes the route's arguments. Returns the response to send in place of the route's, if any."""
+        self._arguments = list(arguments)
         try:
             identified = await self._engine.identify(self._incoming, self._body)
             admitted = identified and await self._claim(identified)
@@ -74,6 +80,8 @@ class Exchange:
             holds_end = self._has_exit_code("fastapi_inner_astack")
             self._channel = Channel(self._engine, admitted, scope, self._receive, self._send, holds_end=holds_end)
             self._receive, self._send = self._channel.receive, self._channel.send
+            if holds_end:
+                writes.hook()
         elif admitted is not None:
             response = fastapi.Response(admitted.body, admitted.status)
             response.raw_headers += to_asgi_lines(admitted.headers)
@@ -81,11 +89,19 @@ class Exchange:
         return None
 
     async def _enter(self, route: Route, scope: Message, send: Send) -> None:
+        async def send_and_look(message: Message) -> None:
+            await send(message)
+            if self._channel and message["type"] == "http.response.body" and not message.get("more_body"):
+                is_open = any(one.is_active for one in self._transactions)
+                self._is_settled = not (is_open or any(map(_awaits_commit, self._arguments)))
+
         try:
-            with observed(self._caught), self._incoming.commits.watching():
-                await route(scope, starting_with(self._body, lambda: self._receive()), send)
+            with observed(self._caught), self._incoming.commits.watching(), writes.observing(self._note_write):
+                await route(scope, starting_with(self._body, lambda: self._receive()), send_and_look)
         except BaseException as error:
-            if self._channel:
+            if self._channel and self._is_settled and _is_from_background(error):
+                await self._channel.close()  # Without Semel, the caller would have the response by now.
+            elif self._channel:
                 await self._channel.recorder.raised(error)
             raise
         if self._channel:
@@ -98,6 +114,10 @@ class Exchange:
     def _caught(self, error: BaseException) -> None:
         if self._channel:
             self._channel.recorder.caught(error)
+
+    def _note_write(self, connection: Any) -> None:
+        if hasattr(connection, "get_transaction") and (transaction := connection.get_transaction()):
+            self._transactions.add(transaction)
 
     def _has_exit_code(self, *stacks: str) -> bool:
         return any(getattr(self._incoming.native.scope.get(name), "_exit_callbacks", False) for name in stacks)
@@ -125,6 +145,24 @@ class Exchange:
         finally:
             _stalled.discard(self)
         return answer.result()
+
+
+def _is_from_background(error: BaseException) -> bool:
+    # Starlette wraps an exception that it has a handler for, but can no longer answer.
+    frames = [*frames_of(error), *frames_of(error.__cause__)]
+    return isinstance(error, Exception) and any(module_of(frame) == "starlette.background" for frame in frames)
+
+
+def _awaits_commit(value: Any) -> bool:
+    """Whether it is a session with unsent changes, or a connection of sqlite3, asyncpg or psycopg in a transaction."""
+    kind = type(value)
+    if hasattr(kind, "dirty") and hasattr(kind, "commit"):
+        return bool(value.new or value.dirty or value.deleted)
+    if hasattr(kind, "is_in_transaction"):
+        return bool(value.is_in_transaction())
+    if hasattr(kind, "info") and hasattr(kind, "commit"):
+        return bool(getattr(value.info, "transaction_status", False))
+    return hasattr(kind, "in_transaction") and value.in_transaction is True
 
 
 async def _abandon(answer: asyncio.Future[Admitted]) -> None:

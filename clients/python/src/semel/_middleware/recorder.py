@@ -63,10 +63,10 @@ class Recorder:
     def _is_false_success(self) -> bool:
         return self._status < 400 and self.commits.has_failed
 
-    def caught(self, error: BaseException) -> None:
+    def caught(self, error: BaseException, *, before_handler: bool = False) -> None:
         """Notes an exception that the framework turns into a response. It may be reported more than once."""
         self._may_still_run |= _may_still_run(error)
-        if error is self._no_effect or proves_no_effect(error, self.claim._claimed_at):
+        if before_handler or error is self._no_effect or proves_no_effect(error, self.claim._claimed_at):
             self._no_effect = error
         elif not is_deliberate(error):
             self._has_raised = True

@@ -16,6 +16,7 @@ from django.urls import Resolver404, resolve
 
 from .._contract import rules
 from ..errors import ConfigurationError
+from .exceptions import frames_of, module_of
 from .gateway import Response
 from .recorder import Recorder
 
@@ -128,8 +129,19 @@ def _claim_after_checks(view: Any, plan: Plan, admit: Callable[[], Recorder | Re
             # The middleware replaces this. Code in between must neither change a replay nor take it for a new success.
             view.handle_exception = lambda _: HttpResponse(status=409)
             raise _Answered
+        if isinstance(admitted, Recorder):
+            view.handle_exception = functools.partial(_handle_exception, view.handle_exception, admitted)
 
     view.initial = initial
+
+
+def _handle_exception(handle: Callable[[Exception], Any], recorder: Recorder, error: Exception) -> Any:
+    """Frees the key if a generic view has rejected the body, with none of the application's code around that."""
+    frames = frames_of(error)
+    is_generic = all(module_of(frame).startswith("rest_framework.") for frame in frames)
+    if frames and is_generic and frames[-1].f_code.co_name in ("is_valid", "parse", "_parse"):
+        recorder.caught(error, before_handler=True)
+    return handle(error)
 
 
 def _check_object(view: Any) -> None:
