@@ -273,6 +273,11 @@ public final class Claim implements ClaimResult, AutoCloseable {
         return error instanceof NoEffectException && USED_EVIDENCE.add(error);
     }
 
+    /** Like {@link #provesNoEffect}, without using the evidence up. */
+    static boolean isEvidence(Throwable error) {
+        return error instanceof NoEffectException && !USED_EVIDENCE.contains(error);
+    }
+
     /** Gives up a claim that is still open: suspends it if it has begun, and releases it otherwise. */
     @Override
     public void close() {

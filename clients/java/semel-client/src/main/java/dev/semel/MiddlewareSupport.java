@@ -21,6 +21,10 @@ public final class MiddlewareSupport {
 
     /** The store's answer in the API's form, with a begun claim if it was granted. */
     public record Answer(JsonNode json, Optional<Claim> claim) {
+        public boolean is(String kind) {
+            return json.path("answer").asText().equals(kind);
+        }
+
         /** The outcome of a completed key. */
         public Outcome outcome() {
             return json.path("not_stored").asBoolean() ? Outcome.notStored(0) : Outcome.fromJson(json.path("outcome"));
@@ -49,6 +53,16 @@ public final class MiddlewareSupport {
         return new Answer(answer.json(), Optional.ofNullable(answer.granted()));
     }
 
+    /** The record without its outcome, or a missing node if the token finds none. */
+    public static JsonNode find(SemelClient client, JsonNode record) {
+        return client.find(RecordId.fromJson(record));
+    }
+
+    /** Whether {@link Claim#fail} would free a key for this exception. */
+    public static boolean isEvidence(Throwable error) {
+        return Claim.isEvidence(error);
+    }
+
     /** Like {@link Fingerprint#ofJson}, but empty if exponents expand the text beyond the limit. */
     public static Optional<Fingerprint> fingerprintJson(String json, long maxBytes, String... ignore) {
         return CanonicalJson.bounded(json, maxBytes, ignore).map(Fingerprint::ofCanonicalJson);
@@ -65,13 +79,12 @@ public final class MiddlewareSupport {
         void close();
     }
 
-    /** A null fingerprint is the claim's own. */
     public static Receipt openReceipt(JdbcReceipts receipts, Claim claim, String fingerprint) throws SQLException {
         if (receipts.joinable() != null) {
             throw new ConfigurationException("A handler with onFailure = RECEIPT starts its own transaction. "
                     + "Remove the one that a filter, interceptor, aspect or test puts around it.");
         }
-        return new ReceiptOwner(receipts, claim, fingerprint == null ? claim.fingerprint() : fingerprint).open();
+        return new ReceiptOwner(receipts, claim, fingerprint).open();
     }
 
     /** Like {@code runOnce}. Without {@code awaitsCommit}, the handler is known to leave an open transaction alone. */

@@ -5,6 +5,7 @@ import static java.util.Objects.requireNonNull;
 import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.NoEffectException;
@@ -256,13 +257,19 @@ public final class SemelClient implements AutoCloseable {
     void checkHealth() {
         RecordId unused = new RecordId(tenant, null, "semel.health", "health");
         reports.admit(unused);
+        find(unused);
+    }
+
+    /** The record, or a missing node. */
+    JsonNode find(RecordId id) {
         try {
-            api.callFailingFast("get", unused.command());
+            return api.callFailingFast("get", id.command());
         } catch (SemelException e) {
             // A token may be limited to other operations.
             if (!Set.of("not_found", "forbidden").contains(e.code())) {
                 throw e;
             }
+            return MissingNode.getInstance();
         }
     }
 

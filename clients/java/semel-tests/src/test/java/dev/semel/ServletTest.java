@@ -81,6 +81,11 @@ class ServletTest {
             IdempotencyFilter.builder(client).customizeRequest((request, run) ->
                     run.operation("custom").principal("ann").key(request.getQueryString()).payload(1))
                     .build().register(context, "/custom");
+            context.addFilter("cors", (request, response, chain) -> {
+                ((HttpServletResponse) response).setHeader("Access-Control-Allow-Origin", "https://app.test");
+                ((HttpServletResponse) response).setHeader("Access-Control-Expose-Headers", "X-Order");
+                chain.doFilter(request, response);
+            }).addMappingForUrlPatterns(null, true, "/hasty");
             // It has no time to send a report again.
             IdempotencyFilter.create(Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build())
                     .register(context, "/hasty");
@@ -303,8 +308,11 @@ class ServletTest {
         Fixtures.KIT.storeDown(() -> Caller.assertProblem(caller.post("/hasty", ""), 503, "store_unavailable"));
         assertThat(RUNS).hasValue(before);
         Fixtures.KIT.loseAnswer();
-        var unrecorded = caller.post("/hasty", "");
-        Caller.assertProblem(unrecorded, 503, "store_unavailable");
+        var unrecorded = caller.post("/hasty", "", "Origin", "https://app.test");
+        Caller.assertProblem(unrecorded, 503, "outcome_indeterminate");
+        assertThat(unrecorded.headers().firstValue("Access-Control-Allow-Origin")).contains("https://app.test");
+        assertThat(unrecorded.headers().firstValue("Access-Control-Expose-Headers").orElseThrow())
+                .startsWith("X-Order, ").contains("Semel-Effect");
         assertThat(unrecorded.headers().firstValue("Semel-Effect")).contains("unknown");
     }
 

@@ -92,7 +92,8 @@ class SpringBootTest {
         Caller.assertProblem(caller.post("/pay/007", "{}"), 422, "key_reused");
         Caller.assertProblem(caller.post("/v1/pay/7", "{}"), 422, "key_reused");
         Caller.assertProblem(caller.post("/pay/7", "{}", "Authorization", "Bearer b"), 422, "key_reused");
-        assertThat(caller.post("/pay/7", "{}", "X-User", "b").statusCode()).isEqualTo(201);
+        Caller.assertProblem(caller.post("/pay/7", "{}", "X-User", "b"), 422, "key_reused");
+        assertThat(caller.post("/pay/7", "{\"other\":1}", "X-User", "b").statusCode()).isEqualTo(201);
     }
 
     @Test
@@ -147,6 +148,25 @@ class SpringBootTest {
             assertThat(inner.headers().firstValue("Semel-Effect")).contains("unknown");
             assertThat(proxy.api().call("get", claim.id().command()).path("state").asText()).isEqualTo("in_progress");
         }
+    }
+
+    @Test
+    void behindAProxyOnlyTheHandlersOwnNoEffectProvesARefusal() throws Exception {
+        for (String path : List.of("/fail/no-effect", "/pay/0", "/fail/nested")) {
+            RunRequest outer = Fixtures.request("POST " + path).key(caller.key()).build();
+            ObjectNode body = Fixtures.client().prepare(outer);
+            String attempt = Wire.text(body, "attempt_id");
+            Claim proxy = MiddlewareSupport.claim(Fixtures.client(), outer, body, "", Map.of()).claim().orElseThrow();
+            assertThat(caller.post(path, "", "Semel-Claim", attempt).headers().allValues("Semel-Refused"))
+                    .isEqualTo(path.equals("/fail/nested") ? List.of() : List.of(attempt + " POST " + path));
+            proxy.close();
+        }
+    }
+
+    @Test
+    void anErrorPageSaysThatTheEffectIsUnknown() throws Exception {
+        assertThat(caller.post("/charge", "{}").headers().firstValue("Semel-Effect")).contains("unknown");
+        assertThat(caller.post("/pay/0", "").headers().firstValue("Semel-Effect")).isEmpty();
     }
 
     @Test
@@ -431,6 +451,10 @@ class SpringBootTest {
                 case "deliberate" -> throw new ResponseStatusException(HttpStatus.TOO_MANY_REQUESTS);
                 case "expired" -> throw new SecurityException();
                 case "no-effect" -> throw new NoEffectException("advised");
+                case "nested" -> CompletableFuture.completedFuture(
+                        Fixtures.client().runOnce(Fixtures.request("inner").build(), String.class, claim -> {
+                            throw new NoEffectException("advised");
+                        }).value());
                 default -> CompletableFuture.failedFuture(new ArithmeticException());
             };
         }

@@ -39,6 +39,12 @@ record ClaimDetails(Settings settings, RequestHead request) {
         return Optional.of(request.headers().joined(Rules.HEADER_CLAIM)).filter(ATTEMPT_ID.asMatchPredicate());
     }
 
+    /** The header that shows a proxy in front that its own request was refused, and not one that a handler sent. */
+    Map<String, String> proofOfRefusal() {
+        return within().map(attempt -> Map.of(Rules.HEADER_REFUSED, attempt + " " + Identity.operation(request, null)))
+                .orElse(Map.of());
+    }
+
     /** {@code Prefer: wait=N} (RFC 7240), capped. Only the first counts, and not if it is malformed or 0. */
     Optional<Duration> preferredWait() {
         return request.headers().lines("prefer").stream()
@@ -53,7 +59,11 @@ record ClaimDetails(Settings settings, RequestHead request) {
     }
 
     Duration waitTime() {
-        return preferredWait().orElse(settings.defaultWait);
+        // After a double click, a browser shows only the second response.
+        boolean isPage = List.of(Form.MEDIA_TYPE, Multipart.FORM_DATA).contains(request.headers().mediaType())
+                && request.headers().joined("accept").contains("text/html");
+        return preferredWait()
+                .orElse(isPage && settings.defaultWait.isZero() ? settings.maxWait : settings.defaultWait);
     }
 
     /** The JSON text that a resolver gets, if the request is to be kept. */

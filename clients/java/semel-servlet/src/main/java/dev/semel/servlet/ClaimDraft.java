@@ -1,5 +1,6 @@
 package dev.semel.servlet;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
@@ -34,6 +35,9 @@ final class ClaimDraft {
     private final ClaimDetails details;
     private final RunRequest.Builder builder;
     private Scope scope;
+    /** Those of the latest claim. */
+    private Overrides overrides;
+    private Identity identity;
 
     ClaimDraft(Engine engine, HttpServletRequest request, RequestHead head, RequestBody body) throws Problem {
         this.engine = engine;
@@ -101,48 +105,112 @@ final class ClaimDraft {
     MiddlewareSupport.Answer send(String key) throws IOException, ServletException, Problem {
         scope.checkPrincipal(settings);
         details.keptRequest(body.read(), scope).ifPresent(builder::keepJson);
-        RunRequest run = builder.build();
-        ObjectNode claim = settings.onFailure == OnFailure.RECEIPT
+        overrides = new Overrides(prepare(builder.build()));
+        if (scope.isImplicit() && !overrides.keepsCaller()) {
+            scope = entryScope;
+        }
+        Identity.Name chosen = overrides.applyTo(scope.operation(), scope.principal(), key);
+        MiddlewareSupport.Answer answer = claim(head, chosen.key(), body.parse(() -> earlierNames(key)));
+        return overrides.fingerprint().isPresent() ? answer : followRedirects(answer, chosen);
+    }
+
+    /** What a receipt stores, which is never scheme 3. */
+    String receiptDigest() {
+        return overrides.fingerprint().orElse(identity.fingerprint()).hex();
+    }
+
+    /** After a conflict, looks whether the client has only followed a redirect. */
+    private MiddlewareSupport.Answer followRedirects(MiddlewareSupport.Answer first, Identity.Name chosen)
+            throws IOException, ServletException, Problem {
+        MiddlewareSupport.Answer answer = first;
+        Identity.Name name = identity.name();
+        String key = chosen.key();
+        for (int hop = 0; hop < Rules.LIMIT_REDIRECTS && answer.is("conflict"); hop++) {
+            JsonNode record = MiddlewareSupport.find(engine.client(), name.toJson().put("tenant", overrides.tenant()));
+            String path = Bytes.utf8(record.at("/labels/path").asText());
+            Redirects.Relation relation = path.isEmpty() ? null : Redirects.relation(head.path(), path);
+            if (relation == Redirects.Relation.SLASHES) {
+                return claimAt(path, key);
+            }
+            if (relation == null || chosen.operation() == null || !record.path("state").asText().equals("completed")) {
+                break;
+            }
+            MiddlewareSupport.Answer earlier = claimAt(path, key);
+            if (earlier.claim().isPresent()) {
+                return earlier;
+            }
+            String target = earlier.is("completed") ? Redirects.target(earlier.outcome(), path).orElse(null) : null;
+            if (target == null) {
+                break;
+            }
+            key = Redirects.nextKey(key);
+            name = name.withKey(key);
+            if (target.equals(UrlPaths.fold(head.path()))) {
+                answer = claimAt(head.path(), key);
+            }
+        }
+        return answer;
+    }
+
+    /** Claims as if the request had been sent to this path. */
+    private MiddlewareSupport.Answer claimAt(String path, String key) throws IOException, ServletException, Problem {
+        RequestHead moved = head.withPath(path);
+        Optional.ofNullable(new ClaimDetails(settings, moved).labels().get("path"))
+                .ifPresent(label -> builder.putLabel("path", label));
+        return claim(moved, key, List.of());
+    }
+
+    private ObjectNode prepare(RunRequest run) {
+        return settings.onFailure == OnFailure.RECEIPT
                 ? MiddlewareSupport.prepareWithReceipt(engine.client(), run)
                 : MiddlewareSupport.prepare(engine.client(), run);
+    }
+
+    private MiddlewareSupport.Answer claim(RequestHead sent, String key, List<Identity.Released> released)
+            throws IOException, ServletException, Problem {
+        Scope chosen = overrides.applyTo(scope);
+        identity = body.parse(() -> Identity.of(settings, sent, body.read(), key, chosen, released));
+        Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(identity.canonical()) : Stream.empty();
+        List<ObjectNode> formerly = Stream.concat(alias, identity.formerly().stream())
+                .limit(MAX_FORMER_IDENTITIES - Scheme3.ADDED_NAMES).toList();
+        Identity.Digest fingerprint = overrides.fingerprint().orElse(identity.fingerprint());
+        if (usesScheme3()) {
+            fingerprint = Scheme3.digest(settings, sent, chosen, identity);
+            formerly = Scheme3.formerly(settings, identity, formerly);
+            // This is the claim's own name, and a token may cover only the name of release 0.2.0.
+            formerly.get(0).put("optional", true);
+        }
+        RunRequest run = builder.build();
+        ObjectNode claim = prepare(run);
         if (claim.path("labels").size() > MAX_LABELS) {
             // The application's own labels come first.
             claim.withObject("/labels").remove(ClaimDetails.REQUEST_ID);
         }
         details.within().ifPresent(attempt -> claim.put("within", attempt));
-        return MiddlewareSupport.claim(engine.client(), run, body.parse(() -> identify(claim, key)),
+        claim.withObject("/record").putNull("principal").setAll(identity.name().toJson());
+        claim.putArray("fingerprints").add(fingerprint.toJson());
+        claim.putArray("formerly").addAll(formerly);
+        return MiddlewareSupport.claim(engine.client(), run, claim,
                 Objects.requireNonNullElse(settings.fixedOperation, head.method()), details.trace());
     }
 
-    private ObjectNode identify(ObjectNode claim, String key) throws IOException, ServletException, Problem {
-        Overrides overrides = new Overrides(claim);
-        if (scope.isImplicit() && !overrides.keepsCaller()) {
-            scope = entryScope;
-        }
-        Identity.Name chosen = overrides.applyTo(scope.operation(), scope.principal(), key);
-        List<Identity.Released> released = new ArrayList<>();
-        if (settings.upgrade != Upgrade.DONE) {
-            released.addAll(released(overrides, key));
-        }
-        // The name that a proxy or a plain filter gives the request, without its authenticated user.
-        if (!scope.equals(entryScope) && !enteredAsAnother() && settings.upgrade != Upgrade.DONE) {
-            Identity outer = identity(entryScope, overrides, key, List.of());
-            released.add(1, new Identity.Released(outer.name(), List.of(outer.fingerprint()), Set.of()));
-        }
-        Identity identity = identity(scope, overrides, key, released);
-
-        claim.withObject("/record").putNull("principal").setAll(identity.name().toJson());
-        claim.putArray("fingerprints").add(overrides.fingerprint().orElse(identity.fingerprint()).toJson());
-        Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(identity.canonical()) : Stream.empty();
-        return claim.set("formerly", claim.arrayNode().addAll(
-                Stream.concat(alias, identity.formerly().stream()).limit(MAX_FORMER_IDENTITIES).toList()));
+    private boolean usesScheme3() {
+        return settings.takesPrincipalFromRequest() && overrides.fingerprint().isEmpty();
     }
 
-    private Identity identity(Scope base, Overrides overrides, String key, List<Identity.Released> released)
-            throws IOException, ServletException, Problem {
-        Identity.Name chosen = overrides.applyTo(base.operation(), base.principal(), key);
-        return Identity.of(settings, head, body.read(), chosen.key(), new Scope(chosen.operation(), base.tenant(),
-                chosen.principal(), base.bindsCredentials(), base.isImplicit()), released);
+    private List<Identity.Released> earlierNames(String key) throws IOException, ServletException, Problem {
+        if (settings.upgrade == Upgrade.DONE) {
+            return List.of();
+        }
+        List<Identity.Released> released = new ArrayList<>(released(key));
+        // The name that a proxy or a plain filter gives the request, without its authenticated user.
+        if (!scope.equals(entryScope) && !enteredAsAnother()) {
+            Scope guest = overrides.applyTo(entryScope);
+            Identity outer = Identity.of(settings, head, body.read(), overrides.key(key), guest, List.of());
+            List<Identity.Digest> digests = List.of(outer.fingerprint(), Scheme3.digest(settings, head, guest, outer));
+            released.add(1, new Identity.Released(outer.name(), digests, Set.of()));
+        }
+        return released;
     }
 
     /** One more name for a handler with several patterns, so that a key cannot run once under each of them. */
@@ -157,7 +225,7 @@ final class ClaimDraft {
         return Stream.of(canonical.withOperation(alias).toJson().put("optional", true));
     }
 
-    private List<Identity.Released> released(Overrides overrides, String key) throws IOException, ServletException {
+    private List<Identity.Released> released(String key) throws IOException, ServletException {
         List<Identity.Digest> fingerprints = enteredAsAnother() ? List.of() : List.of(overrides.fingerprint().orElse(
                 new Identity.Digest(Legacy.SCHEME, engine.legacy().fingerprint(request, legacyHeaders, body).hex())));
         String principal = entryScope.principal() == null ? null : Legacy.name(entryScope.principal());

@@ -53,7 +53,7 @@ public final class ClaimGate {
         } catch (SemelException e) {
             answer(read(e));
         } catch (Problem problem) {
-            exchange.answer(problem.toReply(engine.settings()));
+            exchange.answer(problem.toReply(engine.settings(), head));
         }
         return !exchange.isAnswered();
     }
@@ -80,7 +80,7 @@ public final class ClaimGate {
         String proxyDigest = head.headers().joined("semel-fingerprint");
         try {
             boolean isProxys = claim.isNested() && proxyDigest.matches("[0-9a-f]{64}");
-            receipt = MiddlewareSupport.openReceipt(receipts, claim, isProxys ? proxyDigest : null);
+            receipt = MiddlewareSupport.openReceipt(receipts, claim, isProxys ? proxyDigest : draft.receiptDigest());
         } catch (ConflictException e) {
             claim.release("the receipt is of another request");
             answer(read(e));

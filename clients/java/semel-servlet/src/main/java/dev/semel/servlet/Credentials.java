@@ -15,15 +15,7 @@ final class Credentials {
             return accountHeaders(settings, request).stream().sorted()
                     .map(name -> new Field("header:" + name, request.headers().joined(name))).toList();
         }
-        if (scope.bindsCredentials()) {
-            return of(settings, request, false);
-        }
-        if (!settings.steps || settings.shared) {
-            return List.of();
-        }
-        // With steps, one user's requests for two accounts are different requests.
-        List<String> counted = accountHeaders(settings, request).stream().map(name -> "header:" + name).toList();
-        return of(settings, request, false).stream().filter(entry -> counted.contains(entry.name())).toList();
+        return scope.bindsCredentials() ? of(settings, request, false) : List.of();
     }
 
     /** The entries that scheme 2 hashes. With {@code released}, those that the proxy of release 0.2.0 chose. */

@@ -34,7 +34,7 @@ record Engine(SemelClient client, Settings settings, Callbacks callbacks, Legacy
                 pending.finish();
             }
         } catch (Problem problem) {
-            ServletMessages.send(problem.toReply(settings), response);
+            ServletMessages.send(problem.toReply(settings, head), response);
         } finally {
             if (exchange == null) {
                 body.release();

@@ -38,6 +38,8 @@ final class Exchange implements AsyncListener {
     private volatile boolean async;
     private volatile String interruption;
     private volatile Throwable handledError;
+    private volatile boolean hadNoEffect;
+    private volatile boolean hasReported;
 
     Exchange(Settings settings, RequestHead head, RequestBody body, HttpServletResponse response) {
         this.settings = settings;
@@ -83,7 +85,7 @@ final class Exchange implements AsyncListener {
     }
 
     boolean completes(RecordingResponse written) {
-        return interruption == null && !relaysError()
+        return interruption == null
                 && rules.classify(written.getStatus(), written.headers()) == StatusRules.Meaning.COMPLETED;
     }
 
@@ -113,6 +115,12 @@ final class Exchange implements AsyncListener {
             // Spring Security answers 401 or 403 further out.
             markInterrupted();
         }
+        // The container's error page keeps these headers, unless it resets the response.
+        if (async || interruption != null || !MiddlewareSupport.isEvidence(error)) {
+            addInstructions(new StatusRules.Decision(StatusRules.Meaning.FAILED, false));
+        } else if (claim.isNested()) {
+            markRefused();
+        }
         if (async || interruption != null) {
             // The asynchronous part of the handler may still be running.
             claim.suspend(error.getClass().getName());
@@ -130,6 +138,7 @@ final class Exchange implements AsyncListener {
         }
         if (!HandledErrors.isDeliberate(error.getClass())) {
             handledError = error;
+            hadNoEffect = MiddlewareSupport.isEvidence(error);
         }
     }
 
@@ -158,6 +167,7 @@ final class Exchange implements AsyncListener {
                     withhold(Rules.PROBLEM_INTERRUPTED);
                     return;
                 }
+                hasReported = true;
                 report();
             }
         } catch (UnrecordedException e) {
@@ -188,8 +198,8 @@ final class Exchange implements AsyncListener {
         if (original.isCommitted()) {
             throw new IOException("Aborting a response that could not be recorded");
         }
-        original.reset();
-        ServletMessages.send(new Problem(problem).toReply(settings), original);
+        ServletMessages.resetKeepingCors(original);
+        ServletMessages.send(new Problem(problem).toReply(settings, head), original);
     }
 
     private boolean isSuccess() {
@@ -204,7 +214,9 @@ final class Exchange implements AsyncListener {
             return new StatusRules.Decision(StatusRules.Meaning.IN_FLIGHT, false);
         }
         if (handledError instanceof NoEffectException) {
-            return new StatusRules.Decision(StatusRules.Meaning.RELEASED, false);
+            // One that has escaped from a nested run says nothing about this handler.
+            return new StatusRules.Decision(
+                    hadNoEffect ? StatusRules.Meaning.RELEASED : StatusRules.Meaning.FAILED, false);
         }
         if (relaysError() || swallowedError()) {
             return new StatusRules.Decision(StatusRules.Meaning.IN_FLIGHT, false);
@@ -232,11 +244,28 @@ final class Exchange implements AsyncListener {
             response.setHeader(Rules.HEADER_EFFECT, "unknown");
         }
         StatusRules.Decision decision = decide();
-        if (!claim.isNested() && decision.invitesRetry()) {
-            Rules.HEADER_SHOULD_RETRY.forEach(name -> response.setHeader(name, "true"));
-        } else if (claim.isNested() && decision.meaning() != StatusRules.Meaning.RELEASED && (interruption != null
-                || rules.classify(response.getStatus(), response.headers()) == StatusRules.Meaning.RELEASED)) {
+        boolean looksFree = rules.classify(response.getStatus(), response.headers()) == StatusRules.Meaning.RELEASED;
+        if (!claim.isNested()) {
+            // A handler that has reported through its claim knows better than its status.
+            if (hasReported || claim.isOpen()) {
+                addInstructions(decision);
+            }
+        } else if (decision.meaning() != StatusRules.Meaning.RELEASED && (interruption != null || looksFree)) {
             markInterrupted();
+        } else if (decision.meaning() == StatusRules.Meaning.RELEASED && hadNoEffect && !looksFree) {
+            markRefused();
+        }
+    }
+
+    private void addInstructions(StatusRules.Decision decision) {
+        ServletMessages.setHeaders(rules.instructions(decision, response.headers()), response);
+    }
+
+    /** Shows the proxy that the handler had no effect, whatever its status. */
+    private void markRefused() {
+        if (!relaysError()) {
+            response.setHeader(Rules.HEADER_ERROR, "unavailable");
+            new ClaimDetails(settings, head).proofOfRefusal().forEach(response::setHeader);
         }
     }
 

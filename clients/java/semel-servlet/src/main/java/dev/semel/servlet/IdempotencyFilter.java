@@ -376,7 +376,10 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** How long a retry without {@code Prefer: wait} waits for the first request. Default: not at all. */
+        /**
+         * How long a retry without {@code Prefer: wait} waits for the first request. By default only a browser's form
+         * waits, for up to {@link #maxWait}.
+         */
         public Builder defaultWait(Duration wait) {
             settings.defaultWait = Options.within("defaultWait", wait, Duration.ZERO, Options.MAX_WAIT);
             return this;

@@ -3,6 +3,7 @@ package dev.semel.servlet;
 import com.fasterxml.jackson.databind.node.JsonNodeFactory;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.ArrayList;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Set;
 import java.util.function.Function;
@@ -12,9 +13,10 @@ import java.util.stream.Stream;
 /**
  * A record's name and fingerprint, and the other names under which the same request may have run.
  *
+ * @param content the fingerprint without any credentials
  * @param formerly in the API's form, the most important first
  */
-record Identity(Name name, Name canonical, Digest fingerprint, List<ObjectNode> formerly) {
+record Identity(Name name, Name canonical, Digest fingerprint, Digest content, List<ObjectNode> formerly) {
     private static final Pattern ROUTE = Pattern.compile("^[A-Z]+ /");
     private static final Pattern TEMPLATE = Pattern.compile("[{<\\[*]|/:");
 
@@ -34,6 +36,10 @@ record Identity(Name name, Name canonical, Digest fingerprint, List<ObjectNode> 
     }
 
     record Digest(int scheme, String hex) {
+        String bytes() {
+            return Bytes.of(HexFormat.of().parseHex(hex));
+        }
+
         ObjectNode toJson() {
             return JsonNodeFactory.instance.objectNode().put("scheme", scheme).put("digest", hex);
         }
@@ -83,7 +89,7 @@ record Identity(Name name, Name canonical, Digest fingerprint, List<ObjectNode> 
             String proxyKey = new Keys(settings, request, body).former(key);
             Digest proxyFingerprint =
                     scope.bindsCredentials() ? fingerprinter.apply(Credentials.of(settings, request, true))
-                            : settings.steps && !scope.isImplicit() ? fingerprinter.apply(List.of()) : fingerprint;
+                            : fingerprint;
             if (proxyKey != null && !(proxyKey.equals(name.key()) && proxyFingerprint.equals(fingerprint))) {
                 formerly.add(shared(settings, name.withKey(proxyKey), List.of(proxyFingerprint), false));
             }
@@ -92,7 +98,7 @@ record Identity(Name name, Name canonical, Digest fingerprint, List<ObjectNode> 
                 formerly.add(shared(settings, one.name(), one.fingerprints(), one.covers().containsAll(needed)));
             }
         }
-        return new Identity(name, canonical, fingerprint, formerly);
+        return new Identity(name, canonical, fingerprint, fingerprinter.apply(List.of()), formerly);
     }
 
     static String operation(RequestHead request, String explicit) {

@@ -24,25 +24,26 @@ final class JsonKey {
     private final JsonParser parser;
     private boolean found;
     private String scalar;
+    private boolean passedBatch;
 
     private JsonKey(JsonParser parser) {
         this.parser = parser;
     }
 
     /** A string, or a number as it was written. Null if the member is absent or null. */
-    static String read(String body, KeySource source, boolean isRequired) throws Problem {
+    static String read(String body, KeySource source, Settings settings) throws Problem {
         String json = Bytes.withoutByteOrderMark(body);
         if (!CONTAINER.matcher(json).lookingAt()) {
             return null;
         }
         try (JsonParser parser = FACTORY.createParser(Bytes.text(json))) {
-            return new JsonKey(parser).readDocument(source, isRequired);
+            return new JsonKey(parser).readDocument(source, settings);
         } catch (IOException e) {
             throw Problem.in(source, Rules.PROBLEM_KEY_BAD_JSON);
         }
     }
 
-    private String readDocument(KeySource source, boolean isRequired) throws IOException, Problem {
+    private String readDocument(KeySource source, Settings settings) throws IOException, Problem {
         JsonPointer pointer = JsonPointer.compile(source.name());
         boolean isBatch = parser.nextToken() == JsonToken.START_ARRAY;
         if (isBatch) {
@@ -55,7 +56,8 @@ final class JsonKey {
         if (parser.nextToken() != null || scalar != null && !UTF_8.newEncoder().canEncode(scalar)) {
             throw new IOException("trailing text, or an unpaired surrogate");
         }
-        if (isBatch && (isRequired || found)) {
+        boolean hidesItems = found && passedBatch && settings.fingerprint == FingerprintMode.NONE;
+        if (hidesItems || isBatch && (settings.keyRequired || found)) {
             throw Problem.in(source, Rules.PROBLEM_KEY_IN_BATCH);
         }
         if (found && scalar == null) {
@@ -75,6 +77,7 @@ final class JsonKey {
         }
         boolean seen = false;
         for (int index = 0; token.isStructStart() && !parser.nextValue().isStructEnd(); index++) {
+            passedBatch |= token == JsonToken.START_ARRAY && index > 0;
             JsonPointer below = token == JsonToken.START_OBJECT
                     ? pointer.matchProperty(parser.currentName()) : pointer.matchElement(index);
             if (below == null) {

@@ -134,7 +134,7 @@ record Keys(Settings settings, RequestHead request, Body body) {
             case HEADER -> request.headers().lines(source.name()).stream();
             case QUERY -> values(source, Form.fields(request.queryOrEmpty()));
             case FORM -> values(source, formFields(source));
-            case JSON -> Stream.ofNullable(JsonKey.read(body.decoded(), source, settings.keyRequired));
+            case JSON -> Stream.ofNullable(JsonKey.read(body.decoded(), source, settings));
         };
         List<String> values = all.limit(2).toList();
         if (values.size() > 1) {

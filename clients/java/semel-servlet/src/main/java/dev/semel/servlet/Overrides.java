@@ -39,6 +39,19 @@ final class Overrides {
         return new Identity.Name(get("operation", operation), get("principal", principal), get("key", key));
     }
 
+    Scope applyTo(Scope usual) {
+        return new Scope(get("operation", usual.operation()), usual.tenant(), get("principal", usual.principal()),
+                usual.bindsCredentials(), usual.isImplicit());
+    }
+
+    String key(String usual) {
+        return get("key", usual);
+    }
+
+    String tenant() {
+        return get("tenant", null);
+    }
+
     Optional<Identity.Digest> fingerprint() {
         return digest.equals(UNSET_FINGERPRINT.hex())
                 ? Optional.empty() : Optional.of(new Identity.Digest(Legacy.SCHEME, digest));

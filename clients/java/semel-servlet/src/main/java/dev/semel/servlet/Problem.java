@@ -38,11 +38,15 @@ final class Problem extends Exception {
         return text.code();
     }
 
-    Reply toReply(Settings settings) {
+    Reply toReply(Settings settings, RequestHead request) {
         Rules.ErrorCode code = CODES.get(code());
         int status = code().equals(Rules.PROBLEM_EXPIRED.code()) ? settings.expiredStatus : text.status();
         String url = settings.problemBase + code().replace('_', '-');
         Map<String, String> headers = headers(code);
+        StoredResponse.expose(request, headers);
+        if (text.effect().equals("none")) {
+            headers.putAll(new ClaimDetails(settings, request).proofOfRefusal());
+        }
         ObjectNode body = JsonNodeFactory.instance.objectNode();
         if (settings.errors == ErrorStyle.STRIPE) {
             headers.put("content-type", "application/json");
@@ -52,16 +56,19 @@ final class Problem extends Exception {
         } else {
             headers.put("content-type", "application/problem+json");
             body.put("type", url).put("title", code.title()).put("status", status).put("detail", getMessage())
-                    .put("code", code()).put("retryable", code.retryable()).put("effect", text.effect());
+                    .put("code", code()).put("retryable", isRetryable(code)).put("effect", text.effect());
         }
         return new Reply(status, headers, Bytes.utf8(body.toString()));
     }
 
+    /** An SDK's automatic retries come within seconds, which is too soon for a key that waits for an operator. */
+    private boolean isRetryable(Rules.ErrorCode code) {
+        return code.retryable() && !text.equals(Rules.PROBLEM_INDETERMINATE);
+    }
+
     private Map<String, String> headers(Rules.ErrorCode code) {
         Map<String, String> headers = new HashMap<>(Map.of("cache-control", "no-store", Rules.HEADER_ERROR, code()));
-        // An SDK's automatic retries come within seconds, which is too soon for a key that waits for an operator.
-        boolean shouldRetry = code.retryable() && !text.equals(Rules.PROBLEM_INDETERMINATE);
-        Rules.HEADER_SHOULD_RETRY.forEach(name -> headers.put(name, Boolean.toString(shouldRetry)));
+        Rules.HEADER_SHOULD_RETRY.forEach(name -> headers.put(name, Boolean.toString(isRetryable(code))));
         if (code.retryable()) {
             headers.put("retry-after", Long.toString((retryAfterMillis + 999) / 1000));
         }

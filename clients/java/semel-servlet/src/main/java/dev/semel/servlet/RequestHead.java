@@ -16,6 +16,10 @@ record RequestHead(String method, String path, String query, Headers headers, Li
         method = method.toUpperCase(Locale.ROOT);
     }
 
+    RequestHead withPath(String other) {
+        return new RequestHead(method, other, query, headers, peer);
+    }
+
     String queryOrEmpty() {
         return Objects.toString(query, "");
     }

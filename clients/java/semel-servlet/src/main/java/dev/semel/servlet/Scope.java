@@ -21,9 +21,15 @@ record Scope(String operation, String tenant, String principal, boolean bindsCre
     }
 
     void checkPrincipal(Settings settings) throws Problem {
-        if (principal == null && settings.needsPrincipal()) {
+        if ((principal == null || isPlaceholder(settings)) && settings.needsPrincipal()) {
             throw new Problem(Rules.PROBLEM_PRINCIPAL_MISSING);
         }
+    }
+
+    /** Whether the principal is a word such as "anonymous", which all guests may have got. */
+    boolean isPlaceholder(Settings settings) {
+        return principal != null && !settings.hasFixedPrincipal && !settings.shared
+                && Rules.CALLER_PLACEHOLDERS.contains(Bytes.lowerCase(Bytes.utf8(principal)));
     }
 
     private static String orNull(String text) {

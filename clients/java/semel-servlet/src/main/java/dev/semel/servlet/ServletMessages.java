@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /** Translates between the servlet API and the contract's requests and responses. */
@@ -72,16 +73,28 @@ final class ServletMessages {
             response.setCharacterEncoding((String) null);
             response.setContentType(headers.remove("content-type"));
         }
-        headers.forEach(response::setHeader);
-        // A CORS filter in front does not know which headers a browser needs to see.
-        if (response.containsHeader(StoredResponse.ALLOW_ORIGIN) && !headers.containsKey(StoredResponse.ALLOW_ORIGIN)) {
-            response.addHeader(StoredResponse.EXPOSE_HEADERS, Rules.REPLAY_EXPOSED);
-        }
+        setHeaders(headers, response);
         if (isSendError) {
             response.sendError(reply.status(), reply.body().isEmpty() ? null : Bytes.lossyText(reply.body()));
         } else {
             response.getOutputStream().write(Bytes.toArray(reply.body()));
         }
+    }
+
+    /** Replaces headers, but adds to the list of those that the application or a CORS filter has exposed. */
+    static void setHeaders(Map<String, String> headers, HttpServletResponse response) {
+        headers.forEach((name, value) -> response.setHeader(name, !name.equals(StoredResponse.EXPOSE_HEADERS) ? value
+                : Stream.concat(response.getHeaders(name).stream(), Stream.of(value))
+                        .flatMap(line -> Stream.of(line.split(","))).map(String::strip)
+                        .distinct().collect(Collectors.joining(", "))));
+    }
+
+    /** Discards the application's response, except what a page on another origin needs to read its replacement. */
+    static void resetKeepingCors(HttpServletResponse response) {
+        Headers current = headers(response);
+        response.reset();
+        current.names().stream().filter(name -> name.startsWith("access-control-"))
+                .forEach(name -> current.lines(name).forEach(line -> response.addHeader(name, line)));
     }
 
     private static List<Field> names(X509Certificate certificate) throws ServletException {

@@ -94,6 +94,10 @@ final class Settings implements Cloneable {
         return steps && !anonymous && !shared && (hasPrincipalFunction || !isWebhook());
     }
 
+    boolean takesPrincipalFromRequest() {
+        return hasPrincipalFunction || hasImplicitPrincipal && !hasFixedPrincipal && !shared && !isWebhook();
+    }
+
     /** Every place besides the key headers that may hold the key. */
     Stream<KeySource> sources() {
         return alternatives.stream().flatMap(List::stream);

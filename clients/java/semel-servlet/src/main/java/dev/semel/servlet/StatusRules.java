@@ -1,13 +1,11 @@
 package dev.semel.servlet;
 
 import dev.semel.OnFailure;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
+import java.util.HashMap;
+import java.util.Map;
 
 /** What a response says about its request's effect. Every status that frees a key is decided here. */
 record StatusRules(Settings settings, RequestHead request) {
-    private static final Pattern LOCATION = Pattern.compile("(?i)((?:https?:)?//[^/?#]+)?([^?#]*)\\??([^#]*)");
-
     enum Meaning {
         COMPLETED,
         RELEASED,
@@ -45,11 +43,26 @@ record StatusRules(Settings settings, RequestHead request) {
                 attempt.onFailure() != OnFailure.HOLD && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(headers::has));
     }
 
+    /** The header lines that tell the caller of a failed handler what to do. */
+    Map<String, String> instructions(Decision decision, Headers headers) {
+        Map<String, String> lines = new HashMap<>();
+        if (decision.meaning() == Meaning.COMPLETED || decision.meaning() == Meaning.RELEASED) {
+            return lines;
+        }
+        if (!headers.has(Rules.HEADER_EFFECT)) {
+            lines.put(Rules.HEADER_EFFECT, "unknown");
+        }
+        if (decision.invitesRetry()) {
+            Rules.HEADER_SHOULD_RETRY.forEach(name -> lines.put(name, "true"));
+        }
+        StoredResponse.expose(request, lines);
+        return lines;
+    }
+
     Meaning classify(int status, Headers headers) {
         if (headers.has(Rules.HEADER_ERROR)) {
-            Rules.ErrorCode code = Problem.CODES.get(headers.joined(Rules.HEADER_ERROR));
-            boolean hadNoEffect = code != null && code.effect().equals("none") && !headers.has(Rules.HEADER_EFFECT);
-            return hadNoEffect ? Meaning.RELEASED : Meaning.IN_FLIGHT;
+            // The handler may have acted, and then relayed another service's error.
+            return Meaning.IN_FLIGHT;
         }
         if (settings.releaseOn.contains(status)) {
             return Meaning.RELEASED;
@@ -81,20 +94,10 @@ record StatusRules(Settings settings, RequestHead request) {
     }
 
     private boolean isSameResourceElsewhere(Headers headers) {
-        Matcher location = LOCATION.matcher(headers.first("location"));
-        if (headers.lines("location").size() != 1 || !location.lookingAt()) {
-            return false;
-        }
-        boolean hasOrigin = location.group(1) != null;
-        String path = location.group(2);
-        if (!hasOrigin && path.isEmpty()) {
-            return false;
-        }
-        if (!hasOrigin && !path.startsWith("/")) {
-            path = UrlPaths.normalize(request.path().substring(0, request.path().lastIndexOf('/') + 1) + path);
-        }
-        return UrlPaths.fold(path).equals(UrlPaths.fold(request.path()))
-                && Scheme2.formDigest(location.group(3)).equals(Scheme2.formDigest(request.queryOrEmpty()))
-                && (hasOrigin || !path.equals(request.path()));
+        return headers.lines("location").size() == 1 && Redirects.location(headers.first("location"), request.path())
+                .filter(to -> UrlPaths.fold(to.path()).equals(UrlPaths.fold(request.path())))
+                .filter(to -> Scheme2.formDigest(to.query()).equals(Scheme2.formDigest(request.queryOrEmpty())))
+                .filter(to -> to.hasOrigin() || !to.path().equals(request.path()))
+                .isPresent();
     }
 }

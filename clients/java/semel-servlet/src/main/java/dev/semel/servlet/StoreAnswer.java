@@ -47,7 +47,7 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
                 // A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
                 return confirmWait(settings, request, new Reply(200, Map.of(Rules.HEADER_REPLAYED, "true"), ""));
             }
-            Reply error = problem.toReply(settings);
+            Reply error = problem.toReply(settings, request);
             return error.status() == Rules.PROBLEM_IN_PROGRESS.status() ? confirmWait(settings, request, error) : error;
         }
     }

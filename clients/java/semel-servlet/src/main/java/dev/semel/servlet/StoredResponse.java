@@ -61,6 +61,13 @@ final class StoredResponse {
         return new Reply(status, headers, decoded);
     }
 
+    /** Lets a page on another origin read the headers that tell it what to do. */
+    static void expose(RequestHead request, Map<String, String> headers) {
+        if (request.headers().has("origin")) {
+            headers.merge(EXPOSE_HEADERS, Rules.REPLAY_EXPOSED, (old, own) -> old.isEmpty() ? own : old + ", " + own);
+        }
+    }
+
     /** Null if it cannot be decompressed here, in which case the recorded bytes are better than nothing. */
     private static String decode(Headers headers, String body) {
         try {
@@ -113,9 +120,7 @@ final class StoredResponse {
         }
         // A resolver or an operator may have supplied the outcome, so its headers are filtered again.
         headers.keySet().removeIf(name -> !Names.isRecordable(name));
-        if (origin != null && headers.containsKey(ALLOW_ORIGIN)) {
-            headers.merge(EXPOSE_HEADERS, Rules.REPLAY_EXPOSED, (old, own) -> old.isEmpty() ? own : old + ", " + own);
-        }
+        expose(request, headers);
         outcome.contentType().ifPresent(type -> headers.put("content-type", Bytes.utf8(type)));
         headers.put(Rules.HEADER_REPLAYED, "true");
         return headers;

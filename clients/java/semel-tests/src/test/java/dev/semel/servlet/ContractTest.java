@@ -44,7 +44,8 @@ class ContractTest {
     @TestFactory
     Stream<DynamicTest> vectors() {
         return Stream.of("options", "key", "operation", "fingerprint", "identity", "claim", "verdict", "outcome",
-                "answer", "first_sent", "steps").map(file -> DynamicTest.dynamicTest(file, () -> check(file)));
+                "answer", "first_sent", "steps", "caller", "redirect", "instruction")
+                .map(file -> DynamicTest.dynamicTest(file, () -> check(file)));
     }
 
     private static void check(String file) throws Exception {
@@ -94,7 +95,7 @@ class ContractTest {
     @Test
     void aDamagedRequestGivesAResultOrAClientError() throws Exception {
         Random random = new Random(1);
-        for (String file : List.of("key", "fingerprint", "identity", "claim")) {
+        for (String file : List.of("key", "fingerprint", "identity", "claim", "caller")) {
             List<JsonNode> seeds = load(file).stream().filter(vector -> vector.toString().length() < 2000).toList();
             for (int round = 0; round < 500; round++) {
                 ObjectNode vector = seeds.get(random.nextInt(seeds.size())).deepCopy();
@@ -203,10 +204,13 @@ class ContractTest {
                 case "key" -> Objects.equals(key(), key()) ? key() : Map.of("random", true);
                 case "operation" -> Identity.operation(request, scope.operation());
                 case "fingerprint" -> Identity.of(settings, request, body, "k", scope, List.of()).fingerprint().hex();
-                case "identity" -> key() == null ? null : identity();
+                case "identity", "caller" -> key() == null ? null : identity(file.equals("caller"));
+                case "redirect" -> redirect(vector.get("first").asText());
                 case "claim" -> onlyExpected(claim());
                 case "first_sent" -> createdAt();
-                case "verdict" -> verdict(vector.get("response"), vector.path("attempt"));
+                case "verdict" -> verdict(decide(vector.get("response"), vector.path("attempt")));
+                case "instruction" -> new StatusRules(settings, request).instructions(
+                        decide(vector.get("response"), vector.path("attempt")), headersOf(vector.get("response")));
                 case "outcome" -> outcome(vector.get("response"));
                 default -> answer(vector.get("answer"));
             };
@@ -237,18 +241,32 @@ class ContractTest {
             return new Keys(settings, request, Keys.needsBody(settings, request) ? body : null).find();
         }
 
-        ObjectNode identity() throws Problem {
+        ObjectNode identity(boolean withCaller) throws Problem {
             scope.checkPrincipal(settings);
             List<Identity.Released> released = vector.path("legacy").valueStream().map(Run::released).toList();
             Identity identity = Identity.of(settings, request, body, key(), scope, released);
-            for (ObjectNode former : identity.formerly()) {
+            boolean isBound = withCaller && settings.takesPrincipalFromRequest();
+            List<ObjectNode> formerly =
+                    isBound ? Scheme3.formerly(settings, identity, identity.formerly()) : identity.formerly();
+            for (ObjectNode former : formerly) {
                 if (former.has("fingerprints")) {
                     former.putPOJO("fingerprints", former.get("fingerprints").valueStream()
                             .map(one -> one.get("scheme") + ":" + one.get("digest").asText()).toList());
                 }
             }
-            return identity.name().toJson().put("tenant", scope.tenant()).putPOJO("formerly", identity.formerly())
+            ObjectNode found = identity.name().toJson().put("tenant", scope.tenant()).putPOJO("formerly", formerly)
                     .put("fingerprint", identity.fingerprint().hex()).removeNulls();
+            String bound = isBound ? Scheme3.digest(settings, request, scope, identity).hex() : null;
+            return withCaller ? found.put("bound", bound) : found;
+        }
+
+        ObjectNode redirect(String first) {
+            Outcome outcome = !vector.has("outcome") ? Outcome.notStored(0)
+                    : new MiddlewareSupport.Answer(vector, Optional.empty()).outcome();
+            Redirects.Relation relation = Redirects.relation(request.path(), first);
+            return JSON.createObjectNode().put("relation", relation == null ? null : Bytes.lowerCase(relation.name()))
+                    .put("target", Redirects.target(outcome, first).orElse(null))
+                    .put("next_key", Redirects.nextKey(vector.path("key").asText("k")));
         }
 
         static Identity.Released released(JsonNode old) {
@@ -266,12 +284,15 @@ class ContractTest {
                     .set("kept", JSON.readTree(details.keptRequest(body, scope).orElse("null")));
         }
 
-        ObjectNode verdict(JsonNode response, JsonNode given) {
+        StatusRules.Decision decide(JsonNode response, JsonNode given) {
             StatusRules.Attempt attempt = new StatusRules.Attempt(
                     OnFailure.valueOf(given.path("on_failure").asText("hold").toUpperCase(Locale.ROOT)),
                     given.path("recovering").asBoolean(), given.path("raised").asBoolean());
-            StatusRules.Decision decision = new StatusRules(settings, request)
+            return new StatusRules(settings, request)
                     .decide(response.get("status").asInt(), headersOf(response), attempt);
+        }
+
+        ObjectNode verdict(StatusRules.Decision decision) {
             return JSON.createObjectNode().put("verdict", Bytes.lowerCase(decision.meaning().name()))
                     .put("invites_retry", decision.invitesRetry());
         }

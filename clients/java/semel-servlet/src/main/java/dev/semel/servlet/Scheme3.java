@@ -1,0 +1,48 @@
+package dev.semel.servlet;
+
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import java.util.ArrayList;
+import java.util.List;
+
+/**
+ * Fingerprint scheme 3, as crates/proxy/src/FORMAT.md defines it. It keeps a user's accounts apart, and keeps a retry
+ * whose login has expired from running again.
+ */
+final class Scheme3 {
+    static final int SCHEME = 3;
+    /** How many former identities {@link #formerly} adds at most. */
+    static final int ADDED_NAMES = 2;
+
+    private Scheme3() {
+    }
+
+    static Identity.Digest digest(Settings settings, RequestHead request, Scope scope, Identity identity) {
+        String caller;
+        if (scope.principal() == null) {
+            caller = Scheme2.values("guest");
+        } else if (scope.isPlaceholder(settings)) {
+            caller = Scheme2.values("placeholder") + Scheme2.fields(Credentials.of(settings, request, false));
+        } else {
+            List<String> accounts = Credentials.accountHeaders(settings, request);
+            caller = Scheme2.values("user") + Scheme2.headerFields(request.headers(), accounts);
+        }
+        // Only the starter has an implicit user's accounts in scheme 2, and all entry points must agree on scheme 3.
+        Identity.Digest base = scope.isImplicit() ? identity.content() : identity.fingerprint();
+        return new Identity.Digest(SCHEME, Bytes.hex(Scheme2.digest('c', Scheme2.values(base.bytes()) + caller)));
+    }
+
+    /** Gives these former identities the scheme 2 digest that release 0.3.0 knows, and adds the name of a guest. */
+    static List<ObjectNode> formerly(Settings settings, Identity identity, List<ObjectNode> others) {
+        List<ObjectNode> formerly = new ArrayList<>(others);
+        formerly.add(0, identity.name().toJson().put("keep_fingerprints", true));
+        formerly.stream().filter(former -> !former.has("fingerprints"))
+                .forEach(former -> former.putArray("fingerprints").add(identity.fingerprint().toJson()));
+        if (!settings.needsPrincipal()) {
+            // The store keeps two users apart under this name, but not a user and a guest.
+            String digest = Scheme2.digest('g', Scheme2.values(identity.name().key(), identity.content().bytes()));
+            String key = Rules.CALLER_GUEST_KEY_PREFIX + Bytes.hex(digest);
+            formerly.add(new Identity.Name(identity.name().operation(), null, key).toJson().put("optional", true));
+        }
+        return formerly;
+    }
+}

@@ -1,0 +1,134 @@
+package dev.semel;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.junit.SemelExtension;
+import dev.semel.spring.Idempotent;
+import java.net.http.HttpResponse;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.HexFormat;
+import java.util.UUID;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
+import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.http.ResponseEntity;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RestController;
+
+/** The starter with the signed-in user as the principal. */
+@ExtendWith(SemelExtension.class)
+class SpringCallersTest {
+    private static final String[] MERCHANT = {"X-User", "ann", "X-Merchant-Id", "m1"};
+    /** The scheme 2 digest that release 0.3.0 gave an empty POST /pay with those headers. */
+    private static final String RELEASED = "21b252d9d34d96eb5480299726bfa54a6fb61189397e7ec244694a9b3951062b";
+    private static final AtomicInteger ATTEMPTS = new AtomicInteger();
+    private static ConfigurableApplicationContext context;
+
+    private final Caller caller = new Caller(context.getEnvironment().getProperty("local.server.port", int.class));
+
+    @BeforeAll
+    static void start(@TempDir Path directory) {
+        context = SpringApplication.run(new Class<?>[] {Routes.class, StepRoutesTest.Servlets.class}, new String[] {
+            "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
+            "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
+            "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
+    }
+
+    @AfterAll
+    static void stop() {
+        if (context != null) {
+            context.close();
+        }
+    }
+
+    @Test
+    void aRetryAfterTheLoginHasExpiredRunsNothing() throws Exception {
+        HttpResponse<String> first = caller.post("/fixed/v2", "", MERCHANT);
+        Caller.assertProblem(caller.post("/fixed/v2", ""), 422, "key_reused");
+        Caller.assertProblem(caller.post("/fixed/v2", "", "X-User", "ann"), 422, "key_reused");
+        Caller.assertReplay(first, caller.post("/fixed/v2", "", MERCHANT));
+        assertThat(caller.post("/fixed/v2", "", "X-User", "bob").body()).hasSize(38).isNotEqualTo(first.body());
+    }
+
+    @Test
+    void recordsAndReceiptsOfTheLastReleaseStillMatch() throws Exception {
+        try (Claim old = (Claim) claimAsReleased(caller)) {
+            old.complete(Outcome.of(200, "text/plain", "old".getBytes(StandardCharsets.UTF_8)));
+        }
+        assertThat(caller.post("/pay", "", MERCHANT).body()).isEqualTo("old");
+        Caller.assertProblem(caller.post("/pay", "", "X-User", "ann", "X-Merchant-Id", "m2"), 422, "key_reused");
+
+        Caller later = new Caller(caller.port());
+        assertThat(later.post("/pay", "", MERCHANT).statusCode()).isEqualTo(200);
+        assertThat(claimAsReleased(later)).isInstanceOf(Replay.class);
+        assertThat(context.getBean(JdbcTemplate.class).queryForList(
+                "SELECT fingerprint FROM semel_receipts", byte[].class)).contains(HexFormat.of().parseHex(RELEASED));
+    }
+
+    private static ClaimResult claimAsReleased(Caller caller) {
+        ObjectNode members = Wire.object();
+        members.putArray("fingerprints").addObject().put("scheme", 2).put("digest", RELEASED);
+        return Fixtures.client().claim(RunRequest.builder().operation("POST /pay").key(caller.key())
+                .principal(Fingerprint.sha256Hex("ann".getBytes(StandardCharsets.UTF_8))).withMembers(members).build());
+    }
+
+    @Test
+    void aClientThatFollowsARedirectRunsOnce() throws Exception {
+        assertThat(caller.post("/fixed/v1", "", MERCHANT).statusCode()).isEqualTo(308);
+        Caller.assertProblem(caller.post("/fixed/v2", "other", MERCHANT), 422, "key_reused");
+        Caller.assertReplay(caller.post("/fixed/v2", "", MERCHANT), caller.post("/fixed/v2/", "", MERCHANT));
+    }
+
+    @Test
+    void aFinisherReadsTheReceiptOfARoutesStep() throws Exception {
+        Fixtures.KIT.crashAfterEffect();
+        assertThat(caller.post("/steps", "", MERCHANT).statusCode()).isEqualTo(500);
+        Steps.finish(context.getBean(SemelClient.class), "POST /steps", Duration.ZERO,
+                (left, steps) -> context.getBean(Routes.class).book(steps));
+        assertThat(caller.post("/steps", "", MERCHANT).headers().firstValue("Idempotent-Replayed")).isPresent();
+        assertThat(ATTEMPTS).hasValue(1);
+    }
+
+    @RestController
+    @EnableAutoConfiguration
+    static class Routes {
+        @Autowired
+        JdbcReceipts receipts;
+
+        @PostMapping("/pay")
+        @Idempotent(onFailure = OnFailure.RECEIPT)
+        UUID pay() {
+            return UUID.randomUUID();
+        }
+
+        @PostMapping("/fixed/v1")
+        @Idempotent(operation = "order")
+        ResponseEntity<Void> moved() {
+            return ResponseEntity.status(308).header("Location", "v2").build();
+        }
+
+        @Idempotent(operation = "order")
+        @PostMapping({"/fixed/v2", "/fixed/v2/"})
+        UUID order() {
+            return UUID.randomUUID();
+        }
+
+        @PostMapping("/steps")
+        @Idempotent(steps = true, keepRequest = true)
+        int book(Steps steps) throws SQLException {
+            return steps.transaction("book", receipts, int.class, db -> ATTEMPTS.incrementAndGet());
+        }
+    }
+}
