@@ -50,7 +50,8 @@ describe('through the proxy', { concurrency: true }, () => {
         const clicks = [1, 2].map(() => open({ storage }).send('a', route.url, tea));
         await until(() => route.sent.length >= 3, 'a retry of the second click');
         step.release();
-        for (const result of await Promise.all(clicks)) assert.equal(result.state, 'done');
+        for (const { state, reason } of await Promise.all(clicks))
+          assert.deepEqual([state, reason], ['done', undefined]);
         assert.deepEqual([route.keys().length, route.calls.length], [1, 1]);
       });
 
