@@ -3,6 +3,7 @@ import type { StatusCode } from 'hono/utils/http-status';
 import type { Claim } from './claims/claim.js';
 import type { Semel } from './claims/client.js';
 import { HeaderLines, type HttpResponse } from './contract/message.js';
+import { EXPOSE_HEADERS, mergeHeader } from './contract/outcomes.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import { type ConsumedBody, rebuildForm } from './middleware/consumed-body.js';
@@ -86,10 +87,11 @@ function hideDisconnect(c: Context, recorder: Recorder): () => boolean {
 }
 
 function replaceResponse(c: Context, { status, headers, body }: HttpResponse): void {
-  const kept = [...c.res.headers].filter(([name]) => isCorsHeader(name));
+  const kept = new Headers([...c.res.headers].filter(([name]) => isCorsHeader(name)));
+  for (const [name, value] of Object.entries(headers)) kept.set(name, mergeHeader(name, value, kept.get(name)));
   // Otherwise Hono merges the headers of both responses.
   c.res = undefined;
-  c.res = new Response(body, { status, headers: [...kept, ...Object.entries(headers)] });
+  c.res = new Response(body, { status, headers: kept });
 }
 
 async function run(c: Context, next: Next, recorder: Recorder): Promise<void> {
@@ -139,7 +141,10 @@ export function idempotency<E extends Env = Env>(
       const decision = await guard.admit(c, headOf(c), await read);
       if (!decision) return await next();
       if (decision instanceof Recorder) return await run(c, next, decision);
-      const { status, headers, body } = decision;
+      const { status, body } = decision;
+      const { [EXPOSE_HEADERS]: exposed, ...headers } = decision.headers;
+      // What outer middleware has set replaces a returned response's header of that name.
+      if (exposed) c.header(EXPOSE_HEADERS, mergeHeader(EXPOSE_HEADERS, exposed, c.res.headers.get(EXPOSE_HEADERS)));
       return c.newResponse(allowsBody(status) ? new Uint8Array(body) : null, status as StatusCode, headers);
     } finally {
       budget.close();

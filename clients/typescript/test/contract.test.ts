@@ -8,17 +8,19 @@ import { brotliCompressSync } from 'node:zlib';
 import fc from 'fast-check';
 import { optionName, translate } from '../conformance/options.js';
 import { respond } from '../src/contract/answers.js';
+import { bind } from '../src/contract/callers.js';
 import { keptRequest, labels, waitMs, within } from '../src/contract/claims.js';
 import { decodeBody } from '../src/contract/encoding.js';
 import { firstSent } from '../src/contract/first-sent.js';
-import { identify, operationName } from '../src/contract/identity.js';
+import { type Identity, identify, operationName } from '../src/contract/identity.js';
 import { canonicalJson } from '../src/contract/json.js';
 import { findKey, needsBody } from '../src/contract/keys.js';
 import { cut, HeaderLines } from '../src/contract/message.js';
 import { parseOptions } from '../src/contract/options.js';
 import { isStream, toOutcome } from '../src/contract/outcomes.js';
 import { Problem } from '../src/contract/problems.js';
-import { decide } from '../src/contract/verdicts.js';
+import { nextKey, redirectTarget, relation } from '../src/contract/redirects.js';
+import { decide, instructions } from '../src/contract/verdicts.js';
 import { canonical } from '../src/values/canonical.js';
 import { ConfigurationError } from '../src/values/errors.js';
 import { stepKey } from '../src/values/step-names.js';
@@ -39,6 +41,16 @@ const pick = (from: Json, like: object) =>
   Object.fromEntries(Object.keys(like).map((name) => [name, from[name] ?? null]));
 const inCamelCase = (members = {}): Json => translate(members, (headers: HeaderLines, name) => headers.first(name));
 
+function described(found: Identity) {
+  const formerly = found.formerly.map(({ fingerprints, reserve, keep_fingerprints, ...rest }) => ({
+    ...rest,
+    fingerprints: fingerprints?.length ? fingerprints.map((one) => `${one.scheme}:${one.digest}`) : undefined,
+    reserve: reserve && undefined,
+    keep_fingerprints: keep_fingerprints || undefined,
+  }));
+  return { ...found.record, fingerprint: found.fingerprint.digest, formerly };
+}
+
 /** One function for each file of vectors. */
 function functions(vector: Json): Record<string, () => unknown> {
   const { method = 'POST', target = '/orders', headers, peer = [] } = vector.request ?? {};
@@ -54,24 +66,28 @@ function functions(vector: Json): Record<string, () => unknown> {
   const body = decodeBody(request.headers, bodyOf(vector.request), settings.maxBodyBytes);
   const head = [vector.response?.status, new HeaderLines(vector.response?.headers)] as const;
   const key = () => findKey(settings, request, needsBody(settings, request) ? body : undefined);
+  function identity() {
+    const parse = (text: string) => ({ scheme: Number(text[0]), digest: text.slice(2) });
+    const legacy = vector.legacy?.map((old: Json) => ({ ...old, fingerprints: old.fingerprints.map(parse) }));
+    return identify(settings, request, body, String(key()), resolved, legacy);
+  }
   return {
     options: () => pick(settings, inCamelCase(vector.expect)),
     key: () => (new Set([key(), key()]).size > 1 ? { random: true } : (key() ?? null)),
     first_sent: () => firstSent(request) ?? null,
     operation: () => operationName(request, resolved.operation),
     fingerprint: () => identify(settings, request, body, 'k', resolved).fingerprint.digest,
-    identity() {
-      const parse = (text: string) => ({ scheme: Number(text[0]), digest: text.slice(2) });
-      const legacy = vector.legacy?.map((old: Json) => ({ ...old, fingerprints: old.fingerprints.map(parse) }));
-      const found = identify(settings, request, body, String(key()), resolved, legacy);
-      const formerly = found.formerly.map(({ fingerprints, reserve, keep_fingerprints, ...rest }) => ({
-        ...rest,
-        fingerprints: fingerprints?.length ? fingerprints.map((one) => `${one.scheme}:${one.digest}`) : undefined,
-        reserve: reserve && undefined,
-        keep_fingerprints: keep_fingerprints || undefined,
-      }));
-      return { ...found.record, fingerprint: found.fingerprint.digest, formerly };
+    identity: () => described(identity()),
+    caller() {
+      const found = bind(settings, request, resolved, identity());
+      return { ...described(found), bound: found.bound?.digest ?? null };
     },
+    redirect: () => ({
+      relation: relation(request, vector.first) ?? null,
+      target: redirectTarget(vector.outcome, vector.first) ?? null,
+      next_key: nextKey(vector.key ?? 'k'),
+    }),
+    instruction: () => instructions(request, head[1], decide(settings, request, ...head, inCamelCase(vector.attempt))),
     claim() {
       const kept = JSON.parse(keptRequest(settings, request, body.raw, resolved) ?? 'null');
       const found = { labels: labels(request), within: within(request), wait_ms: waitMs(settings, request), kept };

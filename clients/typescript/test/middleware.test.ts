@@ -9,6 +9,7 @@ import compression from 'compression';
 import express from 'express';
 import Fastify from 'fastify';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
+import { cors } from 'hono/cors';
 import { HTTPException } from 'hono/http-exception';
 import { validator } from 'hono/validator';
 import { type Claim, ConfigurationError, NoEffectError } from 'semel';
@@ -79,8 +80,10 @@ for (const [name, app] of Object.entries(apps)) {
       const scoped = await start(undefined, { principal: () => users.shift() });
       const shared = await start(undefined, { principal: 'shared' });
       const newToken = () => ({ headers: { authorization: randomUUID() } });
-      for (const expected of [201, 201, 'replayed', 201, 'key_reused'])
+      for (const expected of [201, 201, 'replayed', 'key_reused'])
         assert.equal(await result(scoped(newToken())), expected);
+      for (const expected of [201, 'key_reused'])
+        assert.equal(await result(scoped({ ...newToken(), body: 'other' })), expected);
       for (const expected of [201, 'replayed']) assert.equal(await result(shared(newToken())), expected);
     });
 
@@ -246,7 +249,7 @@ for (const [name, app] of Object.entries(apps)) {
       const first = await post();
       assert.deepEqual(
         [first.status, first.headers.get('semel-effect'), first.headers.get('location'), await result(first)],
-        [503, 'unknown', null, 'store_unavailable'],
+        [503, 'unknown', null, 'outcome_indeterminate'],
       );
       send = fetch;
       assert.deepEqual([await (await post()).text(), handler.mock.callCount()], ['paid', 1]);
@@ -318,7 +321,7 @@ describe('recovery', { concurrency: true }, () => {
     const handler = t.mock.fn(() => ({}));
     const crashing = node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 });
     const post = start({ operation: 'retaken', leaseMs: SHORT_LEASE_MS }, handler, crashing);
-    assert.equal(await result(post()), 'store_unavailable');
+    assert.equal((await post()).status, 503);
     await crashing.close();
     for (const expected of ['outcome_indeterminate', 'outcome_indeterminate'])
       assert.equal(await result(post(WAIT)), expected);
@@ -438,6 +441,40 @@ describe('beside other middleware', () => {
       for (const init of [form('\xfe'), form('\xfe'), form('\xff'), form('\xfe', 'é')])
         results.push(await result(post(init)));
       assert.deepEqual([parser, ...results], [parser, 'é\r\n', 'replayed', 'replayed', 'key_reused', 'key_reused']);
+    }
+  });
+
+  it('adds to the headers that CORS middleware exposes', async () => {
+    const EXPOSE = 'access-control-expose-headers';
+    const client = node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 });
+    const statusOf = (path: string) => Number(path.slice(1)) as 201;
+    for (const [store, path, ...expected] of [
+      [semel, '/201', 201, 'replayed'],
+      [semel, '/500', 500, 'outcome_indeterminate'],
+      [client, '/201', 'outcome_indeterminate'],
+    ] as const) {
+      const app = express().use((_req, res, next) => res.set(EXPOSE, 'X-Order') && next(), forExpress(store));
+      app.use((req, res) => res.sendStatus(statusOf(req.path)));
+      const fastify = Fastify().addHook('onRequest', async (_, reply) => void reply.header(EXPOSE, 'X-Order'));
+      await fastify.register(forFastify(store));
+      await fastify.post('*', (request, reply) => reply.code(statusOf(request.url)).send()).ready();
+      const hono = new Hono().use(cors({ exposeHeaders: ['X-Order'] }), forHono(store), async (c) =>
+        c.text('', statusOf(c.req.path)),
+      );
+      for (const post of [
+        caller(await listen(createServer(app))),
+        caller(await listen(fastify.server)),
+        caller('', hono.request),
+      ]) {
+        for (const answer of expected) {
+          const response = await post({ headers: { origin: 'https://app.test' } }, path);
+          assert.match(
+            String(response.headers.get(EXPOSE)),
+            answer === 201 ? /^X-Order$/ : /^X-Order, Idempotent-Replayed, .*Semel-Effect$/,
+          );
+          assert.equal(await result(response), answer);
+        }
+      }
     }
   });
 

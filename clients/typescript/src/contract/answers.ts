@@ -1,9 +1,9 @@
 // The response to a request whose claim was not granted.
 import { explainHeld, heldByStep } from '../values/errors.js';
-import { preferredWaitMs } from './claims.js';
+import { preferredWaitMs, proofOfRefusal } from './claims.js';
 import { bindsCredentials, type Resolved } from './identity.js';
 import type { HttpRequest, HttpResponse } from './message.js';
-import { replay, type StoredOutcome } from './outcomes.js';
+import { exposure, replay, type StoredOutcome } from './outcomes.js';
 import { CODES, Problem } from './problems.js';
 import * as rules from './rules.js';
 import type { Settings } from './settings.js';
@@ -30,12 +30,18 @@ export function respond(settings: Settings, request: HttpRequest, resolved: Reso
       // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
       response = { status: 200, headers: { [rules.HEADER_REPLAYED]: 'true' }, body: Buffer.alloc(0) };
     } else {
-      response = response.toResponse(settings);
+      response = refusal(settings, request, response);
       if (response.status !== 409) return response;
     }
   }
   const seconds = Math.floor((preferredWaitMs(settings, request) ?? 0) / 1000);
   if (seconds) response.headers['preference-applied'] = `wait=${seconds}`;
+  return response;
+}
+
+export function refusal(settings: Settings, request: HttpRequest, problem: Problem): HttpResponse {
+  const response = problem.toResponse(settings);
+  Object.assign(response.headers, problem.text.effect === 'none' && proofOfRefusal(request), exposure(request));
   return response;
 }
 

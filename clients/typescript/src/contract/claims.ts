@@ -1,7 +1,7 @@
 // What a claim carries besides its identity.
 import { isName } from '../values/limits.js';
-import { formFields, withoutFields } from './forms.js';
-import type { Resolved } from './identity.js';
+import { FORM_TYPE, formFields, withoutFields } from './forms.js';
+import { operationName, type Resolved } from './identity.js';
 import { cut, decodeUtf8, type HttpRequest, isAsciiText } from './message.js';
 import { isSecret } from './names.js';
 import { Problem } from './problems.js';
@@ -22,6 +22,12 @@ export function within(request: HttpRequest): string | undefined {
   return ATTEMPT_ID.exec(request.headers.joined(rules.HEADER_CLAIM))?.[0];
 }
 
+/** Shows a proxy in front that its own request was refused, and not one that a handler has sent. */
+export function proofOfRefusal(request: HttpRequest): Record<string, string> {
+  const attemptId = within(request);
+  return attemptId ? { [rules.HEADER_REFUSED]: `${attemptId} ${operationName(request, undefined)}` } : {};
+}
+
 /** `Prefer: wait=N` (RFC 7240), capped. Only the first counts, and not if it is malformed or 0. */
 export function preferredWaitMs(settings: Settings, request: HttpRequest): number | undefined {
   for (const line of request.headers.lines('prefer').filter(isAsciiText)) {
@@ -36,7 +42,10 @@ export function preferredWaitMs(settings: Settings, request: HttpRequest): numbe
 }
 
 export function waitMs(settings: Settings, request: HttpRequest): number {
-  return preferredWaitMs(settings, request) ?? settings.waitMs;
+  // After a double click, a browser shows only the second response.
+  const isForm = [FORM_TYPE, 'multipart/form-data'].includes(request.headers.mediaType);
+  const isPage = isForm && request.headers.joined('accept').includes('text/html');
+  return preferredWaitMs(settings, request) ?? (settings.waitMs || (isPage ? settings.maxWaitMs : 0));
 }
 
 /** The JSON text that a resolver gets, if the request is to be kept. Throws `Problem`. */

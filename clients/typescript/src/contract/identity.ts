@@ -35,6 +35,10 @@ export interface Identity {
   record: RecordId;
   fingerprint: WireFingerprint;
   formerly: FormerIdentity[];
+  /** The fingerprint without any credentials. */
+  content(): WireFingerprint;
+  /** What the claim compares in place of `fingerprint`, if anything. */
+  bound?: WireFingerprint;
 }
 
 export function bindsCredentials(settings: Settings, resolved: Resolved): boolean {
@@ -67,10 +71,7 @@ export function identify(
   const { tenant, principal } = resolved;
   if (tenant && !TENANT.test(tenant)) throw new Problem(rules.PROBLEM_TENANT_INVALID);
   const binds = bindsCredentials(settings, resolved);
-  if (binds && settings.steps && settings.principal && !settings.anonymous) {
-    throw new Problem(rules.PROBLEM_PRINCIPAL_MISSING);
-  }
-  const found = binds ? credentials(settings, request) : accounts(settings, request);
+  const found = binds ? credentials(settings, request) : [];
   const fingerprintWith = fingerprinter(settings, request, body);
   const fingerprint = fingerprintWith(found);
 
@@ -113,7 +114,12 @@ export function identify(
       formerly.push({ ...one, ...flags, keep_fingerprints: flags.reserve && isStrong });
     }
   }
-  return { record: { ...name, tenant: tenant || undefined }, fingerprint, formerly };
+  return {
+    record: { ...name, tenant: tenant || undefined },
+    fingerprint,
+    formerly,
+    content: () => fingerprintWith([]),
+  };
 }
 
 /** The default operations that former names such as `POST /orders/{id}` stand for, unless already listed. */
@@ -123,13 +129,6 @@ function derivedOperations({ formerly }: Settings, request: HttpRequest, current
     TEMPLATE.test(path) ? defaultOperation(request.method, request.path) : defaultOperation(method, path),
   );
   return [...new Set(derived)].filter((name) => name !== current && !formerly.includes(name));
-}
-
-/** With steps, one user's requests for two accounts are different requests. */
-function accounts(settings: Settings, request: HttpRequest): Field[] {
-  if (!settings.steps || settings.principal === '') return [];
-  const counted = accountHeaders(settings, request).map((name) => `header:${name}`);
-  return credentials(settings, request).filter(([entry]) => counted.includes(entry));
 }
 
 function accountSuffix(settings: Settings, request: HttpRequest): string {

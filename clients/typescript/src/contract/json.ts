@@ -15,6 +15,8 @@ export interface Member {
   value: ReturnType<JsonReader['scalar']>;
   /** The document is an array, and `value` is that of the first item that has one. */
   inBatch: boolean;
+  /** The pointer selects one of several items of an array on its way. */
+  hasSiblings?: boolean;
 }
 
 export function isJsonType(mediaType: string): boolean {
@@ -45,6 +47,7 @@ export function findMember(body: Buffer, pointer: string): Member | undefined {
   if (!/^[ \t\n\f\r]*[{[]/.test(text.toString('latin1'))) return { value: null, inBatch: false };
   const [tokens] = parsePointers([pointer]);
   let value: Member['value'] = null;
+  let hasSiblings = false;
 
   /** `path` is undefined off the pointer's way. */
   function visit(reader: JsonReader, path: string[] | undefined): void {
@@ -56,7 +59,10 @@ export function findMember(body: Buffer, pointer: string): Member | undefined {
       visit(reader, isOnPath ? path?.slice(1) : undefined);
     };
     const found =
-      reader.array((index) => child(index === position)) ||
+      reader.array((index) => {
+        hasSiblings ||= token !== undefined && index > 0;
+        child(index === position);
+      }) ||
       reader.object((name) => child(name === token)) ||
       reader.scalar();
     if (path?.length === 0) value ??= found;
@@ -66,7 +72,7 @@ export function findMember(body: Buffer, pointer: string): Member | undefined {
     const inBatch = reader.array(() => visit(reader, tokens));
     if (!inBatch) visit(reader, tokens);
     if (typeof value === 'string' && /\p{Cs}/u.test(value)) reader.fail('unpaired surrogate');
-    return { value, inBatch };
+    return { value, inBatch, hasSiblings };
   }
 
   return readDocument(text, read, LOOKUP_DEPTH_MAX);

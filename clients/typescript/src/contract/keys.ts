@@ -145,8 +145,11 @@ class KeyReader {
   }
 
   #member(source: Source): ByteString | undefined {
-    const { value, inBatch } = findMember(this.#body, source.name) ?? reject(source, rules.PROBLEM_KEY_BAD_JSON);
+    const { value, inBatch, hasSiblings } =
+      findMember(this.#body, source.name) ?? reject(source, rules.PROBLEM_KEY_BAD_JSON);
     if (inBatch && (this.settings.required || value !== null)) reject(source, rules.PROBLEM_KEY_IN_BATCH);
+    if (hasSiblings && value !== null && this.settings.fingerprint === 'none')
+      reject(source, rules.PROBLEM_KEY_IN_BATCH);
     if (typeof value === 'boolean') reject(source, rules.PROBLEM_KEY_NOT_SCALAR);
     return typeof value === 'string' ? encodeUtf8(value) : value?.text;
   }

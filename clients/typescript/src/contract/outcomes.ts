@@ -18,7 +18,7 @@ import * as rules from './rules.js';
 import type { Settings } from './settings.js';
 
 const ALLOW_ORIGIN = 'access-control-allow-origin';
-const EXPOSE_HEADERS = 'access-control-expose-headers';
+export const EXPOSE_HEADERS = 'access-control-expose-headers';
 
 export interface StoredOutcome extends WireOutcome {
   stale?: boolean;
@@ -29,6 +29,17 @@ export interface StoredOutcome extends WireOutcome {
 export function isStream(status: number, headers: HeaderLines): boolean {
   if (status < 200 || status >= 300 || status === 204 || headers.first('content-length') === '0') return false;
   return rules.REPLAY_STREAM_TYPES.includes(headers.mediaType) || headers.first('x-accel-buffering') === 'no';
+}
+
+/** Lets a page on another origin read Semel's headers. */
+export function exposure(request: HttpRequest): Record<string, string> {
+  return request.headers.has('origin') ? { [EXPOSE_HEADERS]: rules.REPLAY_EXPOSED } : {};
+}
+
+/** The value to set for one of Semel's headers, where the application may have set `current`. */
+export function mergeHeader(name: string, value: string, current: unknown): string {
+  if (name !== EXPOSE_HEADERS || !current) return value;
+  return [...new Set(`${current},${value}`.split(',').map((item) => item.trim()))].join(', ');
 }
 
 /** `body` is undefined if it outgrew `maxResponseBytes`. */
@@ -101,7 +112,7 @@ function replayedHeaders(request: HttpRequest, outcome: StoredOutcome): Record<s
   const headers = Object.fromEntries(
     [...stored].filter(([name]) => isRecordable(name) && (mayRead || !rules.REPLAY_SAME_ORIGIN.includes(name))),
   );
-  if (origin !== undefined && ALLOW_ORIGIN in headers) {
+  if (origin !== undefined) {
     headers[EXPOSE_HEADERS] = [headers[EXPOSE_HEADERS], rules.REPLAY_EXPOSED].filter(Boolean).join(', ');
   }
   if (outcome.content_type) headers['content-type'] = encodeUtf8(outcome.content_type);

@@ -27,6 +27,7 @@ export class Problem extends Error {
   toResponse(settings: Settings): HttpResponse {
     const { code, effect } = this.text;
     const { title, retryable, stripeType, stripeCode } = CODES.get(code) as rules.ErrorCode;
+    const shouldRetry = retryable && !this.retry.needsOperator;
     const isStripe = settings.errors === 'stripe';
     let status = code === 'key_expired' ? settings.expiredStatus : this.text.status;
     if (isStripe && code === 'key_reused') status = rules.STRIPE_KEY_REUSED_STATUS;
@@ -34,7 +35,7 @@ export class Problem extends Error {
       'content-type': isStripe ? 'application/json' : 'application/problem+json',
       'cache-control': 'no-store',
       [rules.HEADER_ERROR]: code,
-      ...shouldRetryHeaders(retryable && !this.retry.needsOperator),
+      ...shouldRetryHeaders(shouldRetry),
     };
     if (retryable)
       headers['retry-after'] = String(Math.ceil((this.retry.afterMs || rules.DEFAULT_RETRY_AFTER_MS) / 1000));
@@ -42,7 +43,7 @@ export class Problem extends Error {
     const url = settings.problemBase + code.replaceAll('_', '-');
     const document = isStripe
       ? { error: { type: stripeType, code: stripeCode, message: this.message, doc_url: url, effect } }
-      : { type: url, title, status, detail: this.message, code, retryable, effect };
+      : { type: url, title, status, detail: this.message, code, retryable: shouldRetry, effect };
     return { status, headers, body: Buffer.from(JSON.stringify(document)) };
   }
 }

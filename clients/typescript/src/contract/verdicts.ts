@@ -1,15 +1,15 @@
 // What a response says about the effect. Every status that frees a key is decided here.
 import type { HeaderLines, HttpRequest } from './message.js';
-import { foldPath, normalizePath } from './paths.js';
-import { CODES } from './problems.js';
+import { exposure } from './outcomes.js';
+import { foldPath } from './paths.js';
+import { shouldRetryHeaders } from './problems.js';
+import { parseLocation } from './redirects.js';
 import * as rules from './rules.js';
 import { formDigest } from './scheme2.js';
 import type { Settings } from './settings.js';
 
 /** The last two leave the key indeterminate: the handler has ended, or may still be running. */
 export type Verdict = 'completed' | 'released' | 'failed' | 'in_flight';
-
-const LOCATION = /^((?:https?:)?\/\/[^/?#]+)?([^?#]*)\??([^#]*)/i;
 
 export interface Attempt {
   /** This and `recovering` come from the store's answer, not from the options. */
@@ -51,11 +51,19 @@ export function decide(
   return { verdict, invitesRetry: mayRunAgain && !rules.HEADER_SHOULD_RETRY.some((name) => headers.has(name)) };
 }
 
+/** The headers that tell the caller of a failed handler what to do. */
+export function instructions(request: HttpRequest, headers: HeaderLines, decision: Decision): Record<string, string> {
+  if (!isFailure(decision.verdict)) return {};
+  return {
+    ...(!headers.has(rules.HEADER_EFFECT) && { [rules.HEADER_EFFECT]: 'unknown' }),
+    ...(decision.invitesRetry && shouldRetryHeaders(true)),
+    ...exposure(request),
+  };
+}
+
 function classify(settings: Settings, request: HttpRequest, status: number, headers: HeaderLines): Verdict {
-  if (headers.has(rules.HEADER_ERROR)) {
-    const code = CODES.get(headers.joined(rules.HEADER_ERROR));
-    return code?.effect === 'none' && !headers.has(rules.HEADER_EFFECT) ? 'released' : 'in_flight';
-  }
+  // The handler may have acted, and then relayed another service's error.
+  if (headers.has(rules.HEADER_ERROR)) return 'in_flight';
   if (settings.release.includes(status)) return 'released';
   if (settings.recordStatuses.includes(status)) return 'completed';
   if (settings.inFlightStatuses.includes(status) || rules.STATUS_IN_FLIGHT.includes(status)) return 'in_flight';
@@ -72,10 +80,9 @@ function classify(settings: Settings, request: HttpRequest, status: number, head
 }
 
 function isSameResourceElsewhere(request: HttpRequest, headers: HeaderLines): boolean {
-  const [, origin, given = '', query = ''] = LOCATION.exec(headers.first('location')) ?? [];
-  if (headers.lines('location').length !== 1 || !(origin || given)) return false;
-  const directory = request.path.slice(0, request.path.lastIndexOf('/'));
-  const path = origin || given.startsWith('/') ? given : normalizePath(`${directory}/${given}`);
+  const location = parseLocation(headers.first('location'), request.path);
+  if (!location || headers.lines('location').length !== 1) return false;
+  const { origin, path, query } = location;
   const isSame = foldPath(path) === foldPath(request.path) && formDigest(query) === formDigest(request.query ?? '');
   return isSame && (Boolean(origin) || path !== request.path);
 }

@@ -1,18 +1,22 @@
 import { randomUUID } from 'node:crypto';
 import { Claim } from '../claims/claim.js';
 import type { Semel } from '../claims/client.js';
-import { type Answer, respond } from '../contract/answers.js';
+import { type Answer, refusal, respond } from '../contract/answers.js';
+import { bind } from '../contract/callers.js';
 import { keptRequest, labels, waitMs, within } from '../contract/claims.js';
 import { type Body, decodeBody } from '../contract/encoding.js';
 import { firstSent } from '../contract/first-sent.js';
 import { type Identity, identify, type Resolved } from '../contract/identity.js';
 import { coversMethod, findKey, needsBody } from '../contract/keys.js';
 import type { HttpRequest, HttpResponse } from '../contract/message.js';
+import { foldPath } from '../contract/paths.js';
 import { Problem, unlessProblem } from '../contract/problems.js';
+import { nextKey, redirectTarget, relation } from '../contract/redirects.js';
 import * as rules from '../contract/rules.js';
 import { errorCode } from '../transport/telemetry.js';
-import { ConfigurationError, InvalidInputError, needsServerUpgrade, SemelError } from '../values/errors.js';
-import type { ClaimCommand, FormerIdentity, NoGrant } from '../values/wire.js';
+import type { Call } from '../transport/transport.js';
+import { ConfigurationError, hasCode, InvalidInputError, needsServerUpgrade, SemelError } from '../values/errors.js';
+import type { ClaimCommand, FormerIdentity, NoGrant, RecordId, StoredRecord } from '../values/wire.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
 import { legacyIdentities } from './legacy.js';
 import { type GuardSettings, type MiddlewareOptions, toSettings } from './options.js';
@@ -21,6 +25,10 @@ import { type Head, peerCredentials, toRequest } from './request.js';
 
 /** The bytes as they were sent, what a parser has left of them, or why they were not read. */
 export type ReadBody = Buffer | ConsumedBody | Problem;
+
+/** The claim of a request as if it had been sent to this path with this key. */
+type CommandAt = (path: string, key: string) => ClaimCommand;
+type Claiming = { request: HttpRequest; resolved: Resolved; key: string; command: ClaimCommand; commandAt: CommandAt };
 
 /** Decides whether a request runs, is replayed or is rejected. Each framework's middleware is an adapter around it. */
 export class Guard<Context> {
@@ -65,23 +73,34 @@ export class Guard<Context> {
       if (key === undefined) return undefined;
       const resolved = await this.#resolve(context);
       const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.legacy ?? read.content) };
-      const identifyAs = (caller: Resolved, under = settings): Identity => {
+      const identifyAs = (caller: Resolved): Identity => {
         const legacy = settings.upgrade === 'done' ? [] : legacyIdentities(this.#options, head, bodies, key, caller);
-        return identify(under, request, body, key, caller, legacy);
+        return identify(settings, request, body, key, caller, legacy);
       };
-      const identity = identifyAs(resolved);
+      const identity = bind(settings, request, resolved, identifyAs(resolved));
       if (this.#addsPrincipal && resolved.principal) {
-        const anonymous = identifyAs({ ...resolved, principal: undefined }, { ...settings, anonymous: true });
-        identity.formerly.push(...asFormer(anonymous, settings));
+        const guest = { ...resolved, principal: undefined };
+        const outer = identifyAs(guest);
+        // A route with steps refuses guests, but the middleware that it replaces did not.
+        const { bound } = bind({ ...settings, anonymous: true }, request, guest, outer);
+        identity.formerly.push(...asFormer({ ...outer, bound }, settings));
       }
-      return await this.#claim(request, resolved, this.#command(request, resolved, body, identity));
+      const commandAt: CommandAt = (path, otherKey) => {
+        const moved = { ...request, path };
+        const found = bind(settings, moved, resolved, identify(settings, moved, body, otherKey, resolved));
+        return this.#command(moved, resolved, body, found);
+      };
+      const command = this.#command(request, resolved, body, identity);
+      return await this.#claim(request, resolved, (call) =>
+        this.#acquireOrFollow({ request, resolved, key, command, commandAt }, call),
+      );
     } catch (error) {
       this.#semel.transport.telemetry.start(
         'run',
         'run',
         request.method,
       )(error instanceof Problem ? error.text.code : errorCode(error));
-      if (error instanceof Problem) return error.toResponse(settings);
+      if (error instanceof Problem) return refusal(settings, request, error);
       if (!(error instanceof InvalidInputError)) throw error;
       return respond(settings, request, {}, { kind: 'invalid_argument', reason: error.message });
     }
@@ -107,7 +126,7 @@ export class Guard<Context> {
     return {
       // An empty tenant selects the token's and not the client's, as in every other call.
       record: resolved.tenant === '' ? identity.record : this.#semel.records.identify(identity.record),
-      fingerprints: [identity.fingerprint],
+      fingerprints: [identity.bound ?? identity.fingerprint],
       formerly: identity.formerly,
       within: within(request),
       created_at: firstSent(request),
@@ -126,12 +145,50 @@ export class Guard<Context> {
     };
   }
 
-  async #claim(request: HttpRequest, resolved: Resolved, command: ClaimCommand): Promise<Recorder | HttpResponse> {
+  /** Claims the key. After a conflict, looks whether the client has only followed a redirect. */
+  async #acquireOrFollow(
+    { request, resolved, key, command, commandAt }: Claiming,
+    call: Call,
+  ): Promise<Claim | NoGrant> {
+    const semel = this.#semel;
+    let found = await semel.acquire(command, call);
+    for (let hop = 0, current = key; hop < rules.LIMIT_REDIRECTS && isConflict(found); hop++) {
+      const record = await this.#get({ ...command.record, key: current }, call);
+      const first = record?.labels?.path;
+      const kind = first && relation(request, first);
+      if (!first || !kind) break;
+      if (kind === 'slashes') return semel.acquire(commandAt(first, current), call);
+      if (!resolved.operation || record.state !== 'completed') break;
+      const earlier = await semel.acquire(commandAt(first, current), call);
+      if (earlier instanceof Claim) return earlier;
+      const target = redirectTarget(toAnswer(earlier).outcome, first);
+      if (!target) break;
+      current = nextKey(current);
+      if (target === foldPath(request.path)) found = await semel.acquire(commandAt(request.path, current), call);
+    }
+    return found;
+  }
+
+  /** The record without its outcome, if it exists and the token may read it. */
+  #get(record: RecordId, call: Call): Promise<StoredRecord | undefined> {
+    return this.#semel.transport
+      .call<StoredRecord>('get', { record }, { ...call, waitMs: 0, forClaim: true })
+      .catch((error) => {
+        if (hasCode(error, 'not_found', 'forbidden')) return undefined;
+        throw error;
+      });
+  }
+
+  async #claim(
+    request: HttpRequest,
+    resolved: Resolved,
+    acquire: (call: Call) => Promise<Claim | NoGrant>,
+  ): Promise<Recorder | HttpResponse> {
     const { settings } = this;
     const { logger, timeoutMs, telemetry } = this.#semel.transport;
     const emit = telemetry.start('run', 'run', resolved.operation || request.method);
     try {
-      const found = await this.#semel.acquire(command, {
+      const found = await acquire({
         trace: { traceparent: request.headers.joined('traceparent'), tracestate: request.headers.joined('tracestate') },
         waitMs: waitMs(settings, request),
         timeoutMs: settings.storeTimeoutMs ?? Math.min(rules.DEFAULT_STORE_TIMEOUT_MS, timeoutMs),
@@ -153,17 +210,21 @@ export class Guard<Context> {
 
 /** The names of a request without its principal. Several users have them, so only a record with their credentials replays. */
 function asFormer(
-  { record: { operation, key }, fingerprint, formerly }: Identity,
+  { record: { operation, key }, fingerprint, bound, formerly }: Identity,
   { upgrade }: GuardSettings,
 ): FormerIdentity[] {
   const flags = { reserve: upgrade === 'rolling', shared: true, optional: true };
   const names: FormerIdentity[] = [{ operation, key }, ...formerly];
   return names.map((name) => ({
-    fingerprints: [fingerprint],
+    fingerprints: bound ? [fingerprint, bound] : [fingerprint],
     keep_fingerprints: flags.reserve && !name.fingerprints,
     ...name,
     ...flags,
   }));
+}
+
+function isConflict(found: Claim | NoGrant): boolean {
+  return !(found instanceof Claim) && found.answer === 'conflict';
 }
 
 function toAnswer(found: NoGrant): Answer {

@@ -3,13 +3,14 @@
 import { EventEmitter } from 'node:events';
 import type { OutgoingHttpHeaders, ServerResponse } from 'node:http';
 import { HeaderLines, type HttpResponse } from '../contract/message.js';
-import { isStream } from '../contract/outcomes.js';
+import { isStream, mergeHeader } from '../contract/outcomes.js';
 import { hasLeft } from './awareness.js';
 import { watchDisconnect } from './disconnect.js';
 import { allowsBody, isCorsHeader, type Recorder } from './recorder.js';
 
 export function send(res: ServerResponse, { status, headers, body }: HttpResponse): void {
-  for (const [name, value] of Object.entries(headers)) res.setHeader(name, value);
+  for (const [name, value] of Object.entries(headers))
+    res.setHeader(name, mergeHeader(name, value, res.getHeader(name)));
   if (allowsBody(status)) res.setHeader('content-length', body.length);
   res.writeHead(status);
   res.end(allowsBody(status) ? body : undefined);

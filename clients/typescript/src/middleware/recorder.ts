@@ -1,11 +1,13 @@
 import { isUtf8 } from 'node:buffer';
 import { type Claim, provesNoEffect } from '../claims/claim.js';
 import { RequestCommits } from '../claims/request-commits.js';
+import { refusal } from '../contract/answers.js';
+import { proofOfRefusal } from '../contract/claims.js';
 import { encodeUtf8, HeaderLines, type HttpRequest, type HttpResponse, toBuffer } from '../contract/message.js';
-import { toOutcome } from '../contract/outcomes.js';
-import { Problem, shouldRetryHeaders } from '../contract/problems.js';
+import { mergeHeader, toOutcome } from '../contract/outcomes.js';
+import { Problem } from '../contract/problems.js';
 import * as rules from '../contract/rules.js';
-import { type Decision, decide, isFailure } from '../contract/verdicts.js';
+import { type Decision, decide, instructions, isFailure } from '../contract/verdicts.js';
 import type { Logger } from '../transport/options.js';
 import { isTemporary } from '../transport/reports.js';
 import type { Emit } from '../transport/telemetry.js';
@@ -41,11 +43,6 @@ function isFromAuthentication(error: unknown): boolean {
     (fields.name === 'AuthenticationError' && Object.keys(fields).join() === 'name,message,status') || // Passport
     String(Object(fields.headers)['WWW-Authenticate']).startsWith('Bearer realm="api"') // express-oauth2-jwt-bearer
   );
-}
-
-/** Another service's error says nothing about what the handler that relays it did. */
-function relayedEffect(headers: HeaderLines): [string, string][] {
-  return headers.has(rules.HEADER_ERROR) ? [[rules.HEADER_EFFECT, 'unknown']] : [];
 }
 
 /** Node.js sends `é` in a header as Latin-1, as Express's `res.attachment` relies on. The store takes only UTF-8. */
@@ -143,14 +140,23 @@ export class Recorder {
   headerChanges(status: number, headers: HeaderLines): [name: string, value?: string][] {
     this.#responding = true;
     const changes: [string, string?][] = headers.has(rules.HEADER_REPLAYED) ? [[rules.HEADER_REPLAYED]] : [];
-    changes.push(...relayedEffect(headers));
-    const { verdict, invitesRetry } = this.#decide(status, headers);
-    if (!this.claim.nested) return invitesRetry ? [...changes, ...Object.entries(shouldRetryHeaders(true))] : changes;
-    // The proxy sees only the response, so tell it what the status does not show.
-    if (verdict !== decide(this.settings, this.request, status, headers, this.claim).verdict) {
-      changes.push([rules.HEADER_ERROR, isFailure(verdict) ? 'outcome_indeterminate' : 'unavailable']);
-    }
+    const decision = this.#decide(status, headers);
+    const added = this.claim.nested
+      ? this.#forProxy(status, headers, decision)
+      : instructions(this.request, headers, decision);
+    // Another service's error says nothing about what the handler that relays it did.
+    if (headers.has(rules.HEADER_ERROR)) added[rules.HEADER_EFFECT] = 'unknown';
+    for (const [name, value] of Object.entries(added))
+      changes.push([name, mergeHeader(name, value, headers.joined(name))]);
     return changes;
+  }
+
+  /** The proxy sees only the response, so tell it what the status does not show. */
+  #forProxy(status: number, headers: HeaderLines, { verdict }: Decision): Record<string, string> {
+    const seen = decide(this.settings, this.request, status, headers, this.claim);
+    if (verdict === seen.verdict || headers.has(rules.HEADER_ERROR)) return {};
+    if (verdict === 'released') return { [rules.HEADER_ERROR]: 'unavailable', ...proofOfRefusal(this.request) };
+    return { [rules.HEADER_ERROR]: 'outcome_indeterminate', [rules.HEADER_EFFECT]: 'unknown' };
   }
 
   /** Returns the error to send instead of the response, if that could not be recorded. */
@@ -162,7 +168,7 @@ export class Recorder {
     if (this.#cut) return this.abandon(CUT_OFF);
     if (status < 400 && !this.commits.isEmpty && !(await this.commits.allCommitted())) {
       await this.abandon(NOT_COMMITTED);
-      return new Problem({ ...rules.PROBLEM_NOT_RECORDED, detail: NOT_COMMITTED }).toResponse(this.settings);
+      return this.#problem({ ...rules.PROBLEM_NOT_RECORDED, detail: NOT_COMMITTED });
     }
     // If this response is never recorded, a retry runs the route again, and gets its result from the receipt.
     const mayRunAgain = (this.claim.onFailure ?? 'hold') !== 'hold';
@@ -175,8 +181,7 @@ export class Recorder {
   #decide(status: number, headers: HeaderLines): Decision {
     const { onFailure, recovering, gaveUp } = this.claim;
     const attempt = { onFailure, recovering, raised: this.#raised };
-    const sent = new HeaderLines([...headers.byName, ...relayedEffect(headers)]);
-    let { verdict, invitesRetry } = decide(this.settings, this.request, status, sent, attempt);
+    let { verdict, invitesRetry } = decide(this.settings, this.request, status, headers, attempt);
     if (verdict === 'completed' && this.#foreignStatus) verdict = 'failed';
     if (verdict === 'released' && this.#foreignStatus && !this.errorHandled) verdict = 'failed';
     if (verdict === 'released' && status !== (this.#returnedStatus ?? status)) verdict = 'failed';
@@ -184,6 +189,10 @@ export class Recorder {
     if (verdict !== 'completed' && (this.#timedOut || gaveUp === 'suspended')) verdict = 'in_flight';
     if (gaveUp === 'released') verdict = 'released';
     return { verdict, invitesRetry };
+  }
+
+  #problem(text: rules.ProblemText): HttpResponse {
+    return refusal(this.settings, this.request, new Problem(text));
   }
 
   /** Ends the attempt with an error that no response follows. */
@@ -208,12 +217,12 @@ export class Recorder {
     if (error instanceof UnrecordedError) {
       if (isFirst) this.emit('unrecorded');
       const text = isTemporary(error.cause) ? rules.PROBLEM_NOT_RECORDED_YET : rules.PROBLEM_NOT_RECORDED;
-      return new Problem(text).toResponse(this.settings);
+      return this.#problem(text);
     }
     if (error instanceof IndeterminateError) {
       if (isFirst) this.emit('failed');
       this.logger.warn(`semel: the response of ${claim.record.operation} is not recorded: ${error.reason}.`);
-      return new Problem(rules.PROBLEM_UNFINISHED).toResponse(this.settings);
+      return this.#problem(rules.PROBLEM_UNFINISHED);
     }
     if (isFirst) this.emit(claim.gaveUp ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp] : 'ran');
     if (!claim.decided && !claim.nested) {

@@ -1,0 +1,36 @@
+// Fingerprint scheme 3. It keeps a user's accounts apart, and a login that has expired from running a request again.
+import type { FormerIdentity } from '../values/wire.js';
+import { accountHeaders, credentials } from './credentials.js';
+import type { Identity, Resolved } from './identity.js';
+import { type ByteString, type HttpRequest, lowerAscii, toBuffer } from './message.js';
+import { Problem } from './problems.js';
+import * as rules from './rules.js';
+import { digest, fields, headerFields, values } from './scheme2.js';
+import type { Settings } from './settings.js';
+
+const fromHex = (hex: string): ByteString => Buffer.from(hex, 'hex').toString('latin1');
+const toHex = (bytes: ByteString): string => toBuffer(bytes).toString('hex');
+
+/** Adds scheme 3 where the principal depends on the request. Throws `Problem`. */
+export function bind(settings: Settings, request: HttpRequest, { principal }: Resolved, identity: Identity): Identity {
+  if (typeof settings.principal !== 'function') return identity;
+  const isPlaceholder = rules.CALLER_PLACEHOLDERS.includes(lowerAscii(principal ?? ''));
+  const refusesGuests = settings.steps && !settings.anonymous;
+  if (refusesGuests && (isPlaceholder || !principal)) throw new Problem(rules.PROBLEM_PRINCIPAL_MISSING);
+  let caller = values('guest');
+  if (isPlaceholder) caller = values('placeholder') + fields(credentials(settings, request));
+  else if (principal) caller = values('user') + headerFields(request.headers, accountHeaders(settings, request));
+
+  // Records and instances of earlier releases know only scheme 2.
+  const older = [identity.fingerprint];
+  const { tenant: _tenant, ...name } = identity.record;
+  const names: FormerIdentity[] = [{ ...name, keep_fingerprints: true }, ...identity.formerly];
+  const formerly = names.map((one) => (one.fingerprints?.length ? one : { ...one, fingerprints: older }));
+  if (!refusesGuests) {
+    // The store keeps two users apart under this name, but not a user and a guest.
+    const key = toHex(digest('g', values(name.key, fromHex(identity.content().digest))));
+    formerly.push({ operation: name.operation, key: rules.CALLER_GUEST_KEY_PREFIX + key, optional: true });
+  }
+  const bound = toHex(digest('c', values(fromHex(identity.fingerprint.digest)), caller));
+  return { ...identity, formerly, bound: { scheme: 3, digest: bound } };
+}
