@@ -1,6 +1,6 @@
 // A BullMQ worker that may be killed at any moment.
 import { DelayedError, type Job, UnrecoverableError, Worker } from 'bullmq';
-import { credit, semel } from './ledger.js';
+import { backoffMs, credit, semel } from './ledger.js';
 
 /** How soon the jobs of a dead worker are delivered again. */
 const STALLED_MS = 5000;
@@ -10,8 +10,8 @@ async function handle(job: Job, token?: string): Promise<void> {
   console.log(job.id, result.action, result.action === 'ack' ? '' : JSON.stringify(String(result.error)));
   if (result.action === 'ack') return;
   if (result.action === 'dead-letter') throw new UnrecoverableError(String(result.error));
-  // Any other error would use up the job's attempts, of which there is one by default.
-  await job.moveToDelayed(Date.now() + result.delayMs, token);
+  // Unlike an error, this uses none of the job's attempts, of which there is one by default.
+  await job.moveToDelayed(Date.now() + backoffMs(result.delayMs, job.attemptsStarted - 1), token);
   throw new DelayedError();
 }
 

@@ -28,7 +28,17 @@ function parse(body: string): Payment {
   return { id, account, cents, createdAt };
 }
 
-export async function credit(body: string): Promise<Disposition> {
+/** `wait`: the handler did not run, because the key is busy or a server is down. That must not count as a delivery. */
+export type Result = Disposition | { action: 'wait'; delayMs: number; error: unknown };
+
+const PAUSE_MS_MAX = 10_000;
+
+/** How long to pause after `waits` earlier pauses. */
+export function backoffMs(delayMs: number, waits: number): number {
+  return Math.min(Math.max(delayMs, 250 * 2 ** waits), PAUSE_MS_MAX);
+}
+
+export async function credit(body: string, signal?: AbortSignal): Promise<Result> {
   let payment: Payment;
   try {
     payment = parse(body);
@@ -37,8 +47,12 @@ export async function credit(body: string): Promise<Disposition> {
   }
   // The key is the producer's id. The broker's own id and timestamp change when the producer publishes twice.
   const { createdAt, ...request } = payment;
-  const params = { operation: 'ledger.credit', key: payment.id, request, createdAt };
-  return consume(receipts, params, async (tx) => {
+  const params = { operation: 'ledger.credit', key: payment.id, request, createdAt, signal };
+  let started = false;
+  // A held key waits for a person, for longer than a consumer can keep its message.
+  const result = await consume(receipts, { ...params, onIndeterminate: 'dead-letter' }, async (tx) => {
+    started = true;
     await tx.query('INSERT INTO ledger VALUES ($1, $2, $3)', [payment.id, payment.account, payment.cents]);
   });
+  return result.action === 'retry' && !started ? { ...result, action: 'wait' } : result;
 }

@@ -5,7 +5,7 @@ export const STREAM = 'PAYMENTS';
 export const CONSUMER = 'ledger';
 export const RECEIVED = 'payments.received';
 export const DEAD_LETTERS = 'payments.dead';
-const ACK_WAIT_MS = 2000;
+export const ACK_WAIT_MS = 2000;
 
 /** Connects to NATS_URL, and creates the stream and its durable consumer if they are missing. */
 export async function openStream() {
@@ -17,6 +17,7 @@ export async function openStream() {
     filter_subject: RECEIVED,
     ack_policy: AckPolicy.Explicit,
     ack_wait: nanos(ACK_WAIT_MS),
+    max_deliver: Number(process.env.MAX_DELIVER ?? -1), // JetStream's default is no limit.
   });
   return { connection, manager, jetstream: manager.jetstream() };
 }
