@@ -101,8 +101,10 @@ class _Handler(BaseHTTPRequestHandler):
                 scene.enter(request["record"])
                 if request["fence"] in scene.crashed:
                     return self._answer(409, json.dumps(_CRASHED).encode())
-        if commands and all(verb in _REPORTS for verb, _ in commands) and scene.loses([one for _, one in commands]):
-            for _, command in commands:
+        reports = [command for verb, command in commands if verb in _REPORTS]
+        # An import begins its next row in the same call.
+        if reports and all(verb in (*_REPORTS, "begin") for verb, _ in commands) and scene.loses(reports):
+            for command in reports:
                 owner = {"record": command["record"], "fence": command["fence"]}
                 self._forward("suspend", {**owner, "reason": "lease_lapsed", "in_flight": True})
             answer = (200, {"items": [{"refused": _CRASHED}] * len(commands)}) if call == "batch" else (409, _CRASHED)
