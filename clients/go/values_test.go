@@ -14,6 +14,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
@@ -86,7 +87,7 @@ func TestValuesReplayUnchangedOrNotAtAll(t *testing.T) {
 	}{time.Now(), net.IP{127, 0, 0, 1}, []byte(`{ "a": "<" }`), sql.NullString{Valid: true}, []string{}})))
 	for _, err := range []error{
 		errOf(replay(t, money{"EUR", 999})), errOf(replay(t, masked("999"))), errOf(replay(t, dated{Amount: 999})),
-		errOf(replay[any](t, left{999})), errOf(replay(t, "\xff")), errOf(replay(t, new(*int))),
+		errOf(replay(t, "\xff")), errOf(replay(t, new(*int))),
 	} {
 		test.HasCode(t, err, semel.CodeNotStored)
 	}
@@ -107,4 +108,44 @@ func TestValuesOfMessageIDs(t *testing.T) {
 		semel.Consume(t.Context(), client, params, func(_ context.Context, claim *semel.Claim) error { key = claim.ID.Key; return nil })
 		test.Equal(t, key, c["key"])
 	}
+}
+
+func TestOwnTypeInAnAnyReplaysAsItsJSON(t *testing.T) {
+	type object map[string]any
+	type charge struct {
+		ID    int64
+		Extra any
+	}
+	for _, value := range []any{
+		left{999}, &charge{math.MaxInt64, 7}, object{"n": 1}, []left{{1}},
+		test.Object{"id": 7, "rows": []any{1, left{2}, charge{Extra: left{3}}}},
+	} {
+		digest := func(value any) fingerprint.Body { return test.Must(fingerprint.JSON(test.Must(json.Marshal(value)))) }
+		test.Equal(t, digest(test.Must(replay(t, value))), digest(value))
+	}
+	test.HasCode(t, errOf(replay[any](t, money{"EUR", 999})), semel.CodeNotStored)
+}
+
+// These can be written, but not read.
+type (
+	level  int
+	coords struct{ X, Y int }
+)
+
+func (level) MarshalText() ([]byte, error)    { return []byte("low"), nil }
+func (c coords) MarshalJSON() ([]byte, error) { return json.Marshal([]int{c.X, c.Y}) }
+
+func TestResultThatCanNeverBeReadIsRefused(t *testing.T) {
+	client, params := test.Client(t, semel.Config{}), test.Params()
+	for _, err := range []error{
+		errOf(run(client, params, level(1), nil)), errOf(run(client, params, &struct{ At coords }{}, nil)),
+		errOf(run(client, params, struct{ Inner struct{ Level level } }{}, nil)),
+	} {
+		test.HasCode(t, err, semel.CodeInvalidArgument)
+		test.Mentions(t, err, "Unmarshal")
+	}
+	test.NoError(t, errOf(replay(t, struct {
+		At    *coords
+		Level level `json:",omitempty"`
+	}{})))
 }

@@ -2,6 +2,7 @@ package jsonvalue
 
 // JSON decodes an int in an "any" as a float64, and a []string as a []any. typesHeader prevents that. It is a URL-encoded
 // form from paths to Go types, such as /rows/*/id=int. An exact path, such as /rows/#3/id, overrides one with "*".
+// A type that has no name in this form comes back as a json.RawMessage.
 
 import (
 	"cmp"
@@ -30,6 +31,7 @@ var (
 		new(uint), new(uint8), new(uint16), new(uint32), new(uint64),
 		new(time.Time), new(time.Duration), new(json.Number), new(json.RawMessage),
 	}
+	rawMessage = reflect.TypeFor[json.RawMessage]()
 	composites = map[string]func(reflect.Type) reflect.Type{
 		"*": reflect.PointerTo, "[]": reflect.SliceOf,
 		"map[string]": func(t reflect.Type) reflect.Type { return reflect.MapOf(reflect.TypeFor[string](), t) },
@@ -52,6 +54,8 @@ func parseType(name string) reflect.Type {
 	}
 	return nil
 }
+
+func isNameable(t reflect.Type) bool { return parseType(t.String()) == t }
 
 type path struct {
 	exact, general string
@@ -78,7 +82,7 @@ func (w walker) walk(v reflect.Value, at path) (err error) {
 	switch v.Kind() {
 	case reflect.Interface, reflect.Pointer:
 		if v.Kind() == reflect.Interface && v.NumMethod() == 0 {
-			if err := w.visit(v, at); err != nil {
+			if err := w.visit(v, at); err != nil || !v.IsNil() && !isNameable(v.Elem().Type()) {
 				return err
 			}
 		}
@@ -112,9 +116,10 @@ func typesOf(v reflect.Value) (string, error) {
 		if !slot.IsNil() {
 			t = slot.Elem().Type()
 		}
+		if !isNameable(t) {
+			t = rawMessage
+		}
 		switch {
-		case parseType(t.String()) != t:
-			return fmt.Errorf("%v in an \"any\" would come back as another type; declare it in the result type", t)
 		case !types.Has(at.general):
 			types.Set(at.general, t.String())
 		case types.Get(at.general) != t.String():

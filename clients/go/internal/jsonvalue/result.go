@@ -107,6 +107,7 @@ func difference(a, b reflect.Value) (err error) {
 	switch kind := a.Kind(); {
 	case isOpaque(a.Type()):
 		return unless(sameJSON(a, b), a)
+	case kind == reflect.Interface && !a.IsNil() && !b.IsNil() && b.Elem().Type() == rawMessage && !isNameable(a.Elem().Type()):
 	case kind == reflect.Pointer, kind == reflect.Interface:
 		return difference(a.Elem(), b.Elem())
 	case kind == reflect.Struct:
