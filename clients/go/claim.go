@@ -172,6 +172,9 @@ func (c *Claim) begin(ctx context.Context, claimed claimRequest, claimedAt time.
 func (c *Claim) extend(sentAt time.Time, lease time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.renewal != nil {
+		c.renewal.Stop()
+	}
 	if !c.ended {
 		c.usableUntil = sentAt.Add(lease / 100 * usableLeasePercent)
 		c.renewal = time.AfterFunc(time.Until(sentAt.Add(lease/renewalsPerLease)), c.renew)

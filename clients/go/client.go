@@ -69,7 +69,8 @@ func New(config Config, options ...Option) (*Client, error) {
 }
 
 // WithCreatedAt returns a client for one request or message, whose key its sender created at that time. In the quarantine
-// after a restore, this proves that a key is new. Use the producer's timestamp, never the time of arrival or of a retry.
+// after a restore, this proves that a key is new. Use a time that the producer wrote into the message once. The time
+// of arrival or of a retry proves nothing, and neither does a broker's timestamp, which a republished copy gets anew.
 // A time before 1970 or after 9999, such as the zero time, is ignored.
 func (c *Client) WithCreatedAt(createdAt time.Time) *Client {
 	derived := *c
@@ -106,6 +107,12 @@ func (c *Client) do(
 	}
 	claimedAt, wasStaged := time.Now(), request.Staged
 	answer, err := c.claim(ctx, &request, params.Wait)
+	// This comes second, because a server before 0.3.0 refuses former identities.
+	if err == nil && Code(answer.Answer) == CodeConflict && request.addFormerRequest() {
+		if again, againErr := c.claim(ctx, &request, params.Wait); ErrorCode(againErr) != CodeMisconfigured {
+			answer, err = again, againErr
+		}
+	}
 	if err != nil {
 		if failure := details(err); failure.MayHaveApplied && failure.Code != CodeClusterChanged {
 			c.withdraw(ctx, request, wasStaged)

@@ -19,7 +19,8 @@ type Action string
 const (
 	// ActionAck means that the message has taken effect, now or earlier.
 	ActionAck Action = "ack"
-	// ActionRetry means that the message should be delivered again after [Decision.Delay].
+	// ActionRetry means that the message should be handled again after [Decision.Delay]. Unless its handler has failed, keep
+	// the delivery and call again, as the README shows. A broker counts each redelivery, and at its limit may drop the message.
 	ActionRetry Action = "retry"
 	// ActionDeadLetter means that no redelivery can succeed.
 	ActionDeadLetter Action = "dead_letter"
@@ -57,9 +58,8 @@ var nullOutcome = jsonOutcome([]byte("null"))
 
 // Decide maps the error of [Run], [Client.Do] or semelsql.Run to a decision.
 //
-// An indeterminate key is retried, because [OnFailure] may let it run again, or a resolver may free it. The broker's
-// delivery limit dead-letters a message whose key is never resolved. [CodeMisconfigured] is retried too, because the
-// message is not at fault.
+// An indeterminate key is retried, because [OnFailure] may let it run again, or a resolver may free it.
+// [CodeMisconfigured] is retried too, because the message is not at fault.
 func Decide(err error) Decision {
 	switch e := details(err); {
 	case err == nil, completedEarlier(err):

@@ -13,7 +13,8 @@ import (
 type Code string
 
 const (
-	// CodeConflict means that the key was used with a different request.
+	// CodeConflict means that the key was used with a different request, which may have taken effect. A retry must
+	// send that request unchanged, and keep its key.
 	CodeConflict Code = "conflict"
 	// CodeInProgress means that another attempt holds the key, or that the next one has to wait.
 	CodeInProgress Code = "in_progress"

@@ -29,7 +29,7 @@ type ImportParams[T any] struct {
 	Apply func(ctx context.Context, claim *Claim, row T) error
 	// OnRow is called when a row is finished, one call at a time. The error is nil for applied and skipped rows.
 	OnRow func(row T, err error, progress ImportStats)
-	// BatchSize is the number of rows in one call to the store (default and maximum 256).
+	// BatchSize is the number of rows that are claimed together (default and maximum 256).
 	BatchSize int
 	// Concurrency is the number of batches at once (default 1, maximum 64). A batch's rows are applied one by one.
 	Concurrency int
@@ -45,10 +45,10 @@ type ImportStats struct {
 	Failed int
 }
 
-// Import applies each row at most once, with three calls to the store for a batch. To resume, run it again on the same
+// Import applies each row at most once, with one call to the store for each. To resume, run it again on the same
 // rows. It returns nil only if every row is applied or skipped.
 //
-// Canceling ctx frees the rows that have not started. Killing the process leaves up to BatchSize × Concurrency rows
+// Canceling ctx frees the rows that have not started. Killing the process leaves up to Concurrency rows
 // indeterminate. Unless [OnFailure] lets the next run repeat them, resolve them with semel reconcile first. A row that
 // another attempt holds, such as a killed run, is put off to the end of its batch and awaited for one lease, or for
 // [Params.Wait] if that is longer.
@@ -125,7 +125,7 @@ func (im *importer[T]) dispatch(ctx context.Context, rows iter.Seq2[T, error]) (
 	return readErr
 }
 
-// apply turns a panic into an error. A crash would leave the other rows of every open batch indeterminate.
+// apply turns a panic into an error. A crash would leave the running row of every other batch indeterminate.
 func (im *importer[T]) apply(ctx context.Context, claim *Claim, row *importRow[T]) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {

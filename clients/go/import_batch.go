@@ -5,12 +5,8 @@ import (
 	"time"
 )
 
-const (
-	// importFlushInterval is how often a batch of slow rows records those that are finished.
-	importFlushInterval = time.Second
-	// lapseMargin is added to a wait for another attempt's lease to run out.
-	lapseMargin = 2 * time.Second
-)
+// lapseMargin is added to a wait for another attempt's lease to run out.
+const lapseMargin = 2 * time.Second
 
 type importRow[T any] struct {
 	ctx     context.Context // for telemetry
@@ -24,11 +20,12 @@ type importRow[T any] struct {
 	waitUntil time.Time
 }
 
-// An importBatch takes up to maxBatchSize rows through claim, begin, apply and complete.
+// An importBatch takes up to maxBatchSize rows through claim, begin, apply and complete. Its rows are staged
+// until their turn, so a kill leaves only one in doubt.
 type importBatch[T any] struct {
 	*importer[T]
-	busy      []*importRow[T] // held by another attempt, or by a duplicate in this batch
-	applied   []*importRow[T] // not yet recorded
+	busy      []*importRow[T] // to be claimed one by one, mostly because another attempt or a duplicate holds them
+	applied   *importRow[T]   // not yet recorded
 	unstarted []*importRow[T] // to be freed
 }
 
@@ -41,16 +38,10 @@ func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
 		b.client.reports.track(row.claim)
 		defer b.client.reports.untrack(row.claim)
 	}
-	rows = b.begin(ctx, rows)
-	flushedAt := time.Now()
 	for _, row := range rows {
 		b.start(ctx, row)
-		if time.Since(flushedAt) > importFlushInterval {
-			b.complete(ctx)
-			flushedAt = time.Now()
-		}
 	}
-	b.complete(ctx)
+	b.completeAnd(ctx)
 	b.release(ctx)
 	for _, row := range b.busy {
 		b.await(ctx, row)
@@ -61,15 +52,11 @@ func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
 func (b *importBatch[T]) send(
 	ctx context.Context, verb string, rows []*importRow[T], request func(*importRow[T]) any,
 ) []batchResult {
-	requests := make([]any, len(rows))
+	calls := make([]batchCall, len(rows))
 	for i, row := range rows {
-		requests[i] = request(row)
+		calls[i] = batchCall{verb: request(row)}
 	}
-	timeout := b.client.timeout
-	if verb == "complete" {
-		timeout = b.client.recordTimeout
-	}
-	return b.client.transport.batch(context.WithoutCancel(ctx), timeout, verb, requests)
+	return b.client.transport.batch(context.WithoutCancel(ctx), b.client.timeout, calls)
 }
 
 func (b *importBatch[T]) admit(rows []*importRow[T]) []*importRow[T] {
@@ -87,14 +74,16 @@ func (b *importBatch[T]) admit(rows []*importRow[T]) []*importRow[T] {
 }
 
 func (b *importBatch[T]) claim(ctx context.Context, rows []*importRow[T]) (claimed []*importRow[T]) {
+	sentAt := time.Now()
 	for i, item := range b.send(ctx, "claim", rows, func(row *importRow[T]) any { return row.request }) {
 		switch row := rows[i]; {
 		case item.err != nil:
 			b.finish(row, false, item.err)
 		case item.claim.Answer == "new":
 			row.claim = newClaim(row.ctx, b.client, row.request, item.claim)
+			row.claim.extend(sentAt, row.claim.lease)
 			claimed = append(claimed, row)
-		case Code(item.claim.Answer) == CodeInProgress:
+		case Code(item.claim.Answer) == CodeInProgress, Code(item.claim.Answer) == CodeConflict && row.request.addFormerRequest():
 			row.waitUntil = time.Now().Add(max(row.params.Wait, millis(item.claim.RetryAfterMS)+lapseMargin))
 			b.busy = append(b.busy, row)
 		default:
@@ -105,51 +94,47 @@ func (b *importBatch[T]) claim(ctx context.Context, rows []*importRow[T]) (claim
 	return claimed
 }
 
-func (b *importBatch[T]) begin(ctx context.Context, rows []*importRow[T]) (begun []*importRow[T]) {
-	sentAt := time.Now()
-	for i, item := range b.send(ctx, "begin", rows, func(row *importRow[T]) any { return row.claim.beginRequest() }) {
-		if row := rows[i]; item.err != nil {
-			b.abandon(row)
-			b.finish(row, false, item.err)
-		} else {
-			row.claim.extend(sentAt, row.claim.lease)
-			begun = append(begun, row)
-		}
-	}
-	return begun
-}
-
 func (b *importBatch[T]) start(ctx context.Context, row *importRow[T]) {
+	if b.running.Err() != nil {
+		b.abandon(row)
+		return
+	}
+	sentAt := time.Now()
+	if err := b.completeAnd(ctx, batchCall{"begin": row.claim.beginRequest()})[0].err; err != nil {
+		b.abandon(row)
+		b.finish(row, false, err)
+		return
+	}
+	row.claim.extend(sentAt, row.claim.lease)
 	if err := row.claim.Check(); err != nil {
 		b.stop(err)
 	}
 	if b.running.Err() != nil {
 		b.abandon(row)
-		return
-	}
-	if err := row.claim.invoke(ctx, func(ctx context.Context) error { return b.apply(ctx, row.claim, row) }); err != nil {
+	} else if err := row.claim.invoke(ctx, func(ctx context.Context) error { return b.apply(ctx, row.claim, row) }); err != nil {
 		b.finish(row, false, err)
-		return
+	} else {
+		b.applied = row
 	}
-	b.applied = append(b.applied, row)
 }
 
-func (b *importBatch[T]) complete(ctx context.Context) {
-	results := b.send(ctx, "complete", b.applied, func(row *importRow[T]) any {
-		request := row.claim.grant
-		request.Outcome = &nullOutcome
-		return request
-	})
-	for i, row := range b.applied {
-		row.claim.end(nil)
-		if row.claim.needsProof(results[i].err) {
-			b.finish(row, false, row.claim.complete(nullOutcome, false))
-			continue
-		}
-		b.client.reports.followUp(row.claim.completeReport(nullOutcome), results[i].err)
-		b.finish(row, false, row.claim.unrecorded(results[i].err))
+// completeAnd records the row that was applied last in the same request as the other calls, and returns their results.
+func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) []batchResult {
+	row, ctx := b.applied, context.WithoutCancel(ctx)
+	if b.applied = nil; row == nil {
+		return b.client.transport.batch(ctx, b.client.timeout, others)
 	}
-	b.applied = nil
+	request := row.claim.grant
+	request.Outcome = &nullOutcome
+	results := b.client.transport.batch(ctx, b.client.recordTimeout, append([]batchCall{{"complete": request}}, others...))
+	row.claim.end(nil)
+	if err := results[0].err; row.claim.needsProof(err) {
+		b.finish(row, false, row.claim.complete(nullOutcome, false))
+	} else {
+		b.client.reports.followUp(row.claim.completeReport(nullOutcome), err)
+		b.finish(row, false, row.claim.unrecorded(err))
+	}
+	return results[1:]
 }
 
 // abandon is the batched form of Claim.abandon.

@@ -8,7 +8,9 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/test"
@@ -139,4 +141,38 @@ func TestImportRepeatsLostBatchesAndItems(t *testing.T) {
 		test.NoError(t, err)
 		test.Equal(t, stats, want)
 	}
+}
+
+func TestKilledImportLeavesOneRowInDoubt(t *testing.T) {
+	var killed atomic.Bool
+	dies := func(next http.RoundTripper) http.RoundTripper {
+		return test.RoundTripper(func(r *http.Request) (*http.Response, error) {
+			if killed.Load() {
+				return nil, io.EOF
+			}
+			return next.RoundTrip(r)
+		})
+	}
+	ctx, kill := context.WithCancel(t.Context())
+	params := newImport(t, func(row int) error {
+		if row == 10 {
+			killed.Store(true)
+			kill()
+		}
+		return nil
+	})
+	named := params.Params
+	params.Params = func(row int) semel.Params { p := named(row); p.Lease = 2 * time.Second; return p }
+	semel.Import(ctx, test.Client(t, semel.Config{WrapTransport: dies, Timeout: time.Second, RecordTimeout: time.Second}), firstRows(30), params)
+	stats, err := semel.Import(t.Context(), test.Client(t, semel.Config{}), firstRows(30), params)
+	test.HasCode(t, err, semel.CodeIndeterminate)
+	test.Equal(t, stats, semel.ImportStats{Skipped: 10, Indeterminate: 1, Applied: 19})
+}
+
+func TestImportKeepsRowsThatWaitLongerThanALease(t *testing.T) {
+	const lease = time.Second
+	params := newImport(t, func(row int) error { time.Sleep(lease * 3 / 2 * time.Duration(1-row)); return nil })
+	named := params.Params
+	params.Params = func(row int) semel.Params { p := named(row); p.Lease = lease; return p }
+	test.Equal(t, test.Must(semel.Import(t.Context(), test.Client(t, semel.Config{}), firstRows(2), params)).Applied, 2)
 }

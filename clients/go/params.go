@@ -24,7 +24,8 @@ type Params struct {
 
 	// Request tells a retry from a different request under the same key. It is encoded with encoding/json, and only its
 	// fingerprint is sent, unless [Recovery.KeepRequest] is set. Wrap JSON text in a json.RawMessage. If Request is always
-	// nil, the key alone counts. A value that JSON would lose, such as an unexported field's, is refused.
+	// nil, the key alone counts. A value that JSON would lose, such as an unexported field's, is refused. A struct
+	// may gain a field between a request and its retry, as long as that field has its zero value.
 	Request any
 	// Ignore lists JSON pointers to parts of Request that may differ in a retry, such as "/sent_at".
 	Ignore []string
@@ -104,7 +105,13 @@ func (p Params) identify(keep bool) (fingerprints []fingerprint.Fingerprint, kep
 		if err != nil {
 			return nil, "", invalid("cannot fingerprint the request: %v", err)
 		}
-		return []fingerprint.Fingerprint{body.Fingerprint}, kept, nil
+		fingerprints = append(fingerprints, body.Fingerprint)
+		if filled := jsonvalue.WithoutZeroFields(p.Request, text); filled != nil {
+			if body, err := fingerprint.JSON(filled, p.Ignore...); err == nil {
+				fingerprints = append(fingerprints, fingerprint.Fingerprint{Scheme: call.FilledScheme, Digest: body.Digest})
+			}
+		}
+		return fingerprints, kept, nil
 	case p.Request != nil && !keep, len(p.Ignore) > 0:
 		return nil, "", invalid("set either Fingerprints, or Request and Ignore")
 	case p.Request == nil && keep:

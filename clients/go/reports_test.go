@@ -34,5 +34,6 @@ func TestReportsOfAnImportAreQueued(t *testing.T) {
 	}
 	test.HasCode(t, errOf(semel.Import(t.Context(), client, rows, load)), semel.CodeUnrecorded)
 	up()
-	test.Equal(t, test.Must(semel.Import(t.Context(), client, rows, load)), semel.ImportStats{Skipped: 2})
+	load.Apply = func(context.Context, *semel.Claim, string) error { return nil }
+	test.Equal(t, test.Must(semel.Import(t.Context(), client, rows, load)), semel.ImportStats{Skipped: 1, Applied: 1})
 }

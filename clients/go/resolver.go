@@ -28,7 +28,8 @@ type Verdict string
 const (
 	// VerdictCompleted completes the key with an outcome.
 	VerdictCompleted Verdict = "completed"
-	// VerdictNoEffect frees the key.
+	// VerdictNoEffect frees the key. It needs an authoritative look-up by the downstream key. An empty search that could lag
+	// is [VerdictUnknown].
 	VerdictNoEffect Verdict = "no_effect"
 	// VerdictUnknown leaves the key indeterminate, to be asked about again.
 	VerdictUnknown Verdict = "unknown"

@@ -86,8 +86,11 @@ type batchResult struct {
 	err   error
 }
 
-// batch makes one kind of call for each request, and retries the items that failed temporarily.
-func (t *transport) batch(ctx context.Context, timeout time.Duration, verb string, requests []any) []batchResult {
+// A batchCall maps one verb to its request.
+type batchCall map[string]any
+
+// batch makes the calls together, and retries those that failed temporarily.
+func (t *transport) batch(ctx context.Context, timeout time.Duration, requests []batchCall) []batchResult {
 	if len(requests) == 0 {
 		return nil
 	}
@@ -98,9 +101,9 @@ func (t *transport) batch(ctx context.Context, timeout time.Duration, verb strin
 	}
 	deadline := time.Now().Add(timeout)
 	err := retry(ctx, deadline, func() (temporary *Error) {
-		items := make([]map[string]any, len(pending))
+		items := make([]batchCall, len(pending))
 		for i, index := range pending {
-			items[i] = map[string]any{verb: requests[index]}
+			items[i] = requests[index]
 		}
 		var answer batchAnswer
 		limit := min(attemptTimeout, time.Until(deadline))

@@ -53,6 +53,21 @@ type claimRequest struct {
 	known []fingerprint.Fingerprint // all of the request's, of which the store may compare only some
 }
 
+// addFormerRequest lists what release 0.3.0 stored for this request if its type did not have the zero fields yet. It
+// reports whether there is such a fingerprint.
+func (r *claimRequest) addFormerRequest() bool {
+	all := r.Fingerprints
+	if r.StepOf != nil || len(all) != 2 || all[1].Scheme != call.FilledScheme || all[1].Digest == all[0].Digest {
+		return false
+	}
+	own := contract.Name{Operation: r.Record.Operation, Principal: r.Record.Principal, Key: r.Record.Key}
+	r.Formerly = append([]contract.Former{{Name: own, Reserve: true}}, r.Formerly...)
+	for i := range r.Formerly {
+		r.Formerly[i].Fingerprints = []fingerprint.Fingerprint{{Scheme: all[0].Scheme, Digest: all[1].Digest}}
+	}
+	return true
+}
+
 // stepOf names the attempt of a request that a claim is a step of.
 type stepOf struct {
 	Record   RecordID `json:"record"`
@@ -109,7 +124,7 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 		}
 		err.Code, err.Message = CodeNotStored, notStoredMessage
 	case CodeConflict:
-		err.Message = "the key was already used with a different request; use a new key"
+		err.Message = call.Conflict
 	case CodeInProgress:
 		err.Message = "another attempt with this key is in progress, or the next one has to wait; retry later"
 	case CodeIndeterminate:

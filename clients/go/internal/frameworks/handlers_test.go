@@ -45,7 +45,7 @@ func streamUntilError(w http.ResponseWriter, r *http.Request, left <-chan struct
 }
 
 func TestEventsOutlastTheirClient(t *testing.T) {
-	inEachApp(t, func(t *testing.T, start func(handler) *site) {
+	check := func(t *testing.T, start func(handler) *site) {
 		left, ended := make(chan struct{}), make(chan error, 1)
 		s := start(func(w http.ResponseWriter, r *http.Request) error {
 			err := streamUntilError(w, r, left)
@@ -56,6 +56,11 @@ func TestEventsOutlastTheirClient(t *testing.T) {
 		close(left)
 		test.NoError(t, <-ended)
 		test.Equal(t, strings.Count(s.expect("200 replay"), "data:"), 6)
+	}
+	inEachApp(t, check)
+	check(t, func(h handler) *site {
+		plain := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { semelhttp.ReportError(r.Context(), h(w, r)) })
+		return serve(t, semelhttp.Middleware(semeltest.New(t).Client, quiet)(plain))
 	})
 }
 

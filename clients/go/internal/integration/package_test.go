@@ -16,7 +16,7 @@ import (
 
 // snippetHeader completes the README's examples that are not whole programs.
 const snippetHeader = `package main
-import ("context"; "database/sql"; "encoding/json"; "fmt"; "iter"; "net/http"; "testing"; "time")
+import ("context"; "database/sql"; "encoding/json"; "errors"; "fmt"; "iter"; "net/http"; "testing"; "time")
 import semel "github.com/semel-db/semel/clients/go"
 import "github.com/semel-db/semel/clients/go/semelhttp"
 import "github.com/semel-db/semel/clients/go/semelsql"

@@ -73,6 +73,16 @@ func (s *shop) order(steps ...func(semelsql.Tx) error) (semel.Result[int], error
 	return semelsql.Run(s.t.Context(), s.Receipts, s.params, placeOrder(steps))
 }
 
+func TestNextDeployFindsAReceiptWhoseReportWasLost(t *testing.T) {
+	s := newShop(t)
+	s.params.Request = struct{ Item, Coupon string }{Item: "tea"}
+	test.Store(t).CrashAfterEffect()
+	first := test.Must(s.order())
+	s.params.Request = struct{ Item, Coupon, Note string }{Item: "tea"}
+	test.Equal(t, test.Must(s.order()).Value, first.Value)
+	test.Equal(t, s.count("orders"), 1)
+}
+
 const insertOrder = "INSERT INTO orders VALUES (DEFAULT)"
 
 // MySQL has no RETURNING, and PostgreSQL no LastInsertId.

@@ -248,8 +248,7 @@ func TestStepFindsTheRecordOfTheReleasedStep(t *testing.T) {
 		return err
 	}, semelhttp.WithSteps("/"))
 	expect(t, post(moved, "/"), 200, "order 1, mail 1")
-	// An account header is new in the fingerprint, so the old record refuses the step.
-	expect(t, post(moved, "/", withAccount...), 500, "a different request")
+	expect(t, post(moved, "/", withAccount...), 200, "order 2, mail 2")
 	test.Equal(t, []int{s.count("orders"), mails}, []int{2, 2})
 }
 

@@ -69,7 +69,7 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 	raw, err := a.claim(ctx, params)
 	switch {
 	case a.conflict:
-		return none, &semel.Error{Code: semel.CodeConflict, Message: "the key was already used with a different request"}
+		return none, &semel.Error{Code: semel.CodeConflict, Message: call.Conflict}
 	case a.receiptUnread:
 		var failure semel.Error
 		if cause := (*semel.Error)(nil); errors.As(err, &cause) {

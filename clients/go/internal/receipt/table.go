@@ -9,6 +9,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const (
@@ -30,9 +31,10 @@ func (r receipt) matches(fingerprints []fingerprint.Fingerprint) bool {
 	})
 }
 
-// storedDigest picks the fingerprint that every retry shares: scheme 2 of an HTTP request, however its record lists them.
+// storedDigest picks the fingerprint that every retry shares, if there are several.
 func storedDigest(fingerprints []fingerprint.Fingerprint) []byte {
-	i := slices.IndexFunc(fingerprints, func(f fingerprint.Fingerprint) bool { return f.Scheme == 2 })
+	const httpScheme = 2
+	i := slices.IndexFunc(fingerprints, func(f fingerprint.Fingerprint) bool { return f.Scheme == httpScheme || f.Scheme == call.FilledScheme })
 	return fingerprints[max(0, i)].Digest[:]
 }
 
