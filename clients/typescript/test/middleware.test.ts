@@ -479,10 +479,10 @@ describe('beside other middleware', () => {
   });
 
   it('refuses an upload that a parser has taken away', async (t) => {
-    const handler = t.mock.fn(() => new Response());
+    const handler = t.mock.fn(async () => {});
     const multer = createRequire(import.meta.url)('multer');
     const hono = new Hono().onError((error, c) => c.text(error.message, 500));
-    hono.use((c, next) => c.req.raw.formData().then(next), forHono(semel), handler);
+    hono.use((c, next) => c.req.raw.formData().then(next)).use(forHono(semel), handler);
     const atLastChunk: express.RequestHandler = (req, _, next) =>
       req.on('data', (chunk) => String(chunk).trimEnd().endsWith('--') && next());
     const posts = [caller('', hono.request)];
@@ -508,7 +508,7 @@ describe('beside other middleware', () => {
       },
       (_, res, next) => {
         res.status(201).send('paid');
-        setImmediate(next, new NoEffectError('the audit was refused'));
+        setImmediate(() => next(new NoEffectError('the audit was refused')));
       },
     ];
     const servers = [];
@@ -528,7 +528,12 @@ describe('beside other middleware', () => {
     }
     const fastify = Fastify();
     await fastify.register(forFastify(semel));
-    await fastify.post('/orders', async (_, reply) => void reply.code(201).send('paid') ?? timeOut()).ready();
+    await fastify
+      .post('/orders', (_, reply) => {
+        reply.code(201).send('paid');
+        return timeOut();
+      })
+      .ready();
     for (const server of [...servers, fastify.server]) {
       const post = caller(await listen(server));
       const first = await post({ headers: { connection: 'close' } });

@@ -337,13 +337,7 @@ it('refuses a result that cannot be stored by its type, and in the test kit', as
     // @ts-expect-error A response cannot be stored.
     (steps) => steps.once('mail', async () => new Response('sent')),
     // @ts-expect-error Nor can an error, such as that of a declined card.
-    (steps) =>
-      steps.once('mail', () =>
-        Promise.reject().then(
-          () => 1,
-          () => new RangeError('declined'),
-        ),
-      ),
+    (steps) => steps.once('mail', async (): Promise<number | RangeError> => new RangeError('declined')),
     (steps) => steps.once('mail', () => Number.NaN, { optional: true }),
     (steps) => steps.once('mail', () => 'x'.repeat(3 << 20)),
   ];
