@@ -97,8 +97,8 @@ describe('the time of creation', () => {
 
   it("sends the sender's time, and never one of its own", async () => {
     const sent: unknown[] = [];
-    const fetch = intercept(async (_method, _send, body) => {
-      sent.push(JSON.parse(body).created_at);
+    const fetch = intercept(async (method, _send, body) => {
+      if (method === 'claim') sent.push(JSON.parse(body).created_at);
       return Response.json({ index: '1', answer: 'conflict' });
     });
     const client = kit.connect({ fetch });
