@@ -376,8 +376,8 @@ def a_login_expires_before_the_retry(t: Trial, a: Entry, b: Entry) -> None:
         for guest in (ORDER, ORDER.header("Cookie", "session=expired")):
             t.expect(b, guest, "key_reused")
         t.expect(b, user, "replayed")
-        # NestJS also reserves the whole key for middleware without a principal, whose place it may have taken.
-        t.expect(b, OTHER, "key_reused" if a.name == "nestjs" else "ran")
+        # These also reserve the whole key for middleware without a principal, whose place they may have taken.
+        t.expect(b, OTHER, "key_reused" if a.name in ("nestjs", "gin", "echo", "echo5") else "ran")
         t.first(a, ORDER)
         t.expect(b, user, "key_reused")
         t.expect(b, ORDER, "replayed")
