@@ -125,27 +125,3 @@ func TestOwnTypeInAnAnyReplaysAsItsJSON(t *testing.T) {
 	}
 	test.HasCode(t, errOf(replay[any](t, money{"EUR", 999})), semel.CodeNotStored)
 }
-
-// These can be written, but not read.
-type (
-	level  int
-	coords struct{ X, Y int }
-)
-
-func (level) MarshalText() ([]byte, error)    { return []byte("low"), nil }
-func (c coords) MarshalJSON() ([]byte, error) { return json.Marshal([]int{c.X, c.Y}) }
-
-func TestResultThatCanNeverBeReadIsRefused(t *testing.T) {
-	client, params := test.Client(t, semel.Config{}), test.Params()
-	for _, err := range []error{
-		errOf(run(client, params, level(1), nil)), errOf(run(client, params, &struct{ At coords }{}, nil)),
-		errOf(run(client, params, struct{ Inner struct{ Level level } }{}, nil)),
-	} {
-		test.HasCode(t, err, semel.CodeInvalidArgument)
-		test.Mentions(t, err, "Unmarshal")
-	}
-	test.NoError(t, errOf(replay(t, struct {
-		At    *coords
-		Level level `json:",omitempty"`
-	}{})))
-}

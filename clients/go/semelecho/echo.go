@@ -53,9 +53,6 @@ func serve(c echo.Context, wrap adapter.Middleware, handler echo.HandlerFunc) (e
 	if status != 0 {
 		c.Response().WriteHeader(status) // for loggers; the client has its answer
 	}
-	if errors.As(err, new(*echo.BindingError)) {
-		x.Rejected()
-	}
 	// NewHTTPError(status, err) keeps the error where Unwrap does not find it.
 	if httpError, ok := err.(*echo.HTTPError); ok {
 		if cause, _ := httpError.Message.(error); semel.IsNoEffect(cause) {

@@ -58,9 +58,6 @@ func serve(c *echo.Context, wrap adapter.Middleware, handler echo.HandlerFunc) (
 	if status != 0 {
 		c.Response().WriteHeader(status) // for loggers; the client has its answer
 	}
-	if errors.As(err, new(*echo.BindingError)) {
-		x.Rejected()
-	}
 	return x.Returned(err, isHTTPError(err))
 }
 

@@ -29,9 +29,6 @@ func (w *writer) diverted() bool {
 func (w *writer) noteErrors() {
 	all := w.context.Errors
 	for _, err := range all[min(w.errorsSeen, len(all)):] {
-		if err.IsType(gin.ErrorTypeBind) {
-			w.exchange.Rejected()
-		}
 		w.exchange.Failed(err.Err, err.IsType(gin.ErrorTypeBind))
 		w.failed = true
 	}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"runtime/debug"
-	"slices"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -29,7 +27,6 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 	handlerCtx := context.WithValue(ctx, protectionKey{}, protection{a.claim, a.engine, a.key, a.extras.Within})
 	a.callHandler(call.WithObserver(call.WithWork(handlerCtx, &a.work), &a.out.observer))
 	switch found := a.out.observer.Findings(); {
-	case a.out.outlivesPanic():
 	case found.Cut, a.out.status != 0 && (found.Unanswered || a.out.isShort()):
 		a.cut = true
 		return none, failed("its response was cut short", found)
@@ -110,19 +107,13 @@ func (a *attempt) callHandler(ctx context.Context) {
 	}
 	returned := false
 	defer func() {
-		if returned {
-			return
+		if !returned {
+			if a.out.streaming {
+				a.out.breakOff()
+			}
+			a.out.detach()
+			a.markUnknown(a.w.Header()) // for the response of outer recovery middleware
 		}
-		if a.out.observer.Panicked(); a.out.outlivesPanic() {
-			// If the panic went on, the server would drop the connection that carries the response.
-			a.logger.Error("semel: a handler panicked after its response", "panic", recover(), "stack", string(debug.Stack()))
-			return
-		}
-		if a.out.streaming {
-			a.out.breakOff()
-		}
-		a.out.detach()
-		a.markUnknown(a.w.Header()) // for the response of outer recovery middleware
 	}()
 	a.serveCopy(a.out, r)
 	returned = true
@@ -140,10 +131,6 @@ func (a *attempt) decide() {
 	a.verdict, invitesRetry = a.settings.Decide(a.head, a.out.status, lowerCase(a.out.sent), state)
 	if found.Running {
 		a.verdict = contract.InFlight
-	}
-	// The corrected request may use the key of one that could not be bound.
-	if found.Rejected && a.out.status/100 == 4 && !slices.Contains(a.settings.RecordStatuses, a.out.status) && !a.work.HasReceipt() {
-		found.NoEffect = true
 	}
 	switch {
 	case hadNoEffect(found):

@@ -1,8 +1,6 @@
 package semelhttp
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"maps"
 	"net/http"
@@ -31,10 +29,8 @@ type recorder struct {
 	body       []byte
 	streaming  bool
 	overflowed bool
-	recovered  bool   // the head was written during a panic
-	whole      *bool  // whether the response was whole when the handler panicked
-	length     string // the Content-Length at WriteHeader
-	detached   bool   // the attempt ended without a response, and later writes go to the client
+	recovered  bool // the head was written during a panic
+	detached   bool // the attempt ended without a response, and later writes go to the client
 }
 
 func newRecorder(w http.ResponseWriter, limit int) *recorder {
@@ -49,18 +45,14 @@ func (r *recorder) WriteHeader(status int) {
 		return
 	}
 	timeoutHandler, panicking := origin()
-	r.outlivesPanic() // This looks at the response before recovery middleware adds to it.
 	switch {
 	case r.status != 0:
-		if panicking && !r.recovered {
-			r.observer.Panicked()
-		}
 		if panicking && !r.recovered || status >= 400 && r.status < 400 {
 			r.observer.Note(func(f *call.Findings) { f.Cut = true })
 		}
 	case status >= 200:
 		r.header.Del(contract.HeaderReplayed)
-		r.status, r.sent, r.recovered, r.length = status, r.header.Clone(), panicking, r.header.Get("Content-Length")
+		r.status, r.sent, r.recovered = status, r.header.Clone(), panicking
 		r.observer.Note(func(f *call.Findings) {
 			f.Succeeding, f.Raised = f.Succeeding || status < 400, f.Raised || panicking
 			f.Running = f.Running || timeoutHandler && status == http.StatusServiceUnavailable
@@ -75,18 +67,6 @@ func (r *recorder) WriteHeader(status int) {
 func (r *recorder) isShort() bool {
 	length, _ := strconv.Atoi(r.header.Get("Content-Length"))
 	return len(r.body) < length && !r.overflowed && !slices.Contains(contract.StatusWithoutBody, r.status)
-}
-
-// outlivesPanic reports whether the handler panicked after a response that shows itself to be whole.
-func (r *recorder) outlivesPanic() bool {
-	if r.whole == nil && r.observer.Findings().Panicked {
-		text := bytes.TrimSpace(r.body)
-		isDocument := json.Valid(text) && (text[0] == '{' || text[0] == '[') && !contract.IsStream(r.status, lowerCase(r.sent))
-		whole := slices.Contains(contract.StatusWithoutBody, r.status) || r.status/100 == 3 ||
-			!r.overflowed && (r.length == strconv.Itoa(len(r.body)) || r.length == "" && isDocument)
-		r.whole = &whole
-	}
-	return r.whole != nil && *r.whole
 }
 
 // detach lets outer code write the response later.
@@ -109,9 +89,7 @@ func (r *recorder) Write(p []byte) (int, error) {
 	if r.detached {
 		return r.client.Write(p)
 	}
-	if r.WriteHeader(http.StatusOK); r.outlivesPanic() {
-		return len(p), nil
-	}
+	r.WriteHeader(http.StatusOK)
 	if r.overflowed || len(r.body)+len(p) > r.limit {
 		r.stream()
 		r.overflowed, r.body = true, nil

@@ -227,38 +227,6 @@ func TestReportedErrorDecides(t *testing.T) {
 	}
 }
 
-func TestPanicAfterAWholeResponseIsReplayed(t *testing.T) {
-	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})
-	const replayed, held = " replay", "409 outcome_indeterminate"
-	for _, c := range []struct {
-		status              int
-		header, body, retry string
-	}{
-		{201, "", `{"id":7}`, replayed}, {402, "", `["declined"]`, replayed}, {200, "Content-Length: 4", "paid", replayed},
-		{204, "", "", replayed}, {303, "Location: /done", "", replayed},
-		{201, "", "", held}, {201, "", "7", held}, {201, "", `{"id":`, held}, {201, "Content-Length: 9", "{}", held},
-	} {
-		handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			if name, value, ok := strings.Cut(c.header, ": "); ok {
-				w.Header().Set(name, value)
-			}
-			w.WriteHeader(c.status)
-			io.WriteString(w, c.body)
-			panic("the audit log is down")
-		})
-		for _, h := range []http.Handler{wrap(recovering(handler)), recovering(wrap(handler))} {
-			s := &service{Server: httptest.NewServer(h), key: rand.Text()}
-			first, retry := s.post(request{}), s.post(request{})
-			if s.Close(); c.retry == held {
-				test.Equal(t, retry.summary, held)
-				continue
-			}
-			want := strconv.Itoa(c.status)
-			test.Equal(t, []string{first.summary, first.body, retry.summary, retry.body}, []string{want, c.body, want + replayed, c.body})
-		}
-	}
-}
-
 func TestFailureTellsItsCallerThatTheEffectIsUnknown(t *testing.T) {
 	h := recovering(Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})(panics))
 	w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil)

@@ -74,9 +74,8 @@ func (x *Exchange) Serve(wrap Middleware, framework any, r *http.Request, handle
 		x.mu.Lock()
 		defer x.mu.Unlock()
 		if x.running = false; !returned {
-			x.observer.Panicked()
+			x.observer.Failed(false, false)
 		}
-		x.observer.Note(func(f *call.Findings) { f.Returned = true })
 	}()
 	handler(r)
 	returned = true
@@ -119,13 +118,6 @@ func (x *Exchange) Failed(err error, deliberate bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.observer.Failed(semel.IsNoEffect(err), deliberate)
-}
-
-// Rejected notes that the framework could not bind the request.
-func (x *Exchange) Rejected() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.observer.Note(func(f *call.Findings) { f.Rejected = true })
 }
 
 // Returned notes an error, unless it is nil or the last one on its way out. It returns the error without an outermost

@@ -17,10 +17,6 @@ type Findings struct {
 	Running bool
 	// Succeeding means that a response below 400 has begun.
 	Succeeding bool
-	// Panicked means that the first failure was a panic of the handler itself. After Returned it is that of middleware.
-	Panicked, Returned bool
-	// Rejected means that the framework could not bind the request to the handler's input.
-	Rejected bool
 }
 
 // An Observer collects the findings about one request, from any goroutine. A nil Observer ignores them.
@@ -58,12 +54,6 @@ func (o *Observer) Failed(noEffect, deliberate bool) {
 		f.NoEffect = f.NoEffect || noEffect
 		f.Raised = f.Raised || !noEffect && !deliberate
 	})
-}
-
-// Panicked notes a panic.
-func (o *Observer) Panicked() {
-	o.Note(func(f *Findings) { f.Panicked = f.Panicked || !f.Cut && !f.Returned })
-	o.Failed(false, false)
 }
 
 // Findings returns a copy.

@@ -211,10 +211,10 @@ func TestGinStreamOutlastsItsClient(t *testing.T) {
 
 func TestGinErrorsWithoutAnErrorHandler(t *testing.T) {
 	for want, h := range map[[2]string]gin.HandlerFunc{
-		{"500", "409"}: func(c *gin.Context) { c.JSON(201, make(chan int)) },
-		{"500", "500"}: func(c *gin.Context) { c.Error(semel.NoEffect(io.EOF)) },
-		{"503", "503"}: func(c *gin.Context) { c.AbortWithError(503, semel.NoEffect(io.EOF)) },
-		{"400", "400"}: func(c *gin.Context) { c.BindJSON(new(string)) },
+		{"500", "409"}:        func(c *gin.Context) { c.JSON(201, make(chan int)) },
+		{"500", "500"}:        func(c *gin.Context) { c.Error(semel.NoEffect(io.EOF)) },
+		{"503", "503"}:        func(c *gin.Context) { c.AbortWithError(503, semel.NoEffect(io.EOF)) },
+		{"400", "400 replay"}: func(c *gin.Context) { c.BindJSON(new(string)) },
 	} {
 		s := ginRoute(t, h)
 		s.expect(want[0])

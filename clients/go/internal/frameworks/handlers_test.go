@@ -64,23 +64,6 @@ func TestEventsOutlastTheirClient(t *testing.T) {
 	})
 }
 
-func TestPanicAfterAWholeResponse(t *testing.T) {
-	for _, app := range apps {
-		for _, order := range []string{"recover record", "recover gzip record", "record recover"} {
-			for body, want := range map[string][2]string{`{"id":7}`: {"201", "201 replay"}, `{"id":7`: {"502", "409"}} {
-				s := serve(t, app(semeltest.New(t).Client, strings.Fields(order), func(w http.ResponseWriter, _ *http.Request) error {
-					w.WriteHeader(201)
-					io.WriteString(w, body)
-					panic("the audit log is down")
-				}))
-				if first, retry := s.expect(want[0]), s.expect(want[1]); want[0] == "201" {
-					test.Equal(t, []string{first, retry}, []string{body, body})
-				}
-			}
-		}
-	}
-}
-
 func TestPanicOfACommitIsNoSuccess(t *testing.T) {
 	router, once := gin.New(), test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet))
 	commit := func(c *gin.Context) { c.Next(); panic("the commit failed") }
@@ -137,47 +120,6 @@ func TestBodyThatMiddlewareHasParsedAndChecked(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-func TestCorrectedRequestRunsAfterABindingError(t *testing.T) {
-	type order struct {
-		Amount int `binding:"min=1"`
-	}
-	route := func(options ...semelhttp.Option) *site {
-		router := gin.New()
-		router.POST("/", semelgin.Record, test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet, options...))(func(c *gin.Context) {
-			if c.BindJSON(new(order)) == nil {
-				c.Status(201)
-			}
-		}))
-		return serve(t, router)
-	}
-	s := route()
-	for _, s.body = range []string{`{`, `{"Amount":"1"}`, `{"Amount":0}`} {
-		s.expect("400")
-	}
-	s.body = `{"Amount":1}`
-	s.expect("201")
-	s.expect("201 replay")
-	s = route(semelhttp.WithRecordStatuses(400))
-	s.expect("400")
-	s.expect("400 replay")
-
-	e4, e5 := echo.New(), echo5.New()
-	e4.POST("/", test.Must(semelecho.New(semeltest.New(t).Client, nil, quiet))(func(c echo.Context) error {
-		return echo.FormFieldBinder(c).MustInt("amount", new(int)).BindError()
-	}), semelecho.Record)
-	e5.POST("/", test.Must(semelecho5.New(semeltest.New(t).Client, nil, quiet))(func(c *echo5.Context) error {
-		return echo5.FormFieldBinder(c).MustInt("amount", new(int)).BindError()
-	}), semelecho5.Record)
-	// Version 4 leaves this error to the application's error handler.
-	e4.HTTPErrorHandler = func(_ error, c echo.Context) { c.NoContent(400) }
-	for _, s := range []*site{serve(t, e4), serve(t, e5)} {
-		s.body = "amount=five"
-		s.expect("400", "Content-Type: application/x-www-form-urlencoded")
-		s.body = "amount=5"
-		s.expect("200", "Content-Type: application/x-www-form-urlencoded")
 	}
 }
 

@@ -4,11 +4,9 @@ package jsonvalue
 import (
 	"encoding"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 )
 
@@ -35,7 +33,6 @@ var (
 	jsonMarshaler   = reflect.TypeFor[json.Marshaler]()
 	textMarshaler   = reflect.TypeFor[encoding.TextMarshaler]()
 	jsonUnmarshaler = reflect.TypeFor[json.Unmarshaler]()
-	textUnmarshaler = reflect.TypeFor[encoding.TextUnmarshaler]()
 )
 
 type checker struct {
@@ -48,35 +45,10 @@ func (c *checker) check(t reflect.Type) error {
 		return nil
 	}
 	err := c.walk(t, map[reflect.Type]bool{})
-	if err == nil && c.decodes {
-		err = writeOnly(t, true)
-	}
 	if err == nil {
 		c.passed.Store(t, true)
 	}
 	return err
-}
-
-// writeOnly finds a type that is in every result, and that cannot read the JSON that its own method writes.
-func writeOnly(t reflect.Type, isWhole bool) error {
-	switch zero := reflect.New(t); {
-	case t.Kind() == reflect.Pointer && isWhole:
-		return writeOnly(t.Elem(), false)
-	case zero.Type().Implements(jsonUnmarshaler), zero.Type().Implements(textUnmarshaler):
-	case marshals(zero.Type()):
-		if text, err := Marshal(zero.Interface()); err == nil && errors.As(Decode(text, nil, zero.Interface()), new(*json.UnmarshalTypeError)) {
-			return fmt.Errorf("%v cannot read its own JSON; give it an UnmarshalJSON or UnmarshalText method", t)
-		}
-	case t.Kind() == reflect.Struct:
-		for i := range t.NumField() {
-			if f := t.Field(i); f.IsExported() && !isIgnored(t, f) && !strings.Contains(f.Tag.Get("json"), ",omit") {
-				if err := writeOnly(f.Type, false); err != nil {
-					return fmt.Errorf("field %s: %w", f.Name, err)
-				}
-			}
-		}
-	}
-	return nil
 }
 
 func (c *checker) walk(t reflect.Type, seen map[reflect.Type]bool) error {
