@@ -128,6 +128,7 @@ async fn run() -> Result<(), Box<dyn std::error::Error>> {
                 return Finding::unknown("not this example's own charge", Duration::from_secs(3600));
             }
             match provider.find(&unresolved.downstream_key).as_slice() {
+                // This look-up is authoritative. After an empty search that could lag, answer `unknown`.
                 [] => Finding::no_effect("the provider shows no charge under the downstream key"),
                 [charge] => {
                     let outcome = Outcome::new(201).content_type("application/json").body(charge);

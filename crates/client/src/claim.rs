@@ -252,6 +252,17 @@ impl Claim {
         self.named().unwrap_or_default()
     }
 
+    /// The record's fingerprints, if it has had an earlier attempt. It keeps the first one's, which may differ from this
+    /// claim's in all schemes but one.
+    #[doc(hidden)]
+    pub async fn earlier_fingerprints(&self) -> Result<Vec<wire::Fingerprint>, Error> {
+        if self.attempt <= 1 {
+            return Ok(Vec::new());
+        }
+        let client = crate::Client { link: self.owner.link.clone() };
+        Ok(client.read(wire::GetRequest { record: self.named(), with_outcome: None }).await?.fingerprints)
+    }
+
     /// Whether this attempt runs under [`on_failure`](Self::on_failure) after one that may have taken effect.
     pub fn recovering(&self) -> bool {
         self.recovering
@@ -524,6 +535,17 @@ impl Claim {
     pub async fn suspend_in_flight(mut self, reason: impl fmt::Display) -> Result<(), Error> {
         let command = self.in_flight(&reason.to_string(), false);
         self.report(command).await.map(drop)
+    }
+
+    /// Like [`suspend_in_flight`](Self::suspend_in_flight), but a late outcome can still be [completed](Self::complete).
+    /// If this call fails or is cancelled, dropping the claim repeats it.
+    #[doc(hidden)]
+    pub async fn suspend_and_keep(&self, reason: &str) -> Result<(), Error> {
+        self.renewal.abort();
+        self.end_steps();
+        self.owner.send(self.in_flight(reason, false), self.owner.link.deadline()).await?;
+        self.owner.ended.send_replace(true);
+        Ok(())
     }
 
     /// Like [`suspend_in_flight`](Self::suspend_in_flight), and also reports that the handler has stopped. Under

@@ -77,7 +77,8 @@ impl Found {
     }
 }
 
-/// The key was used for a different request: the fingerprints differ. Nothing about that request is revealed.
+/// The key was already used for a different request, which may have taken effect. To retry that request, send it
+/// unchanged. Use another key only for a request that should take effect as well.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Conflict {

@@ -8,7 +8,7 @@ use semel_core::limits;
 use semel_proto::wire::{self, item_answer::Answer};
 use tokio::time::Instant;
 
-use crate::{Claim, Client, Done, Error, Found, Operation, Verdict};
+use crate::{Claim, Client, Done, Error, Found, Operation, Verdict, typed_request::names_before_added_fields};
 
 /// A batch ends at this size, which kept requests can reach, to stay below the limit for one call.
 const BATCH_BYTES: usize = limits::REQUEST_BYTES_MAX / 4;
@@ -178,6 +178,9 @@ impl Import {
         let found = match found {
             None | Some(Found::InProgress(_)) => operation.wait(self.wait).claim().await,
             Some(Found::Indeterminate(_)) if operation.has_resolver() => operation.claim().await,
+            Some(Found::Conflict(_)) if names_before_added_fields(operation.request()).is_some() => {
+                operation.wait(self.wait).claim().await
+            }
             Some(found) => Ok(found.measured(operation.start_run())),
         };
         let result = async {

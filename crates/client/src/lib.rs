@@ -97,6 +97,7 @@ mod steps;
 mod telemetry;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod typed_request;
 mod unresolved;
 #[cfg(feature = "serde")]
 mod value;

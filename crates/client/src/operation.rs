@@ -30,6 +30,7 @@ use super::{
     outcome::Verdict,
     recovery::{self, OnFailure},
     telemetry::{EventKind, Measurement},
+    typed_request,
 };
 
 /// Since 1970.
@@ -47,6 +48,8 @@ pub struct Operation {
     request: wire::ClaimRequest,
     wait: Duration,
     keeps_request: bool,
+    /// The JSON of a typed request without its empty fields.
+    pub(super) sparse_request: Option<Bytes>,
 }
 
 impl Operation {
@@ -57,7 +60,7 @@ impl Operation {
     }
 
     pub(super) fn of_request(link: Arc<Link>, request: wire::ClaimRequest) -> Self {
-        Self { link, lookup: None, request, wait: Duration::ZERO, keeps_request: false }
+        Self { link, lookup: None, request, wait: Duration::ZERO, keeps_request: false, sparse_request: None }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -88,14 +91,18 @@ impl Operation {
 
     /// A digest of the request, one for each scheme. This or [`request_json`](Self::request_json) is required.
     pub fn fingerprint(mut self, fingerprint: Fingerprint) -> Self {
+        self.add_fingerprint(fingerprint);
+        self
+    }
+
+    fn add_fingerprint(&mut self, fingerprint: Fingerprint) {
         let digest = Bytes::copy_from_slice(fingerprint.digest());
         self.request.fingerprints.push(wire::Fingerprint { scheme: fingerprint.scheme(), digest });
-        self
     }
 
     /// The request as JSON text; the service computes its digest.
     pub fn request_json(mut self, text: impl Into<super::Body>) -> Self {
-        self.request.request = Some(text.into().0);
+        (self.request.request, self.sparse_request) = (Some(text.into().0), None);
         self
     }
 
@@ -302,7 +309,17 @@ impl Operation {
 
     async fn locate(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {
         self.prepare()?;
-        let (other, found) = self.claim_once().await?;
+        let (mut other, mut found) = self.claim_once().await?;
+        // Only after a conflict, because nodes before 0.3.0 refuse former names.
+        if let Found::Conflict(_) = found
+            && let Some(names) = typed_request::names_before_added_fields(&self.request)
+        {
+            self.request.formerly = names;
+            match Box::pin(self.claim_once()).await {
+                Err(error) if error.needs_upgrade() => {}
+                answer => (other, found) = answer?,
+            }
+        }
         if let (Found::Indeterminate(_), Some(lookup)) = (&found, &self.lookup) {
             let id = other.clone().or_else(|| self.request.record.clone()).unwrap_or_default();
             let (client, service) = (self.client(), self.request.service.as_deref());
@@ -343,7 +360,7 @@ impl Operation {
         }
     }
 
-    /// Validates the settings and fills in the request to keep.
+    /// Validates the settings, and fills in the request to keep and the fingerprints of a typed request.
     fn prepare(&mut self) -> Result<(), Error> {
         self.validate()?;
         if self.keeps_request && self.request.kept_request.is_none() {
@@ -356,6 +373,10 @@ impl Operation {
             let detail = format!("a kept request may have {KEPT_REQUEST_BYTES_MAX} bytes; keep less of it, or none");
             return Err(Refusal::new(Code::RequestTooLarge, detail).into());
         }
+        if self.sparse_request.is_some() {
+            self.digest()?;
+        }
+        typed_request::widen_former_fingerprints(&mut self.request);
         Ok(())
     }
 
@@ -408,7 +429,7 @@ impl Operation {
     ///     .await?;
     /// match done {
     ///     Done::Ran(outcome) | Done::Replayed(outcome) => println!("status {}", outcome.status),
-    ///     Done::Conflict(_) => println!("the key belongs to another request"),
+    ///     Done::Conflict(_) => println!("the key belongs to another request, which may have taken effect"),
     ///     Done::InProgress(other) => println!("ask again in {:?}", other.retry_after),
     ///     Done::Indeterminate(unknown) => println!("nobody knows: {}", unknown.reason),
     ///     Done::Expired(_) => println!("it was done long ago"),
@@ -436,7 +457,8 @@ impl Operation {
     }
 
     /// Handles one delivery of a message as [`run`](Self::run) does, and says what to tell the broker. Use an id that
-    /// stays the same across redeliveries as the key, and the producer's timestamp as [`created_at`](Self::created_at).
+    /// stays the same across redeliveries as the key. For [`created_at`](Self::created_at), use a time that the producer put
+    /// into the message, never the broker's timestamp: a republished copy gets a new one.
     ///
     /// ```no_run
     /// # use semel_client::{Client, Disposition, Verdict};
@@ -495,13 +517,24 @@ impl Operation {
     /// Replaces a JSON request by the digest that the server would compute from it.
     pub(super) fn with_digest(mut self) -> Result<Self, Error> {
         self.prepare()?;
-        let Some(text) = self.request.request.take_if(|_| self.request.fingerprints.is_empty()) else {
-            return Ok(self);
-        };
+        self.digest()?;
+        Ok(self)
+    }
+
+    fn digest(&mut self) -> Result<(), Error> {
+        let Some(text) = self.request.request.take_if(|_| self.request.fingerprints.is_empty()) else { return Ok(()) };
         let invalid = |field, error: &dyn std::error::Error| Refusal::invalid(format!("{field}: {error}"));
         let ignore = Ignore::new(self.request.ignore.drain(..)).map_err(|error| invalid("ignore", &error))?;
-        let request = Json::parse(&text).map_err(|error| invalid("request", &error))?;
-        Ok(self.fingerprint(Fingerprint::json_without(&request, &ignore).map_err(|error| invalid("request", &error))?))
+        let of = |text: Bytes| {
+            let request = Json::parse(&text).map_err(|error| invalid("request", &error))?;
+            Fingerprint::json_without(&request, &ignore).map_err(|error| invalid("request", &error))
+        };
+        let (whole, sparse) = (of(text)?, self.sparse_request.take().map(of).transpose()?);
+        self.add_fingerprint(whole);
+        for further in sparse.into_iter().flat_map(|sparse| typed_request::further_fingerprints(whole, sparse)) {
+            self.add_fingerprint(further);
+        }
+        Ok(())
     }
 
     pub(super) fn request(&self) -> &wire::ClaimRequest {

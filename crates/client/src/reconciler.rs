@@ -27,12 +27,13 @@ use super::{
 ///
 /// [`Finding::NoEffect`] counts only if the question was asked after the owner could no longer act: `effect_ms_max`
 /// after a lapsed lease or an in-flight suspend. An earlier one is discarded, and the question is asked again then. A
-/// 0.1.0 server checks only the time of the answer.
+/// 0.1.0 server checks only the time of the answer. Answer it only from an authoritative look-up by the downstream key: an
+/// empty search may lag, and is [`Finding::unknown`].
 ///
 /// ```no_run
 /// # mod semel { pub use {semel_client::{self as client, Client}, semel_core::fingerprint, semel_proto as proto}; }
-/// # enum Charge { Found(String), Unknown, Duplicate }
-/// # async fn find_charge(_: &str) -> Result<Charge, std::io::Error> { Ok(Charge::Unknown) }
+/// # enum Charge { Found(String), Absent, Duplicate }
+/// # async fn find_charge(_: &str) -> Result<Charge, std::io::Error> { Ok(Charge::Absent) }
 /// # async fn example(semel: semel::Client) -> Result<(), semel::client::Error> {
 /// use std::time::Duration;
 /// use semel::client::{Finding, Outcome, Reconciler};
@@ -40,8 +41,8 @@ use super::{
 /// let settled = Reconciler::new(&semel, "reconciler@billing-1")
 ///     .operation("charge.create")
 ///     .run(async |unresolved| match find_charge(&unresolved.downstream_key).await {
-///         Ok(Charge::Found(json)) => Finding::completed(Outcome::new(201).body(json), "GET /charges shows it"),
-///         Ok(Charge::Unknown) => Finding::no_effect("GET /charges has nothing under the downstream key"),
+///         Ok(Charge::Found(json)) => Finding::completed(Outcome::new(201).body(json), "the provider has it"),
+///         Ok(Charge::Absent) => Finding::no_effect("GET /charges/by-key/KEY answers 404"),
 ///         Ok(Charge::Duplicate) => Finding::duplicate("the provider says 409 duplicate, not which charge"),
 ///         Err(error) => Finding::unknown(error, Duration::from_secs(60)),
 ///     })
@@ -225,6 +226,12 @@ impl Reconciler {
     where
         F: Future<Output = Finding>,
     {
+        if self.service.is_none() && self.operation.is_none() {
+            tracing::warn!(
+                "no service is set, so this reconciler could free the keys of any application that has no name; \
+                 give each its own SEMEL_SERVICE"
+            );
+        }
         let request = wire::WatchRequest { operation: self.operation.clone(), ..wire::WatchRequest::default() };
         let mut watch = Some(self.client.watch(request));
         loop {

@@ -1,11 +1,15 @@
 //! Requests and results as Rust values. A value is accepted only if its JSON reads back as an equal one.
 
-use std::any::type_name;
+use std::{any::type_name, collections::BTreeSet};
 
 use semel_core::refusal::Refusal;
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
 use crate::{Claim, Done, Error, Operation, Outcome, Verdict, outcome::NOT_STORED};
+
+/// JSON that is read again to find a request's empty fields: its size times their number. FORMAT.md depends on it.
+const REREAD_BYTES_MAX: usize = 16 << 20;
 
 /// Why there is no value.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -27,6 +31,56 @@ pub enum ValueError {
 
 fn lossless_json<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
     serde_json::to_string(value).ok().filter(|json| serde_json::from_str::<T>(json).is_ok_and(|copy| copy == *value))
+}
+
+/// The JSON without the empty members that `T` fills in by itself. It reads back as an equal value, so different requests
+/// stay different.
+fn without_empty_fields<T: DeserializeOwned + PartialEq>(value: &T, json: &str) -> Option<String> {
+    let mut tree: Value = serde_json::from_str(json).ok()?;
+    let (mut candidates, mut shortest) = (BTreeSet::new(), None);
+    retain_empty(&mut tree, "", &mut |path, empty| {
+        candidates.insert((path.to_owned(), empty.to_string()));
+        true
+    });
+    if candidates.len().saturating_mul(json.len()) > REREAD_BYTES_MAX {
+        return None;
+    }
+    for (unwanted, text) in candidates {
+        let (mut shorter, same): (_, Value) = (tree.clone(), text.parse().ok()?);
+        retain_empty(&mut shorter, "", &mut |path, empty| path != unwanted || *empty != same);
+        let text = shorter.to_string();
+        if serde_json::from_str::<T>(&text).is_ok_and(|copy| copy == *value) {
+            (tree, shortest) = (shorter, Some(text));
+        }
+    }
+    shortest
+}
+
+/// Asks `keep` about each empty member. All items of an array have one path, so a long list costs no more tries.
+fn retain_empty(tree: &mut Value, path: &str, keep: &mut impl FnMut(&str, &Value) -> bool) {
+    match tree {
+        Value::Array(items) => items.iter_mut().for_each(|item| retain_empty(item, path, keep)),
+        Value::Object(members) => members.retain(|name, member| {
+            let path = format!("{path}/{name}");
+            let is_kept = !is_empty(member) || keep(&path, member);
+            if is_kept {
+                retain_empty(member, &path, keep);
+            }
+            is_kept
+        }),
+        _ => {}
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(is_set) => !is_set,
+        Value::Number(number) => number.as_f64().is_some_and(|number| number.to_bits() == 0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(members) => members.values().all(is_empty),
+    }
 }
 
 impl Outcome {
@@ -52,7 +106,8 @@ impl Outcome {
 
 impl Operation {
     /// Like [`request_json`](Self::request_json) with the value's JSON. Use `BTreeSet` for a set: the order of a
-    /// `HashSet` changes, so its retry would conflict.
+    /// `HashSet` changes, so its retry would conflict. A deploy may add a field that is an `Option` or has
+    /// `#[serde(default)]`: while it is `None`, zero or empty, a retry is still the same request.
     ///
     /// # Errors
     /// `invalid_argument` if JSON would lose a part of it, so that a different request could pass for a retry.
@@ -64,7 +119,10 @@ impl Operation {
                 type_name::<T>()
             ))
         })?;
-        Ok(self.request_json(json))
+        let sparse = without_empty_fields(request, &json).unwrap_or_else(|| json.clone());
+        let mut operation = self.request_json(json);
+        operation.sparse_request = Some(sparse.into());
+        Ok(operation)
     }
 
     /// Like [`run`](Self::run), for a handler that returns a value. A replay returns an equal one.
@@ -132,12 +190,40 @@ mod tests {
         })
     }
 
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, serde::Deserialize)]
+    #[serde(default)]
+    struct Sparse {
+        limit: Option<u8>,
+        any: Value,
+        changes: BTreeMap<String, Option<bool>>,
+    }
+
+    fn sparse_requests() -> impl Strategy<Value = Sparse> {
+        let values = select(["null", "0", "false", r#""""#, "[]", "{}", r#"{"a":null}"#].map(str::to_owned).to_vec());
+        let changes = prop::collection::btree_map("a", option::of(Just(false)), 0..2);
+        (option::of(Just(0)), values, changes).prop_map(|(limit, any, changes)| Sparse {
+            limit,
+            any: any.parse().unwrap(),
+            changes,
+        })
+    }
+
     proptest! {
         #[test]
         fn different_requests_never_share_a_fingerprint(orders in prop::collection::vec(orders(), 30)) {
             let mut seen = BTreeMap::new();
             for (order, json) in orders.iter().filter_map(|order| Some((order, lossless_json(order)?))) {
                 prop_assert_eq!(*seen.entry(Fingerprint::json_text(json).unwrap()).or_insert(order), order);
+            }
+        }
+
+        #[test]
+        fn requests_stay_different_without_their_empty_fields(all in prop::collection::vec(sparse_requests(), 40)) {
+            let mut seen = BTreeMap::new();
+            for request in &all {
+                let json = lossless_json(request).unwrap();
+                let sparse = without_empty_fields(request, &json).unwrap_or(json);
+                prop_assert_eq!(*seen.entry(Fingerprint::json_text(sparse).unwrap()).or_insert(request), request);
             }
         }
 

@@ -72,13 +72,18 @@ impl Shop {
 
     /// Commits an order of which Semel keeps no record, as after a restore.
     pub async fn commit_unrecorded(&self, key: &str) {
+        self.commit_unrecorded_as(charge(&self.client, key), key).await;
+    }
+
+    /// The same for another request under this key.
+    pub async fn commit_unrecorded_as(&self, operation: Operation, key: &str) {
         let handler = async |transaction: &mut Transaction<'_>| {
             let v1::Record { record, fence, .. } = read(&self.client, key).await;
             let release = v1::ReleaseRequest { record, fence: Some(fence), evidence: Some("by the test".into()) };
             self.client.release(release).await.unwrap();
             insert(transaction).await
         };
-        assert!(matches!(self.run(charge(&self.client, key), handler).await, Ok(Done::Ran(_))));
+        assert!(matches!(self.run(operation, handler).await, Ok(Done::Ran(_))));
     }
 
     /// Takes the record from an owner that is still running, as the lapse of its lease does, and settles it.

@@ -213,6 +213,9 @@ impl Receipts {
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Transacted, ReceiptError<E>> {
         let (id, fence) = (claim.downstream_key(), bigint(claim.fence()));
+        // The attempts at a typed request can differ in scheme 1, and the receipt must have the record's digest.
+        let earlier = if fingerprints.len() > 1 { claim.earlier_fingerprints().await? } else { Vec::new() };
+        let fingerprints = [&earlier[..], fingerprints].concat();
         let (mut transaction, receipt) = self.table.lock(db, id).await?;
         match evidence(&receipt, |digest| fingerprints.iter().any(|own| own.digest == digest))? {
             Evidence::Matches(outcome) => return Ok(Transacted::Found(outcome)),

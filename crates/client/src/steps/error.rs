@@ -118,7 +118,10 @@ fn explain(done: &Done) -> String {
             None => format!("it may have taken effect, and is held until it is resolved ({})", open.reason),
         },
         Done::InProgress(_) => "another attempt is in progress; retry shortly".to_owned(),
-        Done::Conflict(_) => "the key was already used for a different request".to_owned(),
+        Done::Conflict(_) => {
+            "its key was already used for a different request, which may have taken effect; to retry it, send it unchanged"
+                .to_owned()
+        }
         Done::Expired(_) | Done::Ran(_) | Done::Replayed(_) => "its result is no longer available".to_owned(),
     }
 }

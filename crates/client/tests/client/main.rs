@@ -13,3 +13,4 @@ mod reconciling;
 mod recovering;
 mod resolvers;
 mod steps;
+mod typed;

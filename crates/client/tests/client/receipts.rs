@@ -9,7 +9,7 @@ use std::{
 };
 
 use semel_client::{
-    Client, Done, Outcome,
+    Client, Done, OnFailure, Outcome, Verdict,
     receipts::{ReceiptError, Receipts},
 };
 use semel_core::id::Time;
@@ -22,6 +22,8 @@ use semel_testkit::{
 };
 use tokio::sync::Notify;
 use tokio_postgres::NoTls;
+
+use crate::typed::{after, before};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/with-postgres"]
@@ -76,6 +78,18 @@ async fn a_receipt_answers_where_semel_does_not_know() {
     time_out(&shop.client, "crashed").await;
     assert_replayed(shop.order("crashed").await);
     assert_eq!(shop.count("orders").await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_receipt_is_found_after_a_deploy_has_added_a_field() {
+    let shop = Shop::open().await;
+    let order = || shop.client.operation("charge.create").key("k");
+    let (old, new) = (order().request_value(&before()).unwrap(), order().request_value(&after()).unwrap());
+    shop.commit_unrecorded_as(old.clone(), "k").await;
+    old.on_failure(OnFailure::Receipt).run_with_receipt(async |_| Verdict::unknown("crashed")).await.unwrap();
+    assert_replayed(shop.run(new.wait(Duration::from_secs(30)), insert).await);
+    assert_eq!(shop.count("orders").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

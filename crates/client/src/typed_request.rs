@@ -1,0 +1,43 @@
+//! Fingerprints of a typed request that stay equal when a deploy adds a field with an empty default. FORMAT.md defines them.
+
+use semel_core::fingerprint::{Fingerprint, SCHEME};
+use semel_proto::wire;
+
+use crate::Former;
+
+/// The request without its empty fields.
+const SPARSE_SCHEME: u32 = 4;
+/// Scheme 1 again. A former fingerprint counts only in a record's highest scheme, and callers give it in scheme 1.
+const WHOLE_SCHEME: u32 = 5;
+
+/// The fingerprints beside `whole`, given the scheme 1 digests of the request with and without its empty fields.
+pub(crate) fn further_fingerprints(whole: Fingerprint, sparse: Fingerprint) -> impl Iterator<Item = Fingerprint> {
+    let again = (whole != sparse).then(|| Fingerprint::new(WHOLE_SCHEME, *whole.digest()));
+    [Fingerprint::new(SPARSE_SCHEME, *sparse.digest())].into_iter().chain(again)
+}
+
+/// Lets former fingerprints of scheme 1 match the records of typed requests too.
+pub(crate) fn widen_former_fingerprints(claim: &mut wire::ClaimRequest) {
+    if claim.fingerprints.iter().any(|own| ![SCHEME, SPARSE_SCHEME, WHOLE_SCHEME].contains(&own.scheme)) {
+        return;
+    }
+    for former in &mut claim.formerly {
+        if let [wire::Fingerprint { scheme: SCHEME, digest }] = &former.fingerprints.clone()[..] {
+            let under = |scheme| wire::Fingerprint { scheme, digest: digest.clone() };
+            former.fingerprints.extend([SPARSE_SCHEME, WHOLE_SCHEME].map(under));
+        }
+    }
+}
+
+/// The claim's names with the fingerprint that release 0.3.0 recorded before the empty fields were added. None if the
+/// request has no such fields.
+pub(crate) fn names_before_added_fields(claim: &wire::ClaimRequest) -> Option<Vec<wire::FormerIdentity>> {
+    let [_, wire::Fingerprint { scheme: SPARSE_SCHEME, digest }, _] = &claim.fingerprints[..] else { return None };
+    let record = claim.record.as_ref().filter(|_| claim.step_of.is_none())?;
+    let mut names = claim.formerly.clone();
+    names.push(Former::from(&record.operation).optional(true).0);
+    for name in names.iter_mut().filter(|name| name.fingerprints.is_empty()) {
+        name.fingerprints.push(wire::Fingerprint { scheme: SCHEME, digest: digest.clone() });
+    }
+    Some(names)
+}
