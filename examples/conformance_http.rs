@@ -110,11 +110,10 @@ fn with_option(options: Options, key: &str, value: &Value) -> Result<Options> {
 }
 
 fn read(source: &Value, head: &request::Parts) -> Option<String> {
-    let sent = || head.headers.get(source["header"].as_str()?)?.to_str().ok();
-    source["fixed"].as_str().or_else(sent).map(str::to_owned)
+    head.headers.get(source["header"].as_str()?)?.to_str().ok().map(str::to_owned)
 }
 
-fn layer(store: Client, profile: Value) -> Result<IdempotencyLayer> {
+fn layer(profile: Value) -> Result<IdempotencyLayer> {
     let (mut settings, mut options, mut recovery) = (Settings::default(), Options::default(), Recovery::default());
     for (key, value) in profile.as_object().context("a profile is an object")? {
         let text = String::deserialize(value);
@@ -134,22 +133,31 @@ fn layer(store: Client, profile: Value) -> Result<IdempotencyLayer> {
             _ => options = with_option(options, key, value)?,
         }
     }
-    let layer = IdempotencyLayer::new(Door::new(store, settings));
-    let layer = if profile["principal"] == "shared" { layer.shared() } else { layer };
-    let layer = layer.who(move |head| {
-        Ok(Who { tenant: read(&profile["tenant"], head), principal: read(&profile["principal"], head) })
-    });
+    let mut store = engine::patience(Client::builder().endpoint(env::var("SEMEL_ENDPOINT")?));
+    // `who` is for callers that depend on the request. A fixed principal is the client's, and all callers share it.
+    let fixed = profile["principal"]["fixed"].as_str();
+    if let Some(name) = fixed {
+        store = store.principal(semel::id::hex(&Sha256::digest(name)));
+    }
+    let mut layer = IdempotencyLayer::new(Door::new(store.connect_lazy()?, settings));
+    if fixed.is_some() || profile["principal"] == "shared" {
+        layer = layer.shared();
+    }
+    if ["tenant", "principal"].iter().any(|option| profile[option]["header"].is_string()) {
+        layer = layer.who(move |head| {
+            Ok(Who { tenant: read(&profile["tenant"], head), principal: read(&profile["principal"], head) })
+        });
+    }
     Ok(layer.options(options)?.recovery(recovery)?)
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let store = engine::patience(Client::builder().endpoint(env::var("SEMEL_ENDPOINT")?)).connect_lazy()?;
     let profiles: HashMap<String, Value> = serde_json::from_slice(&fs::read(env::var("CONFORMANCE_PROFILES")?)?)?;
     let mut apps = HashMap::new();
     for (name, profile) in profiles {
         let app: Router = Router::new().fallback(handle).layer(DefaultBodyLimit::disable());
-        apps.insert(name.into_bytes(), app.layer(layer(store.clone(), profile)?));
+        apps.insert(name.into_bytes(), app.layer(layer(profile)?));
     }
     let apps = Arc::new(apps);
     let by_profile = move |request: Request| apps[request.headers()["x-profile"].as_bytes()].clone().oneshot(request);

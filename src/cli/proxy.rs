@@ -18,6 +18,7 @@ use semel_node::{
 };
 use semel_proxy::{
     config::{Config, ConfigError},
+    connect::UpstreamNet,
     engine,
     inside::Inside,
     layer::Recovery,
@@ -298,7 +299,7 @@ impl Proxy {
             config,
             upstream: self.upstream.clone(),
             trust,
-            net: Arc::new(net),
+            net: Arc::new(UpstreamNet),
             metrics,
             help,
         };

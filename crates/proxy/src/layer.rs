@@ -64,7 +64,7 @@ use crate::{
     },
     protocol::{
         body::{self, Body, BoxError},
-        grpc, identity,
+        claim, grpc, identity,
         options::{Invalid, refuse_if},
         path,
         problem::Problem,
@@ -247,6 +247,9 @@ impl IdempotencyLayer {
         let mut who = who.map_or_else(identify, Ok)?;
         let operation = self.operation.as_ref().and_then(|name| name(head)).filter(|name| !name.is_empty());
         keyed.operation = operation.map(|name| identity::fit_operation("", &name));
+        if self.who.is_some() {
+            keyed.classify_caller(&who)?;
+        }
         let mut earlier = Earlier { uri: head.uri.clone(), keyed: keyed.clone(), who: who.clone() };
         earlier.keyed.identify(&mut earlier.who, false)?;
         keyed.identify(&mut who, self.hash_principal)?;
@@ -339,20 +342,21 @@ where
             let (head, body) = request.into_parts();
             let routes = layer.with_steps.as_ref().and_then(|steps| steps.of(&head)).unwrap_or(&layer.routes);
             let (selection, mounted) = (routes.select(&head), mounted(&head));
-            let response = match layer.admit(&selection, &head, mounted.as_ref(), body::boxed(body)).await {
-                Ok(Admitted::Keyed(intent)) => layer.door.answer(*intent, InProcess(inner)).await,
+            let (response, is_own) = match layer.admit(&selection, &head, mounted.as_ref(), body::boxed(body)).await {
+                Ok(Admitted::Keyed(intent)) => (layer.door.answer(*intent, InProcess(inner)).await, true),
                 Ok(Admitted::Unkeyed(body)) => {
                     poll_fn(|context| inner.poll_ready(context)).await?;
-                    inner.call(Request::from_parts(onward(&head), body)).await?.map(body::boxed)
+                    (inner.call(Request::from_parts(onward(&head), body)).await?.map(body::boxed), false)
                 }
-                Err(problem) => layer.door.tell(&problem),
+                Err(problem) => (layer.door.tell(&problem), true),
             };
-            Ok(layer.door.present(
-                response,
-                selection.rules,
-                CrossOrigin::of(&head).as_ref(),
-                grpc::is_grpc(&head.headers),
-            ))
+            let (cross_origin, is_grpc) = (CrossOrigin::of(&head), grpc::is_grpc(&head.headers));
+            let mut response = layer.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc);
+            // An error that the handler of a keyed request has relayed says that its effect is unknown by now.
+            if is_own {
+                claim::prove_refusal(mounted.as_ref().unwrap_or(&head), response.headers_mut());
+            }
+            Ok(response)
         }))
     }
 }

@@ -6,6 +6,7 @@ use semel_client::Client;
 use semel_proto::v1;
 use semel_proxy::{
     config::Config,
+    connect::UpstreamNet,
     engine,
     serving::{Options, Serving},
 };
@@ -66,7 +67,7 @@ impl Setting {
             config: Config::parse(Path::new("door.toml"), config).unwrap(),
             upstream: url.to_owned(),
             trust,
-            net: Arc::new(net),
+            net: Arc::new(UpstreamNet),
             metrics: Some(metrics),
             help: None,
         };

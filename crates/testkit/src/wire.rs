@@ -224,7 +224,8 @@ impl Reply {
     /// Status and code of the problem that it is.
     pub fn refusal(&self) -> (u16, String) {
         assert_eq!(self.problem("status"), self.status.to_string());
-        assert_eq!(self.field("retry-after").is_some().to_string(), self.problem("retryable"));
+        assert_eq!(self.field("x-should-retry"), Some(self.problem("retryable").as_str()));
+        assert!(self.problem("retryable") == "false" || self.field("retry-after").is_some());
         assert_eq!(self.field("cache-control"), Some("no-store"));
         let code = self.problem("code");
         assert!(self.problem("type").ends_with(&format!("#{}", code.replace('_', "-"))));

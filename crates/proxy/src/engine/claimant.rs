@@ -68,6 +68,7 @@ impl Claimant<'_> {
 
     async fn claim_as(&mut self, shape: impl Fn(Operation) -> Operation) -> Result<Claimed, Error> {
         let rules = &self.intent.keyed.rules;
+        let mut was_missing = false;
         for _ in 0..bounds::CLAIM_ROUNDS_MAX {
             let (record, found) = shape(self.operation()).claim_located().await?;
             let record = v1::RecordId { tenant: self.intent.who.tenant.clone(), ..record };
@@ -80,7 +81,8 @@ impl Claimant<'_> {
             match Box::pin(old_records::reread(self.store, self.intent, record, &mut self.names)).await? {
                 Reread::ClaimAgain => {}
                 Reread::Busy => break,
-                Reread::Conflict => return Ok(Claimed::Conflict),
+                Reread::NotFound if !was_missing => was_missing = true,
+                Reread::NotFound | Reread::Conflict => return Ok(Claimed::Conflict),
             }
         }
         Ok(Claimed::Contended)

@@ -10,13 +10,17 @@ use std::{
 
 use http::{
     HeaderMap, HeaderValue, Response, Uri,
-    header::{
-        ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ORIGIN, VARY,
-    },
+    header::{ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN, VARY},
     request,
 };
 
-use crate::protocol::{body::Body, bounds, problem::Problem, replay::IDEMPOTENT_REPLAYED, route_rules::Rules, rules};
+use crate::protocol::{
+    body::Body,
+    bounds,
+    problem::Problem,
+    replay::{self, IDEMPOTENT_REPLAYED},
+    route_rules::Rules,
+};
 
 /// A request with an `Origin` header.
 pub(crate) struct CrossOrigin {
@@ -100,14 +104,8 @@ impl Cors {
                 None if is_error && grants.is_empty() => (!request.is_forwarded).then_some(Grant::Anyone),
                 None => grants.get(&here).or_else(|| grants.get(&anywhere).filter(|_| is_error)).copied(),
             };
-            let Some(grant) = grant else { return };
-            grant.write(headers, origin);
+            grant.into_iter().for_each(|grant| grant.write(headers, origin));
         }
-        let exposed = headers.get(ACCESS_CONTROL_EXPOSE_HEADERS).map(HeaderValue::as_bytes);
-        let exposed =
-            exposed.into_iter().chain([rules::REPLAY_EXPOSED.as_bytes()]).collect::<Vec<_>>().join(&b", "[..]);
-        if let Ok(exposed) = HeaderValue::from_bytes(&exposed) {
-            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
-        }
+        replay::expose(headers);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderValue, Response, request};
+use http::{HeaderValue, Response, header, request};
 use semel_client::{Client, Operation};
 use semel_core::refusal::Code;
 use semel_runtime::entropy;
@@ -11,7 +11,7 @@ use crate::protocol::{
     body::{self, Body, Spooled},
     bounds,
     fingerprint::Fingerprints,
-    json_rpc, key,
+    identity, json_rpc, key,
     names::{Name, Names},
     prefer,
     problem::Problem,
@@ -58,9 +58,20 @@ impl Intent<'_> {
 
     /// How long to wait for an attempt that is in progress.
     pub(crate) fn wait(&self) -> Duration {
-        let wait = self.preferred_wait().or(self.keyed.rules.wait).unwrap_or_default();
+        let configured = self.keyed.rules.wait.filter(|wait| !wait.is_zero());
+        // After a double click, a browser shows only the second response.
+        let of_form = || self.is_browser_form().then_some(self.route.wait_max);
+        let wait = self.preferred_wait().or(configured).or_else(of_form).unwrap_or_default();
         let follows_question = self.json_rpc().is_some_and(json_rpc::Call::continues) && !self.keyed.is_later_round;
         if follows_question { wait.max(bounds::MCP_ROUND_WAIT) } else { wait }
+    }
+
+    fn is_browser_form(&self) -> bool {
+        let headers = &self.head.headers;
+        let has_html = |line: &HeaderValue| String::from_utf8_lossy(line.as_bytes()).contains("text/html");
+        headers.get_all(header::ACCEPT).iter().any(has_html)
+            && identity::media_type(headers)
+                .is_some_and(|kind| matches!(&*kind, "application/x-www-form-urlencoded" | "multipart/form-data"))
     }
 
     pub(crate) fn json_rpc(&self) -> Option<&json_rpc::Call> {

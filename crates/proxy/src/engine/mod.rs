@@ -10,6 +10,8 @@ mod intent;
 mod old_records;
 pub(crate) mod ownership;
 pub(crate) mod parsers;
+mod received;
+mod redirects;
 pub(crate) mod resends;
 pub(crate) mod throttle;
 pub(crate) mod upstream;
@@ -25,14 +27,15 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, Response, header, request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
-use semel_client::{Builder, Client, Error, Found, Outcome, with_traceparent};
+use semel_client::{Builder, Claim, Client, Error, Found, OnFailure, Outcome, with_traceparent};
 use semel_core::{
+    fingerprint::Fingerprint,
     id, limits,
     refusal::{Code, Effect},
 };
 use semel_proto::v1;
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{Semaphore, oneshot, watch},
     time::{Instant, timeout},
 };
 
@@ -53,12 +56,14 @@ use crate::{
     protocol::{
         answer,
         body::{Body, Spooled},
-        bounds, claim,
+        bounds,
+        call::Call,
+        callers, claim,
         credentials::Credentials,
         encoding::{Accepted, Content},
         fingerprint::{BodyDigests, Fingerprints},
         grpc, identity, json_rpc,
-        names::Names,
+        names::{Name, Names},
         prefer,
         problem::{self, Naming, Problem},
         replay,
@@ -98,6 +103,7 @@ struct Inner {
     counts: Counts,
     ownership: Option<Arc<Ownership>>,
     resolvers: Option<Box<dyn Resolve>>,
+    is_draining: watch::Sender<bool>,
 }
 
 /// Settles indeterminate keys by asking the routes' resolvers.
@@ -124,6 +130,7 @@ impl Inner {
             counts: Counts::default(),
             ownership: None,
             resolvers: None,
+            is_draining: watch::Sender::new(false),
         }
     }
 }
@@ -262,10 +269,17 @@ impl Door {
     pub async fn drain(&self, at_most: Duration) -> bool {
         let all = u32::try_from(limits::DOOR_WORKS_MAX).expect("the limit is small");
         let began = Instant::now();
+        self.0.is_draining.send_replace(true);
         let drained = timeout(at_most, self.0.works.acquire_many(all)).await.is_ok();
         self.0.resolvers.iter().for_each(|resolvers| resolvers.stop());
         let least = at_most.min(Duration::from_millis(limits::DOOR_SETTLE_MS));
         self.0.store.close_within(at_most.saturating_sub(began.elapsed()).max(least)).await && drained
+    }
+
+    /// Returns once [`drain`](Self::drain) has been called.
+    async fn draining(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.0.is_draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }
 
     /// Answers a request with a key. Where this future is dropped, what has begun goes on.
@@ -293,31 +307,19 @@ impl Door {
                 format!("the limit of {limit} concurrent requests with a key is reached; retry shortly"),
             )
         })?;
-        let rules = &intent.keyed.rules;
-        let fingerprints = self.fingerprints(&intent).await?;
-        let mut claimant = Claimant {
-            store: &self.0.store,
-            intent: &intent,
-            names: self.names(&intent, fingerprints).await?,
-            fingerprint: fingerprints.current,
-            kept_request: rules.recovery.kept(
-                intent.head,
-                &intent.body.bytes,
-                intent.keyed.is_authenticated,
-                intent.keyed.caller.as_deref(),
-            )?,
-            within: claim::within(&intent.head.headers).filter(|_| upstream.is_in_process()),
-            ownership: self.ownership(),
-        };
-        let claimed = claimant.claim_for(&mut upstream).await.map_err(|error| unclaimed(&error))?;
-        let claimed = self.resolve(&mut claimant, rules, claimed).await?;
+        let mut claiming = self.claim(&intent, &mut upstream).await?;
+        if matches!(claiming.claimed, Claimed::Conflict) && !grpc::is_grpc(&intent.head.headers) {
+            claiming = Box::pin(self.follow_redirects(&intent, claiming, &mut upstream)).await?;
+        }
+        let (rules, Claiming { claimed, fingerprint, .. }) = (&intent.keyed.rules, claiming);
         match claimed {
             Claimed::Owned(claim) => {
                 if intent.keyed.key.as_ref().is_some_and(|key| id::is_guessable_key(key.as_str())) {
                     self.0.counts.guessable_keys.fetch_add(1, Ordering::Relaxed);
                 }
+                let fingerprint = self.for_receipt(&intent, &claim, fingerprint).await?;
                 let work = Work::new(self.clone(), &intent, &claim, slot);
-                let request = work::request(intent, &claim, fingerprints.current, upstream.is_in_process());
+                let request = work::request(intent, &claim, fingerprint, upstream.is_in_process());
                 let (told, tell) = oneshot::channel();
                 // Outlives the client. It ends with the upstream's time-out and the report's deadline; `drain` waits for it.
                 tokio::spawn(with_traceparent(None, work.run(told, claim, upstream, request)));
@@ -346,6 +348,41 @@ impl Door {
         }
     }
 
+    async fn claim(&self, intent: &Intent<'_>, upstream: &mut impl Upstream) -> Result<Claiming, Problem> {
+        let rules = &intent.keyed.rules;
+        let fingerprints = self.fingerprints(intent).await?;
+        let mut claimant = Claimant {
+            store: &self.0.store,
+            intent,
+            names: self.names(intent, fingerprints).await?,
+            fingerprint: fingerprints.bound.unwrap_or(fingerprints.current),
+            kept_request: rules.recovery.kept(
+                intent.head,
+                &intent.body.bytes,
+                intent.keyed.is_authenticated,
+                intent.keyed.caller.as_deref(),
+            )?,
+            within: claim::within(&intent.head.headers).filter(|_| upstream.is_in_process()),
+            ownership: self.ownership(),
+        };
+        let claimed = claimant.claim_for(upstream).await.map_err(|error| unclaimed(&error))?;
+        let claimed = self.resolve(&mut claimant, rules, claimed).await?;
+        Ok(Claiming { claimed, fingerprint: fingerprints.current, canonical: claimant.names.canonical })
+    }
+
+    /// The digest for `Semel-Fingerprint`. The attempts at a tool call differ in scheme 2, and a receipt must have the record's.
+    async fn for_receipt(&self, intent: &Intent<'_>, claim: &Claim, own: Fingerprint) -> Result<Fingerprint, Problem> {
+        let is_tool_call = intent.keyed.call.as_ref().is_some_and(Call::is_tool_call);
+        if !is_tool_call || claim.on_failure() != Some(OnFailure::Receipt) {
+            return Ok(own);
+        }
+        let recorded = Box::pin(claim.earlier_fingerprints()).await;
+        let recorded = recorded.map_err(|error| unclaimed(&error).with_effect(Effect::Unknown))?;
+        let digest =
+            recorded.iter().find(|one| one.scheme == own.scheme()).and_then(|one| one.digest[..].try_into().ok());
+        Ok(digest.map_or(own, |digest| Fingerprint::new(own.scheme(), digest)))
+    }
+
     async fn names(&self, intent: &Intent<'_>, fingerprints: Fingerprints) -> Result<Names, Problem> {
         let mut names = intent.names(&fingerprints);
         if let Some(earlier) = &intent.keyed.earlier {
@@ -362,15 +399,22 @@ impl Door {
             let unmounted = if head.uri == intent.head.uri { None } else { Some(self.fingerprints(&old).await?) };
             names.add_earlier(old.names(&unmounted.unwrap_or(fingerprints)), unmounted, intent.keyed.rules.upgrade);
         }
+        names.bind(&intent.keyed, &fingerprints);
         Ok(names)
     }
 
     async fn fingerprints(&self, intent: &Intent<'_>) -> Result<Fingerprints, Problem> {
+        let found = self.scheme_2(intent).await?;
+        Ok(Fingerprints { bound: callers::bound(intent.head, intent.route, &intent.keyed, found.comparable), ..found })
+    }
+
+    async fn scheme_2(&self, intent: &Intent<'_>) -> Result<Fingerprints, Problem> {
         let Intent { route, keyed, head, body, .. } = intent;
         let credentials = if intent.binds_credentials() {
             Credentials::of(head, &route.key_headers, &keyed.rules)
-        } else if keyed.rules.steps && !keyed.shared {
-            Credentials::accounts(head, &route.key_headers, &keyed.rules)
+        } else if keyed.rules.was_anonymous && !keyed.shared {
+            let anonymous = Some(Credentials::of(head, &route.key_headers, &keyed.rules).current);
+            Credentials { anonymous, ..Credentials::default() }
         } else {
             Credentials::default()
         };
@@ -384,15 +428,22 @@ impl Door {
             [route, legacy_route.unwrap_or(route)].map(|route| route.fingerprint_without.clone());
         let (headers, rules, call) = (head.headers.clone(), Arc::clone(&keyed.rules), keyed.call.clone());
         let digest = move |content: Content<'_>| {
-            let digest = |content| BodyDigests::of(&headers, content, &rules, &without, &legacy_without);
             let normal = call.as_ref().and_then(|call| call.normalized(content.decoded?));
-            let normal = normal.as_deref().map(|text| digest(Content { raw: text, decoded: Some(text) }));
-            Ok((digest(content)?, normal.transpose()?))
+            let comparable = call.as_ref().and_then(|call| call.comparable(normal.as_deref().or(content.decoded)?));
+            let digest = |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &legacy_without);
+            let of_text = |text: Vec<u8>| digest(Content { raw: &text, decoded: Some(&text) });
+            Ok((digest(content)?, normal.map(of_text).transpose()?, comparable.map(of_text).transpose()?))
         };
-        let (sent, normal) = self.0.parsers.run(&head.headers, &body.bytes, route.body_bytes_max, digest).await?;
+        let (sent, normal, comparable) =
+            self.0.parsers.run(&head.headers, &body.bytes, route.body_bytes_max, digest).await?;
         let of = |digests| Fingerprints::of(head, route, &keyed.rules, legacy_route, &credentials, &digests);
         let sent = of(sent);
-        Ok(normal.map_or(sent, |normal| sent.normalized(of(normal).current)))
+        let found = normal.map_or(sent, |normal| sent.normalized(of(normal)));
+        Ok(comparable.map(of).map_or(found, |Fingerprints { comparable, content, .. }| Fingerprints {
+            comparable,
+            content,
+            ..found
+        }))
     }
 
     /// Asks the route's resolver about a held record, and claims again if that settles it.
@@ -447,6 +498,14 @@ impl Door {
         };
         Ok(response)
     }
+}
+
+/// The result of a claim.
+struct Claiming {
+    claimed: Claimed,
+    /// The request's, in scheme 2.
+    fingerprint: Fingerprint,
+    canonical: Name,
 }
 
 enum Answer {

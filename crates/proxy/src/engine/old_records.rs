@@ -17,6 +17,8 @@ const ALIAS_OF: &str = "alias_of";
 
 pub(super) enum Reread {
     ClaimAgain,
+    /// It was freed meanwhile, or is another caller's, whose name the store does not reveal.
+    NotFound,
     /// A 0.2.0 proxy is working on the key.
     Busy,
     Conflict,
@@ -37,7 +39,7 @@ pub(super) async fn reread(
         return Ok(Reread::Conflict);
     };
     let record = match store.get(v1::GetRequest { record: Some(id), with_outcome: None }).await {
-        Err(error) if error.code() == Some(Code::NotFound) => return Ok(Reread::ClaimAgain),
+        Err(error) if error.code() == Some(Code::NotFound) => return Ok(Reread::NotFound),
         Err(error) if error.code() == Some(Code::Forbidden) => return Ok(Reread::Conflict),
         result => result?,
     };

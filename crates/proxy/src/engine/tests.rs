@@ -15,7 +15,7 @@ use crate::{
     config::{Config, ConfigError},
     layer::{Options, Recovery},
     protocol::{
-        names::Name,
+        redirect,
         route::KeyRule,
         selection::HeadKey,
         steps,
@@ -180,10 +180,20 @@ impl<'a> Run<'a> {
         };
         let mut keyed = self.keyed().await.ok().flatten().unwrap_or_else(any);
         let mut who = Who { tenant: self.resolved("tenant"), principal: self.resolved("principal") };
+        if self.case["options"]["principal"]["header"].is_string() {
+            keyed.classify_caller(&who)?;
+        }
         keyed.identify(&mut who, false)?;
         keyed.operation = self.resolved("operation").map(|name| identity::fit_operation("", &name));
         let body = self.door.spool(&self.route, &mut body::full(body_of(&self.case["request"]))).await?;
         Ok(Intent { route: &self.route, keyed, who, head: &self.head, onward: self.head.clone(), body })
+    }
+
+    fn classifier(&self) -> Classifier {
+        let given = &self.case["attempt"];
+        let attempt =
+            Attempt { on_failure: text(&given["on_failure"]).parse().ok(), recovering: given["recovering"] == true };
+        Classifier::new(&self.route, &self.rules, &self.head, attempt)
     }
 
     fn response(&self) -> response::Parts {
@@ -286,36 +296,51 @@ async fn fingerprint() {
 
 /// The proxy keeps its released names, so it must claim or reserve each name of the contract, and may list more.
 #[tokio::test]
-async fn identity() {
-    check(load("identity").into_iter().filter(|case| case["legacy"].is_null()), async |case| {
-        let run = Run::new(case);
-        let intent = run.intent().await?;
-        let fingerprints = run.door.fingerprints(&intent).await?;
-        let names = intent.names(&fingerprints);
-        let is_listed = |wanted: &&Value| {
-            let principal =
-                wanted["principal"].as_str().or(names.own.principal.as_ref().map(|_| "")).map(str::to_owned);
-            let name =
-                Name { operation: text(&wanted["operation"]).into(), principal, key: text(&wanted["key"]).into() };
-            let former = names.formerly.iter().find(|former| former.name == name);
-            let known = former.iter().flat_map(|former| &former.fingerprints).chain([&fingerprints.current]);
-            let known: Vec<_> = known.map(|one| json!(format!("{}:{}", one.scheme(), one.hex()))).collect();
-            let has_flags = former.is_some_and(|former| {
-                former.reserve == (wanted["reserve"] != false)
-                    && former.shared == (wanted["shared"] == true)
-                    && former.optional == (wanted["optional"] == true || *wanted == &case["expect"])
-                    && former.window.map(|window| window.as_secs()) == wanted["window_s"].as_u64()
-            });
-            (name == names.own || has_flags) && items(&wanted["fingerprints"]).iter().all(|one| known.contains(one))
-        };
-        let anonymous = names.formerly.iter().filter(|former| former.name.principal.as_deref() == Some(""));
-        assert!(anonymous.count() <= items(&case["expect"]["formerly"]).len(), "{}", case["name"]);
-        let mut got = Some(&case["expect"]).filter(is_listed).cloned().unwrap_or(json!({"key": names.own.key}));
-        got["formerly"] = items(&case["expect"]["formerly"]).iter().filter(is_listed).cloned().collect();
-        got["fingerprint"] = fingerprints.current.hex().into();
-        got["tenant"] = intent.who.tenant.into();
-        Ok(with_body(got, &[]))
-    })
+async fn identity_and_caller() {
+    check(
+        [load("identity"), load("caller")].concat().into_iter().filter(|case| case["legacy"].is_null()),
+        async |case| {
+            let run = Run::new(case);
+            let intent = run.intent().await?;
+            let fingerprints = run.door.fingerprints(&intent).await?;
+            let mut names = intent.names(&fingerprints);
+            let is_bound = case["expect"].get("bound").is_some();
+            if is_bound {
+                names.bind(&intent.keyed, &fingerprints);
+            }
+            let is_listed = |wanted: &&Value| {
+                let is_guest_name = text(&wanted["key"]).starts_with(rules::CALLER_GUEST_KEY_PREFIX);
+                let absent = (names.own.principal.is_some() || is_guest_name).then_some("");
+                let principal = wanted["principal"].as_str().or(absent).map(str::to_owned);
+                let name =
+                    Name { operation: text(&wanted["operation"]).into(), principal, key: text(&wanted["key"]).into() };
+                let former = names.formerly.iter().find(|former| former.name == name);
+                let known = former
+                    .iter()
+                    .flat_map(|former| &former.fingerprints)
+                    .chain(Some(&fingerprints.current).filter(|_| !is_bound));
+                let known: Vec<_> = known.map(|one| json!(format!("{}:{}", one.scheme(), one.hex()))).collect();
+                let has_flags = former.is_some_and(|former| {
+                    former.reserve == (wanted["reserve"] != false)
+                        && former.shared == (wanted["shared"] == true)
+                        && former.optional == (wanted["optional"] == true || *wanted == &case["expect"])
+                        && former.window.map(|window| window.as_secs()) == wanted["window_s"].as_u64()
+                });
+                (name == names.own || has_flags) && items(&wanted["fingerprints"]).iter().all(|one| known.contains(one))
+            };
+            let anonymous = names.formerly.iter().filter(|former| former.name.principal.as_deref() == Some(""));
+            assert!(anonymous.count() <= items(&case["expect"]["formerly"]).len(), "{}", case["name"]);
+            let mut got = Some(&case["expect"]).filter(is_listed).cloned().unwrap_or(json!({"key": names.own.key}));
+            got["formerly"] = items(&case["expect"]["formerly"]).iter().filter(is_listed).cloned().collect();
+            got["fingerprint"] = fingerprints.current.hex().into();
+            got["tenant"] = intent.who.tenant.into();
+            let mut got = with_body(got, &[]);
+            if is_bound {
+                got["bound"] = fingerprints.bound.map(|bound| bound.hex()).into();
+            }
+            Ok(got)
+        },
+    )
     .await;
 }
 
@@ -345,13 +370,39 @@ async fn claim() {
 async fn verdict() {
     // No error handler turns a panic into a response here.
     check(load("verdict").into_iter().filter(|case| case["attempt"]["raised"] != true), async |case| {
-        let (run, given) = (Run::new(case), &case["attempt"]);
-        let attempt =
-            Attempt { on_failure: text(&given["on_failure"]).parse().ok(), recovering: given["recovering"] == true };
-        let decision =
-            Classifier::new(&run.route, &run.rules, &run.head, attempt).classify(&run.response(), None, true);
+        let run = Run::new(case);
+        let decision = run.classifier().classify(&run.response(), None, true);
         let verdict = format!("{:?}", decision.verdict).replace("In", "in_").to_lowercase();
         Ok(json!({"verdict": verdict, "invites_retry": decision.invites_retry}))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn instruction() {
+    check(load("instruction").into_iter().filter(|case| case["attempt"]["raised"] != true), async |case| {
+        let run = Run::new(case);
+        let (classifier, given) = (run.classifier(), run.response());
+        let mut headers = given.headers.clone();
+        classifier.instruct(&classifier.classify(&given, None, true), &mut headers);
+        let added = headers.iter().filter(|(name, value)| given.headers.get(*name) != Some(value));
+        Ok(added.map(|(name, value)| (name.as_str(), from_latin1(value))).collect())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn redirect() {
+    check(load("redirect"), async |case| {
+        let first = text(&case["first"]);
+        let relation = redirect::relation(Run::new(case).head.uri.path(), first);
+        let outcome = case.get("outcome").map(stored_outcome);
+        let key = crate::key::fit(case["key"].as_str().unwrap_or("k").as_bytes());
+        Ok(json!({
+            "relation": relation.map(|relation| format!("{relation:?}").to_lowercase()),
+            "target": outcome.and_then(|outcome| redirect::target(&outcome, first)),
+            "next_key": redirect::next_key(&key).as_str(),
+        }))
     })
     .await;
 }
@@ -376,7 +427,7 @@ async fn outcome() {
 fn stored_outcome(given: &Value) -> Outcome {
     let mut outcome = Outcome::new(given["status"].to_string().parse().unwrap());
     outcome.body = (given["not_stored"] != true).then(|| body_of(given));
-    outcome.headers = serde_json::from_value(given["headers"].clone()).unwrap();
+    outcome.headers = serde_json::from_value::<Option<_>>(given["headers"].clone()).unwrap().unwrap_or_default();
     outcome.content_type = given["content_type"].as_str().map(str::to_owned);
     outcome.completed_at = given["completed_at"].as_str().map(|at| OffsetDateTime::parse(at, &Rfc3339).unwrap().into());
     outcome.stale = given["stale"] == true;
@@ -405,8 +456,11 @@ async fn answer() {
             }
         };
         let response = run.door.respond(found.map(Answer::Again), intent.preferred_wait());
-        let (head, body) =
-            run.door.present(response, &run.rules, CrossOrigin::of(&run.head).as_ref(), false).into_parts();
+        // The vectors leave it to the application to allow an origin.
+        let options = Rules { cors_origins: Some(Vec::new()), ..Rules::clone(&run.rules) };
+        let (mut head, body) =
+            run.door.present(response, &options, CrossOrigin::of(&run.head).as_ref(), false).into_parts();
+        claim::prove_refusal(&run.head, &mut head.headers);
         let body = body.collect().await.unwrap().to_bytes();
         let headers: Value = head.headers.iter().map(|(name, value)| (name.as_str(), from_latin1(value))).collect();
         let mut got = json!({"status": head.status.as_u16(), "headers": headers});

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{Request, Response};
 use semel_core::refusal::Code;
+use tokio::time::Instant;
 
 use crate::{
     engine::throttle::Throttle,
@@ -52,6 +53,11 @@ pub enum Failure {
     /// It was, and what became of it isn't known.
     Lost(String),
 }
+
+/// A request's extension: when the client stops waiting for its response. The proxy itself waits a little longer.
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only the proxy's connections read it"))]
+pub(crate) struct ResponseDue(pub Instant);
 
 /// Why there is no connection to a server that answers, and not in HTTP/2.
 pub(crate) const NO_HTTP_2: &str = "it does not support HTTP/2";

@@ -26,18 +26,19 @@ use crate::{
         calls::Reader,
         intent::Intent,
         ownership::Endpoint,
+        received::Received,
         resends,
-        upstream::{self, Failure, UNTAKEN, Upstream, Way},
+        upstream::{self, Failure, ResponseDue, UNTAKEN, Upstream, Way},
     },
     protocol::{
         body::Body,
         bounds, grpc,
         problem::Problem,
-        replay::{self, IDEMPOTENT_REPLAYED, Recording},
+        replay::{self, Recording},
         route::IDEMPOTENCY_KEY,
         route_rules::Rules,
         rules,
-        verdict::{Attempt, Classifier, Decision, Verdict},
+        verdict::{Attempt, Classifier, Decision, NoEffect, Verdict},
     },
 };
 
@@ -127,7 +128,13 @@ impl Work {
     }
 
     /// Whatever happens, the client gets a response, and the report is sent or queued.
-    pub(crate) async fn run<U: Upstream>(mut self, told: Told, claim: Claim, mut upstream: U, request: Request<Bytes>) {
+    pub(crate) async fn run<U: Upstream>(
+        mut self,
+        told: Told,
+        claim: Claim,
+        mut upstream: U,
+        mut request: Request<Bytes>,
+    ) {
         let way = match timeout(self.timeout, upstream.open()).await {
             Ok(Ok(way)) => way,
             Ok(Err(why)) => return self.unsent(told, claim, &why, &upstream::unreachable(&why)).await,
@@ -140,24 +147,77 @@ impl Work {
             let problem = Problem::of(rules::PROBLEM_STORE_DOWN);
             return self.unsent(told, claim, "the store did not confirm the begin", &problem).await;
         }
-        let until = Instant::now() + self.timeout;
+        let is_in_process = upstream.is_in_process();
         let is_head = request.method() == Method::HEAD;
-        let invites_resend = !upstream.is_in_process() && resends::is_invited(&request);
-        match timeout_at(until, send(&claim, &mut upstream, way, request)).await {
-            Ok(Ok(response)) => {
-                if invites_resend {
-                    resends::warn_of_gateway(response.headers());
-                }
-                self.answered(told, claim, response, until, is_head).await;
+        let invites_resend = !is_in_process && resends::is_invited(&request);
+        let due = Instant::now() + self.timeout;
+        if !is_in_process {
+            request.extensions_mut().insert(ResponseDue(due));
+            self.classifier.note_forwarded(claim.attempt_id(), request.method(), request.uri());
+        }
+        let bytes_max = self.door.settings().outcome_bytes_max;
+        let mut exchange = Box::pin(async {
+            Received::read(send(&claim, &mut upstream, way, request).await?, is_head, bytes_max).await
+        });
+        let Ok(result) = timeout_at(due, &mut exchange).await else {
+            // A handler in this process is cancelled, so that it can't overlap its retry.
+            let exchange = Some(exchange).filter(|_| !is_in_process);
+            self.time_out(told, &claim).await;
+            if let Some((decision, outcome)) = Box::pin(self.late_outcome(exchange)).await {
+                self.conclude(claim, decision, outcome, Caller::Told).await;
             }
-            Ok(Err(Failure::NeverSent(why))) => self.unsent(told, claim, &why, &upstream::unreachable(&why)).await,
-            Ok(Err(Failure::Untaken(why))) => {
+            return;
+        };
+        drop(exchange);
+        match result {
+            Ok(received) => {
+                if invites_resend {
+                    resends::warn_of_gateway(&received.head.headers);
+                }
+                self.answered(told, claim, received, is_head).await;
+            }
+            Err(Failure::NeverSent(why)) => self.unsent(told, claim, &why, &upstream::unreachable(&why)).await,
+            Err(Failure::Untaken(why)) => {
                 let caller = self.refused(told, &claim, &Problem::new(Code::UpstreamUnreachable, UNTAKEN));
                 self.release(claim, format!("the upstream refused the stream unprocessed: {why}"), caller).await;
             }
-            Ok(Err(Failure::Lost(why))) => self.unknown(told, claim, &End::Broken(why)).await,
-            Err(_) => self.unknown(told, claim, &End::TooLate).await,
+            Err(Failure::Lost(why)) => {
+                let end = End::Broken(why);
+                let caller = Caller::waits(told, self.door.tell(&end.problem(&claim, &self.rules)));
+                self.suspend(claim, Verdict::InFlight, end.reason(), caller).await;
+            }
         }
+    }
+
+    /// Suspends the key and tells the client, but keeps the claim for a late response.
+    async fn time_out(&self, told: Told, claim: &Claim) {
+        let reason = End::TooLate.reason();
+        self.note_indeterminate(claim, Verdict::InFlight, &reason);
+        let caller = Caller::waits(told, self.door.tell(&End::TooLate.problem(claim, &self.rules)));
+        settle(claim.suspend_and_keep(&reason), caller).await;
+    }
+
+    /// Waits a little longer for a response that completes the key. Any other leaves it indeterminate.
+    async fn late_outcome(
+        &mut self,
+        exchange: Option<impl Future<Output = Result<Received, Failure>>>,
+    ) -> Option<(Decision, Outcome)> {
+        let (least, most) = bounds::LATE_RESPONSE_WAIT;
+        let bytes_max = self.door.settings().outcome_bytes_max;
+        let read = async {
+            let mut received = exchange?.await.ok()?;
+            let fits = received.read_to_end(bytes_max).await.ok()?;
+            Some((received, fits))
+        };
+        let (Received { head, body, trailers, .. }, fits) = tokio::select! {
+            late = timeout(self.timeout.clamp(least, most), read) => late.ok().flatten()?,
+            () = self.door.draining() => return None,
+        };
+        self.classifier.note_overlap();
+        let has_body = !fits || !body.is_empty();
+        let mut outcome = self.recording.outcome(&head, fits.then(|| body.freeze()), trailers.as_ref());
+        let decision = self.decide(&head, trailers.as_ref(), has_body, &mut outcome).await;
+        (decision.verdict == Verdict::Completed).then_some((decision, outcome))
     }
 
     async fn unsent(&self, told: Told, claim: Claim, why: &str, problem: &Problem) {
@@ -185,24 +245,8 @@ impl Work {
         settle(claim.release(evidence), caller).await;
     }
 
-    /// The request was sent, and no complete response came.
-    async fn unknown(&self, told: Told, claim: Claim, end: &End) {
-        let caller = Caller::waits(told, self.door.tell(&end.problem(&claim, &self.rules)));
-        self.suspend(claim, Verdict::InFlight, end.reason(), caller).await;
-    }
-
     async fn suspend(&self, claim: Claim, verdict: Verdict, reason: String, caller: Caller) {
-        self.door.counts().ended(verdict);
-        self.note_left_open(&claim);
-        let next_step = match self.rules.resolver {
-            _ if attempt(&claim).may_run_again() => "a retry can be sent again",
-            Some(_) => "the route's resolver will be asked",
-            None => "check the upstream, then run `semel list --state indeterminate` and `semel resolve`",
-        };
-        // The key itself may be as good as a credential.
-        let key_hash = hex(&Sha256::digest(&self.record.key)[..8]);
-        let (operation, fence) = (&self.record.operation, claim.fence());
-        tracing::warn!(operation, key_hash, fence, reason, "a key is indeterminate; {next_step}");
+        self.note_indeterminate(&claim, verdict, &reason);
         if verdict == Verdict::InFlight {
             settle(claim.suspend_in_flight(reason), caller).await;
         } else {
@@ -210,41 +254,24 @@ impl Work {
         }
     }
 
-    /// Buffers the response, unless it turns out to be a stream or too large to record.
-    async fn answered(&mut self, told: Told, claim: Claim, response: Response<Body>, until: Instant, is_head: bool) {
-        let (mut head, mut body) = response.into_parts();
-        if head.status.is_informational() {
-            let end = End::Broken(format!("unexpected status {}", head.status.as_u16()));
-            return self.unknown(told, claim, &end).await;
-        }
-        head.headers.remove(IDEMPOTENT_REPLAYED);
-        let (mut held, mut trailers) = (BytesMut::new(), None);
-        if !is_head && replay::is_stream(&head) {
-            return self.stream(told, claim, head, held, body).await;
-        }
-        let mut deadline = until;
-        loop {
-            let frame = match timeout_at(deadline, body.frame()).await {
-                Ok(None) => break,
-                Ok(Some(Ok(frame))) => frame,
-                Ok(Some(Err(error))) => return self.unknown(told, claim, &End::Broken(error.to_string())).await,
-                Err(_) if deadline < until => return self.stream(told, claim, head, held, body).await,
-                Err(_) => return self.unknown(told, claim, &End::TooLate).await,
-            };
-            match frame.into_data() {
-                Ok(data) => held.extend_from_slice(&data),
-                Err(frame) => {
-                    trailers = frame.into_trailers().ok();
-                    deadline = until;
-                    continue;
-                }
-            }
-            if held.len() > self.door.settings().outcome_bytes_max {
-                return self.stream(told, claim, head, held, body).await;
-            }
-            if grpc::is_grpc(&head.headers) {
-                deadline = deadline.min(Instant::now() + bounds::GRPC_STREAM_AFTER);
-            }
+    fn note_indeterminate(&self, claim: &Claim, verdict: Verdict, reason: &str) {
+        self.door.counts().ended(verdict);
+        self.note_left_open(claim);
+        let next_step = match self.rules.resolver {
+            _ if attempt(claim).may_run_again() => "a retry can be sent again",
+            Some(_) => "the route's resolver will be asked",
+            None => "check the upstream, then run `semel list --state indeterminate` and `semel resolve`",
+        };
+        // The key itself may be as good as a credential.
+        let key_hash = hex(&Sha256::digest(&self.record.key)[..8]);
+        let (operation, fence) = (&self.record.operation, claim.fence());
+        tracing::warn!(operation, key_hash, fence, reason, "a key is indeterminate; {next_step}");
+    }
+
+    async fn answered(&mut self, told: Told, claim: Claim, received: Received, is_head: bool) {
+        let Received { mut head, body: held, trailers, rest } = received;
+        if let Some(rest) = rest {
+            return self.stream(told, claim, head, held, rest).await;
         }
         let held = held.freeze();
         let mut outcome = self.recording.outcome(&head, Some(held.clone()), trailers.as_ref());
@@ -256,11 +283,7 @@ impl Work {
             head.headers.remove(header::TRAILER);
         }
         let decision = self.decide(&head, trailers.as_ref(), !held.is_empty(), &mut outcome).await;
-        if decision.invites_retry {
-            for &name in rules::HEADER_SHOULD_RETRY {
-                head.headers.insert(name, HeaderValue::from_static("true"));
-            }
-        }
+        self.instruct(&claim, &decision, &mut head);
         let answer = Response::from_parts(head, replay::whole(held, trailers));
         self.conclude(claim, decision, outcome, Caller::waits(told, answer)).await;
     }
@@ -271,7 +294,12 @@ impl Work {
         // A stream ends with its last chunk or its trailers. Anything else is usable once its last bytes are there.
         let is_live = (replay::is_stream(&head) || grpc::is_grpc(&head.headers))
             && !head.headers.contains_key(header::CONTENT_LENGTH);
-        let mut stream = Stream::begin(told, head.clone(), self.timeout);
+        let mut shown = head.clone();
+        // The verdict on a gRPC stream is in its trailers.
+        if !grpc::is_grpc(&head.headers) {
+            self.instruct(&claim, &self.classifier.classify(&head, None, true), &mut shown);
+        }
+        let mut stream = Stream::begin(told, shown, self.timeout);
         let (mut recorded, mut data, mut last) = (Some(BytesMut::new()), held.freeze(), Bytes::new());
         let began = Instant::now();
         let end = loop {
@@ -305,6 +333,16 @@ impl Work {
         let mut outcome = self.recording.outcome(&head, recorded.map(BytesMut::freeze), stream.trailers.as_ref());
         let decision = self.decide(&head, stream.trailers.as_ref(), true, &mut outcome).await;
         self.conclude(claim, decision, outcome, Caller::Streams { stream, last }).await;
+    }
+
+    /// Prepares the handler's response for the client, or for a proxy in front.
+    fn instruct(&self, claim: &Claim, decision: &Decision, head: &mut response::Parts) {
+        head.headers.remove(rules::HEADER_REFUSED);
+        self.classifier.instruct(decision, &mut head.headers);
+        // The proxy can't see the marker. A code whose effect is `none` gets the layer's proof.
+        if claim.is_nested() && NoEffect::marks(head) {
+            head.headers.entry(rules::HEADER_ERROR).or_insert(HeaderValue::from_static(Code::Unavailable.as_str()));
+        }
     }
 
     async fn decide(

@@ -42,3 +42,6 @@ pub(crate) const CALL_MEMBERS_MAX: usize = 256;
 pub(crate) const GRAPHQL_BATCH_MAX: usize = 256;
 /// A GraphQL response with more errors is recorded unread.
 pub(crate) const GRAPHQL_ERRORS_MAX: usize = 1024;
+/// The range of the time for which a response is still awaited after `upstream_timeout_s`. Within it, it is that time again.
+/// The open connection lets the handler go on, so this must stay well below the default `effect_ms_max`.
+pub(crate) const LATE_RESPONSE_WAIT: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));

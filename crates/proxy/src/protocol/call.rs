@@ -70,6 +70,16 @@ impl Call {
         }
     }
 
+    /// Whether it is MCP's `tools/call`.
+    pub(crate) fn is_tool_call(&self) -> bool {
+        self.json_rpc().is_some_and(|call| call.is_tool_call)
+    }
+
+    /// The JSON that scheme 3 compares, if it is not the one that is fingerprinted.
+    pub(crate) fn comparable(&self, request: &[u8]) -> Option<Vec<u8>> {
+        self.is_tool_call().then(|| json_rpc::without_host_ids(request))?
+    }
+
     pub(crate) fn read_response(&self, is_events: bool, response: &[u8]) -> Reading {
         match self {
             Self::JsonRpc(call) => call.read_response(is_events, response),

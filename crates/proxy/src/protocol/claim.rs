@@ -1,9 +1,9 @@
 //! What a claim carries besides its names.
 
-use http::{HeaderMap, request};
+use http::{HeaderMap, HeaderValue, Method, request};
 use semel_core::id::Uuid;
 
-use crate::protocol::rules;
+use crate::protocol::{identity, rules};
 
 /// What an operator needs to find the request in the upstream's logs.
 pub(crate) fn labels(head: &request::Parts) -> impl Iterator<Item = (&'static str, &str)> {
@@ -19,4 +19,19 @@ pub(crate) fn within(headers: &HeaderMap) -> Option<&str> {
     let mut lines = headers.get_all(rules::HEADER_CLAIM).iter();
     let text = lines.next().filter(|_| lines.next().is_none())?.to_str().ok()?;
     (Uuid::parse_hyphenated(text)?.hyphenated() == text).then_some(text)
+}
+
+/// The value of `Semel-Refused`. It shows a proxy in front that its own request was refused, and not one that a handler sent.
+pub(crate) fn proof_of_refusal(attempt_id: &str, method: &Method, path: &str) -> String {
+    format!("{attempt_id} {}", identity::canonical_operation(method, path))
+}
+
+/// Adds that proof to the layer's own error, if the request came from a proxy and had no effect.
+pub(crate) fn prove_refusal(request: &request::Parts, response: &mut HeaderMap) {
+    let is_refusal = response.contains_key(rules::HEADER_ERROR) && !response.contains_key(rules::HEADER_EFFECT);
+    if let Some(attempt_id) = within(&request.headers).filter(|_| is_refusal)
+        && let Ok(proof) = HeaderValue::try_from(proof_of_refusal(attempt_id, &request.method, request.uri.path()))
+    {
+        response.insert(rules::HEADER_REFUSED, proof);
+    }
 }

@@ -5,7 +5,9 @@ use semel_core::id::hex;
 
 use crate::protocol::{
     fingerprint::{Hasher, header_fields},
-    form, replay,
+    form,
+    json_rpc::MCP_SESSION,
+    replay,
     route_rules::{Rules, Traffic},
     rules::NAME_SUBSCRIBER_DIGEST_DIGITS,
     words::Words,
@@ -27,17 +29,23 @@ fn names_account(name: &HeaderName, key_headers: &[HeaderName], rules: &Rules) -
     rules.credential_headers.contains(name) || (words.is_credential() && !is_exempt)
 }
 
-/// For a content key: a digest of the headers that name an account, so that one user's equal requests for two accounts
-/// are no duplicates.
-pub(crate) fn account_suffix(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Option<String> {
+/// The headers that name an account: the credentials that are no secrets.
+pub(crate) fn accounts(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Vec<form::Field> {
     let names = head.headers.keys().filter(|name| names_account(name, key_headers, rules));
-    let fields = header_fields(&head.headers, names.map(HeaderName::as_str));
-    let mut hash = Hasher::new(b's');
-    hash.fields(&fields);
-    (!fields.is_empty()).then(|| format!("@{}", &hex(&hash.finish())[..NAME_SUBSCRIBER_DIGEST_DIGITS]))
+    header_fields(&head.headers, names.map(HeaderName::as_str))
 }
 
-/// What identifies a caller, sorted by name. Empty if it has a principal, unless the route has steps.
+/// For a content key: a digest of these headers, so that equal requests that differ in them are no duplicates.
+pub(crate) fn key_suffix(headers: &[form::Field]) -> String {
+    if headers.is_empty() {
+        return String::new();
+    }
+    let mut hash = Hasher::new(b's');
+    hash.fields(headers);
+    format!("@{}", &hex(&hash.finish())[..NAME_SUBSCRIBER_DIGEST_DIGITS])
+}
+
+/// What identifies a caller, sorted by name. Empty if it has a principal.
 #[derive(Default)]
 pub(crate) struct Credentials {
     pub current: Vec<form::Field>,
@@ -48,23 +56,12 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// For a caller with a principal on a route with steps: one user's requests for two accounts are different requests.
-    pub(crate) fn accounts(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Self {
-        let all = Self::of(head, key_headers, rules).current;
-        let is_account = |(name, _): &&form::Field| {
-            let header = name.strip_prefix(b"header:").and_then(|name| HeaderName::from_bytes(name).ok());
-            header.is_some_and(|name| names_account(&name, key_headers, rules))
-        };
-        let current = all.iter().filter(is_account).cloned().collect();
-        Self { current, released: Vec::new(), anonymous: rules.was_anonymous.then_some(all) }
-    }
-
     pub(crate) fn of(head: &request::Parts, key_headers: &[HeaderName], rules: &Rules) -> Self {
         let mut found = Self::default();
         let is_webhook = rules.traffic == Traffic::Webhook;
         for (name, value) in head.headers.iter().filter(|(name, _)| *name != header::COOKIE) {
             // An MCP client opens a new session after losing its connection, which is exactly when it retries.
-            let is_mcp_session = rules.traffic == Traffic::JsonRpc && name == "mcp-session-id";
+            let is_mcp_session = rules.traffic == Traffic::JsonRpc && name == MCP_SESSION;
             if rules.credential_headers.contains(name) {
                 found.add([true; 2], "header", name.as_ref(), value.as_bytes());
             } else if !key_headers.contains(name) && !rules.is_uncounted_header(name) && !is_mcp_session {

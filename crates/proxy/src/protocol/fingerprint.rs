@@ -23,6 +23,12 @@ pub(crate) const SCHEME: u32 = 2;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fingerprints {
     pub current: Fingerprint,
+    /// What equal requests share: `current`, but without a host's own ids in an MCP tool call.
+    pub comparable: Fingerprint,
+    /// `comparable` without credentials.
+    pub content: Fingerprint,
+    /// Scheme 3. The claim compares it in place of `current`, which receipts keep.
+    pub bound: Option<Fingerprint>,
     /// What release 0.2.0 computed, if that differs.
     pub released: Option<Fingerprint>,
     /// What release 0.1.0 computed. `None` if the key alone counts or the upgrade is done.
@@ -36,7 +42,7 @@ pub(crate) struct Fingerprints {
 
 impl Fingerprints {
     fn finish(start: &Hasher, credentials: &Credentials, body: Option<&[u8; 32]>) -> Self {
-        let with = |credentials| {
+        let with = |credentials: &[Field]| {
             let mut hash = start.clone();
             hash.fields(credentials);
             body.into_iter().for_each(|digest| hash.value(Some(digest)));
@@ -44,12 +50,23 @@ impl Fingerprints {
         };
         let released = (credentials.released != credentials.current).then(|| with(&credentials.released));
         let anonymous = credentials.anonymous.as_deref().map(with);
-        Self { current: with(&credentials.current), released, legacy: None, may_store_legacy: false, anonymous }
+        let current = with(&credentials.current);
+        Self {
+            current,
+            comparable: current,
+            content: if credentials.current.is_empty() { current } else { with(&[]) },
+            bound: None,
+            released,
+            legacy: None,
+            may_store_legacy: false,
+            anonymous,
+        }
     }
 
     /// Gives a call the fingerprint of its normal form. Earlier releases hashed it as it was sent.
-    pub(crate) fn normalized(self, current: Fingerprint) -> Self {
-        Self { current, released: self.released.or(Some(self.current)), may_store_legacy: false, ..self }
+    pub(crate) fn normalized(self, Self { current, comparable, content, .. }: Self) -> Self {
+        let released = self.released.or(Some(self.current));
+        Self { current, comparable, content, released, may_store_legacy: false, ..self }
     }
 
     pub(crate) fn key_only(credentials: &Credentials) -> Self {

@@ -5,9 +5,14 @@
 //! records again.
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only the proxy has this preset"))]
 
+use std::collections::BTreeMap;
+
 use http::HeaderMap;
 use semel_core::{id::hex, refusal::Code};
-use serde_json::{Value, json, value::to_raw_value};
+use serde_json::{
+    Value, json,
+    value::{RawValue, to_raw_value},
+};
 use sha2::{Digest, Sha256};
 
 use crate::protocol::{
@@ -16,12 +21,17 @@ use crate::protocol::{
     json_pointer::find,
     key::{self, Key},
     problem::Problem,
+    words::Words,
 };
 
+pub(crate) const MCP_SESSION: &str = "mcp-session-id";
 /// Marks an outcome as a question. Its value is the round that was answered with it.
 pub(crate) const QUESTION_OF_ROUND: &str = "semel-question-of-round";
 /// How much of a call's key starts the keys of its later rounds, so that operators find them.
 const KEY_PREFIX_BYTES_MAX: usize = 180;
+
+/// Levels of `_meta` that are searched for a host's own ids. Scheme 3 depends on it.
+const META_DEPTH_MAX: usize = 4;
 
 const CONNECTION_CLOSED: i64 = -32000;
 const REQUEST_TIMEOUT: i64 = -32001;
@@ -35,6 +45,7 @@ const REQUEST_CANCELLED: i64 = -32800;
 pub(crate) struct Call {
     /// The source text of the `id`. Notifications and batches have none.
     pub id: Option<Vec<u8>>,
+    pub is_tool_call: bool,
     is_mcp: bool,
     /// The digest of `requestState`, if the request answers a question.
     state: Option<String>,
@@ -42,13 +53,14 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn new(headers: &HeaderMap) -> Self {
-        let is_mcp = headers.contains_key("mcp-protocol-version") || headers.contains_key("mcp-session-id");
+        let is_mcp = headers.contains_key("mcp-protocol-version") || headers.contains_key(MCP_SESSION);
         Self { is_mcp, ..Self::default() }
     }
 
     pub(crate) fn read_request(&mut self, request: &[u8]) -> Result<(), Problem> {
         self.id = id(request)?;
         let method = string(request, "/method");
+        self.is_tool_call = method.as_deref() == Some("tools/call");
         let may_ask = matches!(method.as_deref(), Some("tools/call" | "prompts/get" | "resources/read"));
         let has = |pointer| member(request, pointer).is_some();
         if may_ask && (has("/params/requestState") || has("/params/inputResponses")) {
@@ -143,6 +155,33 @@ pub(crate) fn opening_request(request: &[u8]) -> Option<Vec<u8>> {
     let mut request = object(request)?;
     request.insert("params".to_owned(), &params);
     serde_json::to_vec(&request).ok()
+}
+
+/// A tool call without the ids and times that its host puts into `_meta`, and changes with every attempt.
+pub(crate) fn without_host_ids(request: &[u8]) -> Option<Vec<u8>> {
+    let mut params = object(member(request, "/params")?)?;
+    let meta = callers_only(params.remove("_meta")?, META_DEPTH_MAX);
+    params.extend(meta.as_deref().map(|meta| ("_meta".to_owned(), meta)));
+    let params = to_raw_value(&params).ok()?;
+    let mut request = object(request)?;
+    request.insert("params".to_owned(), &params);
+    serde_json::to_vec(&request).ok()
+}
+
+/// Drops strings, numbers and `null`, except under a name that may tell callers apart. None if nothing is left.
+fn callers_only(value: &RawValue, depth_left: usize) -> Option<Box<RawValue>> {
+    let text = value.get().as_bytes();
+    if !matches!(text, [b'{' | b'[' | b't' | b'f', ..]) {
+        return None;
+    }
+    let Some(members) = object(text).filter(|_| depth_left > 0) else { return Some(value.to_owned()) };
+    let keep = |(name, value): (String, &RawValue)| {
+        let names_caller = name != "progressToken" && Words::of(name.rsplit('/').next()?).names_caller();
+        let kept = if names_caller { value.to_owned() } else { callers_only(value, depth_left - 1)? };
+        Some((name, kept))
+    };
+    let kept: BTreeMap<_, _> = members.into_iter().filter_map(keep).collect();
+    (!kept.is_empty()).then(|| to_raw_value(&kept).expect("its members are JSON"))
 }
 
 /// The source text of a call's `id`.

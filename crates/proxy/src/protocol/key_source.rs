@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, header};
 use semel_core::{fingerprint::Ignore, refusal::Code};
 
 use crate::protocol::{
-    form, identity, json_pointer,
+    call, form, identity, json_pointer,
     key::{self, Key},
     multipart,
     problem::Problem,
@@ -161,6 +161,19 @@ impl KeySource {
 
     pub(crate) fn is_form(&self, name: &[u8]) -> bool {
         matches!(self, Self::Form(own) if own.as_bytes() == name)
+    }
+
+    /// Refuses a body in which the pointer selects one of several items. Where the key alone counts, the others would be lost.
+    pub(crate) fn refuse_one_of_several(&self, body: &[u8]) -> Result<(), Problem> {
+        let Self::Json(pointer) = self else { return Ok(()) };
+        let find = |pointer| json_pointer::find(body, pointer).ok().flatten().filter(|value| value != b"null");
+        let has_several = |parent: &[u8]| matches!(parent, [b'[', ..]) && call::items(parent, 1).is_none();
+        let is_index = |at: &usize| pointer[at + 1..].starts_with(|first: char| first.is_ascii_digit());
+        let mut parents = pointer.match_indices('/').map(|(at, _)| at).filter(is_index).map(|at| &pointer[..at]);
+        if parents.any(|parent| find(parent).is_some_and(has_several)) && find(pointer).is_some() {
+            return Err(self.invalid(rules::PROBLEM_KEY_IN_BATCH.detail));
+        }
+        Ok(())
     }
 
     fn read(&self, Message { headers, query, body, needs_key }: Message<'_>) -> Result<Option<Vec<u8>>, Problem> {

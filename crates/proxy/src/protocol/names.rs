@@ -7,9 +7,12 @@ use semel_core::{fingerprint::Fingerprint, id::hex};
 use sha2::{Digest, Sha256};
 
 use crate::protocol::{
-    credentials,
-    fingerprint::Fingerprints,
+    callers::{self, CallerKind},
+    credentials::{self, Credentials},
+    fingerprint::{self, Fingerprints},
+    form::Field,
     grpc, identity,
+    json_rpc::MCP_SESSION,
     key::Key,
     path,
     route::Route,
@@ -33,6 +36,7 @@ impl Name {
 }
 
 /// The fields are those of [`semel_client::Former`].
+#[derive(Clone)]
 pub(crate) struct Former {
     pub name: Name,
     pub fingerprints: Vec<Fingerprint>,
@@ -73,8 +77,18 @@ fn default_operation_of(former: &str, head: &request::Parts) -> Option<String> {
     Some(identity::canonical_operation(method, path))
 }
 
+/// The MCP session of a caller that nothing else identifies.
+fn anonymous_session(head: &request::Parts, route: &Route, keyed: &Keyed) -> Vec<Field> {
+    let is_anonymous = keyed.rules.traffic == Traffic::JsonRpc
+        && keyed.caller_kind != Some(CallerKind::User)
+        && Credentials::of(head, &route.key_headers, &keyed.rules).current.is_empty();
+    fingerprint::header_fields(&head.headers, is_anonymous.then_some(MCP_SESSION).into_iter())
+}
+
 pub(crate) struct Names {
     pub own: Name,
+    /// The name that every entry point records or reserves.
+    pub canonical: Name,
     pub formerly: Vec<Former>,
 }
 
@@ -109,7 +123,7 @@ impl Names {
             }
         }
 
-        let mut names = Self { own: own.clone(), formerly: Vec::new() };
+        let mut names = Self { own: own.clone(), canonical: canonical.clone(), formerly: Vec::new() };
         names.add(Former::optional(spelled));
         rules.formerly.iter().for_each(|former| names.add(Former::required(own.under(former))));
         if let Some(principal) = keyed.unhashed_principal.clone() {
@@ -131,20 +145,50 @@ impl Names {
         }
         if let window @ Some(_) = rules.duplicate_window.filter(|_| !keyed.is_later_round) {
             let ignores_credentials = keyed.shared || who.principal.as_ref().is_some_and(|text| !text.is_empty());
-            let account = credentials::account_suffix(head, &route.key_headers, rules).filter(|_| ignores_credentials);
-            let key =
-                [rules::NAME_CONTENT_KEY_PREFIX, &fingerprints.current.hex(), &account.unwrap_or_default()].concat();
-            let content = Name { key, ..canonical };
-            for operation in [&content.operation].into_iter().chain(&rules.formerly) {
-                names.add(Former { window, ..Former::required(content.under(operation)) });
+            let accounts = ignores_credentials.then(|| credentials::accounts(head, &route.key_headers, rules));
+            let account = credentials::key_suffix(&accounts.unwrap_or_default());
+            let session = credentials::key_suffix(&anonymous_session(head, route, keyed));
+            // The second is the name of release 0.3.0, which all sessions had in common. Mostly the two are equal.
+            for (fingerprint, suffix, reserve) in
+                [(fingerprints.comparable, &*session, true), (fingerprints.current, "", session.is_empty())]
+            {
+                let key = [rules::NAME_CONTENT_KEY_PREFIX, &fingerprint.hex(), &account, suffix].concat();
+                let content = Name { key, ..canonical.clone() };
+                for operation in [&content.operation].into_iter().chain(&rules.formerly) {
+                    names.add(Former { window, reserve, ..Former::required(content.under(operation)) });
+                }
             }
         }
         names
     }
 
+    /// Completes the names for a claim that compares scheme 3. Records and instances of earlier releases know only scheme 2.
+    pub(crate) fn bind(&mut self, keyed: &Keyed, fingerprints: &Fingerprints) {
+        if fingerprints.bound.is_none() {
+            return;
+        }
+        let current = fingerprints.current;
+        let with_current = |former| Former { fingerprints: vec![current], ..former };
+        let mut added = vec![with_current(Former { keep_fingerprints: true, ..Former::optional(self.own.clone()) })];
+        for former in self.formerly.iter_mut().filter(|former| former.name != self.own) {
+            match former.fingerprints.iter().find(|one| one.scheme() == current.scheme()) {
+                None => former.fingerprints.push(current),
+                // An entry takes one fingerprint of each scheme. Under a shared name, it replaces the claim's own.
+                Some(other) if *other != current && !former.shared => added.push(with_current(former.clone())),
+                Some(_) => {}
+            }
+        }
+        if keyed.admits_guests {
+            // The store keeps two users apart under this name, but not a user and a guest.
+            let key = callers::guest_key(&self.canonical.key, fingerprints.content);
+            added.push(Former::optional(Name { principal: Some(String::new()), key, ..self.canonical.clone() }));
+        }
+        self.formerly.extend(added);
+    }
+
     /// Adds the names of an [`Earlier`](super::selection::Earlier) view. `unmounted` has its fingerprints if its path differs.
     pub(crate) fn add_earlier(&mut self, earlier: Self, unmounted: Option<Fingerprints>, upgrade: Upgrade) {
-        let Self { own, mut formerly } = earlier;
+        let Self { own, mut formerly, .. } = earlier;
         formerly.retain(|former| former.window.is_none() && former.name.principal == own.principal);
         if formerly.iter().all(|former| former.name != own) {
             formerly.push(Former::optional(own));

@@ -124,8 +124,12 @@ impl Problem {
         self.retry_after_ms.map(Duration::from_millis)
     }
 
+    fn is_retryable(&self) -> bool {
+        self.retry_after_ms.is_some() && !self.needs_operator
+    }
+
     pub(crate) fn retryable_word(&self) -> &'static str {
-        if self.retry_after_ms.is_some() { "true" } else { "false" }
+        if self.is_retryable() { "true" } else { "false" }
     }
 
     pub(crate) fn to_json(&self, naming: &Naming) -> String {
@@ -136,7 +140,7 @@ impl Problem {
             ("status", u32::from(self.status).into()),
             ("detail", self.detail.as_ref().into()),
             ("code", self.code.as_str().into()),
-            ("retryable", self.retry_after_ms.is_some().into()),
+            ("retryable", self.is_retryable().into()),
             ("effect", self.effect.as_str().into()),
         ])
         .to_text()
@@ -155,9 +159,8 @@ impl Problem {
             headers
                 .insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000).max(u64::from(!self.runs_at_once))));
         }
-        let should_retry = if self.needs_operator { "false" } else { self.retryable_word() };
         for &name in rules::HEADER_SHOULD_RETRY {
-            headers.insert(name, HeaderValue::from_static(should_retry));
+            headers.insert(name, HeaderValue::from_static(self.retryable_word()));
         }
         let link = naming.help.as_ref().map(|help| format!("<{help}{name}>; rel=\"help\""));
         if let Some(link) = link.and_then(|link| HeaderValue::from_str(&link).ok()) {

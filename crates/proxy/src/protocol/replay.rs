@@ -38,6 +38,19 @@ pub(crate) fn drop_own(headers: &mut HeaderMap) {
     own.iter().for_each(|name| drop(headers.remove(name)));
 }
 
+/// Lets a page on another origin read Semel's headers, beside those that the response lists already.
+pub(crate) fn expose(response: &mut HeaderMap) {
+    let own = rules::REPLAY_EXPOSED.as_bytes();
+    let mut lists: Vec<_> =
+        response.get_all(header::ACCESS_CONTROL_EXPOSE_HEADERS).iter().map(HeaderValue::as_bytes).collect();
+    if !lists.iter().any(|list| list.ends_with(own)) {
+        lists.push(own);
+    }
+    if let Ok(list) = HeaderValue::from_bytes(&lists.join(&b", "[..])) {
+        response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, list);
+    }
+}
+
 /// Whether a field can be recorded, if a route says so.
 pub fn is_recordable(name: &HeaderName) -> bool {
     !rules::REPLAY_NEVER.contains(&name.as_str()) && !name.as_str().starts_with(OWN_PREFIX)

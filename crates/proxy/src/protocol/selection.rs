@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 
 use crate::protocol::{
     call::Call,
+    callers::CallerKind,
     encoding::Content,
     key::{self, Key},
     key_source::{self, KeySource, Message},
@@ -53,6 +54,10 @@ pub struct Keyed {
     pub(crate) is_hashed: bool,
     /// Whether somebody has verified the caller.
     pub(crate) is_authenticated: bool,
+    /// None unless the principal depends on the request.
+    pub(crate) caller_kind: Option<CallerKind>,
+    /// Whether the same request could arrive with and without a principal.
+    pub(crate) admits_guests: bool,
     /// With steps: the principal as it was given, for the kept request.
     pub(crate) caller: Option<String>,
     pub(crate) call: Option<Call>,
@@ -69,6 +74,18 @@ pub(crate) struct Earlier {
 }
 
 impl Keyed {
+    /// Notes that the application has taken the principal from the request. Call it before [`identify`](Self::identify).
+    pub(crate) fn classify_caller(&mut self, who: &Who) -> Result<(), Problem> {
+        let kind = CallerKind::of(who.principal.as_deref().unwrap_or_default().as_bytes());
+        self.admits_guests = !self.rules.needs_principal || self.shared;
+        if kind != CallerKind::User && !self.admits_guests {
+            return Err(Problem::of(rules::PROBLEM_PRINCIPAL_MISSING));
+        }
+        // Where callers share their responses, their credentials never count.
+        self.caller_kind = Some(if self.shared && kind == CallerKind::Placeholder { CallerKind::User } else { kind });
+        Ok(())
+    }
+
     /// Takes on a caller that the application has verified. A principal that the store would refuse is hashed.
     pub(crate) fn identify(&mut self, who: &mut Who, hash: bool) -> Result<(), Problem> {
         if who.tenant.as_deref().is_some_and(|name| !name.is_empty() && Tenant::parse(name).is_err()) {
@@ -123,6 +140,9 @@ impl From<Key> for Sent {
 }
 
 pub(crate) fn source_key(rules: &Rules, message: Message<'_>) -> Result<Option<Sent>, Problem> {
+    if rules.key_only {
+        rules.key_sources().try_for_each(|source| source.refuse_one_of_several(message.body))?;
+    }
     let key @ Some(_) = key_source::find(&rules.key_from, message)? else { return Ok(None) };
     let former_key = match &rules.former_key_from[..] {
         [] => key.clone(),
@@ -229,6 +249,8 @@ impl Selection<'_> {
             unhashed_principal: None,
             is_hashed: false,
             is_authenticated: false,
+            caller_kind: None,
+            admits_guests: false,
             caller: None,
             call: None,
             is_later_round: false,

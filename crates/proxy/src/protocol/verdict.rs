@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Uri, request, response};
+use http::{HeaderMap, HeaderValue, Method, Uri, request, response};
 use semel_client::OnFailure;
 use semel_core::refusal::{self, Effect};
 use tonic::Code;
 
 use crate::protocol::{
     call::Reading,
+    claim,
     fingerprint::form_digest,
-    grpc, path,
+    grpc,
+    json_rpc::MCP_SESSION,
+    path,
+    redirect::Location,
+    replay,
     route::Route,
     route_rules::{Rules, Traffic},
     rules,
@@ -42,7 +47,7 @@ impl NoEffect {
         Self(())
     }
 
-    fn marks(head: &response::Parts) -> bool {
+    pub(crate) fn marks(head: &response::Parts) -> bool {
         let source = head.extensions.get::<tonic::Status>().and_then(std::error::Error::source);
         head.extensions.get::<Self>().is_some() || source.is_some_and(|source| source.is::<Self>())
     }
@@ -83,6 +88,9 @@ pub(crate) struct Classifier {
     is_grpc: bool,
     is_connect_rpc: bool,
     has_mcp_session: bool,
+    has_origin: bool,
+    /// The attempt id, method and target with which the proxy forwarded the request.
+    forwarded: Option<(String, Method, Uri)>,
 }
 
 impl Classifier {
@@ -95,7 +103,33 @@ impl Classifier {
             rules: Arc::clone(rules),
             is_grpc: grpc::is_grpc(request),
             is_connect_rpc: request.contains_key(rules::HEADER_CONNECT_RPC),
-            has_mcp_session: rules.traffic == Traffic::JsonRpc && request.contains_key("mcp-session-id"),
+            has_mcp_session: rules.traffic == Traffic::JsonRpc && request.contains_key(MCP_SESSION),
+            has_origin: request.contains_key(http::header::ORIGIN),
+            forwarded: None,
+        }
+    }
+
+    /// Lets middleware in the upstream prove that it refused this very request.
+    pub(crate) fn note_forwarded(&mut self, attempt_id: &str, method: &Method, target: &Uri) {
+        self.forwarded = Some((attempt_id.to_owned(), method.clone(), target.clone()));
+    }
+
+    /// The attempt has been given up, so another one may run beside it.
+    pub(crate) fn note_overlap(&mut self) {
+        self.attempt.recovering = true;
+    }
+
+    /// Adds the headers that tell the caller of a failed handler what to do.
+    pub(crate) fn instruct(&self, decision: &Decision, response: &mut HeaderMap) {
+        if matches!(decision.verdict, Verdict::Completed | Verdict::Released) {
+            return;
+        }
+        response.entry(rules::HEADER_EFFECT).or_insert(HeaderValue::from_static(Effect::Unknown.as_str()));
+        for &name in rules::HEADER_SHOULD_RETRY.iter().filter(|_| decision.invites_retry) {
+            response.insert(name, HeaderValue::from_static("true"));
+        }
+        if self.has_origin {
+            replay::expose(response);
         }
     }
 
@@ -155,7 +189,7 @@ impl Classifier {
 
     fn http(&self, status: u16, headers: &HeaderMap) -> Verdict {
         if headers.contains_key(rules::HEADER_ERROR) {
-            return if is_error_without_effect(headers) { Verdict::Released } else { Verdict::InFlight };
+            return if self.is_proven_refusal(headers) { Verdict::Released } else { Verdict::InFlight };
         }
         let asks_for_retry = rules::HEADER_SHOULD_RETRY
             .iter()
@@ -180,6 +214,20 @@ impl Classifier {
         })
     }
 
+    /// Whether middleware behind this proxy refused the request before its handler ran. Any other error may have been
+    /// relayed by a handler that has acted.
+    fn is_proven_refusal(&self, headers: &HeaderMap) -> bool {
+        let Some((attempt_id, method, target)) = &self.forwarded else { return false };
+        let has_no_effect = |name: &str| match rules::CODES.iter().find(|code| code.name == name) {
+            Some(code) => code.effect == Effect::None.as_str(),
+            // The layer's `who` can refuse with any of the store's codes.
+            None => refusal::Code::parse(name).is_some_and(|code| code.effect() == Effect::None),
+        };
+        only_line(headers, rules::HEADER_REFUSED) == Some(&claim::proof_of_refusal(attempt_id, method, target.path()))
+            && only_line(headers, rules::HEADER_ERROR).is_some_and(has_no_effect)
+            && !headers.contains_key(rules::HEADER_EFFECT)
+    }
+
     fn grpc(&self, code: Code, has_messages: bool) -> Verdict {
         self.configured(code as u16).unwrap_or(match code {
             Code::PermissionDenied | Code::Unauthenticated if has_messages => Verdict::Failed,
@@ -197,33 +245,13 @@ fn only_line<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     str::from_utf8(lines.next().filter(|_| lines.next().is_none())?.as_bytes()).ok()
 }
 
-/// Whether middleware behind this proxy refused the request before its handler ran.
-fn is_error_without_effect(headers: &HeaderMap) -> bool {
-    let has_none = |name: &str| match rules::CODES.iter().find(|code| code.name == name) {
-        Some(code) => code.effect == Effect::None.as_str(),
-        // The layer's `who` can refuse with any of the store's codes.
-        None => refusal::Code::parse(name).is_some_and(|code| code.effect() == Effect::None),
-    };
-    only_line(headers, rules::HEADER_ERROR).is_some_and(has_none) && !headers.contains_key(rules::HEADER_EFFECT)
-}
-
 /// Whether a redirect is a router's, to another spelling or origin. Any other may be a handler's, after its effect.
 fn is_same_resource_elsewhere(sent: &Uri, headers: &HeaderMap) -> bool {
-    let Some(location) = only_line(headers, "location").and_then(|line| line.split('#').next()) else { return false };
-    let (target, query) = location.split_once('?').unwrap_or((location, ""));
-    let is_scheme = |text: &str| ["", "http:", "https:"].iter().any(|scheme| text.eq_ignore_ascii_case(scheme));
-    let origin = target
-        .split_once("//")
-        .filter(|(scheme, rest)| is_scheme(scheme) && !rest.is_empty() && !rest.starts_with('/'));
-    let path = match origin {
-        Some((_, rest)) => rest.trim_start_matches(|c| c != '/').to_owned(),
-        None if target.is_empty() => return false,
-        None if target.starts_with('/') => target.to_owned(),
-        None => path::normalize(&format!("{}{target}", sent.path().trim_end_matches(|c| c != '/'))),
-    };
-    (origin.is_some() || path != sent.path())
-        && path::fold(path.as_bytes()) == path::fold(sent.path().as_bytes())
-        && form_digest(query.as_bytes()) == form_digest(sent.query().unwrap_or_default().as_bytes())
+    only_line(headers, "location").and_then(|line| Location::parse(line, sent.path())).is_some_and(|location| {
+        (location.has_origin || location.path != sent.path())
+            && path::fold(location.path.as_bytes()) == path::fold(sent.path().as_bytes())
+            && form_digest(location.query.as_bytes()) == form_digest(sent.query().unwrap_or_default().as_bytes())
+    })
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use semel_runtime::net::Shown;
 use sha2::{Digest, Sha256};
 
 use crate::protocol::{
+    callers::CallerKind,
     credentials,
     problem::Problem,
     route_rules::{Rules, Traffic},
@@ -59,14 +60,27 @@ pub(crate) enum PrincipalSource {
     Hashed(HashedSource),
 }
 
-/// A request's caller. The last two fields are those of [`Keyed`](crate::engine::Keyed).
+impl PrincipalSource {
+    fn depends_on_request(&self) -> bool {
+        match self {
+            Self::None | Self::Shared => false,
+            Self::Plain(source) | Self::Hashed(HashedSource::Of(source)) => !matches!(source, Source::Fixed(_)),
+            Self::Hashed(HashedSource::Cookie(_)) => true,
+        }
+    }
+}
+
+/// A request's caller. The fields without a comment are those of [`Keyed`](crate::engine::Keyed).
 #[derive(Default)]
 pub(crate) struct Identified {
+    /// Its tenant and principal.
     pub who: Who,
     /// It has a verified client certificate, or a gateway has named it in a header.
     pub is_known: bool,
     pub is_hashed: bool,
     pub unhashed_principal: Option<String>,
+    pub caller_kind: Option<CallerKind>,
+    pub admits_guests: bool,
 }
 
 impl Sources {
@@ -105,23 +119,30 @@ impl Sources {
             }
         }
         let is_optional = is_webhook && rules.principal.is_none();
-        match self.principal_of(server, rules) {
+        let (source, mut kind) = (self.principal_of(server, rules), CallerKind::Guest);
+        match &source {
             PrincipalSource::None | PrincipalSource::Shared => {}
             PrincipalSource::Plain(source) => match source.find(head).filter(|name| !name.is_empty()) {
                 Some(name) if Principal::parse(&name).is_ok() => {
+                    kind = CallerKind::of(name.as_bytes());
                     found.who.principal = Some(name);
                     found.is_known |= matches!(source, Source::Header(_));
                 }
                 None if is_optional => {}
-                _ => return Err(unidentified("principal", &source)),
+                _ => return Err(unidentified("principal", source)),
             },
             PrincipalSource::Hashed(source) => match source.principal(head) {
-                Ok((digest, unhashed)) => {
-                    (found.who.principal, found.unhashed_principal, found.is_hashed) = (Some(digest), unhashed, true)
+                Ok((secret, unhashed)) => {
+                    kind = CallerKind::of(&secret);
+                    found.who.principal = Some(hex(&Sha256::digest(secret)));
+                    (found.unhashed_principal, found.is_hashed) = (unhashed, true);
                 }
                 Err(_) if is_optional => {}
                 Err(problem) => return Err(problem),
             },
+        }
+        if source.depends_on_request() {
+            (found.caller_kind, found.admits_guests) = (Some(kind), is_optional);
         }
         Ok(found)
     }
@@ -140,8 +161,8 @@ pub(crate) enum HashedSource {
 }
 
 impl HashedSource {
-    /// The principal, and the one that the same source gives without `hash = true`.
-    pub(crate) fn principal(&self, head: &request::Parts) -> Result<(String, Option<String>), Problem> {
+    /// The secret, and the principal that the same source gives without `hash = true`.
+    pub(crate) fn principal(&self, head: &request::Parts) -> Result<(Vec<u8>, Option<String>), Problem> {
         let (secret, unhashed) = match self {
             Self::Of(source) => {
                 let found = source.find(head);
@@ -155,7 +176,7 @@ impl HashedSource {
             }
         };
         let secret = secret.filter(|secret| !secret.is_empty()).ok_or_else(|| unidentified("principal", self))?;
-        Ok((hex(&Sha256::digest(secret)), unhashed))
+        Ok((secret, unhashed))
     }
 }
 

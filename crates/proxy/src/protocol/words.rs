@@ -2,6 +2,11 @@
 
 use crate::protocol::rules;
 
+/// What else tells the callers of an MCP tool apart, as a part of a name or as all of it. Scheme 3 depends on both lists.
+const CALLER_WORDS: &[&str] =
+    &["actor", "agentid", "caller", "chat", "conversation", "member", "owner", "person", "team", "thread", "workspace"];
+const CALLER_NAMES: &[&str] = &["org", "sub", "uid"];
+
 /// A name in lower case, without `-` and `_`.
 pub(crate) struct Words(String);
 
@@ -33,6 +38,11 @@ impl Words {
             self.has(rules::ADDED_CREDENTIAL_WORDS) && !self.has(rules::SCHEME2_CREDENTIAL_EXCEPTIONS)
         };
         is_added || self.is_credential()
+    }
+
+    /// Whether a member of an MCP call's `_meta` may say whose call it is.
+    pub(crate) fn names_caller(&self) -> bool {
+        self.is_credential_header() || self.has(CALLER_WORDS) || CALLER_NAMES.contains(&self.0.as_str())
     }
 
     pub(crate) fn is_secret(&self) -> bool {

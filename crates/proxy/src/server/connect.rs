@@ -28,6 +28,7 @@ use semel_runtime::{
 };
 use tokio::time::{Instant, timeout};
 
+pub use crate::server::tcp::UpstreamNet;
 use crate::{
     engine::upstream::{Failure, Upstream, Way},
     protocol::{

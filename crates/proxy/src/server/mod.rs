@@ -14,3 +14,4 @@ pub mod proxy;
 mod resolvers;
 pub mod serving;
 mod shared;
+mod tcp;

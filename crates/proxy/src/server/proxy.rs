@@ -195,9 +195,15 @@ impl Proxy {
                 return (self.without_key(route, head, onward, body::full(body.bytes)).await, false);
             }
             (Err(problem), _) | (_, Err(problem)) => return (self.unread(&problem, incoming, is_http_1, waits), false),
-            (Ok((Some(keyed), body)), Ok(Identified { who, is_known, is_hashed, unhashed_principal })) => {
+            (Ok((Some(keyed), body)), Ok(identified)) => {
+                let Identified { who, is_known, is_hashed, unhashed_principal, caller_kind, admits_guests } =
+                    identified;
                 let is_authenticated = is_known || self.authorizer.is_some();
-                (Keyed { unhashed_principal, is_hashed, is_authenticated, ..keyed }, who, body)
+                (
+                    Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, admits_guests, ..keyed },
+                    who,
+                    body,
+                )
             }
         };
         if let Some(refused) = self.clear_for_upstream(&mut onward).await {

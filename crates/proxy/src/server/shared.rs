@@ -24,10 +24,13 @@ use semel_core::limits;
 use semel_runtime::net::Stream;
 use tokio::{
     sync::MutexGuard,
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
-use crate::{engine::upstream::NO_HTTP_2, protocol::body::Body};
+use crate::{
+    engine::upstream::{NO_HTTP_2, ResponseDue},
+    protocol::body::Body,
+};
 
 /// Whether a request came to nothing because the other end did not take it: it ends the connection and names the last request
 /// that it looked at, which was an earlier one, or refuses the stream before any processing (RFC 9113, 8.7).
@@ -176,7 +179,15 @@ impl Place {
         request: Request<Body>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
         self.is_sent = true;
-        self.connection.sender.clone().try_send_request(request).await
+        let (due, mut sender) = (request.extensions().get().copied(), self.connection.sender.clone());
+        let mut response = std::pin::pin!(sender.try_send_request(request));
+        if let Some(ResponseDue(at)) = due {
+            match timeout_at(at, &mut response).await {
+                Ok(result) => return result,
+                Err(_) => self.connection.is_tired.store(true, Ordering::Release),
+            }
+        }
+        response.await
     }
 
     /// Leaves it behind a whole answer.

@@ -5,13 +5,17 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use axum::{Router, http::HeaderMap};
+use axum::{
+    Router,
+    http::{HeaderMap, StatusCode},
+    routing::post,
+};
 use semel_client::Client;
 use semel_proto::v1::State;
 use semel_proxy::{
     Door, IdempotencyLayer, Settings,
     engine::{self, Who},
-    layer::{Options, Recovery},
+    layer::{NoEffect, Options, Recovery},
     route::KeyRule,
 };
 use semel_testkit::{Answer, Asked, Setting, Upstream, until};
@@ -62,8 +66,39 @@ async fn a_layer_behind_the_proxy_runs_inside_its_attempt() {
 async fn an_error_of_the_inner_layer_is_not_recorded() {
     let options = Options::default().key(KeyRule::Required).key_headers(["X-Other"]);
     let (setting, ..) = nested("", |layer| layer.options(options.clone()).unwrap()).await;
-    assert_eq!(setting.order("k").await.field("semel-error"), Some("key_missing"));
+    let reply = setting.order("k").await;
+    assert_eq!((reply.field("semel-error"), reply.field("semel-refused")), (Some("key_missing"), None));
     setting.is_free("k").await;
+}
+
+#[tokio::test]
+async fn only_a_refusal_of_the_forwarded_request_frees_the_key() {
+    use tower::ServiceExt;
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/api", listener.local_addr().unwrap());
+    let setting = Setting::at("", Upstream::counting().await, &url).await;
+    let options = Options::default().key(KeyRule::Required).key_headers(["X-Other"]);
+    let strict: Router = Router::new().fallback(async || "").layer(layer(&setting).options(options).unwrap());
+    let inner = strict.clone();
+    let relay = move |mut request: axum::extract::Request| async move {
+        *request.uri_mut() = "/api/charges".parse().unwrap();
+        request.extensions_mut().clear();
+        inner.oneshot(request).await
+    };
+    let gives_up = post(async || (StatusCode::INTERNAL_SERVER_ERROR, NoEffect::new(), ""));
+    let app = Router::new()
+        .route("/api/orders", post(relay))
+        .route("/api/carts", gives_up.layer(layer(&setting).operation(|_| Some("POST /carts".into()))))
+        .fallback_service(strict);
+    tokio::spawn(async move { axum::serve(listener, app).await });
+    for (path, status, is_held) in [("/orders", 400, true), ("/Charges/", 400, false), ("/carts", 500, false)] {
+        let reply = setting.ask(Asked::post(path).key("k")).await;
+        assert_eq!((reply.status, reply.field("semel-refused")), (status, None), "{path}");
+        assert_eq!(reply.field("semel-effect"), is_held.then_some("unknown"), "{path}");
+        let state = setting.record_of(&format!("POST {path}"), "k").await.map(|record| record.state());
+        assert_eq!(state, is_held.then_some(State::Indeterminate), "{path}");
+    }
 }
 
 #[tokio::test]

@@ -91,6 +91,40 @@ async fn no_answer_in_time_is_indeterminate() {
 }
 
 #[tokio::test]
+async fn a_response_after_the_time_out_is_recorded() {
+    let answers = [
+        ("created", "201 Created\r\nContent-Length: 4\r\n\r\ndone"),
+        ("declined", "402 Declined\r\nContent-Length: 4\r\n\r\ndone"),
+        ("events", "200 OK\r\nContent-Type: text/event-stream\r\nContent-Length: 4\r\n\r\ndone"),
+    ];
+    let held = Arc::new(Notify::new());
+    let late = answers.map(|(_, answer)| Answer::Held(held.clone(), format!("HTTP/1.1 {answer}").into()));
+    let setting = Setting::routed("upstream_timeout_s = 1", Upstream::these(late.to_vec()).await).await;
+    for (key, _) in answers {
+        assert_eq!(setting.order(key).await.refusal(), (504, "outcome_indeterminate".to_owned()), "{key}");
+        stays_open(&setting, key).await;
+        held.notify_one();
+        setting.becomes(key, State::Completed).await;
+        assert_eq!(setting.order(key).await.text(), "done");
+    }
+    assert_eq!(setting.upstream.calls(), 3);
+}
+
+#[tokio::test]
+async fn a_late_response_that_another_attempt_could_contradict_leaves_the_key_open() {
+    let held = Arc::new(Notify::new());
+    let late = |status| Answer::Held(held.clone(), format!("HTTP/1.1 {status} No\r\nContent-Length: 0\r\n\r\n").into());
+    let config = "upstream_timeout_s = 1\non_failure = 'resend'\nresend_for = '1h'";
+    let setting = Setting::routed(config, Upstream::these(vec![late(409), late(429)]).await).await;
+    for key in ["conflict", "refusal"] {
+        assert_eq!(setting.order(key).await.status, 504);
+        held.notify_one();
+        semel_testkit::until("the work ends", async || setting.metric("semel_door_requests_at_work").await == 0).await;
+        setting.becomes(key, State::Indeterminate).await;
+    }
+}
+
+#[tokio::test]
 async fn a_service_that_failed_leaves_it_open_and_its_answer_is_passed_on() {
     let statuses = [408, 500, 502, 503, 504];
     let answers = statuses.map(|status| Answer::of(status, "X-Own: 1\r\n", "sorry")).to_vec();
@@ -174,8 +208,8 @@ async fn an_answer_that_can_not_be_recorded_is_not_given() {
     setting.lose_store().await;
     held.notify_one();
     let reply = first.await.unwrap();
-    assert_eq!(reply.refusal(), (503, "store_unavailable".to_owned()));
-    assert_eq!(reply.problem("effect"), "unknown");
+    assert_eq!(reply.refusal(), (503, "outcome_indeterminate".to_owned()));
+    assert_eq!([reply.problem("effect"), reply.problem("retryable")], ["unknown", "true"]);
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ mod grpc;
 mod isolation;
 mod keys;
 mod layer;
+mod mcp;
 mod measured;
 mod multiplexed;
 mod passing;

@@ -183,7 +183,7 @@ async fn a_route_that_moves_to_steps_runs_no_key_again() {
     }
     assert!(state.take_effects().is_empty());
     // The old code counts the user's header as a credential, so it refuses the retry instead of replaying it.
-    assert_eq!([buy(&new, "new").await.0, buy(&old(StatusCode::OK), "new").await.0], [201, 409]);
+    assert_eq!([buy(&new, "new").await.0, buy(&old(StatusCode::OK), "new").await.0], [201, 422]);
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use semel_core::refusal::Code;
 
 use super::{HASH, UNKNOWN_HASH, document};
 use crate::protocol::{
-    bounds::GRAPHQL_BATCH_MAX,
+    bounds::{GRAPHQL_BATCH_MAX, INLINE_BYTES_MAX},
     call::{is_array, items, member, string},
     form, identity, json_pointer,
     key::{self, Key},
@@ -23,7 +23,10 @@ use crate::protocol::{
 
 pub(crate) const DEFAULT_ARGUMENT: &str = "idempotencyKey";
 /// Largest document that is parsed.
-pub(crate) const DOCUMENT_BYTES_MAX: usize = 256 << 10;
+const DOCUMENT_BYTES_MAX: usize = 256 << 10;
+/// Text of persisted queries that is parsed for one request. Beyond it the client must send the text, so that a small
+/// request never costs much.
+const PERSISTED_BYTES_MAX: usize = INLINE_BYTES_MAX;
 /// Nesting of a document.
 const DEPTH_MAX: usize = 100;
 /// Levels of a variable's value that are searched for the key.
@@ -31,8 +34,16 @@ const INPUT_DEPTH_MAX: usize = 8;
 
 /// The persisted queries that were seen, by the SHA-256 of their text.
 pub(crate) trait Documents {
-    fn get(&self, hash: &str) -> Option<Arc<str>>;
-    fn insert(&self, text: &str);
+    fn get(&self, hash: &str) -> Option<Known>;
+    fn insert(&self, text: &str, known: Known);
+}
+
+/// What is remembered of a persisted query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Known {
+    /// It has no mutation, so it need not be parsed again.
+    ReadOnly,
+    Text(Arc<str>),
 }
 
 #[derive(Debug)]
@@ -54,21 +65,31 @@ pub(crate) fn operation(message: Message<'_>, argument: &str, known: &impl Docum
     if form::fields(message.query.as_bytes()).any(|(name, _)| name == b"query" || name == b"variables") {
         return Ok(unkeyed("the URL holds a part of the GraphQL request"));
     }
-    let mut verdict = Operation::ReadOnly;
+    let (mut verdict, mut bytes_left) = (Operation::ReadOnly, PERSISTED_BYTES_MAX);
     for request in batch {
-        let text = match (document(request), string(request, HASH)) {
+        let parsed = match (document(request), string(request, HASH)) {
             (Some(text), hash) => {
+                let parsed = parse(&text);
                 if hash.is_some() {
-                    known.insert(&text);
+                    remember(&text, parsed.as_ref().ok(), known);
                 }
-                text.into()
+                parsed
             }
-            (None, Some(hash)) => {
-                known.get(&hash).ok_or_else(|| Problem::new(Code::KeyMissing, UNKNOWN_HASH).with_status(200))?
-            }
-            (None, None) => "".into(),
+            (None, Some(hash)) => match known.get(&hash) {
+                Some(Known::ReadOnly) => continue,
+                Some(Known::Text(text)) if text.len() <= bytes_left => {
+                    bytes_left -= text.len();
+                    parse(&text)
+                }
+                _ => return Err(Problem::new(Code::KeyMissing, UNKNOWN_HASH).with_status(200)),
+            },
+            (None, None) => parse(""),
         };
-        match read(&text, request, message.query, argument)? {
+        let operation = match parsed {
+            Ok(root) => read(&root, request, message.query, argument)?,
+            Err(reason) => Operation::Unkeyed(reason),
+        };
+        match operation {
             Operation::ReadOnly => {}
             Operation::Keyed(_) if is_array(message.body) => {
                 let detail = "a mutation with an idempotency key can't be part of a batch; send it by itself";
@@ -84,34 +105,50 @@ fn unkeyed(reason: &str) -> Operation {
     Operation::Unkeyed(reason.to_owned())
 }
 
-fn read(text: &str, request: &[u8], url_query: &str, argument: &str) -> Result<Operation, Problem> {
+fn remember(text: &str, root: Option<&SyntaxNode>, known: &impl Documents) {
+    if root.is_some_and(|root| !operations(root).any(|one| is_mutation(&one))) {
+        known.insert(text, Known::ReadOnly);
+    } else if text.len() <= PERSISTED_BYTES_MAX {
+        known.insert(text, Known::Text(text.into()));
+    }
+}
+
+fn parse(text: &str) -> Result<SyntaxNode, String> {
     if text.is_empty() || text.len() > DOCUMENT_BYTES_MAX {
-        return Ok(unkeyed(&format!("`query` is not a document of up to {DOCUMENT_BYTES_MAX} bytes")));
+        return Err(format!("`query` is not a document of up to {DOCUMENT_BYTES_MAX} bytes"));
     }
     let tree = Parser::new(text).recursion_limit(DEPTH_MAX).parse();
     if let Some(error) = tree.errors().next() {
-        return Ok(unkeyed(&format!(
-            "the document has a syntax error or is nested too deeply at byte {}",
-            error.index()
-        )));
+        return Err(format!("the document has a syntax error or is nested too deeply at byte {}", error.index()));
     }
-    let root = tree.document().syntax().clone();
+    Ok(tree.document().syntax().clone())
+}
+
+fn operations(root: &SyntaxNode) -> impl Iterator<Item = cst::OperationDefinition> {
+    root.children().filter_map(cst::OperationDefinition::cast)
+}
+
+fn is_mutation(operation: &cst::OperationDefinition) -> bool {
+    operation.operation_type().is_some_and(|kind| kind.mutation_token().is_some())
+}
+
+fn read(root: &SyntaxNode, request: &[u8], url_query: &str, argument: &str) -> Result<Operation, Problem> {
     // Without one clear name, any operation of the document may be the one that runs.
     let mut in_url = form::fields(url_query.as_bytes()).filter(|field| field.0 == b"operationName");
     let chosen = string(request, "/operationName")
         .filter(|name| in_url.all(|field| field.1.as_deref() == Some(name.as_bytes())));
-    let operations = || root.children().filter_map(cst::OperationDefinition::cast);
-    let mut candidates: Vec<_> = operations().filter(|one| chosen.is_some() && name(one.name()) == chosen).collect();
+    let mut candidates: Vec<_> =
+        operations(root).filter(|one| chosen.is_some() && name(one.name()) == chosen).collect();
     if candidates.is_empty() {
-        candidates.extend(operations());
+        candidates.extend(operations(root));
     }
-    if !candidates.iter().any(|one| one.operation_type().is_some_and(|kind| kind.mutation_token().is_some())) {
+    if !candidates.iter().any(is_mutation) {
         return Ok(Operation::ReadOnly);
     }
     let [mutation] = &candidates[..] else { return Ok(unkeyed("`operationName` does not choose one operation")) };
     let mut search = Search { argument, key: None };
     search
-        .mutation(mutation, &root, member(request, "/variables").unwrap_or_default())
+        .mutation(mutation, root, member(request, "/variables").unwrap_or_default())
         .map_err(|reason| Problem::new(Code::KeyInvalid, format!("the argument {argument}: {reason}")))?;
     Ok(search.key.map_or_else(|| unkeyed(&format!("the mutation has no {argument} argument")), Operation::Keyed))
 }

@@ -1,23 +1,23 @@
-use std::{cell::RefCell, sync::Arc};
+use std::{cell::RefCell, collections::HashMap};
 
 use proptest::prelude::*;
 
 use super::{
-    keys::{Documents, Operation},
+    keys::{Documents, Known, Operation},
     *,
 };
 use crate::protocol::key_source::Message;
 
 #[derive(Default)]
-struct Seen(RefCell<Vec<Arc<str>>>);
+struct Seen(RefCell<HashMap<String, Known>>);
 
 impl Documents for Seen {
-    fn get(&self, wanted: &str) -> Option<Arc<str>> {
-        self.0.borrow().iter().find(|text| hash(text) == wanted).cloned()
+    fn get(&self, wanted: &str) -> Option<Known> {
+        self.0.borrow().get(wanted).cloned()
     }
 
-    fn insert(&self, text: &str) {
-        self.0.borrow_mut().push(text.into());
+    fn insert(&self, text: &str, known: Known) {
+        self.0.borrow_mut().insert(hash(text), known);
     }
 }
 
@@ -75,6 +75,23 @@ fn a_document_is_not_known_by_a_wrong_hash() {
     assert_eq!(key_of(&json!({ "query": "{a}", "extensions": extensions }), "", &known), "read-only");
     assert_eq!(key_of(&json!({ "extensions": extensions }), "", &known), "key_missing");
     assert!(known.get(&hash("{a}")).is_some());
+}
+
+#[test]
+fn a_short_request_makes_the_proxy_parse_little() {
+    let known = Seen::default();
+    for (start, fields, expected) in [
+        ("query", 100_000, ["read-only", "read-only"]),
+        ("mutation", 1000, ["unkeyed", "key_missing"]),
+        ("query Q { a } mutation", 10_000, ["key_missing", "key_missing"]),
+        ("query (", 10_000, ["key_missing", "key_missing"]),
+    ] {
+        let text = format!("{start} {{ {} }}", "a ".repeat(fields));
+        let by_hash = json!({ "extensions": { "persistedQuery": { "sha256Hash": hash(&text) } } });
+        key_of(&json!({ "query": text, "extensions": by_hash["extensions"] }), "", &known);
+        assert_eq!([1, 40].map(|size| key_of(&json!(vec![&by_hash; size]), "", &known)), expected, "{start}");
+        assert_eq!(known.get(&hash(&text)) == Some(Known::ReadOnly), start == "query");
+    }
 }
 
 #[test]
