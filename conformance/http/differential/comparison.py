@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from .allowances import excuse
+from .allowances import as_presented, excuse
 from .entries import Entry
 from .messages import KEY, Answer, Request, Script
 from .trial import Trial
@@ -87,7 +87,7 @@ class Comparison:
     def _compare(self, steps: Steps) -> str | None:
         answers, transcript = self._perform(steps), self._trial.transcript
         while True:
-            requests = [request for _, request in steps]
+            requests = [as_presented(entry.name, request) for entry, request in steps]
             pairs = list(zip(views(requests, answers), self._reference(requests)))
             index = next((index for index, (found, expected) in enumerate(pairs) if found != expected), None)
             if index is None:
