@@ -167,6 +167,14 @@ impl Node {
         Some(response.headers().get("semel-cluster-id")?.to_str().ok()?.to_owned())
     }
 
+    /// How far the node's wall clock is ahead of this machine's, in whole seconds.
+    pub(super) fn clock_ahead_s(&self) -> Option<i64> {
+        let response = run(self.once(&Method::GET, "/healthz", &Bytes::new(), CONNECT_TIMEOUT)).ok()?;
+        let date = response.headers().get("date")?.to_str().ok()?;
+        let shown = time::OffsetDateTime::parse(date, &time::format_description::well_known::Rfc2822).ok()?;
+        Some((shown - time::OffsetDateTime::now_utc()).whole_seconds())
+    }
+
     /// Posts a request, and passes the response's body to `take` as it arrives.
     pub(super) fn download(
         &self,

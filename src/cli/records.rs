@@ -153,7 +153,11 @@ impl Claim {
                 "Another attempt is in progress, or the next is not due yet. Retry later, or use --wait 10s.".to_owned()
             }
             "completed" => "Already completed. Use this outcome and don't run the request again.".to_owned(),
-            "conflict" => "This key was used for a different request. Use a new key for a new request.".to_owned(),
+            "conflict" => {
+                "This key was used for a different request, which may have taken effect. To retry it, send it \
+                     unchanged. Use another key only for a request that should take effect as well."
+                    .to_owned()
+            }
             "indeterminate" => "The outcome is unknown. Don't run the request again. Check what happened, then: \
                      semel resolve OP KEY"
                 .to_owned(),

@@ -168,7 +168,10 @@ impl Run {
                 0
             }
             Found::Conflict(_) => {
-                note("not run: conflict, this key was used for a different command; use a new key for a new job");
+                note(
+                    "not run: conflict, this key was used for a different command, which may have taken effect; \
+                     use another key only for a job that should run as well",
+                );
                 CONFLICT
             }
             Found::InProgress(_) => {

@@ -148,6 +148,7 @@ impl Setup {
             Authorities::create(directory, &plan)?;
             key_file::generate(&directory.path(SEAL_KEYS), None)?;
             create_tokens(directory, &tenant, is_chart)?;
+            directory.add("app/proxy.toml", include_str!("setup/proxy.toml"))?;
             directory.add(backup::CREDENTIALS, &credentials)?;
             plan.write(directory)
         })?;

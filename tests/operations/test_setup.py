@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 import tomllib
-from kit import S3_SECRET, SEMEL, s3_variables
+from kit import S3_SECRET, SEMEL, Ledger, request, s3_variables, start_dev, start_proxy
 
 HOSTS = ["--hosts=a.example,b.example,c.example"]
 CHART = ["--kubernetes=shop", "--image=localhost:5000/semel"]
@@ -31,6 +31,19 @@ def test_a_host_gets_only_its_own_secrets(box):
     assert {name for name, text in secrets.items() if text in node} == own | tokens
     assert not [text for text in (*secrets.values(), S3_SECRET) if text in printed + written["setup.json"]]
     assert not [path for path in box.dir.rglob("*") if path.stat().st_mode & 0o077]
+
+
+def test_the_proxys_configuration_requires_a_key_and_a_user(box):
+    box.run("setup", *HOSTS, "--no-backup")
+    settings, ledger = files(box, "app")["proxy.toml"], Ledger(box)
+    assert tomllib.loads(settings)["proxy"]["upgrade"] == "done"
+    url = start_proxy(box, start_dev(box).url, ledger.url, settings.replace("[proxy]\n", ""))
+    key, user = {"Idempotency-Key": "k"}, {"X-User": "ann"}
+    for path in ("/", "/orders/7/pay"):
+        statuses = [request(url + path, {}, headers=headers).status for headers in (key, user, key | user, key | user)]
+        assert statuses[:2] == [400, 400]
+        assert ledger.counts()[path] == 1
+    assert request(f"{url}/orders/7", {}, method="PATCH", headers=user).json()["code"] == "key_missing"
 
 
 @pytest.mark.parametrize("target, renewed", [(HOSTS, ("/tls/node-", "operator.", "operator-")), (CHART, ("tls.yaml",))])

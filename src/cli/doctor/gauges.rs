@@ -14,6 +14,8 @@ use super::{
 use crate::cli::show;
 
 const CLOCK_OFFSET_S_MAX: f64 = 1.0;
+/// Cluster time may be this far ahead of the machine that runs the check, whose own clock is often less exact.
+const CLUSTER_AHEAD_S_MAX: f64 = 300.0;
 /// A disk is short of space with less than this many reserves free.
 const DISK_RESERVES_MIN: f64 = 3.0;
 const WRITE_STALL_S_MAX: f64 = 2.0;
@@ -115,15 +117,33 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     if !survey.has_quorum() {
         return vec![Finding::blocked("cluster time needs a quorum")];
     }
-    on_every_node(survey, &format!("within {CLOCK_OFFSET_S_MAX}s of cluster time"), |node, metrics, found| {
-        let offset = metrics.get("semel_clock_offset_seconds")?;
-        if offset.abs() > CLOCK_OFFSET_S_MAX {
-            let direction = if offset > 0.0 { "ahead of" } else { "behind" };
-            let advice = "Fix NTP before you restart any node: a restart trusts the clock, and can expire records.";
-            found.push(Finding::new(Warning, format!("{node} is {} {direction} cluster time", span(offset)), advice));
-        }
-        Ok(())
-    })
+    let findings =
+        on_every_node(survey, &format!("within {CLOCK_OFFSET_S_MAX}s of cluster time"), |node, metrics, found| {
+            let offset = metrics.get("semel_clock_offset_seconds")?;
+            if offset.abs() > CLOCK_OFFSET_S_MAX {
+                let direction = if offset > 0.0 { "ahead of" } else { "behind" };
+                let advice = "Fix NTP before you restart any node: a restart trusts the clock, and can expire records.";
+                found.push(Finding::new(
+                    Warning,
+                    format!("{node} is {} {direction} cluster time", span(offset)),
+                    advice,
+                ));
+            }
+            Ok(())
+        });
+    let Some(ahead) = cluster_ahead(survey) else { return findings };
+    findings.into_iter().filter(|finding| finding.advice.is_some()).chain([ahead]).collect()
+}
+
+/// Nodes that started with equally wrong clocks agree with each other, so only another machine can tell.
+fn cluster_ahead(survey: &Survey) -> Option<Finding> {
+    let ahead_s = survey.nodes.iter().filter(|node| node.ready.is_ok()).find_map(|node| {
+        Some(node.clock_ahead_s? as f64 - node.metrics.as_ref().ok()?.get("semel_clock_offset_seconds").ok()?)
+    })?;
+    let advice = "If this machine is right, records have expired early and their keys can run again. Stop your \
+                  applications, fix NTP on the nodes, and restore a backup from before they started.";
+    let summary = format!("cluster time is {} ahead of this machine's clock", span(ahead_s));
+    (ahead_s > CLUSTER_AHEAD_S_MAX).then(|| Finding::new(Warning, summary, advice))
 }
 
 pub(super) fn disks(survey: &Survey) -> Vec<Finding> {

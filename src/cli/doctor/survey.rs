@@ -18,6 +18,8 @@ pub(super) struct Probe {
     pub(super) status: Result<Json, String>,
     pub(super) ready: Result<(), String>,
     pub(super) metrics: Result<Samples, String>,
+    /// Its wall clock minus this machine's.
+    pub(super) clock_ahead_s: Option<i64>,
 }
 
 impl Probe {
@@ -40,12 +42,13 @@ impl Probe {
             status,
             ready: get("/readyz").map(drop),
             metrics: get("/metrics").map(Samples),
+            clock_ahead_s: node.clock_ahead_s(),
         }
     }
 
     fn silent(endpoint: &str, why: String) -> Self {
         let (status, ready, metrics) = (Err(why.clone()), Err(why.clone()), Err(why));
-        Self { endpoint: endpoint.to_owned(), id: None, responds: false, status, ready, metrics }
+        Self { endpoint: endpoint.to_owned(), id: None, responds: false, status, ready, metrics, clock_ahead_s: None }
     }
 
     pub(super) fn name(&self) -> String {

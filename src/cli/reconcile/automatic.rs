@@ -213,6 +213,12 @@ impl Reconcile {
         // An empty SEMEL_SERVICE counts as unset.
         let services = if self.service == [""] { Vec::new() } else { self.service.clone() };
         let resolver = self.resolver().await?;
+        if services.is_empty() && self.operation.is_empty() {
+            tracing::warn!(
+                "no --service is set, so this resolver could free the keys of any application that has no name; \
+                 give each its own SEMEL_SERVICE"
+            );
+        }
         let builder = builder(&self.connection, tenant)?.follow_restores(self.restores.follow_restores);
         let client = if self.is_once() { builder.connect().await } else { builder.connect_lazy() };
         let metrics = ReconcileMetrics::zeroed();
