@@ -54,6 +54,8 @@ has() {
     python3) python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ;;
     python-packages) has python3 && python_packages ;;
     japicmp) [[ -f $tools/java/japicmp.jar ]] ;;
+    mysql-9) [[ -x $tools/mysql/bin/mysqld ]] ;;
+    rabbitmq-4) [[ -x $tools/rabbitmq/bin/rabbitmq-server ]] ;;
     *-open-files) (ulimit -Sn "${1%%-*}") ;;
     tmpfs-mounts) (dir=$(mktemp -d) && trap 'rmdir "$dir"' EXIT && mount -t tmpfs tmpfs "$dir" && umount "$dir") ;;
     root) ((EUID == 0)) ;;

@@ -1,4 +1,4 @@
-"""`semel reconcile --mysql` against MariaDB, with receipts that the Python SDK wrote."""
+"""`semel reconcile --mysql` against MariaDB or MySQL, with receipts that the Python SDK wrote."""
 
 import sys
 import time
@@ -93,7 +93,8 @@ def test_it_waits_for_an_owner_that_holds_the_row(shop, end):
 
 def test_it_refuses_a_table_or_server_that_proves_nothing(shop):
     assert "--table" in shop.reconcile(table="missing", status=1)
-    shop.sql("CREATE TABLE plain ENGINE=MyISAM AS SELECT * FROM Receipts")
+    shop.sql("CREATE TABLE plain LIKE Receipts")
+    shop.sql("ALTER TABLE plain ENGINE=MyISAM")
     assert "ENGINE=InnoDB" in shop.reconcile(table="plain", status=1)
     shop.sql("SET GLOBAL read_only = 1")
     try:
@@ -103,7 +104,8 @@ def test_it_refuses_a_table_or_server_that_proves_nothing(shop):
 
 
 def test_connection_settings(shop):
-    shop.sql("GRANT SELECT, INSERT, UPDATE ON Receipts TO settler@'127.0.0.1' IDENTIFIED BY 'p@ss'")
+    shop.sql("CREATE USER settler@'127.0.0.1' IDENTIFIED BY 'p@ss'")
+    shop.sql("GRANT SELECT, INSERT, UPDATE ON Receipts TO settler@'127.0.0.1'")
     shop.lose("restricted")
     shop.reconcile(url=shop.url.replace("root", "settler"), MYSQL_PWD="p@ss")
     assert shop.state("restricted") == "absent"

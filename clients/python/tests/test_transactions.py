@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import os
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -140,6 +141,8 @@ class OnSQLite:
 
 class OnMariaDB:
     def create_counter(self):
+        if "MariaDB" not in self.sql("SELECT version()")[0][0]:
+            self.skipTest("MySQL has no snapshot conflicts")
         self.sql("CREATE TABLE IF NOT EXISTS counter (id int PRIMARY KEY, n int)")
         self.sql("INSERT IGNORE INTO counter VALUES (1, 0)")
 
@@ -178,7 +181,9 @@ class OnServer:
         return pool.submit(call)
 
     def wait_for_a_blocked(self, statement):
-        sql = f"SELECT 1 FROM information_schema.processlist WHERE info LIKE '{statement}%' AND time_ms > 50"
+        # MySQL counts only whole seconds.
+        waited = "time > 1" if os.environ.get("SEMEL_TEST_MYSQL_SERVER") == "mysql" else "time_ms > 50"
+        sql = f"SELECT 1 FROM information_schema.processlist WHERE info LIKE '{statement}%' AND {waited}"
         if self.server == POSTGRES:
             sql = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
         until("it waits for the lock", lambda: self.sql(sql))
@@ -365,7 +370,8 @@ class SQLAlchemyOnMySQL(SQLAlchemy, OnMariaDB, OnServer, ClientTest):
     server = MYSQL
 
     def test_what_has_no_transactions_is_refused(self):
-        self.sql("CREATE TABLE old_receipts ENGINE=MyISAM SELECT * FROM semel_receipts")
+        self.sql("CREATE TABLE old_receipts LIKE semel_receipts")
+        self.sql("ALTER TABLE old_receipts ENGINE=MyISAM")
         engine = self.shop.engine
         self.shop.receipts = receipts.Receipts(self.client, receipts.SQLAlchemy(engine), table="old_receipts")
         self.assertRaisesRegex(semel.ConfigurationError, "InnoDB", self.order)
@@ -374,7 +380,8 @@ class SQLAlchemyOnMySQL(SQLAlchemy, OnMariaDB, OnServer, ClientTest):
         self.assertRaisesRegex(semel.ConfigurationError, "session", self.order, session=object())
 
     def test_a_deadlock_is_retried_and_a_swallowed_one_is_no_success(self):
-        self.sql("CREATE TABLE stock (id int PRIMARY KEY, n int) SELECT seq AS id, 0 AS n FROM seq_1_to_50")
+        self.sql("CREATE TABLE stock (id int PRIMARY KEY, n int)")
+        self.sql("INSERT INTO stock VALUES " + ", ".join(f"({row}, 0)" for row in range(1, 51)))
 
         def deadlock(tx, swallowed):
             with connect(self.url) as other:

@@ -330,7 +330,8 @@ for (const [client, skip, create] of [
     });
 
     it('refuses a table without transactions', async () => {
-      await db.raw('CREATE TABLE plain ENGINE=MyISAM SELECT * FROM semel_receipts');
+      await db.raw('CREATE TABLE plain LIKE semel_receipts');
+      await db.raw('ALTER TABLE plain ENGINE=MyISAM');
       await assert.rejects(new Receipts(semel, db, { table: 'plain' }).run(order(), mustNotRun), /ENGINE=InnoDB/);
     });
   });

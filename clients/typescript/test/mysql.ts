@@ -7,6 +7,8 @@ import { ROOT, skipUnless } from './server.js';
 
 const shared = process.env.SEMEL_TEST_MYSQL;
 
+export const isMariaDb = process.env.SEMEL_TEST_MYSQL_SERVER !== 'mysql';
+
 export const skipWithoutMysql = skipUnless(shared, 'SEMEL_TEST_MYSQL is not set; use scripts/with-mysql');
 
 export async function createDatabase(server = shared) {
@@ -26,7 +28,7 @@ export async function startMysql(...options: string[]) {
     stdio: ['pipe', 'pipe', 'inherit'],
   });
   const exited = once(child, 'exit');
-  const failed = exited.then(() => Promise.reject(new Error('MariaDB did not start')));
+  const failed = exited.then(() => Promise.reject(new Error('The database did not start')));
   const [line] = await Promise.race([once(child.stdout, 'data'), failed]);
   return { url: String(line).trim(), stop: () => Promise.all([child.stdin.end(), exited]) };
 }

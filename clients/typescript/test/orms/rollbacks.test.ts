@@ -4,7 +4,7 @@ import { after, describe, it } from 'node:test';
 import type { Knex } from 'knex';
 import { Receipts } from 'semel/knex';
 import { fresh, gate } from '../faults.js';
-import { skipWithoutMysql, startMysql } from '../mysql.js';
+import { isMariaDb, skipWithoutMysql, startMysql } from '../mysql.js';
 import { skipWithoutPostgres } from '../postgres.js';
 import { startKit } from '../server.js';
 import { createShop, ORMS, openKnex, type Shop } from './layers.js';
@@ -14,7 +14,8 @@ const order = () => ({ ...fresh(), leaseMs: 60_000 });
 const insert = ({ key }: { key: string }) => `INSERT INTO orders (cart) VALUES ('${key}')`;
 const lock = (id: number) => `UPDATE orders SET cart = 'locked' WHERE id = ${id}`;
 const ignore = () => {};
-const TIME_OUT = `SET STATEMENT innodb_lock_wait_timeout = 0 FOR ${lock(1000)}`;
+// MySQL can't set the time-out for one statement, so its server has a short one.
+const TIME_OUT = isMariaDb ? `SET STATEMENT innodb_lock_wait_timeout = 0 FOR ${lock(1000)}` : lock(1000);
 
 /** Runs `work` while another transaction has row 1000 locked, unless `work` ends that one. */
 async function whileLocked(shop: Shop, work: (blocker: Knex.Transaction) => Promise<unknown>) {
@@ -25,12 +26,14 @@ async function whileLocked(shop: Shop, work: (blocker: Knex.Transaction) => Prom
 
 for (const [title, dialect, skip, rollsBack] of [
   ['PostgreSQL', 'postgres', skipWithoutPostgres, false],
-  ['MariaDB', 'mysql', skipWithoutMysql, false],
-  ['MariaDB with innodb_rollback_on_timeout', 'mysql', skipWithoutMysql, true],
+  ['MySQL or MariaDB', 'mysql', skipWithoutMysql, false],
+  ['MySQL or MariaDB with innodb_rollback_on_timeout', 'mysql', skipWithoutMysql, true],
 ] as const) {
   describe(title, { skip }, async () => {
-    const options = ['--innodb-rollback-on-timeout', '--innodb-snapshot-isolation'];
-    const server = rollsBack ? await startMysql(...options) : undefined;
+    const options = rollsBack ? ['--innodb-rollback-on-timeout'] : [];
+    if (dialect === 'mysql' && !isMariaDb) options.push('--innodb-lock-wait-timeout=1');
+    else if (rollsBack) options.push('--innodb-snapshot-isolation');
+    const server = options.length > 0 ? await startMysql(...options) : undefined;
     const shop = await createShop(dialect, server?.url);
     await shop.db('orders').insert([{ id: 1000 }, { id: 1001 }]);
     const layers = await Promise.all(
@@ -93,6 +96,8 @@ for (const [title, dialect, skip, rollsBack] of [
           );
           assert.deepEqual([await shop.rows(params), await kit.client.records.get(params)], [0, undefined]);
         }));
+
+      if (!isMariaDb) continue;
 
       it(`${name} repeats after a write to a row that has changed since the snapshot`, async () => {
         const [params, hasRead] = [order(), gate()];
