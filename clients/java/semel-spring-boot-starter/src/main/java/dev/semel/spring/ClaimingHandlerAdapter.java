@@ -12,7 +12,6 @@ import java.lang.reflect.Modifier;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.function.Supplier;
-import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.springframework.aop.Advisor;
@@ -108,22 +107,30 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, PriorityOrdered {
             return false;
         }
         synchronized (ADVISOR) {
-            List<Advisor> earlier = Stream.of(proxy.getAdvisors())
-                    .takeWhile(advisor -> advisor instanceof Ordered ordered && ordered.getOrder() < ADVICE_ORDER
-                            || advisor == ExposeInvocationInterceptor.ADVISOR || isSecurity(advisor))
-                    .toList();
+            List<Advisor> all = List.of(proxy.getAdvisors());
+            // Spring 7's @Retryable and @ConcurrencyLimit put their advisors in front of all others.
+            List<Advisor> prepended = all.stream().takeWhile(advisor -> !isEarlier(advisor)).toList();
+            List<Advisor> earlier =
+                    all.stream().skip(prepended.size()).takeWhile(ClaimingHandlerAdapter::isEarlier).toList();
             if (earlier.stream().allMatch(ExposeInvocationInterceptor.ADVISOR::equals)) {
                 return false;
             }
             if (proxy.indexOf(ADVISOR) < 0) {
-                proxy.addAdvisor(earlier.size(), ADVISOR);
+                int position = prepended.size() + earlier.size();
+                proxy.addAdvisor(position, ADVISOR);
+                for (Advisor advisor : prepended) {
+                    proxy.addAdvisor(position + 1, advisor);
+                    proxy.removeAdvisor(0);
+                }
             }
             return true;
         }
     }
 
-    private static boolean isSecurity(Advisor advisor) {
-        return advisor.getClass().getName().startsWith("org.springframework.security.");
+    private static boolean isEarlier(Advisor advisor) {
+        return advisor instanceof Ordered ordered && ordered.getOrder() < ADVICE_ORDER
+                || advisor == ExposeInvocationInterceptor.ADVISOR
+                || advisor.getClass().getName().startsWith("org.springframework.security.");
     }
 
     private static final class Call {

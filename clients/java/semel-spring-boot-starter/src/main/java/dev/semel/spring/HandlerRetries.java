@@ -7,10 +7,15 @@ import dev.semel.exception.NoEffectException;
 import dev.semel.servlet.IdempotencyFilter;
 import java.lang.reflect.Method;
 import java.net.ConnectException;
+import java.util.List;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.framework.Advised;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.aop.support.StaticMethodMatcherPointcut;
 import org.springframework.core.annotation.AnnotatedElementUtils;
@@ -23,10 +28,31 @@ import org.springframework.web.context.request.ServletRequestAttributes;
 final class HandlerRetries extends StaticMethodMatcherPointcut implements MethodInterceptor {
     private static final String[] RETRIES = {"org.springframework.retry.annotation.Retryable",
         "org.springframework.resilience.annotation.Retryable", "io.github.resilience4j.retry.annotation.Retry"};
+    private static final Pattern RETRY_ADVICE = Pattern.compile("Retry\\w*(Interceptor|Aspect)");
     private static final Log LOG = LogFactory.getLog(HandlerRetries.class);
 
     static boolean isRetried(Method method, Class<?> bean) {
         return Libraries.isAnnotated(method, RETRIES) || Libraries.isAnnotated(bean, RETRIES);
+    }
+
+    /** Warns at startup where a retry may repeat an effect. Refusing would stop programs whose retries are safe. */
+    static void warnIfUnsafe(Method method, Object bean, Idempotent annotation) {
+        List<OnFailure> declared = List.of(annotation.onFailure());
+        if (!isRetried(method, AopUtils.getTargetClass(bean))
+                || declared.contains(OnFailure.RESEND) || declared.contains(OnFailure.RETRY)) {
+            return;
+        }
+        if (bean instanceof Advised proxy && Stream.of(proxy.getAdvisors()).map(Advisor::getAdvice)
+                .dropWhile(advice -> !(annotation.key().isEmpty()
+                        ? advice instanceof HandlerRetries : advice instanceof KeyedMethodInterceptor))
+                .anyMatch(advice -> RETRY_ADVICE.matcher(advice.toString()).find())) {
+            LOG.warn("The retries of " + method + " run inside its claim, so each may repeat its effect. "
+                    + "Give the retry advice an order below Ordered.LOWEST_PRECEDENCE - 1.");
+        } else if (declared.isEmpty() && annotation.key().isEmpty()) {
+            LOG.warn(method + " has a retry annotation and no onFailure, so it runs again after a refused connection, "
+                    + "a database conflict or once it has read its downstream key, and may repeat an earlier effect. "
+                    + "Set onFailure to HOLD, or to RESEND or RETRY if repeating all of it is safe.");
+        }
     }
 
     @Override

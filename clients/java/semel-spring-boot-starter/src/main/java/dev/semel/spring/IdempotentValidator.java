@@ -6,6 +6,8 @@ import dev.semel.exception.ConfigurationException;
 import java.lang.reflect.Method;
 import java.util.List;
 import java.util.function.BooleanSupplier;
+import org.springframework.aop.framework.Advised;
+import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.expression.ExpressionException;
@@ -34,6 +36,18 @@ final class IdempotentValidator implements BeanPostProcessor {
                 throw new IllegalStateException("Invalid @Idempotent on " + method + ": " + e.getMessage(), e);
             }
         }, ReflectionUtils.USER_DECLARED_METHODS);
+        return bean;
+    }
+
+    /** The bean has its proxy by now. */
+    @Override
+    public Object postProcessAfterInitialization(Object bean, String name) {
+        ReflectionUtils.doWithMethods(AopUtils.getTargetClass(bean), method -> {
+            Idempotent annotation = AnnotatedElementUtils.findMergedAnnotation(method, Idempotent.class);
+            if (annotation != null) {
+                HandlerRetries.warnIfUnsafe(method, bean, annotation);
+            }
+        }, method -> bean instanceof Advised && ReflectionUtils.USER_DECLARED_METHODS.matches(method));
         return bean;
     }
 

@@ -1,39 +1,40 @@
 package dev.semel.spring;
 
 import java.util.Collections;
-import java.util.IdentityHashMap;
 import java.util.Map;
 import java.util.Set;
+import java.util.WeakHashMap;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
-import org.aopalliance.intercept.MethodInterceptor;
-import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.BeanWrapper;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.context.ApplicationListener;
 import org.springframework.context.SmartLifecycle;
+import org.springframework.kafka.config.AbstractKafkaListenerContainerFactory;
+import org.springframework.kafka.config.ContainerCustomizer;
 import org.springframework.kafka.config.KafkaListenerEndpointRegistry;
+import org.springframework.kafka.event.ConsumerStartingEvent;
 import org.springframework.kafka.listener.AbstractMessageListenerContainer;
 import org.springframework.kafka.listener.AfterRollbackProcessor;
 import org.springframework.kafka.listener.CommonErrorHandler;
 import org.springframework.kafka.listener.DefaultAfterRollbackProcessor;
 import org.springframework.kafka.listener.DefaultErrorHandler;
+import org.springframework.kafka.listener.DelegatingMessageListener;
 import org.springframework.kafka.listener.ExceptionClassifier;
 import org.springframework.kafka.listener.MessageListenerContainer;
+import org.springframework.kafka.listener.adapter.MessagingMessageListenerAdapter;
 import org.springframework.util.backoff.ExponentialBackOff;
 
 /**
  * Keeps listener containers from skipping a record, which Spring does after ten immediate failures. It wraps their
  * error handlers before they start, and leaves exceptions that have nothing to do with Semel to them.
  */
-final class KafkaRedelivery implements SmartLifecycle {
-    private static final long MIN_BACKOFF_MILLIS = 250;
-    private static final long MAX_BACKOFF_MILLIS = 5000;
-
+final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<ConsumerStartingEvent> {
     private final ListableBeanFactory beans;
-    private final Set<Object> wrapped = Collections.newSetFromMap(new IdentityHashMap<>());
+    private final Set<Object> seen = Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
     private volatile boolean running;
 
     KafkaRedelivery(ListableBeanFactory beans) {
@@ -48,13 +49,20 @@ final class KafkaRedelivery implements SmartLifecycle {
     @Override
     public void start() {
         for (KafkaListenerEndpointRegistry registry : beans.getBeanProvider(KafkaListenerEndpointRegistry.class)) {
-            for (MessageListenerContainer found : registry.getAllListenerContainers()) {
-                if (found instanceof AbstractMessageListenerContainer<?, ?> container && wrapped.add(container)) {
-                    wrap(container);
-                }
-            }
+            registry.getAllListenerContainers().forEach(this::protect);
+        }
+        // Only now, because Spring replaces the error handlers of retry topics after their factory's customizer.
+        for (AbstractKafkaListenerContainerFactory<?, ?, ?> factory
+                : beans.getBeanProvider(AbstractKafkaListenerContainerFactory.class)) {
+            protectLaterContainers(factory);
         }
         running = true;
+    }
+
+    /** Runs on the consumer's thread. Seeking back counts no delivery, and waiting would cause a rebalance. */
+    @Override
+    public void onApplicationEvent(ConsumerStartingEvent event) {
+        Delivery.set(seen.contains(event.getContainer(Object.class)) ? Delivery.NO_WAITING : null);
     }
 
     @Override
@@ -68,9 +76,41 @@ final class KafkaRedelivery implements SmartLifecycle {
     }
 
     @SuppressWarnings("unchecked")
+    private <C extends AbstractMessageListenerContainer<K, V>, K, V> void protectLaterContainers(
+            AbstractKafkaListenerContainerFactory<C, K, V> factory) {
+        Object own = new DirectFieldAccessor(factory).getPropertyValue("containerCustomizer");
+        if (seen.add(factory)) {
+            factory.setContainerCustomizer(container -> {
+                if (own != null) {
+                    ((ContainerCustomizer<K, V, C>) own).configure(container);
+                }
+                protect(container);
+            });
+        }
+    }
+
+    private void protect(MessageListenerContainer any) {
+        if (!seen.add(any)) {
+            return;
+        }
+        if (!(any instanceof AbstractMessageListenerContainer<?, ?> container)) {
+            ShareGroups.protect(any);
+            return;
+        }
+        wrap(container);
+        Object listener = container.getContainerProperties().getMessageListener();
+        while (listener instanceof DelegatingMessageListener<?> delegating) {
+            listener = delegating.getDelegate();
+        }
+        if (listener instanceof MessagingMessageListenerAdapter) {
+            ListenerAdapters.bypassErrorHandlers(listener);
+        }
+    }
+
+    @SuppressWarnings("unchecked")
     private static <K, V> void wrap(AbstractMessageListenerContainer<K, V> container) {
-        ExponentialBackOff endless = new ExponentialBackOff(MIN_BACKOFF_MILLIS, 2);
-        endless.setMaxInterval(MAX_BACKOFF_MILLIS);
+        ExponentialBackOff endless = new ExponentialBackOff(Delivery.MIN_BACKOFF_MILLIS, 2);
+        endless.setMaxInterval(Delivery.MAX_BACKOFF_MILLIS);
         CommonErrorHandler own = container.getCommonErrorHandler();
         BeanWrapper properties = new BeanWrapperImpl(container.getContainerProperties());
         boolean isTransactional = Stream.of("kafkaAwareTransactionManager", "transactionManager")
@@ -91,16 +131,9 @@ final class KafkaRedelivery implements SmartLifecycle {
     /** Sends each call about a matching exception to {@code waiting}, and all others to {@code usual}. */
     private static <T> T route(Class<T> type, Object usual, ExceptionClassifier waiting, Predicate<Throwable> waits) {
         waiting.setClassifications(Map.of(), true);
-        ProxyFactory proxy = new ProxyFactory(usual);
-        proxy.addAdvice((MethodInterceptor) call -> {
-            for (Object argument : call.getArguments()) {
-                if (argument instanceof Throwable error && waits.test(error)) {
-                    Redelivery.log(error);
-                    return AopUtils.invokeJoinpointUsingReflection(waiting, call.getMethod(), call.getArguments());
-                }
-            }
-            return call.proceed();
-        });
-        return type.cast(proxy.getProxy());
+        return type.cast(Redelivery.divert(usual, waits, (call, error) -> {
+            Redelivery.log(error);
+            return AopUtils.invokeJoinpointUsingReflection(waiting, call.getMethod(), call.getArguments());
+        }));
     }
 }

@@ -148,7 +148,7 @@ final class KeyedMethod {
                 .messageId(id)
                 .principal(principal == null ? null : text(principal, context))
                 .payload(content, annotation.ignore())
-                .createdAt(createdAt == null ? Messages.sentAt(arguments) : instant(createdAt.getValue(context)))
+                .createdAt(createdAt == null ? null : instant(createdAt.getValue(context)))
                 .maxWait(maxWait);
         if (Libraries.SERVLET && principal == null && !annotation.shared()) {
             Callers.isolate(request, id.toString(), isHandler, isCallersKey);

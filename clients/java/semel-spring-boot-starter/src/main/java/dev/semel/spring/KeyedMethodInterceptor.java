@@ -8,6 +8,7 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
 import dev.semel.RunResult;
 import dev.semel.SemelClient;
+import dev.semel.exception.SemelException;
 import java.lang.reflect.Method;
 import java.lang.reflect.UndeclaredThrowableException;
 import java.util.Map;
@@ -21,6 +22,7 @@ import org.springframework.aop.support.AopUtils;
 import org.springframework.aop.support.StaticMethodMatcherPointcut;
 import org.springframework.core.MethodClassKey;
 import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.function.SingletonSupplier;
 
 /** Runs the methods that have {@code @Idempotent(key = ...)} through the client. */
@@ -28,6 +30,7 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
     private final Supplier<SemelClient> client;
     private final Supplier<JdbcReceipts> receipts;
     private final Map<MethodClassKey, KeyedMethod> methods = new ConcurrentHashMap<>();
+    private volatile boolean isClosing;
 
     KeyedMethodInterceptor(Supplier<SemelClient> client, Supplier<JdbcReceipts> receipts) {
         this.receipts = SingletonSupplier.of(receipts);
@@ -47,11 +50,12 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
         AtomicBoolean inMethod = new AtomicBoolean();
         RunResult<Object> result;
         try {
-            result = run(method, method.request(invocation.getArguments()), claim -> {
+            result = runOrWait(method, method.request(invocation.getArguments()), inMethod, claim -> {
                 Claim outer = CurrentClaim.swap(claim);
                 try {
                     inMethod.set(true);
-                    Object value = invocation.proceed();
+                    // A method that this one calls could wait for this very key.
+                    Object value = Delivery.NO_WAITING.during(invocation);
                     inMethod.set(false);
                     return value;
                 } finally {
@@ -71,6 +75,31 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
         }
         acknowledge.accept(result.replayed());
         return result.value();
+    }
+
+    /** Ends the waiting of messages, so that their containers can stop. */
+    void onShutdown() {
+        isClosing = true;
+    }
+
+    private RunResult<Object> runOrWait(KeyedMethod method, RunRequest request, AtomicBoolean inMethod,
+            Handler<Object, Throwable> body) throws Throwable {
+        AtomicBoolean started = new AtomicBoolean();
+        for (int tries = 0; ; tries++) {
+            inMethod.set(false);
+            try {
+                return run(method, request, claim -> {
+                    started.set(true);
+                    return body.handle(claim);
+                });
+            } catch (SemelException e) {
+                boolean needsRollback = started.get() && Libraries.TRANSACTIONS
+                        && TransactionSynchronizationManager.isActualTransactionActive();
+                if (needsRollback || !Delivery.current().waitOut(e, tries, () -> isClosing)) {
+                    throw e;
+                }
+            }
+        }
     }
 
     private RunResult<Object> run(KeyedMethod method, RunRequest request, Handler<Object, Throwable> body)

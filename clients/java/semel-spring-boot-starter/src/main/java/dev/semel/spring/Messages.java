@@ -2,10 +2,8 @@ package dev.semel.spring;
 
 import com.rabbitmq.client.Channel;
 import java.lang.reflect.Method;
-import java.time.Instant;
 import java.util.stream.Stream;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
-import org.apache.kafka.common.record.TimestampType;
 import org.springframework.kafka.listener.adapter.ConsumerRecordMetadata;
 import org.springframework.kafka.support.Acknowledgment;
 import org.springframework.messaging.Message;
@@ -37,25 +35,6 @@ final class Messages {
             return message.getBody();
         }
         return Libraries.MESSAGING && argument instanceof Message<?> message ? message.getPayload() : argument;
-    }
-
-    /** The producer's timestamp, or null. */
-    static Instant sentAt(Object[] arguments) {
-        for (Object argument : arguments) {
-            if (Libraries.KAFKA && argument instanceof ConsumerRecord<?, ?> record
-                    && record.timestampType() == TimestampType.CREATE_TIME) {
-                return Instant.ofEpochMilli(record.timestamp());
-            }
-            if (Libraries.KAFKA && argument instanceof ConsumerRecordMetadata record
-                    && record.timestampType() == TimestampType.CREATE_TIME) {
-                return Instant.ofEpochMilli(record.timestamp());
-            }
-            if (Libraries.AMQP && argument instanceof org.springframework.amqp.core.Message message
-                    && message.getMessageProperties().getTimestamp() != null) {
-                return message.getMessageProperties().getTimestamp().toInstant();
-            }
-        }
-        return null;
     }
 
     private static boolean isDelivery(Object argument) {

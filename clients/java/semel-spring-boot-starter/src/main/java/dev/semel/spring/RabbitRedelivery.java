@@ -1,55 +1,79 @@
 package dev.semel.spring;
 
-import java.util.List;
 import java.util.stream.Stream;
 import org.aopalliance.aop.Advice;
 import org.aopalliance.intercept.MethodInterceptor;
-import org.aopalliance.intercept.MethodInvocation;
-import org.springframework.amqp.ImmediateRequeueAmqpException;
-import org.springframework.amqp.core.Message;
-import org.springframework.amqp.rabbit.config.BaseRabbitListenerContainerFactory;
-import org.springframework.amqp.rabbit.support.ListenerExecutionFailedException;
+import org.springframework.amqp.rabbit.annotation.RabbitListenerConfigurer;
+import org.springframework.amqp.rabbit.config.AbstractRabbitListenerContainerFactory;
+import org.springframework.amqp.rabbit.config.ContainerCustomizer;
+import org.springframework.amqp.rabbit.listener.AbstractMessageListenerContainer;
+import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistrar;
+import org.springframework.amqp.rabbit.listener.adapter.MessagingMessageListenerAdapter;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.util.ErrorHandler;
 
-/** Pauses before a message is requeued, which RabbitMQ does at once, and requeues one that only has to wait. */
-final class RabbitRedelivery implements BeanPostProcessor {
-    private static final long PAUSE_MILLIS = 1000;
+/** Gives each listener container a {@link RabbitAdvice}, and keeps a waiting message from its error handlers. */
+final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigurer {
+    private final ListableBeanFactory beans;
+
+    RabbitRedelivery(ListableBeanFactory beans) {
+        this.beans = beans;
+    }
 
     @Override
-    public Object postProcessAfterInitialization(Object bean, String name) {
-        if (bean instanceof BaseRabbitListenerContainerFactory<?> factory) {
-            Stream<Advice> own = Stream.ofNullable(factory.getAdviceChain()).flatMap(Stream::of);
-            MethodInterceptor outermost = RabbitRedelivery::deliver;
-            factory.setAdviceChain(Stream.concat(Stream.of(outermost), own).toArray(Advice[]::new));
+    public Object postProcessBeforeInitialization(Object bean, String name) {
+        if (bean instanceof AbstractRabbitListenerContainerFactory<?> factory) {
+            customize(factory);
+        } else if (bean instanceof AbstractMessageListenerContainer container) {
+            protect(container);
         }
         return bean;
     }
 
-    private static Object deliver(MethodInvocation listener) throws Throwable {
-        try {
-            return listener.proceed();
-        } catch (RuntimeException e) {
-            if (Redelivery.isUnfinished(e)) {
-                pause();
-            }
-            if (!Redelivery.isTransient(e)) {
-                throw e;
-            }
-            // The container restarts its consumer after any other type of exception.
-            throw new ListenerExecutionFailedException("The message waits for Semel",
-                    new ImmediateRequeueAmqpException(e), messages(listener.getArguments()[1]));
+    /** The application may have replaced a factory's customizer by now. */
+    @Override
+    public void configureRabbitListeners(RabbitListenerEndpointRegistrar registrar) {
+        for (AbstractRabbitListenerContainerFactory<?> factory
+                : beans.getBeanProvider(AbstractRabbitListenerContainerFactory.class)) {
+            customize(factory);
         }
     }
 
-    private static Message[] messages(Object delivery) {
-        return (delivery instanceof List<?> batch ? batch : List.of(delivery)).toArray(Message[]::new);
+    /** The customizer's method has another signature in Spring AMQP 4, so a lambda would not link there. */
+    private void customize(AbstractRabbitListenerContainerFactory<?> factory) {
+        DirectFieldAccessor fields = new DirectFieldAccessor(factory);
+        Object own = fields.getPropertyValue("containerCustomizer");
+        ProxyFactory customizer = new ProxyFactory(ContainerCustomizer.class, (MethodInterceptor) call -> {
+            if (call.getMethod().getDeclaringClass() == Object.class) {
+                return call.getMethod().invoke(this, call.getArguments());
+            }
+            if (own != null) {
+                AopUtils.invokeJoinpointUsingReflection(own, call.getMethod(), call.getArguments());
+            }
+            protect((AbstractMessageListenerContainer) call.getArguments()[0]);
+            return null;
+        });
+        fields.setPropertyValue("containerCustomizer", customizer.getProxy());
     }
 
-    private static void pause() {
-        try {
-            Thread.sleep(PAUSE_MILLIS);
-        } catch (InterruptedException e) {
-            Thread.currentThread().interrupt();
+    private void protect(AbstractMessageListenerContainer container) {
+        DirectFieldAccessor fields = new DirectFieldAccessor(container);
+        Advice[] own = (Advice[]) fields.getPropertyValue("adviceChain");
+        if (Stream.of(own).noneMatch(RabbitAdvice.class::isInstance)) {
+            container.setAdviceChain(new RabbitAdvice(container, beans).around(own));
+        }
+        if (fields.getPropertyValue("errorHandler") instanceof ErrorHandler handler) {
+            container.setErrorHandler(Redelivery.divert(handler, Redelivery::isTransient, (call, error) -> {
+                Redelivery.log(error);
+                return null;
+            }));
+        }
+        if (container.getMessageListener() instanceof MessagingMessageListenerAdapter adapter) {
+            ListenerAdapters.bypassErrorHandlers(adapter);
         }
     }
 }

@@ -9,9 +9,13 @@ import java.util.Collections;
 import java.util.Objects;
 import java.util.Set;
 import java.util.WeakHashMap;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.core.NestedExceptionUtils;
 
 /** Decides from a listener's exception whether its message must be delivered again. */
@@ -37,17 +41,42 @@ final class Redelivery {
                 && !(cause instanceof IndeterminateException doubt && doubt.isHeld()));
     }
 
+    /** Whether the moment was wrong, or the key is held for a resolver or a person. */
+    static boolean isWaiting(Throwable error) {
+        return isTransient(error) || causes(error).anyMatch(IndeterminateException.class::isInstance);
+    }
+
     /** Whether dropping the message could lose its effect. */
     static boolean isUnfinished(Throwable error) {
         return causes(error).anyMatch(cause -> UNFINISHED.contains(cause) || cause instanceof SemelException semel
                 && MiddlewareSupport.actionFor(semel) != MessageConsumer.Action.ACK);
     }
 
+    /** What happens in place of a call to an error handler. */
+    interface Diversion {
+        Object handle(MethodInvocation call, Throwable error) throws Throwable;
+    }
+
+    /** Wraps an error handler of any type, so that it does not get the calls about a matching exception. */
+    @SuppressWarnings("unchecked")
+    static <T> T divert(T handler, Predicate<Throwable> matches, Diversion instead) {
+        ProxyFactory proxy = new ProxyFactory(handler);
+        proxy.addAdvice((MethodInterceptor) call -> {
+            for (Object argument : call.getArguments()) {
+                if (argument instanceof Throwable error && matches.test(error)) {
+                    return instead.handle(call, error);
+                }
+            }
+            return call.proceed();
+        });
+        return (T) proxy.getProxy();
+    }
+
     static void log(Throwable error) {
         if (isTransient(error)) {
             LOG.info("A message waits for Semel: " + NestedExceptionUtils.getMostSpecificCause(error));
         } else {
-            LOG.error("A message failed and is delivered again. To set it aside, configure dead-lettering.", error);
+            LOG.error("A message failed and is tried again. To set it aside, configure dead-lettering.", error);
         }
     }
 

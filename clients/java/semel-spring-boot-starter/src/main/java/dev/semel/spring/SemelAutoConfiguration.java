@@ -28,12 +28,14 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnWebApplicat
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.ApplicationContext;
+import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
 import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Role;
+import org.springframework.context.event.ContextClosedEvent;
 import org.springframework.core.Ordered;
 import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.jdbc.datasource.ConnectionHolder;
@@ -68,8 +70,14 @@ public class SemelAutoConfiguration {
 
     @Bean
     @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
-    static Advisor semelAdvisor(ObjectProvider<SemelClient> client, ObjectProvider<JdbcReceipts> receipts) {
+    static Advisor semelAdvisor(ObjectProvider<SemelClient> client, ObjectProvider<JdbcReceipts> receipts,
+            ConfigurableApplicationContext context) {
         KeyedMethodInterceptor interceptor = new KeyedMethodInterceptor(client::getObject, receipts::getObject);
+        context.addApplicationListener(event -> {
+            if (event instanceof ContextClosedEvent closed && closed.getApplicationContext() == context) {
+                interceptor.onShutdown();
+            }
+        });
         DefaultPointcutAdvisor advisor = new DefaultPointcutAdvisor(interceptor, interceptor);
         advisor.setOrder(ADVICE_ORDER);
         return advisor;
@@ -143,8 +151,8 @@ public class SemelAutoConfiguration {
     @ConditionalOnClass(BaseRabbitListenerContainerFactory.class)
     static class Rabbit {
         @Bean
-        static RabbitRedelivery semelRabbitRedelivery() {
-            return new RabbitRedelivery();
+        static RabbitRedelivery semelRabbitRedelivery(ApplicationContext context) {
+            return new RabbitRedelivery(context);
         }
 
         @Bean

@@ -14,11 +14,15 @@ import java.net.ConnectException;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
 import org.springframework.boot.test.context.runner.WebApplicationContextRunner;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
+import org.springframework.core.Ordered;
 import org.springframework.dao.OptimisticLockingFailureException;
 import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
@@ -66,6 +70,17 @@ class HandlerRetriesTest {
                 .run(context -> assertThat(context).getFailure().hasMessageContaining("would repeat writes"));
     }
 
+    @Test
+    @ExtendWith(OutputCaptureExtension.class)
+    void startupNamesEachMethodWhoseRetriesMayRepeatAnEffect(CapturedOutput log) {
+        application.withBean(Keyed.class).run(context -> assertThat(context).hasNotFailed());
+        assertThat(log.getOut().lines().filter(line -> line.contains("HandlerRetries:"))).singleElement().asString()
+                .contains("Routes.run(", "no onFailure");
+        new WebApplicationContextRunner().withUserConfiguration(RetriesInside.class, Keyed.class)
+                .run(context -> assertThat(context).hasNotFailed());
+        assertThat(log.getOut()).containsPattern("Keyed.charge.* run inside its claim");
+    }
+
     private static String sendTwice(MockMvc mvc, String path) throws Exception {
         TRIES.set(0);
         var request = post(path).header("Idempotency-Key", "k");
@@ -109,6 +124,18 @@ class HandlerRetriesTest {
         @ExceptionHandler
         public ResponseEntity<String> failed(RuntimeException error) {
             return ResponseEntity.internalServerError().body(error.toString());
+        }
+    }
+
+    @EnableRetry(order = Ordered.LOWEST_PRECEDENCE)
+    @AutoConfigured("")
+    static class RetriesInside {
+    }
+
+    static class Keyed {
+        @Retryable
+        @Idempotent(operation = "charge", key = "#key")
+        public void charge(String key) {
         }
     }
 

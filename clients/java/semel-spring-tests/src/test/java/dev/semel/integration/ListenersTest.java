@@ -31,8 +31,6 @@ import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.amqp.core.MessageBuilder;
-import org.springframework.amqp.rabbit.connection.CachingConnectionFactory;
-import org.springframework.amqp.rabbit.core.RabbitTemplate;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.kafka.test.EmbeddedKafkaKraftBroker;
@@ -56,7 +54,6 @@ class ListenersTest {
     private EmbeddedKafkaKraftBroker kafka;
     private RabbitBroker rabbit;
     private KafkaProducer<String, String> producer;
-    private RabbitTemplate publisher;
 
     @BeforeAll
     void start(@TempDir Path directory) throws IOException {
@@ -71,11 +68,7 @@ class ListenersTest {
         producer = new KafkaProducer<>(Map.of("bootstrap.servers", kafka.getBrokersAsString()),
                 new StringSerializer(), new StringSerializer());
         resources.push(producer);
-        CachingConnectionFactory connections = new CachingConnectionFactory("127.0.0.1", rabbit.port);
-        resources.push(connections::destroy);
-        publisher = new RabbitTemplate(connections);
-        PATIENTLY.ignoreExceptions().untilAsserted(
-                () -> publisher.execute(channel -> channel.queueDeclare("orders", true, false, false, null)));
+        rabbit.declare("orders", Map.of());
         resources.push(() -> workers.forEach(worker -> worker.destroyForcibly().onExit().join()));
     }
 
@@ -112,8 +105,8 @@ class ListenersTest {
         List<ClaimResult> claims = List.of(semel.client().claim(held.operation("kafka").payload("held").build()),
                 semel.client().claim(held.operation("rabbit").payload("held".getBytes(UTF_8)).build()));
         send("held");
-        // Longer than the ten deliveries after which Spring skips a record, for both copies.
-        Thread.sleep(15_000);
+        // Longer than Spring's ten deliveries of a record, and than a quorum queue's twenty at one a second.
+        Thread.sleep(25_000);
         claims.forEach(claim -> ((Claim) claim).close());
         awaitEffects();
     }
@@ -153,7 +146,7 @@ class ListenersTest {
         sent.add(id);
         for (int copy = 0; copy < 2; copy++) {
             producer.send(new ProducerRecord<>("orders", (sent.size() + 2 * copy) % PARTITIONS, id, id)).get();
-            publisher.send("orders",
+            rabbit.template.send("orders",
                     MessageBuilder.withBody(id.getBytes(UTF_8)).setMessageId(id).setTimestamp(new Date()).build());
         }
     }

@@ -3,6 +3,7 @@ package dev.semel.integration;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.awaitility.Awaitility.await;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import dev.semel.JdbcReceipts;
 import dev.semel.junit.SemelExtension;
@@ -13,6 +14,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Assertions;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -24,7 +26,7 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** The server ends a receipt's transaction by itself. It runs with {@code innodb_rollback_on_timeout}. */
+/** MariaDB or MySQL ends a receipt's transaction by itself. It runs with {@code innodb_rollback_on_timeout}. */
 class MariaDbRollbackTest {
     @RegisterExtension
     static SemelExtension semel = new SemelExtension();
@@ -39,9 +41,13 @@ class MariaDbRollbackTest {
         "mariadb,1213,thrown", "mariadb,1213,caught", "mariadb,1213,nested", "mariadb,1213,joined"})
     void theRetryLeavesOneRow(String driver, int error, String how) throws SQLException {
         sql = new JdbcTemplate(new DriverManagerDataSource(Database.create(driver)));
+        assumeTrue(error != 1020 || sql.queryForObject("SELECT version()", String.class).contains("MariaDB"),
+                "MySQL has no snapshot conflicts");
         assertThat(sql.queryForObject("SELECT @@innodb_rollback_on_timeout", boolean.class)).isTrue();
         sql.execute("CREATE TABLE orders (attempt int)");
-        sql.execute("CREATE TABLE stock (id int PRIMARY KEY, n int) SELECT seq id, 0 n FROM seq_1_to_50");
+        sql.execute("CREATE TABLE stock (id int PRIMARY KEY, n int)");
+        sql.batchUpdate("INSERT INTO stock VALUES (?, 0)",
+                IntStream.rangeClosed(1, 50).mapToObj(id -> new Object[] {id}).toList());
         JdbcReceipts receipts = JdbcReceipts.create(semel.client(), sql.getDataSource());
         receipts.createTable();
         TransactionTemplate nested = new TransactionTemplate(new DataSourceTransactionManager(sql.getDataSource()));
@@ -84,8 +90,8 @@ class MariaDbRollbackTest {
             } else if (error == 1213) {
                 sql.update("UPDATE stock SET n = 2 WHERE id = 1");
                 new Thread(new FutureTask<>(() -> rival.execute("UPDATE stock SET n = 1 WHERE id = 1"))).start();
-                await().until(() -> sql.queryForObject("SELECT variable_value > 0 FROM information_schema.global_status"
-                        + " WHERE variable_name = 'innodb_row_lock_current_waits'", boolean.class));
+                await().until(() -> sql.queryForObject("SHOW GLOBAL STATUS LIKE 'innodb_row_lock_current_waits'",
+                        (row, index) -> row.getInt(2) > 0));
             }
             sql.update("UPDATE stock SET n = 2 WHERE id = 2");
         } catch (SQLException e) {

@@ -5,7 +5,6 @@ import static org.assertj.core.api.Assertions.assertThat;
 import com.rabbitmq.client.Channel;
 import dev.semel.junit.SemelExtension;
 import dev.semel.spring.Idempotent;
-import dev.semel.spring.SemelAutoConfiguration;
 import java.lang.reflect.Proxy;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -14,9 +13,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.amqp.rabbit.annotation.RabbitHandler;
 import org.springframework.amqp.rabbit.annotation.RabbitListener;
-import org.springframework.boot.autoconfigure.AutoConfigurations;
-import org.springframework.boot.autoconfigure.amqp.RabbitAutoConfiguration;
-import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 
 /** Listeners with a {@code Channel} parameter. Their containers are created, but never connect. */
@@ -27,8 +23,7 @@ class RabbitChannelTest {
 
     private final ApplicationContextRunner application = new ApplicationContextRunner()
             .withPropertyValues("spring.rabbitmq.listener.simple.auto-startup=false")
-            .withConfiguration(AutoConfigurations.of(
-                    AopAutoConfiguration.class, RabbitAutoConfiguration.class, SemelAutoConfiguration.class));
+            .withUserConfiguration(App.class);
 
     @Test
     void runsOnceIfTheContainerAcknowledges() {
@@ -47,6 +42,10 @@ class RabbitChannelTest {
             application.withBean(listener).withPropertyValues("spring.rabbitmq.listener.simple.acknowledge-mode=manual")
                     .run(context -> assertThat(context).getFailure().hasStackTraceContaining("use the AUTO"));
         }
+    }
+
+    @AutoConfigured("Rabbit")
+    static class App {
     }
 
     static class OnMethod {

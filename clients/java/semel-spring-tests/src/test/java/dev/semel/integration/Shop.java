@@ -29,9 +29,7 @@ import java.util.zip.GZIPOutputStream;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.junit.jupiter.api.Assertions;
 import org.springframework.beans.factory.annotation.Autowired;
-import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
-import org.springframework.boot.autoconfigure.amqp.RabbitAutoConfiguration;
-import org.springframework.boot.autoconfigure.kafka.KafkaAutoConfiguration;
+import org.springframework.boot.autoconfigure.AutoConfigurationPackage;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
@@ -74,7 +72,8 @@ import org.springframework.web.util.ContentCachingResponseWrapper;
 
 /** An application with a login, method security, JPA, retries, an error handler and compression. */
 @Configuration(proxyBeanMethods = false)
-@EnableAutoConfiguration(exclude = {RabbitAutoConfiguration.class, KafkaAutoConfiguration.class})
+@AutoConfigurationPackage
+@AutoConfigured("(?!Rabbit|Kafka|Jms|ActiveMQ)\\w+")
 @EnableMethodSecurity
 @EnableRetry
 @Import({Shop.Orders.class, Shop.Routes.class, Shop.Errors.class})
@@ -238,11 +237,11 @@ class Shop implements WebMvcConfigurer {
 
         @Idempotent
         @PostMapping("/events")
-        ResponseEntity<StreamingResponseBody> events() {
+        ResponseEntity<StreamingResponseBody> events(HttpServletResponse response) {
             return ResponseEntity.ok().contentType(MediaType.TEXT_EVENT_STREAM).body(out -> {
                 for (int event = 1; event <= 6; event++) {
                     out.write(("data: " + event + "\n\n").getBytes(UTF_8));
-                    out.flush();
+                    response.flushBuffer();
                     await().until(() -> !DENYING.contains("events"));
                 }
             });

@@ -5,7 +5,7 @@ import static org.awaitility.Awaitility.await;
 
 import com.sun.net.httpserver.HttpServer;
 import dev.semel.spring.Idempotent;
-import dev.semel.spring.SemelAutoConfiguration;
+import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.net.URI;
 import java.net.http.HttpRequest;
@@ -18,12 +18,6 @@ import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.SpringApplication;
-import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
-import org.springframework.boot.autoconfigure.context.LifecycleAutoConfiguration;
-import org.springframework.boot.autoconfigure.web.servlet.DispatcherServletAutoConfiguration;
-import org.springframework.boot.autoconfigure.web.servlet.ServletWebServerFactoryAutoConfiguration;
-import org.springframework.boot.autoconfigure.web.servlet.WebMvcAutoConfiguration;
-import org.springframework.boot.web.context.WebServerPortFileWriter;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
 
@@ -71,13 +65,11 @@ class ShutdownTest {
     }
 
     @RestController
-    @ImportAutoConfiguration({ServletWebServerFactoryAutoConfiguration.class, DispatcherServletAutoConfiguration.class,
-        WebMvcAutoConfiguration.class, LifecycleAutoConfiguration.class, SemelAutoConfiguration.class})
+    @AutoConfigured("ServletWebServerFactory|TomcatServletWebServer|DispatcherServlet|WebMvc|Lifecycle")
     static class App {
-        public static void main(String[] args) {
-            SpringApplication application = new SpringApplication(App.class);
-            application.addListeners(new WebServerPortFileWriter(args[0]));
-            application.run(args);
+        public static void main(String[] args) throws IOException {
+            String port = SpringApplication.run(App.class, args).getEnvironment().getProperty("local.server.port");
+            Files.writeString(Path.of(args[0]), port);
         }
 
         @Idempotent

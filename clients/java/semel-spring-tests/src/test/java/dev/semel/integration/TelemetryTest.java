@@ -20,7 +20,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import org.junit.jupiter.api.Test;
-import org.springframework.boot.actuate.health.HealthEndpoint;
 import org.springframework.mock.web.MockFilterChain;
 import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.mock.web.MockHttpServletResponse;
@@ -37,9 +36,14 @@ class TelemetryTest extends ShopFixture {
         post("/pay", "ann");
         assertThat(replays.count()).isEqualTo(before + 1);
         assertThat(meters.get("semel.reports.queued").gauge().value()).isZero();
-        HealthEndpoint health = context.getBean(HealthEndpoint.class);
-        assertThat(health.healthForPath("semel").getStatus()).hasToString("UP");
-        semel.storeDown(() -> assertThat(health.healthForPath("semel").getStatus()).hasToString("DOWN"));
+        assertThat(health()).contains("\"UP\"");
+        semel.storeDown(() -> assertThat(health()).contains("\"DOWN\""));
+    }
+
+    private String health() throws Exception {
+        HttpRequest request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:" + port + "/actuator/health/semel"))
+                .header("Authorization", basic("ann")).build();
+        return HTTP.send(request, HttpResponse.BodyHandlers.ofString()).body();
     }
 
     @Test

@@ -4,28 +4,18 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import dev.semel.OnFailure;
 import dev.semel.spring.Idempotent;
-import dev.semel.spring.SemelAutoConfiguration;
 import java.io.IOException;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.springframework.amqp.core.Message;
 import org.springframework.amqp.rabbit.annotation.RabbitListener;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.WebApplicationType;
-import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
-import org.springframework.boot.autoconfigure.amqp.RabbitAutoConfiguration;
-import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
-import org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration;
-import org.springframework.boot.autoconfigure.jdbc.DataSourceTransactionManagerAutoConfiguration;
-import org.springframework.boot.autoconfigure.jdbc.JdbcTemplateAutoConfiguration;
-import org.springframework.boot.autoconfigure.kafka.KafkaAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.kafka.annotation.KafkaListener;
 
 /** The process that {@link ListenersTest} kills. It configures no error handling, retries or acknowledgments. */
-@ImportAutoConfiguration({AopAutoConfiguration.class, DataSourceAutoConfiguration.class,
-    DataSourceTransactionManagerAutoConfiguration.class, JdbcTemplateAutoConfiguration.class,
-    KafkaAutoConfiguration.class, RabbitAutoConfiguration.class, SemelAutoConfiguration.class})
+@AutoConfigured("DataSource|DataSourceTransactionManager|JdbcTemplate|Kafka|Rabbit")
 class Worker {
     @Autowired
     private JdbcTemplate sql;

@@ -10,6 +10,7 @@ import dev.semel.JdbcReceipts;
 import dev.semel.RunRequest;
 import dev.semel.SemelClient;
 import dev.semel.Steps;
+import dev.semel.integration.AutoConfigured;
 import dev.semel.junit.SemelExtension;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
@@ -28,11 +29,6 @@ import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.function.Executable;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.autoconfigure.AutoConfigurationPackage;
-import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
-import org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration;
-import org.springframework.boot.autoconfigure.jdbc.JdbcTemplateAutoConfiguration;
-import org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration;
-import org.springframework.boot.autoconfigure.transaction.TransactionAutoConfiguration;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -145,8 +141,7 @@ class StrictReceiptsTest {
 
     @Configuration(proxyBeanMethods = false)
     @AutoConfigurationPackage
-    @ImportAutoConfiguration({DataSourceAutoConfiguration.class, JdbcTemplateAutoConfiguration.class,
-        HibernateJpaAutoConfiguration.class, TransactionAutoConfiguration.class, SemelAutoConfiguration.class})
+    @AutoConfigured("DataSource|JdbcTemplate|HibernateJpa|Transaction")
     static class App {
         /** Its Steps parameter makes the starter proxy the data source. */
         int write(Steps steps, JdbcReceipts receipts, JdbcReceipts.TransactionHandler<Integer> work)

@@ -1,0 +1,123 @@
+package dev.semel.spring;
+
+import com.rabbitmq.client.Channel;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.stream.Stream;
+import org.aopalliance.aop.Advice;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.amqp.ImmediateRequeueAmqpException;
+import org.springframework.amqp.core.AcknowledgeMode;
+import org.springframework.amqp.core.Declarables;
+import org.springframework.amqp.core.Message;
+import org.springframework.amqp.core.Queue;
+import org.springframework.amqp.rabbit.listener.AbstractMessageListenerContainer;
+import org.springframework.amqp.rabbit.support.ListenerExecutionFailedException;
+import org.springframework.aop.ProxyMethodInvocation;
+import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.CollectionUtils;
+
+/**
+ * Keeps a message that has to wait from reaching a quorum queue's delivery limit. A short wait happens in the consumer.
+ * A held key may wait for days, so its message is requeued, and replaced by a copy before it reaches the limit.
+ */
+final class RabbitAdvice implements MethodInterceptor {
+    /** RabbitMQ requeues at once. */
+    private static final long REQUEUE_PAUSE_MILLIS = 1000;
+    /** By default the broker closes the channel after 30 minutes without an acknowledgment. */
+    private static final Duration MAX_WAIT = Duration.ofMinutes(25);
+    /** Half of the default delivery limit. */
+    private static final long MAX_DELIVERIES = 10;
+    private static final String WAITING = RabbitAdvice.class.getName();
+
+    private final AbstractMessageListenerContainer container;
+    private final ListableBeanFactory beans;
+    private volatile boolean copyFailed;
+
+    RabbitAdvice(AbstractMessageListenerContainer container, ListableBeanFactory beans) {
+        this.container = container;
+        this.beans = beans;
+    }
+
+    Advice[] around(Advice[] own) {
+        MethodInterceptor innermost = RabbitAdvice::noteWaiting;
+        return Stream.of(new Advice[] {this}, own, new Advice[] {innermost}).flatMap(Stream::of).toArray(Advice[]::new);
+    }
+
+    /** The application's advice may swallow the exception, as a retry interceptor's recoverer does. */
+    private static Object noteWaiting(MethodInvocation call) throws Throwable {
+        ((ProxyMethodInvocation) call).setUserAttribute(WAITING, null);
+        try {
+            return call.proceed();
+        } catch (RuntimeException e) {
+            ((ProxyMethodInvocation) call).setUserAttribute(WAITING, Redelivery.isTransient(e) ? e : null);
+            throw e;
+        }
+    }
+
+    @Override
+    public Object invoke(MethodInvocation call) throws Throwable {
+        Channel channel = (Channel) call.getArguments()[0];
+        Object data = call.getArguments()[1];
+        Message[] messages = (data instanceof List<?> batch ? batch : List.of(data)).toArray(Message[]::new);
+        Stream.of(messages).forEach(RabbitCopies::restoreRoute);
+        boolean isAtRisk = Stream.of(messages).anyMatch(this::isAtRisk);
+        boolean copies = isAtRisk && messages.length == 1 && mayCopy(messages[0]);
+        // In the other modes, an exception requeues nothing.
+        boolean requeues = container.getAcknowledgeMode() == AcknowledgeMode.AUTO;
+        long start = System.nanoTime();
+        Delivery delivery = copies && !copyFailed ? Delivery.NO_WAITING : new Delivery(
+                isAtRisk ? Redelivery::isWaiting : Redelivery::isTransient,
+                () -> container.isActive()
+                        && (!requeues || channel.isOpen() && System.nanoTime() - start < MAX_WAIT.toNanos()));
+        try {
+            Object result = delivery.during(call);
+            if (((ProxyMethodInvocation) call).getUserAttribute(WAITING) instanceof RuntimeException swallowed) {
+                throw swallowed;
+            }
+            return result;
+        } catch (RuntimeException e) {
+            if (Redelivery.isUnfinished(e) && container.isActive()) {
+                Delivery.sleep(REQUEUE_PAUSE_MILLIS);
+            }
+            if (copies && Redelivery.isWaiting(e)) {
+                boolean copied = RabbitCopies.publish(messages[0], channel);
+                copyFailed = !copied;
+                if (copied) {
+                    return null;
+                }
+            }
+            if (!Redelivery.isTransient(e)) {
+                throw e;
+            }
+            // The container restarts its consumer after any other type of exception.
+            throw new ListenerExecutionFailedException("The message waits for Semel",
+                    new ImmediateRequeueAmqpException(e), messages);
+        }
+    }
+
+    /** AMQP cannot ask whether a queue has a dead-letter exchange, so only the application's declarations show it. */
+    private boolean isAtRisk(Message message) {
+        if (RabbitCopies.deliveries(message) < MAX_DELIVERIES) {
+            return false;
+        }
+        Stream<Queue> grouped = beans.getBeanProvider(Declarables.class).stream()
+                .flatMap(group -> group.getDeclarablesByType(Queue.class).stream());
+        return Stream.concat(beans.getBeanProvider(Queue.class).stream(), grouped)
+                .noneMatch(queue -> queue.getName().equals(message.getMessageProperties().getConsumerQueue())
+                        && queue.getArguments().containsKey("x-dead-letter-exchange"));
+    }
+
+    /** Returning must acknowledge the message and commit nothing, and its copy must reach the listener unchanged. */
+    private boolean mayCopy(Message message) {
+        DirectFieldAccessor fields = new DirectFieldAccessor(container);
+        return container.getAcknowledgeMode() == AcknowledgeMode.AUTO && !container.isChannelTransacted()
+                && !TransactionSynchronizationManager.isActualTransactionActive()
+                && CollectionUtils.isEmpty((Collection<?>) fields.getPropertyValue("afterReceivePostProcessors"))
+                && message.getMessageProperties().getReceivedUserId() == null;
+    }
+}

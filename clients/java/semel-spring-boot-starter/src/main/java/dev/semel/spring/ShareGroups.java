@@ -1,0 +1,63 @@
+package dev.semel.spring;
+
+import java.lang.reflect.Field;
+import java.lang.reflect.Method;
+import java.util.List;
+import java.util.function.Predicate;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.beans.BeanWrapper;
+import org.springframework.beans.BeanWrapperImpl;
+import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.core.convert.support.DefaultConversionService;
+import org.springframework.kafka.listener.GenericMessageListenerContainer;
+import org.springframework.kafka.listener.MessageListenerContainer;
+import org.springframework.util.Assert;
+import org.springframework.util.ReflectionUtils;
+
+/**
+ * Keeps a share group's container from rejecting a record that has to wait. Releasing it would not do, because the
+ * broker gives up after five deliveries. These types are new in Spring Kafka 4, so they are used by name.
+ */
+final class ShareGroups {
+    private static final String RENEWS_LOCKS = "shareAutoRenewLocks";
+    private static final String RECOVERER = "recordRecoverer";
+
+    private ShareGroups() {
+    }
+
+    static void protect(MessageListenerContainer container) {
+        if (!(container instanceof GenericMessageListenerContainer)) {
+            // It has no properties to read, and its records wait like those of any unknown container.
+            return;
+        }
+        Object listener = container.getContainerProperties().getMessageListener();
+        BeanWrapper properties = new BeanWrapperImpl(container.getContainerProperties());
+        DirectFieldAccessor fields = new DirectFieldAccessor(container);
+        boolean isSupported = fields.isReadableProperty(RECOVERER) && properties.isWritableProperty(RENEWS_LOCKS)
+                && "EXPLICIT".equals(String.valueOf(properties.getPropertyValue("shareAckMode")));
+        List<Method> methods = listener == null ? List.of() : ListenerAdapters.idempotentMethods(listener);
+        Assert.state(isSupported || methods.isEmpty(), () -> "Invalid @Idempotent on " + methods.get(0) + ": its "
+                + "container could drop a record that waits for Semel; use a consumer group, or a share group with "
+                + "Spring Kafka 4.2 or later and ShareAckMode.EXPLICIT");
+        if (!isSupported || listener == null) {
+            return;
+        }
+        if (!methods.isEmpty()) {
+            properties.setPropertyValue(RENEWS_LOCKS, true);
+        }
+        Object recoverer = fields.getPropertyValue(RECOVERER);
+        Field rejecting = ReflectionUtils.findField(fields.getPropertyType(RECOVERER), "REJECTING");
+        boolean isDefault = recoverer == ReflectionUtils.getField(rejecting, null);
+        Predicate<Throwable> releases = isDefault ? Redelivery::isUnfinished : Redelivery::isTransient;
+        fields.setPropertyValue(RECOVERER, Redelivery.divert(recoverer, releases, (call, error) -> {
+            Redelivery.log(error);
+            return DefaultConversionService.getSharedInstance().convert("RELEASE", call.getMethod().getReturnType());
+        }));
+        Delivery delivery =
+                new Delivery(isDefault ? Redelivery::isWaiting : Redelivery::isTransient, container::isRunning);
+        ProxyFactory waiting = new ProxyFactory(listener);
+        waiting.addAdvice((MethodInterceptor) delivery::during);
+        container.setupMessageListener(waiting.getProxy());
+    }
+}
