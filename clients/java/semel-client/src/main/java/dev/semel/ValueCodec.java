@@ -13,6 +13,7 @@ import com.fasterxml.jackson.databind.JsonDeserializer;
 import com.fasterxml.jackson.databind.JsonMappingException;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.ObjectWriter;
 import com.fasterxml.jackson.databind.SerializationFeature;
 import com.fasterxml.jackson.databind.cfg.MapperConfig;
@@ -29,10 +30,12 @@ import dev.semel.exception.NotStoredException;
 import java.io.IOException;
 import java.lang.reflect.Type;
 import java.util.LinkedHashSet;
+import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
+import java.util.function.Function;
 import java.util.stream.BaseStream;
 import java.util.stream.Stream;
 
@@ -48,19 +51,30 @@ final class ValueCodec {
     private static final String VALUE_MARKER = "semel-python-value";
 
     private final ObjectMapper mapper;
-    private final ObjectMapper resultReader;
+    /** In the order in which they are tried. The last reads as release 0.3.0 did. */
+    private final List<ObjectMapper> readers;
+    private final List<ObjectMapper> resultReaders;
     private final StateFields fields;
     private final PayloadWriter payloadWriter;
     private final PayloadWriter fingerprintWriter;
 
-    ValueCodec(ObjectMapper mapper) {
-        this.mapper = mapper;
-        this.fields = new StateFields(mapper);
+    ValueCodec(ObjectMapper given) {
+        this.mapper = extend(given, new LibraryTypes());
+        this.fields = new StateFields(given);
         this.payloadWriter = new PayloadWriter(mapper, null);
-        this.fingerprintWriter = new PayloadWriter(mapper, new HiddenState(fields));
-        this.resultReader = mapper.copy()
+        this.fingerprintWriter = new PayloadWriter(given, new HiddenState(fields));
+        this.readers = List.of(mapper, extend(mapper, new AllArguments(fields)), given);
+        this.resultReaders = readers.stream().map(reader -> reader.copy()
                 .registerModule(UntypedValues.module().addAbstractTypeMapping(Set.class, LinkedHashSet.class))
-                .setAnnotationIntrospector(new ReadAll(mapper.getDeserializationConfig().getAnnotationIntrospector()));
+                .setAnnotationIntrospector(new ReadAll(reader.getDeserializationConfig().getAnnotationIntrospector())))
+                .toList();
+    }
+
+    /** The application's own annotations come first. */
+    private static ObjectMapper extend(ObjectMapper usual, AnnotationIntrospector more) {
+        return usual.copy().setAnnotationIntrospectors(
+                AnnotationIntrospector.pair(usual.getSerializationConfig().getAnnotationIntrospector(), more),
+                AnnotationIntrospector.pair(usual.getDeserializationConfig().getAnnotationIntrospector(), more));
     }
 
     Fingerprint fingerprint(Object payload, String... ignore) {
@@ -73,9 +87,22 @@ final class ValueCodec {
 
     <T> T readPayload(String json, Class<T> type) {
         try {
-            return mapper.readerFor(type).with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS).readValue(json);
-        } catch (JsonProcessingException e) {
+            return read(readers, json.getBytes(UTF_8),
+                    reader -> reader.readerFor(type).with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS));
+        } catch (IOException e) {
             throw new IllegalArgumentException("The kept request cannot be read as " + type.getName(), e);
+        }
+    }
+
+    private static <T> T read(List<ObjectMapper> mappers, byte[] json, Function<ObjectMapper, ObjectReader> reader)
+            throws IOException {
+        try {
+            return reader.apply(mappers.get(0)).readValue(json);
+        } catch (JsonMappingException e) {
+            if (mappers.size() == 1) {
+                throw e;
+            }
+            return read(mappers.subList(1, mappers.size()), json, reader);
         }
     }
 
@@ -89,21 +116,31 @@ final class ValueCodec {
             throw new IllegalArgumentException("A handler that returns " + type.toCanonical()
                     + " has not finished when it returns. Wait inside the handler and return the value.");
         }
-        try {
-            JsonDeserializer<?> reader = ((DefaultDeserializationContext) mapper.getDeserializationContext())
-                    .createDummyInstance(mapper.getDeserializationConfig())
-                    .findRootValueDeserializer(type);
-            if (reader instanceof AbstractDeserializer || reader instanceof UnsupportedTypeDeserializer
-                    || reader instanceof BeanDeserializerBase bean && !bean.getValueInstantiator().canInstantiate()) {
-                throw unsupported(type, null);
-            }
-        } catch (JsonMappingException e) {
-            throw unsupported(type, e);
-        }
+        requireReadable(type, 0);
         if (type.getContentType() != null && !type.getContentType().hasRawClass(type.getRawClass())) {
             resultType(type.getContentType());
         }
         return type;
+    }
+
+    private void requireReadable(JavaType type, int readerIndex) {
+        ObjectMapper one = readers.get(readerIndex);
+        JsonMappingException cause = null;
+        try {
+            JsonDeserializer<?> reader = ((DefaultDeserializationContext) one.getDeserializationContext())
+                    .createDummyInstance(one.getDeserializationConfig())
+                    .findRootValueDeserializer(type);
+            if (!(reader instanceof AbstractDeserializer || reader instanceof UnsupportedTypeDeserializer
+                    || reader instanceof BeanDeserializerBase bean && !bean.getValueInstantiator().canInstantiate())) {
+                return;
+            }
+        } catch (JsonMappingException e) {
+            cause = e;
+        }
+        if (readerIndex == readers.size() - 1) {
+            throw unsupported(type, cause);
+        }
+        requireReadable(type, readerIndex + 1);
     }
 
     Outcome encode(Object value, JavaType type) {
@@ -158,7 +195,8 @@ final class ValueCodec {
         }
         try {
             JsonNode types = Wire.parse(outcome.headers().getOrDefault(UntypedValues.HEADER, "").getBytes(UTF_8));
-            return resultReader.readerFor(type).withAttribute(UntypedValues.HEADER, types).readValue(outcome.body());
+            return read(resultReaders, outcome.body(),
+                    reader -> reader.readerFor(type).withAttribute(UntypedValues.HEADER, types));
         } catch (IOException e) {
             throw new NotStoredException("its stored result cannot be read as " + type.toCanonical(), e);
         }

@@ -46,6 +46,9 @@ final class ValueComparison {
         if (first instanceof JsonNode one && replay instanceof JsonNode other) {
             return CanonicalJson.of(one.toString()).equals(CanonicalJson.of(other.toString()));
         }
+        if (LibraryTypes.includes(first.getClass()) && LibraryTypes.includes(replay.getClass())) {
+            return CanonicalJson.of(LibraryTypes.write(first)).equals(CanonicalJson.of(LibraryTypes.write(replay)));
+        }
         if (first instanceof Optional<?> one && replay instanceof Optional<?> other) {
             return same(one.orElse(null), other.orElse(null), path);
         }

@@ -9,9 +9,9 @@ import org.junit.jupiter.api.Test;
 /** The layers share one package, so that their classes need not be public. Unlisted classes are integrations. */
 class LayersTest {
     private static final String VALUES = """
-            CanonicalJson Checkpoint DownstreamUuid Fingerprint HiddenState Lease Log MessageKeys OnFailure OnLapse
-            Outcome PayloadWriter RecordId RecoveryOptions RunRequest RunResult StateFields UntypedValues ValueCodec
-            ValueComparison Wire exception.*
+            AllArguments CanonicalJson Checkpoint DownstreamUuid EmptyFields Fingerprint HiddenState Lease LibraryTypes
+            Log MessageKeys OnFailure OnLapse Outcome PayloadWriter RecordId RecoveryOptions RunRequest RunResult
+            StateFields UntypedValues ValueCodec ValueComparison Wire exception.*
             """;
     private static final String TRANSPORT = """
             Api Background BoundedBody ClusterPin Connections CredentialFiles Endpoints Outage Outgoing Reply
