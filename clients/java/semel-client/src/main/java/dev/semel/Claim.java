@@ -12,6 +12,7 @@ import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import java.time.Duration;
 import java.util.Collections;
+import java.util.Comparator;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
@@ -37,7 +38,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private final Api api;
     private final SemelClient client;
     private final RecordId requested;
-    private final String fingerprint;
+    private final JsonNode fingerprints;
     private final RecordId id;
     private final JsonNode grant;
     /** The claim that the grant's proof is about. Null if the server gave none. */
@@ -64,7 +65,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
         this.api = api;
         this.client = client;
         this.requested = RecordId.fromJson(request.get("record"));
-        this.fingerprint = request.at("/fingerprints/0/digest").asText();
+        this.fingerprints = request.path("fingerprints");
         this.id = id;
         this.grant = grant;
         this.proven = grant.has("proof")
@@ -384,8 +385,14 @@ public final class Claim implements ClaimResult, AutoCloseable {
         deferral = new Lease(System.nanoTime(), limit.toMillis());
     }
 
+    /** The digest that a receipt stores: that of the highest scheme, which a deploy is least likely to change. */
     String fingerprint() {
-        return fingerprint;
+        return fingerprints.valueStream().max(Comparator.comparingInt(one -> one.path("scheme").asInt()))
+                .orElseThrow().path("digest").asText();
+    }
+
+    boolean hasFingerprint(String digest) {
+        return fingerprints.findValuesAsText("digest").contains(digest);
     }
 
     StepProgress progress() {

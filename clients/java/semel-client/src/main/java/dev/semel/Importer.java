@@ -159,7 +159,9 @@ public final class Importer<R> {
             List<Pending<R>> busy = new ArrayList<>();
             List<Owned<R>> owned = new ArrayList<>();
             for (Pending<R> row : pending) {
-                JsonNode item = answers.next();
+                JsonNode first = answers.next();
+                JsonNode item = SemelClient.askAgain(row.claim(), first.path("claim"),
+                        () -> ClaimBatch.item("claim", client.api().call("claim", row.claim()))).orElse(first);
                 switch (item.path("claim").path("answer").asText()) {
                     case "new" ->
                         owned.add(new Owned<>(row.value(), client.granted(row.claim(), item.get("claim"), sentAt)));

@@ -79,12 +79,13 @@ public final class MiddlewareSupport {
         void close();
     }
 
+    /** A null fingerprint is the claim's own. */
     public static Receipt openReceipt(JdbcReceipts receipts, Claim claim, String fingerprint) throws SQLException {
         if (receipts.joinable() != null) {
             throw new ConfigurationException("A handler with onFailure = RECEIPT starts its own transaction. "
                     + "Remove the one that a filter, interceptor, aspect or test puts around it.");
         }
-        return new ReceiptOwner(receipts, claim, fingerprint).open();
+        return new ReceiptOwner(receipts, claim, fingerprint == null ? claim.fingerprint() : fingerprint).open();
     }
 
     /** Like {@code runOnce}. Without {@code awaitsCommit}, the handler is known to leave an open transaction alone. */

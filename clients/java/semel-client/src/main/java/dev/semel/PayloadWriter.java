@@ -9,6 +9,7 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectWriter;
 import com.fasterxml.jackson.databind.SerializerProvider;
 import com.fasterxml.jackson.databind.module.SimpleModule;
+import com.fasterxml.jackson.databind.ser.FilterProvider;
 import java.io.IOException;
 import java.io.StringWriter;
 import java.math.BigDecimal;
@@ -30,10 +31,15 @@ final class PayloadWriter {
     }
 
     String write(Object payload) {
+        return write(payload, writer.getConfig().getFilterProvider());
+    }
+
+    String write(Object payload, FilterProvider filters) {
         StringWriter text = new StringWriter();
         try (JsonGenerator out = writer.createGenerator(text)) {
             // A tree is JSON already, and must get the fingerprint that its text has in every SDK.
-            writer.writeValue(lossless && !(payload instanceof JsonNode) ? new ExactDecimals(out) : out, payload);
+            writer.with(filters)
+                    .writeValue(lossless && !(payload instanceof JsonNode) ? new ExactDecimals(out) : out, payload);
         } catch (IOException | StackOverflowError e) {
             throw new IllegalArgumentException(payload.getClass().getName() + " is not JSON-serializable. "
                     + "Mark fields that are no part of the request as transient or @JsonIgnore.", e);
@@ -64,7 +70,7 @@ final class PayloadWriter {
         @Override
         public void serialize(Object set, JsonGenerator out, SerializerProvider provider) throws IOException {
             out.writeRawValue(((Set<?>) set).stream()
-                    .map(item -> CanonicalJson.of(write(item)))
+                    .map(item -> CanonicalJson.of(write(item, provider.getFilterProvider())))
                     .sorted()
                     .collect(Collectors.joining(",", "[", "]")));
         }

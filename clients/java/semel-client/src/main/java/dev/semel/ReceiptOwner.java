@@ -120,7 +120,7 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
             if (ending == AmbientTransaction.Ending.COMMITTED) {
                 // On the same connection: waiting for a second one could exhaust the pool.
                 ReceiptTable.Row row = receipts.table().read(db, claim.downstreamKey());
-                if (row.outcome() != null && row.fingerprint().equals(fingerprint)) {
+                if (row.outcome() != null && isOwn(row)) {
                     JoinedSteps.returned(claim.id());
                     claim.receiptCommitted();
                     claim.complete(row.outcome());
@@ -159,7 +159,7 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
             throw unreadable(e);
         }
         if (row.outcome() != null) {
-            if (!row.fingerprint().equals(fingerprint)) {
+            if (!isOwn(row)) {
                 throw new ConflictException();
             }
             return row.outcome();
@@ -171,6 +171,10 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
         claim.confirmOwnership();
         receipts.table().writeProvisional(db, claim, fingerprint);
         return null;
+    }
+
+    private boolean isOwn(ReceiptTable.Row row) {
+        return row.fingerprint().equals(fingerprint) || claim.hasFingerprint(row.fingerprint());
     }
 
     /** A plain SQLException would say "rolled back", but an earlier attempt may have committed. */

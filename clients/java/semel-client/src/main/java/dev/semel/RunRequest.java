@@ -3,6 +3,7 @@ package dev.semel;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNull;
 
+import com.fasterxml.jackson.databind.node.ArrayNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.Effect;
@@ -26,7 +27,7 @@ public final class RunRequest {
     private static final Instant YEAR_10000 = Instant.parse("+10000-01-01T00:00:00Z");
 
     private final RecordId id;
-    private final Function<ValueCodec, Fingerprint> fingerprint;
+    private final Function<ValueCodec, List<Fingerprint>> fingerprint;
     private final Duration maxWait;
     private final ObjectNode options;
     private final RecoveryOptions recovery;
@@ -105,13 +106,18 @@ public final class RunRequest {
         String tenant = id.tenant() == null ? defaultTenant : id.tenant();
         ObjectNode claim = new RecordId(tenant, id.principal(), id.operation(), id.key()).command();
         if (fingerprint != null) {
-            claim.putArray("fingerprints").addObject().put("scheme", 1).put("digest", fingerprint.apply(codec).hex());
+            ArrayNode digests = claim.putArray("fingerprints");
+            for (Fingerprint one : fingerprint.apply(codec)) {
+                int scheme = digests.isEmpty() ? 1 : EmptyFields.SCHEME;
+                digests.addObject().put("scheme", scheme).put("digest", one.hex());
+            }
         }
         recovery.addTo(claim, defaultService);
         if (kept != null) {
             claim.put("kept_request", checkKeptSize(kept.apply(codec)));
         }
-        return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", !hasSteps()).setAll(options);
+        return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", !hasSteps())
+                .setAll(options.deepCopy());
     }
 
     private static String checkKeptSize(String json) {
@@ -147,7 +153,7 @@ public final class RunRequest {
         private String key;
         private List<String> formerly = List.of();
         private boolean reserveFormer = true;
-        private Function<ValueCodec, Fingerprint> fingerprint;
+        private Function<ValueCodec, List<Fingerprint>> fingerprint;
         private Duration maxWait = Duration.ZERO;
         private OnFailure onFailure;
         private Duration resendFor;
@@ -213,7 +219,7 @@ public final class RunRequest {
          * {@link #keepRequest} is set.
          */
         public Builder payload(Object payload, String... ignore) {
-            this.fingerprint = codec -> codec.fingerprint(payload, ignore);
+            this.fingerprint = codec -> codec.fingerprints(payload, ignore);
             this.payloadJson = codec -> codec.writePayload(payload);
             return this;
         }
@@ -221,7 +227,7 @@ public final class RunRequest {
         /** A precomputed digest, in place of a payload. */
         public Builder fingerprint(Fingerprint digest) {
             requireNonNull(digest, "fingerprint");
-            this.fingerprint = codec -> digest;
+            this.fingerprint = codec -> List.of(digest);
             return this;
         }
 
@@ -326,7 +332,8 @@ public final class RunRequest {
         /** Call this last. A record from before the binding may be another caller's, so it gives a conflict. */
         void bindCaller(String caller, boolean ownKeys) {
             String digest = Fingerprint.sha256Hex(caller.getBytes(UTF_8));
-            fingerprint = fingerprint.andThen(content -> Fingerprint.ofBytes((digest + content.hex()).getBytes(UTF_8)));
+            fingerprint = fingerprint.andThen(contents -> contents.stream()
+                    .map(content -> Fingerprint.ofBytes((digest + content.hex()).getBytes(UTF_8))).toList());
             if (ownKeys) {
                 principal = digest;
                 Stream.concat(Stream.of(operation), formerly.stream()).forEach(name -> options.withArray("formerly")

@@ -15,6 +15,7 @@ import java.lang.reflect.Type;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
@@ -107,7 +108,8 @@ public final class SemelClient implements AutoCloseable {
     ClaimAnswer ask(Api run, ObjectNode body, Duration maxWait) {
         try {
             reports.admit(RecordId.fromJson(body.get("record")));
-            ClaimAnswer answer = awaitAnswer(run, body, maxWait);
+            ClaimAnswer first = awaitAnswer(run, body, maxWait);
+            ClaimAnswer answer = askAgain(body, first.json(), () -> awaitAnswer(run, body, maxWait)).orElse(first);
             if (answer.granted() == null) {
                 String kind = Wire.text(answer.json(), "answer");
                 run.telemetry().endRun(kind.equals("completed") ? "replayed" : kind);
@@ -116,6 +118,17 @@ public final class SemelClient implements AutoCloseable {
         } catch (SemelException e) {
             run.telemetry().endRun(e.code());
             throw e;
+        }
+    }
+
+    /** A conflict may be with a record from before the payload's class gained a field. */
+    static <T> Optional<T> askAgain(ObjectNode body, JsonNode answer, Supplier<T> claim) {
+        try {
+            boolean mayMatch = answer.path("answer").asText().equals("conflict") && EmptyFields.listAsFormer(body);
+            return mayMatch ? Optional.of(claim.get()) : Optional.empty();
+        } catch (ConfigurationException e) {
+            // Nodes before 0.3.0 refuse former identities, which is why the first claim has none.
+            return Optional.empty();
         }
     }
 

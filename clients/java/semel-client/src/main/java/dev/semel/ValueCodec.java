@@ -24,6 +24,8 @@ import com.fasterxml.jackson.databind.deser.impl.UnsupportedTypeDeserializer;
 import com.fasterxml.jackson.databind.introspect.Annotated;
 import com.fasterxml.jackson.databind.introspect.AnnotationIntrospectorPair;
 import com.fasterxml.jackson.databind.json.JsonMapper;
+import com.fasterxml.jackson.databind.module.SimpleModule;
+import com.fasterxml.jackson.databind.ser.impl.SimpleFilterProvider;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
 import dev.semel.exception.NotStoredException;
@@ -57,12 +59,17 @@ final class ValueCodec {
     private final StateFields fields;
     private final PayloadWriter payloadWriter;
     private final PayloadWriter fingerprintWriter;
+    private final EmptyFields emptyFields = new EmptyFields();
+    private final PayloadWriter scheme4Writer;
 
     ValueCodec(ObjectMapper given) {
         this.mapper = extend(given, new LibraryTypes());
         this.fields = new StateFields(given);
         this.payloadWriter = new PayloadWriter(mapper, null);
         this.fingerprintWriter = new PayloadWriter(given, new HiddenState(fields));
+        this.scheme4Writer = new PayloadWriter(
+                given.copy().registerModule(new SimpleModule().setSerializerModifier(emptyFields)),
+                new HiddenState(fields));
         this.readers = List.of(mapper, extend(mapper, new AllArguments(fields)), given);
         this.resultReaders = readers.stream().map(reader -> reader.copy()
                 .registerModule(UntypedValues.module().addAbstractTypeMapping(Set.class, LinkedHashSet.class))
@@ -79,6 +86,19 @@ final class ValueCodec {
 
     Fingerprint fingerprint(Object payload, String... ignore) {
         return Fingerprint.ofJson(fingerprintWriter.write(payload), ignore);
+    }
+
+    /** Scheme 1, and for a payload with a record or bean also scheme 4. */
+    List<Fingerprint> fingerprints(Object payload, String... ignore) {
+        Fingerprint exact = fingerprint(payload, ignore);
+        EmptyFields.Filter filter = emptyFields.new Filter();
+        try {
+            String json = scheme4Writer.write(payload, new SimpleFilterProvider().setDefaultFilter(filter));
+            return filter.isTyped ? List.of(exact, Fingerprint.ofJson(json, ignore)) : List.of(exact);
+        } catch (IllegalArgumentException e) {
+            // That filter replaces the application's own, which may hide what cannot be written.
+            return List.of(exact);
+        }
     }
 
     String writePayload(Object payload) {

@@ -114,9 +114,9 @@ final class ClaimDraft {
         return overrides.fingerprint().isPresent() ? answer : followRedirects(answer, chosen);
     }
 
-    /** What a receipt stores, which is never scheme 3. */
+    /** What a receipt stores, which is never scheme 3. Null stands for the claim's own fingerprint. */
     String receiptDigest() {
-        return overrides.fingerprint().orElse(identity.fingerprint()).hex();
+        return overrides.fingerprint().isPresent() ? null : identity.fingerprint().hex();
     }
 
     /** After a conflict, looks whether the client has only followed a redirect. */
@@ -173,7 +173,7 @@ final class ClaimDraft {
         Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(identity.canonical()) : Stream.empty();
         List<ObjectNode> formerly = Stream.concat(alias, identity.formerly().stream())
                 .limit(MAX_FORMER_IDENTITIES - Scheme3.ADDED_NAMES).toList();
-        Identity.Digest fingerprint = overrides.fingerprint().orElse(identity.fingerprint());
+        Identity.Digest fingerprint = identity.fingerprint();
         if (usesScheme3()) {
             fingerprint = Scheme3.digest(settings, sent, chosen, identity);
             formerly = Scheme3.formerly(settings, identity, formerly);
@@ -188,7 +188,9 @@ final class ClaimDraft {
         }
         details.within().ifPresent(attempt -> claim.put("within", attempt));
         claim.withObject("/record").putNull("principal").setAll(identity.name().toJson());
-        claim.putArray("fingerprints").add(fingerprint.toJson());
+        if (overrides.fingerprint().isEmpty()) {
+            claim.putArray("fingerprints").add(fingerprint.toJson());
+        }
         claim.putArray("formerly").addAll(formerly);
         return MiddlewareSupport.claim(engine.client(), run, claim,
                 Objects.requireNonNullElse(settings.fixedOperation, head.method()), details.trace());
