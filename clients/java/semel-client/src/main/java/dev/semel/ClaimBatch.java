@@ -8,21 +8,29 @@ import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
+import java.util.stream.Stream;
 
-/** Claims that are begun, renewed and reported together through the batch call. */
+/** Claims that are renewed, begun and reported together through the batch call. */
 final class ClaimBatch implements AutoCloseable {
     private final SemelClient client;
+    /** Those whose reports have not been sent. */
     private final List<Claim> claims;
     private final Outcome done;
+    private final long renewalMillis;
     private final Map<Claim, Pending> reports = new LinkedHashMap<>();
+    private boolean hasFailed;
     private volatile boolean closed;
     private volatile Future<?> renewal;
 
     ClaimBatch(SemelClient client, List<Claim> claims) {
         this.client = client;
-        this.claims = claims;
+        this.claims = new CopyOnWriteArrayList<>(claims);
         this.done = client.codec().encode(null, null);
+        claims.forEach(client.reports()::addOwner);
+        renewalMillis = claims.stream().mapToLong(claim -> claim.lease().millis()).min().orElseThrow();
+        scheduleRenewal();
     }
 
     /** A report, and the same as an item of a batch. */
@@ -33,13 +41,17 @@ final class ClaimBatch implements AutoCloseable {
         return Wire.object().set(verb, command);
     }
 
-    void begin() {
-        claims.forEach(client.reports()::addOwner);
-        scheduleRenewal();
-        extend("begin");
-        if (!claims.stream().allMatch(Claim::isLive)) {
-            extend("renew");
+    /** Begins these claims. The same call reports the earlier ones, so that only these are ever in doubt. */
+    void begin(List<Claim> next) {
+        long sentAt = System.nanoTime();
+        hasFailed = true;
+        List<JsonNode> answers = sendReports(items("begin", next));
+        hasFailed = false;
+        extended(next, sentAt, "begin", answers);
+        if (!next.stream().allMatch(Claim::isLive)) {
+            renew(next);
         }
+        next.forEach(Claim::ensureLive);
     }
 
     void complete(Claim claim) {
@@ -63,6 +75,22 @@ final class ClaimBatch implements AutoCloseable {
         claims.stream()
                 .filter(claim -> !reports.containsKey(claim))
                 .forEach(claim -> release(claim, Claim.NOT_STARTED));
+        try {
+            if (hasFailed) {
+                // The caller has waited for the store once already.
+                reports.values().forEach(pending -> client.reports().add(pending.report()));
+            } else {
+                sendReports(List.of());
+            }
+        } finally {
+            closed = true;
+            renewal.cancel(false);
+            claims.forEach(client.reports()::removeOwner);
+        }
+    }
+
+    /** Returns the answers to the further commands. */
+    private List<JsonNode> sendReports(List<JsonNode> further) {
         List<Pending> outcomes = new ArrayList<>();
         // Suspends go separately: a server without in_flight would reject the completions along with them.
         List<Pending> suspends = new ArrayList<>();
@@ -73,28 +101,31 @@ final class ClaimBatch implements AutoCloseable {
                 (pending.item().has("suspend") ? suspends : outcomes).add(pending);
             }
         });
+        claims.removeAll(reports.keySet());
         try {
-            send(outcomes);
-            Background.bestEffort(() -> send(suspends));
+            List<JsonNode> answers = send(outcomes, further);
+            Background.bestEffort(() -> send(suspends, List.of()));
+            return answers;
         } catch (SemelException e) {
             suspends.forEach(pending -> client.reports().add(pending.report()));
             throw outcomes.stream().anyMatch(one -> one.item().has("complete")) ? new UnrecordedException(done, e) : e;
         } finally {
-            closed = true;
-            renewal.cancel(false);
-            claims.forEach(client.reports()::removeOwner);
+            reports.keySet().forEach(client.reports()::removeOwner);
+            reports.clear();
         }
     }
 
     /** Queues the reports that the store did not take, and then throws. */
-    private void send(List<Pending> batch) {
-        Iterator<JsonNode> answers;
+    private List<JsonNode> send(List<Pending> batch, List<JsonNode> further) {
+        List<JsonNode> all;
         try {
-            answers = client.api().batch(batch.stream().map(Pending::item).toList(), true).iterator();
+            List<JsonNode> items = Stream.concat(batch.stream().map(Pending::item), further.stream()).toList();
+            all = client.api().batch(items, !batch.isEmpty());
         } catch (SemelException e) {
             batch.forEach(pending -> client.reports().add(pending.report()));
             throw e;
         }
+        Iterator<JsonNode> answers = all.iterator();
         SemelException error = null;
         for (Pending pending : batch) {
             JsonNode refusal = answers.next().get("refused");
@@ -109,6 +140,7 @@ final class ClaimBatch implements AutoCloseable {
         if (error != null) {
             throw error;
         }
+        return all.subList(batch.size(), all.size());
     }
 
     /** Throws unless the report succeeds when it is sent alone with its proof. */
@@ -121,8 +153,7 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     private void scheduleRenewal() {
-        long shortest = claims.stream().mapToLong(claim -> claim.lease().millis()).min().orElseThrow();
-        renewal = client.background().scheduleRenewal(new Lease(System.nanoTime(), shortest), this::renew);
+        renewal = client.background().scheduleRenewal(new Lease(System.nanoTime(), renewalMillis), this::renew);
     }
 
     private void renew() {
@@ -130,7 +161,7 @@ final class ClaimBatch implements AutoCloseable {
             return;
         }
         try {
-            extend("renew");
+            renew(List.copyOf(claims));
         } catch (SemelException e) {
             if (!closed) {
                 Log.warn("Could not renew the leases of an import. " + e.getMessage());
@@ -139,18 +170,26 @@ final class ClaimBatch implements AutoCloseable {
         scheduleRenewal();
     }
 
-    private void extend(String verb) {
+    private void renew(List<Claim> some) {
         long sentAt = System.nanoTime();
-        List<JsonNode> items = claims.stream().map(claim -> item(verb, claim.extendCommand())).toList();
-        Iterator<JsonNode> answers = client.api().batch(items, false).iterator();
+        extended(some, sentAt, "renew", client.api().batch(items("renew", some), false));
+    }
+
+    private static List<JsonNode> items(String verb, List<Claim> some) {
+        return some.stream().map(claim -> item(verb, claim.extendCommand())).toList();
+    }
+
+    private void extended(List<Claim> some, long sentAt, String verb, List<JsonNode> all) {
+        Iterator<JsonNode> answers = all.iterator();
         SemelException error = null;
-        for (Claim claim : claims) {
+        for (Claim claim : some) {
             JsonNode answer = answers.next();
-            if (answer.has("refused")) {
+            if (!answer.has("refused")) {
+                claim.extended(sentAt, answer.path(verb));
+            } else if (claims.contains(claim)) {
+                // Otherwise its report has overtaken this renewal.
                 error = Wire.error(answer.get("refused"));
                 claim.failed(error);
-            } else {
-                claim.extended(sentAt, answer.path(verb));
             }
         }
         if (error != null) {

@@ -17,8 +17,8 @@ import java.util.function.BiConsumer;
 import java.util.function.Consumer;
 
 /**
- * Imports each row at most once, with three calls for a batch of rows. To resume, run it again on the same input.
- * A crash leaves at most one batch indeterminate. Only one batch is held in memory.
+ * Imports each row at most once, with one call for each write. To resume, run it again on the same input.
+ * A crash leaves only the rows of the current write indeterminate. Only one batch is held in memory.
  */
 public final class Importer<R> {
     private static final int MAX_BATCH_SIZE = 256;
@@ -171,7 +171,6 @@ public final class Importer<R> {
             }
             if (!owned.isEmpty()) {
                 try (ClaimBatch batch = new ClaimBatch(client, owned.stream().map(Owned::claim).toList())) {
-                    batch.begin();
                     for (int at = 0; at < owned.size(); at += rowsPerWrite) {
                         write(batch, owned.subList(at, Math.min(owned.size(), at + rowsPerWrite)));
                     }
@@ -181,7 +180,7 @@ public final class Importer<R> {
         }
 
         private void write(ClaimBatch batch, List<Owned<R>> group) throws E {
-            group.forEach(row -> row.claim().ensureLive());
+            batch.begin(group.stream().map(Owned::claim).toList());
             try {
                 sink.write(group.stream().map(Owned::row).toList());
             } catch (Throwable e) {
@@ -246,7 +245,7 @@ public final class Importer<R> {
             return this;
         }
 
-        /** Rows in a batch, and so the most that a crash leaves in doubt. Default and maximum: 256. */
+        /** The rows that are claimed together, and that {@code runBatches} writes at once. Default and maximum: 256. */
         public Builder<R> batchSize(int batchSize) {
             if (batchSize < 1 || batchSize > MAX_BATCH_SIZE) {
                 throw new IllegalArgumentException("batchSize must be between 1 and " + MAX_BATCH_SIZE);

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.NoEffectException;
+import dev.semel.exception.UnrecordedException;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.time.Duration;
@@ -33,14 +34,14 @@ class ImporterTest {
         Importer<String> importer = importer(Fixtures.client()).build();
         assertThrows(IOException.class, () -> importer.run(rows, row -> {
             written.add(row.value());
-            if (row.value().equals("300")) {
+            if (row.value().equals("30")) {
                 throw new IOException("timed out");
             }
         }));
         ImportSummary summary = importer.runBatches(rows, batch -> batch.forEach(row -> written.add(row.value())));
         assertThat(written).isEqualTo(rows);
         assertThat(summary.counts()).isEqualTo(Map.of(
-                ImportStatus.ALREADY_IMPORTED, 300L, ImportStatus.INDETERMINATE, 1L, ImportStatus.IMPORTED, 299L));
+                ImportStatus.ALREADY_IMPORTED, 30L, ImportStatus.INDETERMINATE, 1L, ImportStatus.IMPORTED, 569L));
         assertThat(summary.isComplete()).isFalse();
     }
 
@@ -61,6 +62,30 @@ class ImporterTest {
         assertThat(written).containsExactly("a=1");
         assertThat(results).containsExactlyInAnyOrder("a=1 IMPORTED", "a=1 ALREADY_IMPORTED", "a=2 CONFLICT",
                 "=3 INVALID", "crashed INDETERMINATE", "skip NO_EFFECT");
+    }
+
+    @Test
+    void onlyTheRowInFlightWouldBeInDoubtAfterAKill() {
+        List<String> rows = List.of("a", "b", "c");
+        importer(Fixtures.client()).build().run(rows, row -> written.add(rows.stream()
+                .map(key -> Fixtures.get(operation, key))
+                .map(found -> found.path("phase").asText(found.path("state").asText())).toList().toString()));
+        assertThat(written).containsExactly(
+                "[begun, staged, staged]", "[completed, begun, staged]", "[completed, completed, begun]");
+    }
+
+    @Test
+    void anOutageBetweenRowsStartsNoFurtherRowAndBlocksNone() throws Exception {
+        List<String> rows = List.of("a", "b", "c");
+        Fixtures.KIT.loseAnswer("complete");
+        try (SemelClient hasty = Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build()) {
+            assertThrows(UnrecordedException.class,
+                    () -> importer(hasty).build().run(rows, row -> written.add(row.value())));
+            assertThat(written).containsExactly("a");
+            Fixtures.await(() -> hasty.reports().size() == 0);
+        }
+        importer(Fixtures.client()).build().run(rows, row -> written.add(row.value()));
+        assertThat(written).isEqualTo(rows);
     }
 
     @Test
