@@ -10,6 +10,8 @@ import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.UndeclaredThrowableException;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.Comparator;
@@ -19,6 +21,8 @@ import java.util.Set;
 import java.util.UUID;
 import java.util.WeakHashMap;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -32,6 +36,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private static final int KEY_HASH_DIGITS = 16;
     private static final Set<String> OWNERSHIP_LOST =
             Set.of("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable", "not_found");
+    private static final Set<Class<?>> WRAPPERS = Set.of(CompletionException.class, ExecutionException.class,
+            UndeclaredThrowableException.class, InvocationTargetException.class);
     private static final Set<Throwable> USED_EVIDENCE =
             Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
 
@@ -244,7 +250,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
     public void fail(Throwable error) {
         if (provesNoEffect(error)) {
             try {
-                finish("no_effect", releaseUnlessRetaken(error.getMessage()));
+                finish("no_effect", releaseUnlessRetaken(unwrap(error).getMessage()));
             } catch (SemelException e) {
                 e.addSuppressed(error);
                 throw e;
@@ -271,12 +277,17 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     /** Evidence frees one key. When it escapes from a nested run, it says nothing about the outer handler. */
     static boolean provesNoEffect(Throwable error) {
-        return error instanceof NoEffectException && USED_EVIDENCE.add(error);
+        return unwrap(error) instanceof NoEffectException evidence && USED_EVIDENCE.add(evidence);
     }
 
     /** Like {@link #provesNoEffect}, without using the evidence up. */
     static boolean isEvidence(Throwable error) {
-        return error instanceof NoEffectException && !USED_EVIDENCE.contains(error);
+        return unwrap(error) instanceof NoEffectException evidence && !USED_EVIDENCE.contains(evidence);
+    }
+
+    /** What a future, a proxy or reflection has wrapped. An application's own wrapper may mean something else. */
+    static Throwable unwrap(Throwable error) {
+        return causes(error).dropWhile(cause -> WRAPPERS.contains(cause.getClass())).findFirst().orElse(error);
     }
 
     /** Gives up a claim that is still open: suspends it if it has begun, and releases it otherwise. */

@@ -188,9 +188,10 @@ public final class Importer<R> {
                     group.forEach(row -> batch.suspend(row.claim(), e));
                     throw e;
                 }
+                String evidence = Claim.unwrap(e).getMessage();
                 for (Owned<R> row : group) {
-                    batch.release(row.claim(), e.getMessage());
-                    results.add(new Result<>(row.value(), ImportStatus.NO_EFFECT, e.getMessage()));
+                    batch.release(row.claim(), evidence);
+                    results.add(new Result<>(row.value(), ImportStatus.NO_EFFECT, evidence));
                 }
                 return;
             }

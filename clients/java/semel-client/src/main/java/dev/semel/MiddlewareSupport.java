@@ -63,6 +63,11 @@ public final class MiddlewareSupport {
         return Claim.isEvidence(error);
     }
 
+    /** The exception that a future, a proxy or reflection has wrapped in this one, or else this one. */
+    public static Throwable unwrap(Throwable error) {
+        return Claim.unwrap(error);
+    }
+
     /** Like {@link Fingerprint#ofJson}, but empty if exponents expand the text beyond the limit. */
     public static Optional<Fingerprint> fingerprintJson(String json, long maxBytes, String... ignore) {
         return CanonicalJson.bounded(json, maxBytes, ignore).map(Fingerprint::ofCanonicalJson);

@@ -54,7 +54,7 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
                 // The rollback has detached the entities that were loaded earlier, so changes to them would be lost.
                 boolean hasStaleEntities = OptionalLibraries.SPRING_JDBC && SpringTransaction.hasOpenSession();
                 if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e) || hasStaleEntities) {
-                    String evidence = Claim.provesNoEffect(e) ? e.getMessage() : e.getClass().getName();
+                    String evidence = Claim.provesNoEffect(e) ? Claim.unwrap(e).getMessage() : e.getClass().getName();
                     // Otherwise the step would stay open, and its request could never record a refusal.
                     boolean isFenced = claim.isStep() && claim.isRecovering() && receipts.fenceOffEarlier(claim);
                     Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence, isFenced));

@@ -137,7 +137,7 @@ final class Exchange implements AsyncListener {
             interruption = "the response was cut short";
         }
         if (!HandledErrors.isDeliberate(error.getClass())) {
-            handledError = error;
+            handledError = MiddlewareSupport.unwrap(error);
             hadNoEffect = MiddlewareSupport.isEvidence(error);
         }
     }

@@ -11,6 +11,7 @@ import java.io.IOException;
 import java.lang.reflect.Modifier;
 import java.sql.SQLException;
 import java.util.List;
+import java.util.concurrent.Callable;
 import java.util.function.Supplier;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
@@ -22,6 +23,9 @@ import org.springframework.core.Ordered;
 import org.springframework.core.PriorityOrdered;
 import org.springframework.util.Assert;
 import org.springframework.util.function.SingletonSupplier;
+import org.springframework.web.context.request.NativeWebRequest;
+import org.springframework.web.context.request.async.CallableProcessingInterceptor;
+import org.springframework.web.context.request.async.WebAsyncUtils;
 import org.springframework.web.method.HandlerMethod;
 import org.springframework.web.servlet.HandlerAdapter;
 import org.springframework.web.servlet.ModelAndView;
@@ -165,8 +169,23 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, PriorityOrdered {
                 throw new Answered();
             }
             hasEntered = true;
+            Claim claim = (Claim) request.getAttribute(IdempotencyFilter.CLAIM_ATTRIBUTE);
             // HandlerFilter restores the previous one.
-            CurrentClaim.swap((Claim) request.getAttribute(IdempotencyFilter.CLAIM_ATTRIBUTE));
+            CurrentClaim.swap(claim);
+            WebAsyncUtils.getAsyncManager(request).registerCallableInterceptor(InCallable.class, new InCallable(claim));
+        }
+    }
+
+    /** Sets the current claim on the thread on which Spring MVC runs a handler's Callable. */
+    private record InCallable(Claim claim) implements CallableProcessingInterceptor {
+        @Override
+        public <T> void preProcess(NativeWebRequest request, Callable<T> task) {
+            CurrentClaim.swap(claim);
+        }
+
+        @Override
+        public <T> void postProcess(NativeWebRequest request, Callable<T> task, Object result) {
+            CurrentClaim.swap(null);
         }
     }
 

@@ -11,10 +11,14 @@ public final class CurrentClaim {
     private CurrentClaim() {
     }
 
-    /** The claim of the innermost {@link Idempotent} method on this thread. Throws if there is none. */
+    /**
+     * The claim of the innermost {@link Idempotent} method on this thread, also in a {@code Callable} or
+     * {@code StreamingResponseBody} that a handler has returned. Throws if there is none.
+     */
     public static Claim get() {
         Claim claim = CURRENT.get();
-        Assert.state(claim != null, "No @Idempotent method is running with a key on this thread. With MockMvc, "
+        Assert.state(claim != null, "No @Idempotent method is running with a key on this thread. "
+                + "Pass the claim to a thread that you start. With MockMvc, "
                 + "use @SpringBootTest and @AutoConfigureMockMvc: @WebMvcTest and standaloneSetup lack semelFilter.");
         return claim;
     }

@@ -77,10 +77,11 @@ final class HandlerRetries extends StaticMethodMatcherPointcut implements Method
         }
         try {
             return invocation.proceed();
-        } catch (NoEffectException e) {
-            // It would free the key, but says nothing about an earlier try.
-            throw earlier == null || wasRefused(earlier) ? e : earlier;
         } catch (Throwable e) {
+            if (MiddlewareSupport.unwrap(e) instanceof NoEffectException) {
+                // It would free the key, but says nothing about an earlier try.
+                throw earlier == null || wasRefused(earlier) ? e : earlier;
+            }
             if (earlier == null || wasRefused(earlier)) {
                 current.getRequest().setAttribute(attribute, e);
             }
