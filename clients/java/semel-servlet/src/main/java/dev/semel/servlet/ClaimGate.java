@@ -68,6 +68,18 @@ public final class ClaimGate {
         exchange.interrupt("the request failed after its handler had returned");
     }
 
+    /** Notes that the handler has written all of its response. A filter's wrapper may still hold a part of it. */
+    public void responded(HttpServletResponse response) {
+        if (response == exchange.response()) {
+            exchange.response().markWhole();
+        }
+    }
+
+    /** Whether the exception came after the whole response, and is only logged. */
+    public boolean keepsResponse(Exception error) {
+        return exchange.keepsResponse(error);
+    }
+
     /** The response for a handler with a receipt. It is held back until {@link #commitReceipt}. */
     public HttpServletResponse holdBack(HttpServletResponse response) {
         uncommitted = new RecordingResponse(response, engine.settings().maxResponseBytes, () -> { });

@@ -59,6 +59,10 @@ final class ClaimedRequest extends BufferedRequest {
                 return method.getName().equals("equals") ? proxy == args[0] : method.invoke(context, args);
             } catch (InvocationTargetException e) {
                 throw e.getCause();
+            } finally {
+                if (List.of("complete", "dispatch").contains(method.getName())) {
+                    exchange.endAsync();
+                }
             }
         };
         Class<?>[] types = {AsyncContext.class};

@@ -17,11 +17,15 @@ import jakarta.servlet.ServletRequest;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A request with a key, up to its recorded or replayed response, across asynchronous dispatches. */
 final class Exchange implements AsyncListener {
     private static final String UNDONE_STEP = "the application answered a success, but a receipt did not commit";
+    /** The longest that a container's thread waits for an asynchronous handler whose caller has left. */
+    private static final long MAX_LINGER_MILLIS = 60_000;
 
     private final Settings settings;
     private final RequestHead head;
@@ -38,6 +42,8 @@ final class Exchange implements AsyncListener {
     private volatile boolean async;
     private volatile String interruption;
     private volatile Throwable handledError;
+    private volatile Throwable lateError;
+    private volatile CountDownLatch asyncEnd;
     private volatile boolean hadNoEffect;
     private volatile boolean hasReported;
 
@@ -93,7 +99,13 @@ final class Exchange implements AsyncListener {
             throws IOException, ServletException {
         async = false;
         try (MiddlewareSupport.Steps steps = MiddlewareSupport.watchSteps()) {
-            chain.doFilter(request, wrapped);
+            try {
+                chain.doFilter(request, wrapped);
+            } catch (IOException | ServletException | RuntimeException e) {
+                if (!keepsResponse(e)) {
+                    throw e;
+                }
+            }
             hasUndoneStep |= steps.anyUndone();
         } catch (Throwable e) {
             if (!finished.getAndSet(true)) {
@@ -105,6 +117,18 @@ final class Exchange implements AsyncListener {
         if (!async) {
             finish();
         }
+    }
+
+    /** An exception after the whole response changes nothing, unless it puts that response in doubt. */
+    boolean keepsResponse(Throwable error) {
+        boolean isWhole = claim != null && interruption == null && response.isWhole();
+        if (async || HandledErrors.isDenial(error) || !isAnswered() && (!isWhole || HandledErrors.isRollback(error))) {
+            return false;
+        }
+        // Throwing it on would make the container break the connection.
+        IdempotencyFilter.error("A request failed after its response was complete. The response stands.", error);
+        lateError = error;
+        return true;
     }
 
     private void fail(Throwable error) {
@@ -131,6 +155,9 @@ final class Exchange implements AsyncListener {
 
     /** Notes an exception that the framework turns into a response, after which fewer statuses free the key. */
     void onHandledError(Throwable error) {
+        if (error == lateError) {
+            return;
+        }
         if (HandledErrors.isDenialOfResult(error)) {
             interruption = "access was denied after a method had run";
         } else if (response.getStatus() < HttpServletResponse.SC_MULTIPLE_CHOICES && response.isStreaming()) {
@@ -144,7 +171,13 @@ final class Exchange implements AsyncListener {
 
     void continueAsync(AsyncContext context) {
         async = true;
+        asyncEnd = new CountDownLatch(1);
         context.addListener(this);
+    }
+
+    /** Notes that the handler has completed or dispatched the request. */
+    void endAsync() {
+        asyncEnd.countDown();
     }
 
     void finishAsync() {
@@ -322,7 +355,21 @@ final class Exchange implements AsyncListener {
 
     @Override
     public void onError(AsyncEvent event) {
-        interruption = "the asynchronous request failed";
+        if (!(event.getThrowable() instanceof IOException) || !awaitHandler(event.getAsyncContext().getTimeout())) {
+            interruption = "the asynchronous request failed";
+        }
+    }
+
+    /** The container ends a request whose caller has left once its listeners return, but a retry wants the outcome. */
+    private boolean awaitHandler(long timeoutMillis) {
+        long millis = timeoutMillis > 0 ? Math.min(timeoutMillis, MAX_LINGER_MILLIS) : MAX_LINGER_MILLIS;
+        try {
+            return claim != null && !finished.get() && !response.hasOverflowed()
+                    && asyncEnd.await(millis, TimeUnit.MILLISECONDS) && !response.hasOverflowed();
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
     }
 
     @Override

@@ -35,9 +35,19 @@ final class HandledErrors {
 
     /** Whether Spring Security's filters turn it into a 401 or 403. They look at causes too. */
     static boolean isDenial(Throwable error) {
+        return hasCause(error, "org.springframework.security.");
+    }
+
+    /** Whether it may mean that a transaction around the handler has rolled back. */
+    static boolean isRollback(Throwable error) {
+        return Stream.of("java.sql.", "jakarta.persistence.", "jakarta.transaction.", "org.springframework.dao.",
+                "org.springframework.transaction.").anyMatch(prefix -> hasCause(error, prefix));
+    }
+
+    private static boolean hasCause(Throwable error, String packagePrefix) {
         return causes(error)
                 .flatMap(cause -> Stream.<Class<?>>iterate(cause.getClass(), Objects::nonNull, Class::getSuperclass))
-                .anyMatch(type -> type.getName().startsWith("org.springframework.security."));
+                .anyMatch(type -> type.getName().startsWith(packagePrefix));
     }
 
     /** Whether it comes from a PostAuthorize rule, which has no exception type of its own. */

@@ -96,6 +96,10 @@ public final class IdempotencyFilter implements Filter {
         LOG.log(System.Logger.Level.WARNING, message);
     }
 
+    static void error(String message, Throwable error) {
+        LOG.log(System.Logger.Level.ERROR, message, error);
+    }
+
     /**
      * Configures a filter. By default a response is replayed only to a caller with the same credentials. A wrong value
      * or combination throws {@link IllegalArgumentException}.

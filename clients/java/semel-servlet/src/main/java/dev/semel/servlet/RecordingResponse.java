@@ -26,6 +26,9 @@ final class RecordingResponse extends HttpServletResponseWrapper {
     private boolean overflowed;
     private boolean ended;
     private boolean disconnected;
+    private boolean flushed;
+    private boolean whole;
+    private long declaredLength;
     private String errorMessage;
 
     RecordingResponse(HttpServletResponse response, int maxBytes, Runnable beforeCommit) {
@@ -52,8 +55,25 @@ final class RecordingResponse extends HttpServletResponseWrapper {
         return streamedHead != null;
     }
 
+    boolean hasOverflowed() {
+        return overflowed;
+    }
+
     boolean isEmpty() {
         return !overflowed && writer == null && buffer.size() == 0;
+    }
+
+    /** The framework has nothing more to write. Unless it has flushed, an exception could still replace it. */
+    void markWhole() {
+        whole = flushed;
+    }
+
+    /** Closing does not count, because a try block also closes half a body when it throws. */
+    boolean isWhole() {
+        if (declaredLength > 0) {
+            drainWriter();
+        }
+        return whole || declaredLength > 0 && declaredLength == buffer.size();
     }
 
     boolean isSendError() {
@@ -111,6 +131,7 @@ final class RecordingResponse extends HttpServletResponseWrapper {
     public void reset() {
         resetBuffer();
         writer = null;
+        declaredLength = 0;
         super.reset();
     }
 
@@ -119,6 +140,17 @@ final class RecordingResponse extends HttpServletResponseWrapper {
         if (!isCommitted()) {
             super.setStatus(status);
         }
+    }
+
+    @Override
+    public void setContentLength(int length) {
+        setContentLengthLong(length);
+    }
+
+    @Override
+    public void setContentLengthLong(long length) {
+        declaredLength = length;
+        super.setContentLengthLong(length);
     }
 
     @Override
@@ -218,6 +250,7 @@ final class RecordingResponse extends HttpServletResponseWrapper {
 
         @Override
         public void flush() throws IOException {
+            flushed = true;
             if (!ended && isEventStream()) {
                 startStreaming();
             }

@@ -28,13 +28,14 @@ import org.springframework.web.context.request.async.CallableProcessingIntercept
 import org.springframework.web.context.request.async.WebAsyncUtils;
 import org.springframework.web.method.HandlerMethod;
 import org.springframework.web.servlet.HandlerAdapter;
+import org.springframework.web.servlet.HandlerExceptionResolver;
 import org.springframework.web.servlet.ModelAndView;
 
 /**
  * Claims a request's key after all filters and interceptors, and after method security if the controller has it.
  * So a replay is authorized like a first request, and a denied request leaves no record.
  */
-final class ClaimingHandlerAdapter implements HandlerAdapter, PriorityOrdered {
+final class ClaimingHandlerAdapter implements HandlerAdapter, HandlerExceptionResolver, PriorityOrdered {
     /** Advice with a lower order, which includes method security, runs before the claim. */
     private static final int ADVICE_ORDER = Ordered.LOWEST_PRECEDENCE - 100;
     private static final ThreadLocal<Call> PENDING = new ThreadLocal<>();
@@ -85,6 +86,9 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, PriorityOrdered {
                 Assert.state(view == null && !request.isAsyncStarted(), HandlerAttributes.RECEIPT_RULE);
                 gate.commitReceipt();
             }
+            if (view == null && !request.isAsyncStarted()) {
+                gate.responded(response);
+            }
             return view;
         } catch (Answered e) {
             return null;
@@ -97,6 +101,14 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, PriorityOrdered {
             PENDING.remove();
             gate.closeReceipt();
         }
+    }
+
+    /** Keeps error handlers from replacing a response that would have been sent by now, were it not held back. */
+    @Override
+    public ModelAndView resolveException(
+            HttpServletRequest request, HttpServletResponse response, Object handler, Exception error) {
+        return request.getAttribute(ClaimGate.ATTRIBUTE) instanceof ClaimGate gate && gate.keepsResponse(error)
+                ? new ModelAndView() : null;
     }
 
     /** Adds to a controller's proxy but never creates one, which would break private and final handlers. */
