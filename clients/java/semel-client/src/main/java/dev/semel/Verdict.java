@@ -25,7 +25,10 @@ public final class Verdict {
         return new Verdict("completed", evidence, ValueCodec.DEFAULT.encode(result, null), null);
     }
 
-    /** The effect did not happen, so the key may run again. */
+    /**
+     * The effect did not happen, so the key may run again. Answer this only from an authoritative look-up by the
+     * downstream key. After an empty search, which may lag, answer {@link #unknown}.
+     */
     public static Verdict noEffect(String evidence) {
         return new Verdict("no_effect", evidence, null, null);
     }
