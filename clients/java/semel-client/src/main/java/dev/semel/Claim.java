@@ -398,8 +398,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     /** The digest that a receipt stores: that of the highest scheme, which a deploy is least likely to change. */
     String fingerprint() {
-        return fingerprints.valueStream().max(Comparator.comparingInt(one -> one.path("scheme").asInt()))
-                .orElseThrow().path("digest").asText();
+        return fingerprints.findParents("scheme").stream()
+                .max(Comparator.comparingInt(one -> one.path("scheme").asInt())).orElseThrow().path("digest").asText();
     }
 
     boolean hasFingerprint(String digest) {

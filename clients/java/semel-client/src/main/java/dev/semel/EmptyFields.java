@@ -43,8 +43,11 @@ final class EmptyFields extends BeanSerializerModifier {
             return false;
         }
         claim.withArray("formerly").insert(0, claim.get("record").<ObjectNode>deepCopy().without("tenant"));
-        claim.get("formerly").valueStream().filter(former -> !former.path("shared").asBoolean()).forEach(former ->
-                ((ObjectNode) former).putArray("fingerprints").add(last.<ObjectNode>deepCopy().put("scheme", 1)));
+        for (JsonNode former : claim.get("formerly")) {
+            if (!former.path("shared").asBoolean()) {
+                ((ObjectNode) former).putArray("fingerprints").add(last.<ObjectNode>deepCopy().put("scheme", 1));
+            }
+        }
         return true;
     }
 

@@ -54,7 +54,7 @@ final class LibraryTypes extends NopAnnotationIntrospector {
             return loader.loadClass("com.google.gson.JsonParser").getMethod("parseString", String.class)
                     .invoke(null, json.toString());
         }
-        if (json.propertyStream().anyMatch(member -> member.getKey().chars().anyMatch(Character::isUpperCase))) {
+        if (json.properties().stream().anyMatch(one -> one.getKey().chars().anyMatch(Character::isUpperCase))) {
             throw new IllegalArgumentException("An earlier release stored this as a bean, and not as Stripe's JSON");
         }
         Object gson = loader.loadClass("com.stripe.net.ApiResource").getField("GSON").get(null);
