@@ -60,7 +60,7 @@ class ReportQueueTest {
                     Importer.<String>builder(client).request((id, r) -> r.operation("late").key(id).payload(1)).build();
             assertUnrecorded(() -> importer.run(List.of("a", "b"), row -> pause()), () -> { });
         }
-        assertThat(Fixtures.get("late", "b").path("state").asText()).isEqualTo("completed");
+        assertThat(Fixtures.get("late", "a").path("state").asText()).isEqualTo("completed");
     }
 
     @Test

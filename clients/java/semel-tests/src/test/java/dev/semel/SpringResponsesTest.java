@@ -22,6 +22,7 @@ import java.util.UUID;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -85,7 +86,7 @@ class SpringResponsesTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"emitter", "body", "servlet", "failing"})
+    @ValueSource(strings = {"emitter", "body", "servlet", "failing", "early"})
     void aHandlerFinishesItsEventsAfterTheCallerHasLeft(String kind) throws Exception {
         try (Socket socket = new Socket("127.0.0.1", caller.port())) {
             socket.setSoLinger(true, 0);
@@ -93,11 +94,14 @@ class SpringResponsesTest {
             socket.getOutputStream().write(("POST /events/" + kind + " HTTP/1.1\r\nHost: shop\r\nIdempotency-Key: "
                     + caller.key() + "\r\nContent-Length: 0\r\n\r\n").getBytes(UTF_8));
             assertThat(socket.getInputStream().readNBytes(12)).asString().isEqualTo("HTTP/1.1 200");
+            // Tomcat may tell no listener of a write that fails before the handler's method has returned.
+            Fixtures.await(() -> kind.equals("early") || Thread.getAllStackTraces().values().stream()
+                    .flatMap(Stream::of).noneMatch(frame -> frame.getClassName().endsWith("AbstractProcessorLight")));
         } finally {
             CALLER_LEFT.release();
         }
         assertThat(caller.post("/events/" + kind, "", "Prefer", "wait=30").body())
-                .contains(kind.equals("failing") ? "outcome_indeterminate" : "data:" + EVENTS);
+                .contains(kind.matches("failing|early") ? "outcome_indeterminate" : "data:" + EVENTS);
     }
 
     @ParameterizedTest
@@ -105,6 +109,8 @@ class SpringResponsesTest {
     void anExceptionAfterTheWholeResponseLeavesItAsItIs(String where) throws Exception {
         HttpResponse<String> first = caller.post("/late/" + where, "");
         assertThat(first.statusCode()).isEqualTo(201);
+        assertThat(first.body()).contains("order");
+        assertThat(first.headers().firstValue("Content-Type").orElseThrow()).contains("json");
         Caller.assertReplay(first, caller.post("/late/" + where, ""));
     }
 
@@ -216,15 +222,25 @@ class SpringResponsesTest {
         }
 
         @Idempotent
+        @PostMapping("/events/early")
+        void early(HttpServletRequest request, HttpServletResponse response) throws IOException {
+            response.setContentType("text/event-stream");
+            PrintWriter out = response.getWriter();
+            request.startAsync().setTimeout(100);
+            CompletableFuture.runAsync(() -> emit(event -> out.append("data:" + event + "\n\n").flush())).join();
+        }
+
+        @Idempotent
         @PostMapping({"/late/interceptor", "/late/filter", "/late/commit"})
         ResponseEntity<Object> late() {
-            return ResponseEntity.status(201).body(Map.of("id", UUID.randomUUID()));
+            return ResponseEntity.status(201).body(Map.of("order", UUID.randomUUID()));
         }
 
         @Idempotent
         @PostMapping("/late/{how}")
         void written(@PathVariable String how, HttpServletResponse response) throws IOException {
             response.setStatus(201);
+            response.setContentType("application/json");
             response.setContentLength(Map.of("length", 5, "short", 6).getOrDefault(how, -1));
             try (PrintWriter out = response.getWriter()) {
                 out.print("order");

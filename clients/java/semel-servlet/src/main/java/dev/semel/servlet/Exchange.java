@@ -24,7 +24,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
 /** A request with a key, up to its recorded or replayed response, across asynchronous dispatches. */
 final class Exchange implements AsyncListener {
     private static final String UNDONE_STEP = "the application answered a success, but a receipt did not commit";
-    /** The longest that a container's thread waits for an asynchronous handler whose caller has left. */
+    private static final String ABANDONED = "the caller left, and the request did not end in time";
+    /** The longest wait for an asynchronous handler whose caller has left. */
     private static final long MAX_LINGER_MILLIS = 60_000;
 
     private final Settings settings;
@@ -43,6 +44,7 @@ final class Exchange implements AsyncListener {
     private volatile String interruption;
     private volatile Throwable handledError;
     private volatile Throwable lateError;
+    private volatile AsyncContext asyncContext;
     private volatile CountDownLatch asyncEnd;
     private volatile boolean hadNoEffect;
     private volatile boolean hasReported;
@@ -114,21 +116,41 @@ final class Exchange implements AsyncListener {
             }
             throw e;
         }
-        if (!async) {
+        if (async) {
+            response.afterDisconnect(lingerMillis(), this::abandon);
+        } else {
             finish();
+        }
+    }
+
+    private long lingerMillis() {
+        long timeout = asyncContext.getTimeout();
+        return timeout > 0 ? Math.min(timeout, MAX_LINGER_MILLIS) : MAX_LINGER_MILLIS;
+    }
+
+    /** Tomcat sometimes drops an asynchronous request whose caller has left, and tells no listener. */
+    private void abandon() {
+        if (!finished.getAndSet(true)) {
+            body.release();
+            if (claim != null && claim.isOpen()) {
+                warnIndeterminate(ABANDONED);
+                claim.suspend(ABANDONED);
+            }
         }
     }
 
     /** An exception after the whole response changes nothing, unless it puts that response in doubt. */
     boolean keepsResponse(Throwable error) {
         boolean isWhole = claim != null && interruption == null && response.isWhole();
-        if (async || HandledErrors.isDenial(error) || !isAnswered() && (!isWhole || HandledErrors.isRollback(error))) {
-            return false;
+        boolean keeps = !async && !HandledErrors.isDenial(error)
+                && (isAnswered() || isWhole && !HandledErrors.isRollback(error));
+        response.settleReset(keeps);
+        if (keeps) {
+            // Throwing it on would make the container break the connection.
+            IdempotencyFilter.error("A request failed after its response was complete. The response stands.", error);
+            lateError = error;
         }
-        // Throwing it on would make the container break the connection.
-        IdempotencyFilter.error("A request failed after its response was complete. The response stands.", error);
-        lateError = error;
-        return true;
+        return keeps;
     }
 
     private void fail(Throwable error) {
@@ -171,6 +193,7 @@ final class Exchange implements AsyncListener {
 
     void continueAsync(AsyncContext context) {
         async = true;
+        asyncContext = context;
         asyncEnd = new CountDownLatch(1);
         context.addListener(this);
     }
@@ -355,17 +378,16 @@ final class Exchange implements AsyncListener {
 
     @Override
     public void onError(AsyncEvent event) {
-        if (!(event.getThrowable() instanceof IOException) || !awaitHandler(event.getAsyncContext().getTimeout())) {
+        if (!(event.getThrowable() instanceof IOException) || !awaitHandler()) {
             interruption = "the asynchronous request failed";
         }
     }
 
     /** The container ends a request whose caller has left once its listeners return, but a retry wants the outcome. */
-    private boolean awaitHandler(long timeoutMillis) {
-        long millis = timeoutMillis > 0 ? Math.min(timeoutMillis, MAX_LINGER_MILLIS) : MAX_LINGER_MILLIS;
+    private boolean awaitHandler() {
         try {
             return claim != null && !finished.get() && !response.hasOverflowed()
-                    && asyncEnd.await(millis, TimeUnit.MILLISECONDS) && !response.hasOverflowed();
+                    && asyncEnd.await(lingerMillis(), TimeUnit.MILLISECONDS) && !response.hasOverflowed();
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
             return false;

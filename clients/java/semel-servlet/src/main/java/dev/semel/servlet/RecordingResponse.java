@@ -11,6 +11,8 @@ import java.io.IOException;
 import java.io.OutputStreamWriter;
 import java.io.PrintWriter;
 import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 
 /**
  * Holds a response back until its outcome is durable. Event streams and bodies too large to store are passed on as
@@ -25,11 +27,16 @@ final class RecordingResponse extends HttpServletResponseWrapper {
     private Headers streamedHead;
     private boolean overflowed;
     private boolean ended;
-    private boolean disconnected;
+    private final CompletableFuture<Void> disconnected = new CompletableFuture<>();
     private boolean flushed;
     private boolean whole;
     private long declaredLength;
+    private Saved saved;
     private String errorMessage;
+
+    /** A whole response as it was before a reset. */
+    private record Saved(int status, String type, String disposition, byte[] body) {
+    }
 
     RecordingResponse(HttpServletResponse response, int maxBytes, Runnable beforeCommit) {
         super(response);
@@ -55,6 +62,11 @@ final class RecordingResponse extends HttpServletResponseWrapper {
         return streamedHead != null;
     }
 
+    /** Runs the action on another thread, this long after a write to the caller has failed. */
+    void afterDisconnect(long millis, Runnable action) {
+        disconnected.thenRunAsync(action, CompletableFuture.delayedExecutor(millis, TimeUnit.MILLISECONDS));
+    }
+
     boolean hasOverflowed() {
         return overflowed;
     }
@@ -73,7 +85,25 @@ final class RecordingResponse extends HttpServletResponseWrapper {
         if (declaredLength > 0) {
             drainWriter();
         }
-        return whole || declaredLength > 0 && declaredLength == buffer.size();
+        return whole || declaredLength > 0 && declaredLength == buffer.size() || saved != null && buffer.size() == 0;
+    }
+
+    /** Spring clears the body and its type before it asks who handles an exception. */
+    private void saveIfWhole() {
+        if (saved == null && !isCommitted() && isWhole()) {
+            saved = new Saved(getStatus(), getContentType(), getHeader("Content-Disposition"), buffer.toByteArray());
+        }
+    }
+
+    /** Ends what {@link #saveIfWhole} began, and with {@code undo} brings the response back. */
+    void settleReset(boolean undo) {
+        if (undo && saved != null && buffer.size() == 0) {
+            setStatus(saved.status());
+            setContentType(saved.type());
+            super.setHeader("Content-Disposition", saved.disposition());
+            buffer.writeBytes(saved.body());
+        }
+        saved = null;
     }
 
     boolean isSendError() {
@@ -124,6 +154,8 @@ final class RecordingResponse extends HttpServletResponseWrapper {
         if (isCommitted()) {
             throw new IllegalStateException("The response is already committed");
         }
+        saveIfWhole();
+        whole = false;
         buffer.reset();
     }
 
@@ -155,6 +187,9 @@ final class RecordingResponse extends HttpServletResponseWrapper {
 
     @Override
     public void setHeader(String name, String value) {
+        if (value == null) {
+            saveIfWhole();
+        }
         if (!Rules.HEADER_REPLAYED.equalsIgnoreCase(name)) {
             super.setHeader(name, value);
         }
@@ -187,6 +222,7 @@ final class RecordingResponse extends HttpServletResponseWrapper {
     /** Discards the body, and ignores further writes. */
     void end(int status) {
         resetBuffer();
+        saved = null;
         setStatus(status);
         ended = true;
     }
@@ -214,14 +250,14 @@ final class RecordingResponse extends HttpServletResponseWrapper {
     /** A caller that disconnects must not fail the handler: its retry wants the outcome. */
     private void forward(byte[] bytes, int offset, int length) throws IOException {
         try {
-            if (!disconnected) {
+            if (!disconnected.isDone()) {
                 super.getOutputStream().write(bytes, offset, length);
                 super.flushBuffer();
             }
         } catch (IOException e) {
-            disconnected = true;
+            disconnected.complete(null);
         }
-        if (disconnected && overflowed && isEventStream()) {
+        if (disconnected.isDone() && overflowed && isEventStream()) {
             throw new IOException("The caller disconnected, and the event stream is too long to record");
         }
     }
@@ -251,7 +287,7 @@ final class RecordingResponse extends HttpServletResponseWrapper {
         @Override
         public void flush() throws IOException {
             flushed = true;
-            if (!ended && isEventStream()) {
+            if (!ended && streamedHead == null && isEventStream()) {
                 startStreaming();
             }
         }
