@@ -12,6 +12,7 @@ import dev.semel.spring.Idempotent;
 import dev.semel.spring.SemelAutoConfiguration;
 import java.net.ConnectException;
 import java.util.List;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -60,6 +61,7 @@ class HandlerRetriesTest {
             assertThat(sendTwice(mvc, "/hold/lock")).isEqualTo("500 409 after 1");
             assertThat(sendTwice(mvc, "/default/lock,timeout")).isEqualTo("500 409 after 2");
             assertThat(sendTwice(mvc, "/default/keyed,none,none")).isEqualTo("500 409 after 3");
+            assertThat(sendTwice(mvc, "/default/keyed,future,future")).isEqualTo("500 409 after 3");
         });
     }
 
@@ -102,6 +104,7 @@ class HandlerRetriesTest {
             }
             throw switch (failures.get(index)) {
                 case "none" -> new NoEffectException("declined");
+                case "future" -> new CompletionException(new NoEffectException("declined"));
                 case "lock" -> new OptimisticLockingFailureException("stale");
                 case "connect" -> new IllegalStateException(new ConnectException());
                 case "keyed" -> new IllegalStateException(CurrentClaim.get().downstreamKey());
