@@ -30,16 +30,20 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) (Identity, *Proble
 	}
 	id.Bound = []fingerprint.Fingerprint{{Scheme: callerScheme, Digest: bound.sum('c')}}
 	// Records and instances of earlier releases know only scheme 2.
-	id.Formerly = append([]Former{{Name: id.Name, Reserve: true, KeepFingerprints: true}}, id.Formerly...)
+	id.Formerly = append([]Former{{Name: id.Name, Reserve: true, KeepFingerprints: true, Optional: true}}, id.Formerly...)
 	for i, former := range id.Formerly {
 		if len(former.Fingerprints) == 0 {
 			id.Formerly[i].Fingerprints = []fingerprint.Fingerprint{id.Fingerprint}
 		}
 	}
 	if !s.Steps {
-		// The store keeps two users apart under this name, but not a user and a guest.
-		key := CallerGuestKeyPrefix + preimage{}.value(id.Key).digest(id.content).sum('g').String()
-		id.Formerly = append(id.Formerly, Former{Name: Name{Operation: id.Operation, Key: key}, Reserve: true, Optional: true})
+		// The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+		suffix := preimage{}.value(id.Key).digest(id.content).sum('g').String()
+		for _, prefix := range []string{CallerGuestKeyPrefix, CallerUserKeyPrefix} {
+			isOwn := (prefix == CallerGuestKeyPrefix) == (scope.Principal == "")
+			side := Name{Operation: id.Operation, Key: prefix + suffix}
+			id.Formerly = append(id.Formerly, Former{Name: side, Reserve: isOwn, Shared: isOwn, Optional: true})
+		}
 	}
 	return id, nil
 }

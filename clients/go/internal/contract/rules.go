@@ -100,6 +100,7 @@ var CallerPlaceholders = []string{
 }
 
 const CallerGuestKeyPrefix = "guest:"
+const CallerUserKeyPrefix = "user:"
 const CallerRedirectKeySuffix = ":redirected"
 
 // What a response's status does to its key.

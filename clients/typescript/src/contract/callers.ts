@@ -24,12 +24,15 @@ export function bind(settings: Settings, request: HttpRequest, { principal }: Re
   // Records and instances of earlier releases know only scheme 2.
   const older = [identity.fingerprint];
   const { tenant: _tenant, ...name } = identity.record;
-  const names: FormerIdentity[] = [{ ...name, keep_fingerprints: true }, ...identity.formerly];
+  const names: FormerIdentity[] = [{ ...name, keep_fingerprints: true, optional: true }, ...identity.formerly];
   const formerly = names.map((one) => (one.fingerprints?.length ? one : { ...one, fingerprints: older }));
   if (!refusesGuests) {
-    // The store keeps two users apart under this name, but not a user and a guest.
-    const key = toHex(digest('g', values(name.key, fromHex(identity.content().digest))));
-    formerly.push({ operation: name.operation, key: rules.CALLER_GUEST_KEY_PREFIX + key, optional: true });
+    // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+    const suffix = toHex(digest('g', values(name.key, fromHex(identity.content().digest))));
+    for (const prefix of [rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX]) {
+      const flags = (prefix === rules.CALLER_GUEST_KEY_PREFIX) === !principal ? { shared: true } : { reserve: false };
+      formerly.push({ operation: name.operation, key: prefix + suffix, optional: true, ...flags });
+    }
   }
   const bound = toHex(digest('c', values(fromHex(identity.fingerprint.digest)), caller));
   return { ...identity, formerly, bound: { scheme: 3, digest: bound } };

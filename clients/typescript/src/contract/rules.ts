@@ -89,6 +89,7 @@ export const CALLER_PLACEHOLDERS: ReadonlyArray<string> = [
   "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
 ];
 export const CALLER_GUEST_KEY_PREFIX: string = "guest:";
+export const CALLER_USER_KEY_PREFIX: string = "user:";
 export const CALLER_REDIRECT_KEY_SUFFIX: string = ":redirected";
 
 // What a response's status does to its key.

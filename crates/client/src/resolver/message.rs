@@ -20,8 +20,10 @@ pub fn encode_question(question: &Unresolved) -> String {
         ("operation", question.operation.as_str().into()),
         ("key", question.key.as_str().into()),
     ]);
-    let fingerprints = question.fingerprints.iter();
-    let fingerprints = fingerprints.map(|f| Json::object([("scheme", f.scheme().into()), ("digest", f.hex().into())]));
+    let mut fingerprints = question.fingerprints.clone();
+    fingerprints.sort_by_key(|one| one.scheme());
+    let fingerprints =
+        fingerprints.iter().map(|f| Json::object([("scheme", f.scheme().into()), ("digest", f.hex().into())]));
     let checkpoint = question.checkpoint.as_ref().map(|checkpoint| {
         Json::object([("name", checkpoint.name.as_str().into()), ("data", STANDARD.encode(&checkpoint.data).into())])
     });

@@ -27,7 +27,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, Response, header, request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
-use semel_client::{Builder, Claim, Client, Error, Found, OnFailure, Outcome, with_traceparent};
+use semel_client::{Builder, Claim, Client, Error, Found, Outcome, with_traceparent};
 use semel_core::{
     fingerprint::Fingerprint,
     id, limits,
@@ -56,12 +56,10 @@ use crate::{
     protocol::{
         answer,
         body::{Body, Spooled},
-        bounds,
-        call::Call,
-        callers, claim,
+        bounds, callers, claim,
         credentials::Credentials,
         encoding::{Accepted, Content},
-        fingerprint::{BodyDigests, Fingerprints},
+        fingerprint::{self, BodyDigests, Fingerprints},
         grpc, identity, json_rpc,
         names::{Name, Names},
         prefer,
@@ -317,7 +315,7 @@ impl Door {
                 if intent.keyed.key.as_ref().is_some_and(|key| id::is_guessable_key(key.as_str())) {
                     self.0.counts.guessable_keys.fetch_add(1, Ordering::Relaxed);
                 }
-                let fingerprint = self.for_receipt(&intent, &claim, fingerprint).await?;
+                let fingerprint = for_receipt(&claim, fingerprint).await?;
                 let work = Work::new(self.clone(), &intent, &claim, slot);
                 let request = work::request(intent, &claim, fingerprint, upstream.is_in_process());
                 let (told, tell) = oneshot::channel();
@@ -367,20 +365,7 @@ impl Door {
         };
         let claimed = claimant.claim_for(upstream).await.map_err(|error| unclaimed(&error))?;
         let claimed = self.resolve(&mut claimant, rules, claimed).await?;
-        Ok(Claiming { claimed, fingerprint: fingerprints.current, canonical: claimant.names.canonical })
-    }
-
-    /// The digest for `Semel-Fingerprint`. The attempts at a tool call differ in scheme 2, and a receipt must have the record's.
-    async fn for_receipt(&self, intent: &Intent<'_>, claim: &Claim, own: Fingerprint) -> Result<Fingerprint, Problem> {
-        let is_tool_call = intent.keyed.call.as_ref().is_some_and(Call::is_tool_call);
-        if !is_tool_call || claim.on_failure() != Some(OnFailure::Receipt) {
-            return Ok(own);
-        }
-        let recorded = Box::pin(claim.earlier_fingerprints()).await;
-        let recorded = recorded.map_err(|error| unclaimed(&error).with_effect(Effect::Unknown))?;
-        let digest =
-            recorded.iter().find(|one| one.scheme == own.scheme()).and_then(|one| one.digest[..].try_into().ok());
-        Ok(digest.map_or(own, |digest| Fingerprint::new(own.scheme(), digest)))
+        Ok(Claiming { claimed, fingerprint: claimant.fingerprint, canonical: claimant.names.canonical })
     }
 
     async fn names(&self, intent: &Intent<'_>, fingerprints: Fingerprints) -> Result<Names, Problem> {
@@ -503,7 +488,7 @@ impl Door {
 /// The result of a claim.
 struct Claiming {
     claimed: Claimed,
-    /// The request's, in scheme 2.
+    /// What the claim compared.
     fingerprint: Fingerprint,
     canonical: Name,
 }
@@ -513,6 +498,17 @@ enum Answer {
     First(Response<Body>),
     /// What came of an earlier one.
     Again(Response<Body>),
+}
+
+/// The digest for `Semel-Fingerprint`: that of the record's highest scheme, which is where resolvers look for it.
+async fn for_receipt(claim: &Claim, own: Fingerprint) -> Result<Fingerprint, Problem> {
+    if own.scheme() == fingerprint::SCHEME {
+        return Ok(own);
+    }
+    // An earlier release may have made the record.
+    let recorded = Box::pin(claim.earlier_fingerprints()).await.map_err(|error| unclaimed(&error))?;
+    let highest = recorded.iter().max_by_key(|one| one.scheme);
+    Ok(highest.and_then(|one| Some(Fingerprint::new(one.scheme, one.digest[..].try_into().ok()?))).unwrap_or(own))
 }
 
 fn age(since: Option<SystemTime>) -> Duration {

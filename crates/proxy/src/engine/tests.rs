@@ -309,7 +309,9 @@ async fn identity_and_caller() {
                 names.bind(&intent.keyed, &fingerprints);
             }
             let is_listed = |wanted: &&Value| {
-                let is_guest_name = text(&wanted["key"]).starts_with(rules::CALLER_GUEST_KEY_PREFIX);
+                let is_guest_name = [rules::CALLER_GUEST_KEY_PREFIX, rules::CALLER_USER_KEY_PREFIX]
+                    .iter()
+                    .any(|prefix| text(&wanted["key"]).starts_with(prefix));
                 let absent = (names.own.principal.is_some() || is_guest_name).then_some("");
                 let principal = wanted["principal"].as_str().or(absent).map(str::to_owned);
                 let name =

@@ -1,4 +1,4 @@
-//! Fingerprint scheme 3, which keeps a user's accounts apart, and the name under which a user and a guest meet. FORMAT.md
+//! Fingerprint scheme 3, which keeps a user's accounts apart, and the names under which a user and a guest meet. FORMAT.md
 //! defines both.
 
 use http::request;
@@ -57,10 +57,11 @@ pub(crate) fn bound(head: &request::Parts, route: &Route, keyed: &Keyed, request
     Some(Fingerprint::new(SCHEME, hash.finish()))
 }
 
-/// `content` is the request's fingerprint without credentials.
-pub(crate) fn guest_key(key: &str, content: Fingerprint) -> String {
+/// The keys that a guest and a user reserve. `content` is the request's fingerprint without credentials.
+pub(crate) fn meeting_keys(key: &str, content: Fingerprint) -> [String; 2] {
     let mut hash = Hasher::new(b'g');
     hash.value(Some(key.as_bytes()));
     hash.value(Some(content.digest()));
-    [rules::CALLER_GUEST_KEY_PREFIX, &hex(&hash.finish())].concat()
+    let suffix = hex(&hash.finish());
+    [rules::CALLER_GUEST_KEY_PREFIX, rules::CALLER_USER_KEY_PREFIX].map(|prefix| [prefix, &suffix].concat())
 }

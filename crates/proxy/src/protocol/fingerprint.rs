@@ -27,7 +27,7 @@ pub(crate) struct Fingerprints {
     pub comparable: Fingerprint,
     /// `comparable` without credentials.
     pub content: Fingerprint,
-    /// Scheme 3. The claim compares it in place of `current`, which receipts keep.
+    /// Scheme 3. The claim compares it in place of `current`.
     pub bound: Option<Fingerprint>,
     /// What release 0.2.0 computed, if that differs.
     pub released: Option<Fingerprint>,

@@ -179,9 +179,13 @@ impl Names {
             }
         }
         if keyed.admits_guests {
-            // The store keeps two users apart under this name, but not a user and a guest.
-            let key = callers::guest_key(&self.canonical.key, fingerprints.content);
-            added.push(Former::optional(Name { principal: Some(String::new()), key, ..self.canonical.clone() }));
+            // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+            let is_guest = keyed.caller_kind == Some(CallerKind::Guest);
+            let keys = callers::meeting_keys(&self.canonical.key, fingerprints.content);
+            for (key, is_own) in keys.into_iter().zip([is_guest, !is_guest]) {
+                let side = Name { principal: Some(String::new()), key, ..self.canonical.clone() };
+                added.push(Former { reserve: is_own, shared: is_own, ..Former::optional(side) });
+            }
         }
         self.formerly.extend(added);
     }

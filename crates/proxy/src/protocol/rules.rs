@@ -100,6 +100,7 @@ pub(crate) const CALLER_PLACEHOLDERS: &[&str] = &[
     "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
 ];
 pub(crate) const CALLER_GUEST_KEY_PREFIX: &str = "guest:";
+pub(crate) const CALLER_USER_KEY_PREFIX: &str = "user:";
 pub(crate) const CALLER_REDIRECT_KEY_SUFFIX: &str = ":redirected";
 
 // What a response's status does to its key.

@@ -121,6 +121,17 @@ async fn a_retry_gets_the_outcome_that_the_resolver_finds() {
 }
 
 #[tokio::test]
+async fn the_last_fingerprint_of_a_question_is_the_one_that_the_upstream_got() {
+    let resolver = Upstream::always(verdict(COMPLETED)).await;
+    let route = format!("{}\nprincipal = {{ header = 'X-User' }}", resolver_url(&resolver));
+    let setting = Setting::routed(&route, failing_once(Answer::Reset(Vec::new())).await).await;
+    assert_eq!(setting.ask(Asked::order("k").line("X-User", "7")).await.status, 502);
+    semel_testkit::until("the question", async || resolver.calls() > 0).await;
+    let sent = &setting.upstream.last_fields("semel-fingerprint")[0];
+    assert!(resolver.last().contains(&format!(r#""scheme":3,"digest":"{sent}"}}]"#)), "{}", resolver.last());
+}
+
+#[tokio::test]
 async fn keys_settle_in_the_background_but_only_those_of_the_route() {
     let resolver = Upstream::always(verdict(COMPLETED)).await;
     let config = format!(

@@ -30,11 +30,14 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
         caller = values(b"user") + header_fields(request.headers, account_headers(settings, request))
     name, older = identity.name, [identity.fingerprint]
     # Records and instances of earlier releases know only scheme 2.
-    formerly = [Former(name, older, keep_fingerprints=True)]
+    formerly = [Former(name, older, keep_fingerprints=True, optional=True)]
     formerly += [former._replace(fingerprints=former.fingerprints or older) for former in identity.formerly]
     if not settings.steps:
-        # The store keeps two users apart under this name, but not a user and a guest.
-        key = rules.CALLER_GUEST_KEY_PREFIX + digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
-        formerly.append(Former(name._replace(principal=None, key=key), optional=True))
+        # The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+        suffix = digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
+        for prefix in (rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX):
+            is_own = (prefix == rules.CALLER_USER_KEY_PREFIX) == bool(principal)
+            side = name._replace(principal=None, key=prefix + suffix)
+            formerly.append(Former(side, reserve=is_own, shared=is_own, optional=True))
     bound = Fingerprint(SCHEME, digest(b"c", values(identity.fingerprint.digest), caller))
     return identity._replace(formerly=formerly, bound=bound)

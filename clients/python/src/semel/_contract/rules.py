@@ -94,6 +94,7 @@ CALLER_PLACEHOLDERS: Final[Sequence[str]] = [
     "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined",
 ]
 CALLER_GUEST_KEY_PREFIX: Final[str] = "guest:"
+CALLER_USER_KEY_PREFIX: Final[str] = "user:"
 CALLER_REDIRECT_KEY_SUFFIX: Final[str] = ":redirected"
 
 # What a response's status does to its key.

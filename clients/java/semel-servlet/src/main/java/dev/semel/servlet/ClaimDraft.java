@@ -177,8 +177,6 @@ final class ClaimDraft {
         if (usesScheme3()) {
             fingerprint = Scheme3.digest(settings, sent, chosen, identity);
             formerly = Scheme3.formerly(settings, identity, formerly);
-            // This is the claim's own name, and a token may cover only the name of release 0.2.0.
-            formerly.get(0).put("optional", true);
         }
         RunRequest run = builder.build();
         ObjectNode claim = prepare(run);

@@ -76,6 +76,7 @@ final class Rules {
     static final List<String> CALLER_PLACEHOLDERS = List.of(
         "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined");
     static final String CALLER_GUEST_KEY_PREFIX = "guest:";
+    static final String CALLER_USER_KEY_PREFIX = "user:";
     static final String CALLER_REDIRECT_KEY_SUFFIX = ":redirected";
 
     // What a response's status does to its key.

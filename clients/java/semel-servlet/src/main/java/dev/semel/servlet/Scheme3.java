@@ -11,7 +11,7 @@ import java.util.List;
 final class Scheme3 {
     static final int SCHEME = 3;
     /** How many former identities {@link #formerly} adds at most. */
-    static final int ADDED_NAMES = 2;
+    static final int ADDED_NAMES = 3;
 
     private Scheme3() {
     }
@@ -31,17 +31,20 @@ final class Scheme3 {
         return new Identity.Digest(SCHEME, Bytes.hex(Scheme2.digest('c', Scheme2.values(base.bytes()) + caller)));
     }
 
-    /** Gives these former identities the scheme 2 digest that release 0.3.0 knows, and adds the name of a guest. */
+    /** Gives these former identities the scheme 2 digest that release 0.3.0 knows, and adds the guest names. */
     static List<ObjectNode> formerly(Settings settings, Identity identity, List<ObjectNode> others) {
         List<ObjectNode> formerly = new ArrayList<>(others);
-        formerly.add(0, identity.name().toJson().put("keep_fingerprints", true));
+        formerly.add(0, identity.name().toJson().put("keep_fingerprints", true).put("optional", true));
         formerly.stream().filter(former -> !former.has("fingerprints"))
                 .forEach(former -> former.putArray("fingerprints").add(identity.fingerprint().toJson()));
         if (!settings.needsPrincipal()) {
-            // The store keeps two users apart under this name, but not a user and a guest.
+            // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
             String digest = Scheme2.digest('g', Scheme2.values(identity.name().key(), identity.content().bytes()));
-            String key = Rules.CALLER_GUEST_KEY_PREFIX + Bytes.hex(digest);
-            formerly.add(new Identity.Name(identity.name().operation(), null, key).toJson().put("optional", true));
+            for (String prefix : List.of(Rules.CALLER_GUEST_KEY_PREFIX, Rules.CALLER_USER_KEY_PREFIX)) {
+                boolean isOwn = prefix.equals(Rules.CALLER_GUEST_KEY_PREFIX) == (identity.name().principal() == null);
+                Identity.Name side = new Identity.Name(identity.name().operation(), null, prefix + Bytes.hex(digest));
+                formerly.add(side.toJson().put("optional", true).put(isOwn ? "shared" : "reserve", isOwn));
+            }
         }
         return formerly;
     }
