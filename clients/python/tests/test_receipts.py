@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import decimal
 import functools
 import json
@@ -281,6 +282,103 @@ class SQLite(Cases, ClientTest):
         self.assertEqual((decision.action, type(decision.error)), ("retry", semel.Indeterminate))
         owner.send_signal(signal.SIGCONT)
         self.assertEqual((owner.wait(LONG_S), self.order().value, self.orders()), (0, "first", 1))
+
+
+@dataclasses.dataclass
+class Order:
+    item: str = "tea"
+    coupon: str | None = None
+
+
+@dataclasses.dataclass
+class OrderWithNote(Order):
+    note: str | None = None
+
+
+class TypedRequests(WithShop, ClientTest):
+    """A record keeps the fingerprints of its first attempt. Release 0.3.0 sent only scheme 1."""
+
+    kind = shops.SQLiteShop
+    whole = semel.Fingerprint.json({"item": "tea", "coupon": None})
+    filled = semel.Fingerprint(4, semel.Fingerprint.json({"item": "tea"}).digest)
+
+    def crash(self, *fingerprints):
+        self.operation += "x"
+        grant = self.client.records.claim(self.record(), fingerprints=fingerprints, on_failure="receipt")
+        self.client.records.suspend(self.record(), grant["fence"], "crashed")
+        return grant
+
+    def run_one(self, request):
+        return self.order(request=request, wait_s=30)
+
+    def import_one(self, request):
+        handler = self.shop.handler(self.operation, lambda: None)
+        return self.shop.call("import_batches", self.operation, [request], handler, key=lambda _: "k")
+
+    def test_a_retry_writes_a_receipt_that_settles_a_record_without_scheme_4(self):
+        for retry in (self.run_one, self.import_one):
+            with self.subTest(retry.__name__):
+                self.crash(self.whole)
+                retry(Order())
+                # What a resolver would be asked if the retry had died before its report.
+                question = Question.of_wire({**self.client.records.get(self.record()), "on_failure": "receipt"})
+                self.assertEqual((self.shop.call("resolve", question).verdict, self.orders()), ("completed", 1))
+
+    def test_a_retry_finds_a_receipt_with_another_digest_of_the_record(self):
+        for retry in (self.run_one, self.import_one):
+            with self.subTest(retry.__name__):
+                grant = self.crash(self.filled, self.whole)
+                headers = {"Semel-Fence": grant["fence"], "Semel-Downstream-Key": grant["downstream_key"]}
+                handler = self.shop.handler(self.operation, lambda: "first")
+                self.shop.call("commit", {**headers, "Semel-Fingerprint": self.whole.hex}, handler)
+                retry(OrderWithNote())
+                self.assertEqual((self.state(), self.orders()), ("completed", 1))
+
+    def test_only_a_retry_reads_the_record_and_it_does_not_run_without_it(self):
+        post = self.client.transport.post
+
+        def without_get(path, body, *args, **kwargs):
+            if path == "/v1/get" or any("get" in item for item in body.get("items", ())):
+                raise semel.Refused({"code": "forbidden", "detail": "no reads", "effect": "none"})
+            return post(path, body, *args, **kwargs)
+
+        for retry, error in ((self.run_one, semel.Indeterminate), (self.import_one, semel.Refused)):
+            with self.subTest(retry.__name__):
+                with mock.patch.object(self.client.transport, "post", without_get):
+                    self.operation += "x"
+                    retry(Order())
+                    self.crash(self.whole)
+                    self.assertRaises(error, retry, Order())
+                self.assertEqual((self.state(), self.orders()), ("indeterminate", 0))
+                retry(Order())
+                self.assertEqual(self.orders(), 1)
+
+    def test_a_recovering_step_reads_its_own_record(self):
+        def checkout(steps):
+            return steps.transaction("order", self.shop.receipts, lambda tx: self.shop.insert(tx, self.operation))
+
+        options = {"request": Order(), "principal": "alice", "steps": True, "wait_s": 30}
+        with mock.patch.object(receipts.Receipts, "_complete", side_effect=KeyError):
+            self.assertRaises(KeyError, self.client.run, self.operation, "k", checkout, **options)
+        with mock.patch.object(self.client.records, "get", wraps=self.client.records.get) as get:
+            self.client.run(self.operation, "k", checkout, **options)
+        self.assertEqual(([call.args[0]["operation"] for call in get.mock_calls], self.orders()), (["order"], 1))
+
+    def test_a_paused_retry_does_not_take_the_fingerprints_of_the_next_request(self):
+        get = self.client.records.get
+
+        def get_late(record):
+            self.client.records.suspend(record, get(record)["fence"], "paused")
+            version = get(record)["version"]
+            self.client.records.resolve(record, version=version, verdict="no_effect", evidence="none", actor="t")
+            self.order(request="another")
+            return get(record)
+
+        self.crash(self.whole)
+        self.set_policy(effect_ms_max=0)
+        with mock.patch.object(self.client.records, "get", get_late):
+            self.assertRaises(semel.Indeterminate, self.run_one, Order())
+        self.assertEqual(self.orders(), 1)
 
 
 class SQLAlchemyOnSQLite(Cases, ClientTest):

@@ -10,7 +10,8 @@ from typing import Any
 from .._claims.owner import describe
 from .._importer import IMPORTED, Batch, Item
 from .._transport.bridge import run_blocking
-from ..errors import SemelError
+from .._values.arguments import before_added_fields
+from ..errors import SemelError, refused
 from ..outcome import Outcome
 from ._protocol import ReceiptProtocol, Settling, _explain
 from ._table import Attempt
@@ -18,9 +19,21 @@ from ._table import Attempt
 log = logging.getLogger("semel")
 
 
+def _attempts_of(receipts: ReceiptProtocol[Any], items: list[Item]) -> list[Attempt]:
+    """Reads the records of the recovering rows with empty fields, in one call. See `Attempt.with_record`."""
+    attempts = {item: Attempt(item.downstream_key, int(item.fence), item.fingerprints) for item in items}
+    if again := [item for item in items if item.grant.get("recovering") and before_added_fields(item.fingerprints)]:
+        answers = receipts._client.records.batch({"get": {"record": item.record}} for item in again)
+        for item, answer in zip(again, answers):
+            if "refused" in answer:
+                raise refused(answer["refused"])
+            attempts[item] = attempts[item].with_record(answer["get"])
+    return list(attempts.values())
+
+
 def apply_batch(receipts: ReceiptProtocol[Any], handler: Callable[..., object], batch: Batch) -> None:
     items = {item.downstream_key: item for item in batch.items}
-    attempts = [Attempt(key, int(item.fence), item.fingerprints) for key, item in items.items()]
+    attempts = _attempts_of(receipts, batch.items)
 
     async def work(tx: object, allowed: list[Attempt]) -> Outcome:
         batch.confirm()  # Under the row locks: after a long pause, `clean_up` may have deleted a later receipt.

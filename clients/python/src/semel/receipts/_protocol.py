@@ -21,6 +21,7 @@ from .._claims.lease import SuspendWatch
 from .._claims.owner import Owner, has_ended, proves_no_effect
 from .._results import NOT_STORED, UNSTORABLE, Done, not_stored
 from .._transport.bridge import resolved, sleep
+from .._values.arguments import before_added_fields
 from .._values.former import located
 from .._values.kept import identify
 from ..aio import AsyncClient
@@ -148,6 +149,8 @@ class ReceiptProtocol(Generic[Tx]):
             return value
 
         await claim._start()
+        if claim.recovering and before_added_fields(fingerprints):
+            attempt = await self._with_record(claim, attempt)
         if joined is not None:
             return _stored(await self._run_joined(joined, claim, attempt, work, strict))
         try:
@@ -174,6 +177,18 @@ class ReceiptProtocol(Generic[Tx]):
             claim._stop_renewing()
             raise
         return _stored(done)
+
+    async def _with_record(self, claim: Owner, attempt: Attempt) -> Attempt:
+        """See `Attempt.with_record`. If the record cannot be read, this gives the claim up."""
+        try:
+            return attempt.with_record(await resolved(self._client.records.get(claim.record)))
+        except Exception as error:
+            reason = f"could not read the record: {claim._describe(error)}"
+            await claim._try_free(f"the handler was never started: {reason}")
+            raise Indeterminate({"reason": reason, "next": "retry", "retry_after_ms": 1000}) from error
+        except BaseException:
+            claim._stop_renewing()
+            raise
 
     async def _step(
         self, client: Any, name: str, key: str, handler: Callable[[Tx], Any], options: dict[str, Any]

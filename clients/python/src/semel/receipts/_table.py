@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 import json
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._results import not_stored
-from ..errors import ConfigurationError
+from ..errors import ConfigurationError, OwnershipLost
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import given
@@ -32,6 +32,15 @@ class Attempt(NamedTuple):
     id: str
     fence: int
     fingerprints: Sequence[Fingerprint]
+
+    def with_record(self, record: Mapping[str, Any]) -> Attempt:
+        """Adds the first attempt's fingerprints, which the record keeps. One of them comes first, to be written."""
+        if int(record["fence"]) != self.fence:  # It may be another request's by now.
+            detail = "the key was taken over while this attempt was paused; nothing was changed, so retry"
+            raise OwnershipLost({"code": "stale_fence", "detail": detail, "effect": "none"})
+        recorded = [Fingerprint(one["scheme"], bytes.fromhex(one["digest"])) for one in record["fingerprints"]]
+        shared = [own for own in self.fingerprints if any(own.digest == one.digest for one in recorded)]
+        return self._replace(fingerprints=[*shared, *recorded, *self.fingerprints])
 
 
 class Receipt(NamedTuple):
