@@ -70,6 +70,54 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     }
   });
 
+  describe('with a record that has the fingerprints of an earlier attempt', () => {
+    class Order {
+      cents = 5;
+      coupon = null;
+    }
+    class WithNote extends Order {
+      note = null;
+    }
+    /** Like every request of release 0.3.0, a plain object has only scheme 1. */
+    const plain = { ...new Order() };
+    const crash = async (request: object) => {
+      const params = { ...order(), request: new Order() };
+      const { claim } = await semel.claim({ ...params, request, onFailure: 'receipt' });
+      await claim?.suspend('crashed', { ended: true });
+      return params;
+    };
+
+    it('writes a receipt that settles the record', async () => {
+      const params = await crash(plain);
+      await crashing().run(params, insert(params));
+      const record = await semel.records.get(params);
+      assert.ok(record);
+      const { verdict } = await receipts.resolve({
+        ...record,
+        downstreamKey: record.downstream_key,
+        onFailure: 'receipt',
+      });
+      assert.equal(verdict, 'completed');
+    });
+
+    it("finds a receipt with another of the record's digests", async () => {
+      const params = await crash(new Order());
+      const { value } = await crashing().run({ ...params, request: plain, leaseMs: SHORT_LEASE_MS }, insert(params));
+      assert.equal((await receipts.run({ ...params, request: new WithNote() }, mustNotRun)).value, value);
+    });
+
+    it('reads the record only in a retry, which does not run without it', async () => {
+      const refusal = () => Response.json({ code: 'forbidden', detail: 'no reads' }, { status: 403 });
+      const fetch = intercept(async (method, send) => (method === 'get' ? refusal() : send()));
+      const blind = new Receipts(node.client({ fetch }), pool);
+      assert.equal((await blind.run({ ...order(), request: new Order() }, () => 1)).value, 1);
+      const params = await crash(plain);
+      await assert.rejects(blind.run(params, insert(params)), { code: 'indeterminate', mayRunAgain: true });
+      assert.deepEqual([await ids(params), (await semel.records.get(params))?.state], [[], 'indeterminate']);
+      assert.equal((await receipts.run(params, () => 2)).value, 2);
+    });
+  });
+
   it('rolls back and frees the key on any failure before the commit', async () => {
     const params = order();
     const failures: [(tx: pg.PoolClient) => unknown, object][] = [

@@ -24,7 +24,7 @@ import {
   messageOf,
   SemelError,
 } from '../values/errors.js';
-import { receiptDigest } from '../values/fingerprint.js';
+import { receiptDigest, SCHEME_WITHOUT_DEFAULTS } from '../values/fingerprint.js';
 import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
 import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { StoredRecord, WireFingerprint } from '../values/wire.js';
@@ -78,6 +78,10 @@ function lastAttempt(record: StoredRecord): Attempt {
   return { ...record, downstreamKey: record.downstream_key, onFailure: record.on_failure ?? null };
 }
 
+function hasEmptyFields(fingerprints: WireFingerprint[]): boolean {
+  return fingerprints.some((one) => one.scheme === SCHEME_WITHOUT_DEFAULTS && one.digest !== fingerprints[0]?.digest);
+}
+
 export function toResult<T>({ outcome, replayed }: Applied): RunResult<T> {
   return runResult(checkStored(outcome), replayed);
 }
@@ -90,6 +94,8 @@ export class BaseReceipts<Tx> {
   readonly #maxResultBytes: number;
   readonly #adopt: boolean;
   readonly #warned = new Set<string>();
+  /** The fingerprints of a claim's record, where they may differ from its own. */
+  readonly #recorded = new WeakMap<Claim, WireFingerprint[]>();
 
   protected constructor(semel: Semel, database: Database<Tx>, options: ReceiptsOptions) {
     const { table = 'semel_receipts', maxResultBytes = OUTCOME_BYTES_DEFAULT, adopt = false } = options;
@@ -152,8 +158,27 @@ export class BaseReceipts<Tx> {
       });
       // A request cannot finish before the store has its steps.
       if (!params.stepOf) found?.claim?.relyOnReceipt();
+      if (found?.claim?.recovering && hasEmptyFields(params.fingerprints)) await this.#readRecord(found.claim, params);
       if (found) return found.claim ?? found.outcome;
     }
+  }
+
+  /** A record keeps the fingerprints of its first attempt, and is settled only by a receipt with one of them. */
+  async #readRecord(claim: Claim, { signal, timeoutMs }: Prepared): Promise<void> {
+    try {
+      const record = await this.#semel.records.get(claim.record, { signal, timeoutMs });
+      // After a long pause it may be another request's.
+      if (record?.fence !== claim.fence) throw new LeaseLostError();
+      this.#recorded.set(claim, record.fingerprints);
+    } catch (cause) {
+      await claim.release('the handler was never started').catch(() => {});
+      signal?.throwIfAborted();
+      throw new IndeterminateError(`could not read the record: ${messageOf(cause)}`, { ...RETRY_SOON, cause });
+    }
+  }
+
+  #isOwn(receipt: Receipt, claim: Claim, fingerprints: WireFingerprint[]): boolean {
+    return [...fingerprints, ...(this.#recorded.get(claim) ?? [])].some(({ digest }) => digest === receipt.fingerprint);
   }
 
   async #run<T>(params: Prepared, handler: Handler<Tx, T>): Promise<RunResult<T>> {
@@ -243,8 +268,9 @@ export class BaseReceipts<Tx> {
    */
   protected async reportFromTable(claim: Claim, fingerprints: WireFingerprint[]): Promise<Settlement> {
     try {
-      const { outcome, fingerprint } = await this.#transaction((tx) => this.lock(tx, claim));
-      const committed = outcome !== null && fingerprints.some(({ digest }) => digest === fingerprint);
+      const receipt = await this.#transaction((tx) => this.lock(tx, claim));
+      const { outcome } = receipt;
+      const committed = outcome !== null && this.#isOwn(receipt, claim, fingerprints);
       const report = committed
         ? claim.complete(decodeOutcome(JSON.parse(outcome)))
         : claim.release('the transaction was rolled back');
@@ -268,14 +294,15 @@ export class BaseReceipts<Tx> {
   ): Promise<Applied> {
     const { fingerprints } = params;
     if (receipt.outcome !== null) {
-      if (!fingerprints.some((one) => one.digest === receipt.fingerprint)) throw new ConflictError();
+      if (!this.#isOwn(receipt, claim, fingerprints)) throw new ConflictError();
       return { outcome: decodeOutcome(JSON.parse(receipt.outcome)), replayed: true };
     }
     if (BigInt(receipt.fence) > BigInt(claim.fence)) throw new LeaseLostError();
     // During a long pause another attempt may have committed, and `cleanUp` may have deleted its receipt.
     await claim.confirm();
     const query = this.#database.query(tx);
-    await this.#table.write(query, claim.downstreamKey, claim.fence, receiptDigest(fingerprints), PROVISIONAL);
+    const digest = receiptDigest(this.#recorded.get(claim) ?? fingerprints);
+    await this.#table.write(query, claim.downstreamKey, claim.fence, digest, PROVISIONAL);
     const scope = new Scope({
       strict: params.strict === true,
       hasReceipt: () => this.#table.hasReceipt(query, claim.downstreamKey, claim.fence),
