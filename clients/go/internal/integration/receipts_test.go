@@ -8,6 +8,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"net"
 	"net/http"
@@ -81,6 +82,64 @@ func TestNextDeployFindsAReceiptWhoseReportWasLost(t *testing.T) {
 	s.params.Request = struct{ Item, Coupon, Note string }{Item: "tea"}
 	test.Equal(t, test.Must(s.order()).Value, first.Value)
 	test.Equal(t, s.count("orders"), 1)
+}
+
+// A request with a zero field, and the same as release 0.3.0 sent it: a map has only scheme 1.
+var (
+	typedOrder = struct{ Item, Coupon string }{Item: "tea"}
+	plainOrder = test.Object{"Item": "tea", "Coupon": ""}
+)
+
+func TestRetryWritesAReceiptThatSettlesARecordWithoutScheme4(t *testing.T) {
+	s := newShop(t)
+	s.params.Request = plainOrder
+	s.crash("receipt")
+	s.params.Request = typedOrder
+	s.crashAfterCommit()
+	record := test.Must(s.Client.Get(t.Context(), s.params.ID()))
+	resolution := test.Must(s.Resolver(s.params.Operation)(t.Context(), record))
+	test.Equal(t, resolution.Verdict, semel.VerdictCompleted)
+}
+
+func TestRetryFindsAReceiptWithAnotherDigestOfTheRecord(t *testing.T) {
+	s := newShop(t)
+	s.params.Request = typedOrder
+	s.crashAfterCommit()
+	s.exec("DELETE FROM orders; DELETE FROM semel_receipts") // as if it had crashed before the commit
+	s.params.Request = plainOrder
+	s.crashAfterCommit()
+	s.params.Request = struct{ Item, Coupon, Note string }{Item: "tea"}
+	s.expectOneOrder(true)
+}
+
+func TestJoinedRetryCompletesWithTheDigestOfTheRecord(t *testing.T) {
+	s := newShop(t)
+	s.params.Request = plainOrder
+	s.crash("receipt")
+	s.params.Request = typedOrder
+	tx := s.begin()
+	test.Must(s.join(tx))
+	test.NoError(t, tx.Commit())
+	test.Eventually(t, func() bool { return s.state() == semel.StateCompleted })
+	digest := test.Must(s.Client.Get(t.Context(), s.params.ID())).Fingerprints[0].Digest
+	test.Equal(t, s.count(fmt.Sprintf(`semel_receipts WHERE fingerprint = '\x%x'`, digest[:])), 1)
+}
+
+func TestOnlyARetryReadsTheRecordAndDoesNotRunWithoutIt(t *testing.T) {
+	s := newShop(t)
+	s.params.Request = plainOrder
+	s.crash("receipt")
+	s.params.Request = typedOrder
+	refuse := func(*http.Request, http.RoundTripper) (*http.Response, error) {
+		body := io.NopCloser(strings.NewReader(`{"code":"forbidden","detail":"no reads"}`))
+		return &http.Response{StatusCode: http.StatusForbidden, Body: body}, nil
+	}
+	blind := s.through(semel.Config{WrapTransport: test.Intercept("get", refuse)})
+	blind.expectHeld("receipt could not be read")
+	test.Equal(t, s.count("orders"), 0)
+	s.expectOneOrder(false)
+	blind.params.Key += "-new"
+	test.Must(blind.order())
 }
 
 const insertOrder = "INSERT INTO orders VALUES (DEFAULT)"

@@ -7,9 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
@@ -22,6 +24,9 @@ type attempt[T any] struct {
 	request  *call.Work // the HTTP request that depends on this receipt, or nil
 	handler  Handler[T]
 	isStep   bool // the store must have its result before the request can finish
+
+	accepted []fingerprint.Fingerprint // those that this request's receipt may have
+	digest   []byte                    // the one that this attempt writes
 
 	value         T
 	replayed      bool // the table already had this request's receipt
@@ -57,7 +62,7 @@ func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Resu
 // request could never record a refusal.
 func (a *attempt[T]) fenceOff(ctx context.Context, claim *semel.Claim, failure error) (none semel.Outcome, err error) {
 	row, err := a.receipts.fenceOff(ctx, claim.DownstreamKey, claim.Fence+1)
-	if err == nil && row.outcome != nil && row.matches(claim.Fingerprints) {
+	if err == nil && row.outcome != nil && row.matches(a.accepted) {
 		a.replayed = true
 		return *row.outcome, nil
 	}
@@ -120,14 +125,41 @@ func rolledBack(err error) error {
 	return semel.NoEffect(err)
 }
 
+// chooseDigests reads the record if its fingerprints may differ from the claim's. It keeps those of its first attempt,
+// and is settled only by a receipt with one of them.
+func (a *attempt[T]) chooseDigests(ctx context.Context, claim *semel.Claim) error {
+	own := claim.Fingerprints
+	hasZeroFields := slices.ContainsFunc(own, func(f fingerprint.Fingerprint) bool {
+		return f.Scheme == call.FilledScheme && f.Digest != own[0].Digest
+	})
+	if !claim.Recovering || !hasZeroFields {
+		a.accepted, a.digest = own, storedDigest(own)
+		return nil
+	}
+	record, err := a.receipts.Client.Get(ctx, claim.ID)
+	if err != nil {
+		return fmt.Errorf("reading the record: %w", err)
+	}
+	if record.Fence != claim.Fence { // It may be another request's by now.
+		return errors.New("the key was taken over before this attempt reached the database")
+	}
+	a.accepted, a.digest = slices.Concat(own, record.Fingerprints), storedDigest(record.Fingerprints)
+	return nil
+}
+
 func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Claim) (none semel.Outcome, err error) {
+	if a.digest == nil {
+		if err := a.chooseDigests(ctx, claim); err != nil {
+			return none, err
+		}
+	}
 	row, err := t.lock(ctx, claim.DownstreamKey)
 	if err != nil {
 		return none, err
 	}
 	a.receiptUnread = false
 	switch {
-	case row.outcome != nil && row.matches(claim.Fingerprints):
+	case row.outcome != nil && row.matches(a.accepted):
 		a.replayed = true
 		return *row.outcome, nil
 	case row.outcome != nil:
@@ -141,7 +173,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 		return none, err
 	}
 	// If the handler commits early, as DDL does in MySQL, this provisional receipt keeps it from running again.
-	if err := t.write(ctx, claim, semel.NotStored()); err != nil {
+	if err := t.write(ctx, claim, a.digest, semel.NotStored()); err != nil {
 		return none, err
 	}
 	if err := a.callHandler(ctx, tx, t, claim); err != nil {
@@ -151,7 +183,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 	if err != nil {
 		return none, err
 	}
-	return outcome, t.write(ctx, claim, outcome)
+	return outcome, t.write(ctx, claim, a.digest, outcome)
 }
 
 // callHandler runs the handler in a savepoint, whose survival proves that the transaction is still the same.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
@@ -35,7 +36,9 @@ func newPendingCommit(receipts *Receipts) *pendingCommit {
 }
 
 // await returns the receipt that is committed once the transaction has ended. Its lock waits for a COMMIT in flight.
-func (p *pendingCommit) await(ctx context.Context, claim *semel.Claim) (none semel.Outcome, err error) {
+func (p *pendingCommit) await(
+	ctx context.Context, claim *semel.Claim, accepted []fingerprint.Fingerprint,
+) (none semel.Outcome, err error) {
 	defer func() { p.result <- err }()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxTransactionWait)
 	defer cancel()
@@ -50,7 +53,7 @@ func (p *pendingCommit) await(ctx context.Context, claim *semel.Claim) (none sem
 	switch row, err := t.lock(ctx, claim.DownstreamKey); {
 	case err != nil:
 		return none, err
-	case row.outcome == nil || !row.matches(claim.Fingerprints):
+	case row.outcome == nil || !row.matches(accepted):
 		return none, semel.NoEffect(errRolledBack)
 	default:
 		return *row.outcome, nil

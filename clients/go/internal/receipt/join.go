@@ -35,7 +35,7 @@ func (a *attempt[T]) join(ctx context.Context, params semel.Params) (semel.Resul
 			if pause(); failure != nil {
 				return semel.Outcome{}, failure
 			}
-			return commit.await(ctx, claim)
+			return commit.await(ctx, claim, a.accepted)
 		})
 	})
 	if claim == nil {

@@ -102,12 +102,12 @@ func (t table) read(ctx context.Context, query, id string) (row receipt, err err
 }
 
 // write stores an outcome in a locked receipt.
-func (t table) write(ctx context.Context, claim *semel.Claim, outcome semel.Outcome) error {
+func (t table) write(ctx context.Context, claim *semel.Claim, digest []byte, outcome semel.Outcome) error {
 	stored, err := json.Marshal(outcome)
 	if err != nil {
 		return err
 	}
-	return t.exec(ctx, writeSQL, int64(claim.Fence), storedDigest(claim.Fingerprints), stored, claim.DownstreamKey)
+	return t.exec(ctx, writeSQL, int64(claim.Fence), digest, stored, claim.DownstreamKey)
 }
 
 var savepoints atomic.Uint64
