@@ -402,6 +402,11 @@ public final class Claim implements ClaimResult, AutoCloseable {
                 .max(Comparator.comparingInt(one -> one.path("scheme").asInt())).orElseThrow().path("digest").asText();
     }
 
+    boolean hasEmptyFields() {
+        return fingerprints.at("/1/scheme").asInt() == EmptyFields.SCHEME
+                && !fingerprints.at("/1/digest").equals(fingerprints.at("/0/digest"));
+    }
+
     boolean hasFingerprint(String digest) {
         return fingerprints.findValuesAsText("digest").contains(digest);
     }

@@ -1,24 +1,36 @@
 package dev.semel;
 
 import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
+import dev.semel.exception.SemelException;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /** Runs the handler of a granted claim between the lock on its receipt and the commit. */
-record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
+final class ReceiptOwner {
     private static final int MAX_ATTEMPTS = 5;
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
 
-    ReceiptOwner {
+    private final JdbcReceipts receipts;
+    private final Claim claim;
+    private final String fingerprint;
+    /** The digests of the claim's record, if they may differ from its own and have been read. */
+    private List<String> recorded = List.of();
+
+    ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
+        this.receipts = receipts;
+        this.claim = claim;
+        this.fingerprint = fingerprint;
         claim.useReceipt();
     }
 
@@ -152,6 +164,9 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
 
     /** Returns an earlier attempt's outcome, or else writes the provisional receipt and returns null. */
     private Outcome lock(Connection db) throws SQLException {
+        if (recorded.isEmpty() && claim.isRecovering() && claim.hasEmptyFields()) {
+            recorded = readRecord();
+        }
         ReceiptTable.Row row;
         try {
             row = receipts.table().lock(db, claim.downstreamKey());
@@ -169,12 +184,30 @@ record ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
         }
         // During a long pause before the lock, another attempt may have committed, and cleanUp deleted its receipt.
         claim.confirmOwnership();
-        receipts.table().writeProvisional(db, claim, fingerprint);
+        boolean settles = recorded.isEmpty() || recorded.contains(fingerprint);
+        receipts.table().writeProvisional(db, claim, settles ? fingerprint : recorded.get(0));
         return null;
     }
 
+    /** A record keeps the digests of its first attempt, and is settled only by a receipt with one of them. */
+    private List<String> readRecord() {
+        try {
+            JsonNode record = receipts.client().api().call("get", claim.id().command());
+            // After a long pause it may be another request's.
+            if (record.path("fence").asLong() != claim.fence()) {
+                throw new LeaseLostException();
+            }
+            return record.path("fingerprints").findValuesAsText("digest");
+        } catch (SemelException e) {
+            IndeterminateException doubt = new IndeterminateException("could not read the record", RETRY_DELAY, false);
+            doubt.addSuppressed(e);
+            throw doubt;
+        }
+    }
+
     private boolean isOwn(ReceiptTable.Row row) {
-        return row.fingerprint().equals(fingerprint) || claim.hasFingerprint(row.fingerprint());
+        String digest = row.fingerprint();
+        return digest.equals(fingerprint) || claim.hasFingerprint(digest) || recorded.contains(digest);
     }
 
     /** A plain SQLException would say "rolled back", but an earlier attempt may have committed. */

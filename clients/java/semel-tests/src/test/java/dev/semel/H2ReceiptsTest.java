@@ -5,12 +5,14 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.exception.ConflictException;
+import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.UnrecordedException;
 import dev.semel.junit.SemelExtension;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
@@ -88,6 +90,56 @@ class H2ReceiptsTest {
                 : "(id varchar(64) PRIMARY KEY, fence bigint NOT NULL, fingerprint bytea, outcome bytea,"
                         + " touched_at timestamp with time zone NOT NULL)"));
         failCrashRetryAndCleanUp();
+    }
+
+    record Order(String item, int tip) {
+    }
+
+    record OrderWithNote(String item, int tip, String note) {
+    }
+
+    /** Like every payload of release 0.3.0, a map has only scheme 1. */
+    private static final Map<String, Object> PLAIN_ORDER = Map.of("item", "tea", "tip", 0);
+
+    private void crashBeforeCommit(Object payload) throws SQLException {
+        open("Regular");
+        receipts.createTable();
+        crashAfterCommit(payload);
+        sql.execute("DELETE FROM orders; DELETE FROM semel_receipts");
+    }
+
+    private void crashAfterCommit(Object payload) {
+        request.payload(payload);
+        Fixtures.KIT.crashAfterEffect();
+        assertThrows(UnrecordedException.class, () -> order("crashed", () -> { }));
+    }
+
+    @Test
+    void aRetryWritesAReceiptThatSettlesARecordWithoutScheme4() throws SQLException {
+        crashBeforeCommit(PLAIN_ORDER);
+        crashAfterCommit(new Order("tea", 0));
+        assertThat(receipts.resolve(ResolverRequest.fromJson(Fixtures.get("h2", "k"))).outcome()).isPresent();
+    }
+
+    @Test
+    void aRetryFindsAReceiptWithAnotherDigestOfTheRecord() throws SQLException {
+        crashBeforeCommit(new Order("tea", 0));
+        crashAfterCommit(PLAIN_ORDER);
+        request.payload(new OrderWithNote("tea", 0, null));
+        assertThat(order("retried", () -> { })).isEqualTo("crashed");
+    }
+
+    @Test
+    void aRetryThatCannotReadItsOwnRecordDoesNotRun() throws Exception {
+        crashBeforeCommit(PLAIN_ORDER);
+        request.payload(new Order("tea", 0)).onFailure(OnFailure.RECEIPT);
+        try (Claim claim = (Claim) client.claim(request.build())) {
+            claim.begin();
+            // The record is no longer this attempt's once the next one has taken it over.
+            client.api().call("suspend", claim.id().command().put("fence", Long.toString(claim.fence())));
+            Fixtures.abandon(request.build());
+            assertThrows(IndeterminateException.class, () -> MiddlewareSupport.openReceipt(receipts, claim, null));
+        }
     }
 
     @Test
