@@ -48,8 +48,9 @@ export function classify(status: number, headers: Headers, text: string): Attemp
     // Release 0.3.0 calls a held key retryable in the body.
     const isHeld = status === 409 && reason === 'outcome_indeterminate' && hint !== 'true';
     const retry = mayRetry && !isHeld && (error.retryable ?? (isTransient || reason === 'in_progress')) === true;
-    // Keys are random, so only an attempt of this intent can have used one.
-    if (markedUnknown || error.effect !== 'none' || reason === 'key_reused') return { kind: 'unknown', retry, reason };
+    // Keys are random, so only an attempt of this intent can have used one. A replayed error was relayed by a handler.
+    if (markedUnknown || replayed || error.effect !== 'none' || reason === 'key_reused')
+      return { kind: 'unknown', retry, reason };
     return retry ? { kind: 'no_effect', retry, reason } : { kind: 'refusal', retry: true, reason };
   }
   if (status < 300 && !markedUnknown) return { kind: 'success', retry: false };

@@ -1,7 +1,7 @@
 // `fetch` with one idempotency key for each intent. docs/guides/callers.md explains the rules.
 
 import { type Attempt, attempt, combine, retryAfterMs } from './attempt.js';
-import { checksumOf, newKey, type SendInit, serialize } from './request.js';
+import { checksumOf, isSameTarget, newKey, type SendInit, serialize } from './request.js';
 import { type Intent, type KeyValueStorage, openStorage } from './storage.js';
 
 // For each user. Together they stay below the 2 MB that one AsyncStorage item can have on Android.
@@ -61,7 +61,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
   const update = openStorage(user, storage);
   const isFresh = (intent: Intent) => Math.abs(Date.now() - Date.parse(intent.firstSent)) < maxAgeMs;
 
-  /** Returns the stored intent of this name. Only a new or refused one takes the request. */
+  /** Returns the stored intent of this name. Only a new, refused or invalid one takes the request. */
   function admit(intents: Intent[], name: string, request: string): Intent {
     const old = intents.find((one) => one.name === name);
     const checksum = checksumOf(request);
@@ -70,14 +70,16 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
     }
     // Browsers and gateways repeat requests unseen, so even a 401 could hide an effect. The same request keeps its key.
     const keepsKey = old?.checksum === checksum && isFresh(old);
-    if (old && (old.state !== 'refused' || (keepsKey && old.spent))) return old;
-    const requests = [request, ...intents.flatMap((one) => one.request ?? [])];
+    const isCorrected = old?.invalid && old.request && old.checksum !== checksum && isSameTarget(old.request, request);
+    if (old && !isCorrected && (old.state !== 'refused' || (keepsKey && old.spent))) return old;
+    const requests = [request, ...intents.flatMap((one) => (one === old ? [] : (one.request ?? [])))];
     if (requests.length > PENDING_MAX || JSON.stringify(requests).length > PENDING_CHARS_MAX) {
       const limit = `${PENDING_MAX} requests and ${PENDING_CHARS_MAX} characters`;
       throw new RangeError(`pending intents are limited to ${limit}; resume some, or send a smaller body`);
     }
-    const { key, firstSent } = keepsKey ? old : { key: newKey(), firstSent: new Date().toISOString() };
-    const intent: Intent = { name, key, firstSent, state: 'pending', request, checksum, unknown: 0 };
+    const { key, firstSent } = keepsKey || isCorrected ? old : { key: newKey(), firstSent: new Date().toISOString() };
+    const unknown = isCorrected ? old.unknown : 0;
+    const intent: Intent = { name, key, firstSent, state: 'pending', request, checksum, unknown };
     remove(intents, (one) => one === old);
     intents.push(intent);
     return intent;
@@ -130,7 +132,8 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
         const now = combine(last, await sendOnce(intent, controller.signal, aborted));
         last = now;
         const { kind, retry, recorded: _, ...details } = now;
-        const state = (await step((stored, intents) => settle(intents, stored, now)))?.state;
+        // Another call may have corrected the request meanwhile. This attempt then stays counted as unknown.
+        const state = (await step((one, all) => one.checksum === intent.checksum && settle(all, one, now)))?.state;
         if (kind === 'success') return { state: 'done', key, ...details };
         if (state === 'refused' && kind !== 'unknown') return { state, key, ...details };
         if (state && state !== 'pending') return { state, key };
@@ -178,11 +181,13 @@ function keyOf(intent: { key: string }): string {
 }
 
 /** Applies an attempt to its pending intent. */
-function settle(intents: Intent[], intent: Intent, { kind, retry, reason, recorded }: Attempt): void {
+function settle(intents: Intent[], intent: Intent, { kind, retry, reason, recorded, response }: Attempt): void {
   if (kind === 'no_effect') intent.unknown -= 1;
   if (kind === 'repeated_refusal') intent.unknown -= 2;
   const isRefused = kind === 'replayed_refusal' || (intent.unknown === 0 && !retry);
   if (reason === 'key_expired' || (isRefused && recorded)) intent.spent = true;
+  const isInvalid = kind === 'repeated_refusal' && reason === 'status' && [400, 422].includes(response?.status ?? 0);
+  if (isInvalid && !isRefused) intent.invalid = true;
   if (kind !== 'success' && !isRefused) return;
   intent.state = isRefused ? 'refused' : 'done';
   delete intent.request;

@@ -24,6 +24,12 @@ export function serialize(url: string | URL, { method = 'POST', headers, body, c
   return JSON.stringify([request.url.split('#')[0], init]);
 }
 
+/** Whether two serialized requests have the same URL and method, so that the server compares them under one key. */
+export function isSameTarget(...requests: string[]): boolean {
+  const targets = requests.map((one) => JSON.parse(one)).map(([url, { method }]) => `${method} ${url}`);
+  return new Set(targets).size === 1;
+}
+
 /** 32-bit FNV-1a over UTF-16 code units. `crypto.subtle` is missing in React Native and on plain HTTP pages. */
 export function checksumOf(text: string): number {
   let hash = 0x811c9dc5;

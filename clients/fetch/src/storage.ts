@@ -19,6 +19,8 @@ export interface Intent {
   unknown: number;
   /** The key is never sent again: it has expired, or the server replays a refusal for it. */
   spent?: boolean;
+  /** The application rejects the request as invalid, but an earlier attempt is unknown. A correction keeps the key. */
+  invalid?: boolean;
 }
 
 /** Runs `edit` on the user's intents, and resolves once its changes are durable. */

@@ -178,6 +178,23 @@ describe('through the proxy', { concurrency: true }, () => {
     assert.deepEqual([route.sent.length, route.calls, await intents.pending()], [3, ['tea'], []]);
   });
 
+  test('an invalid request is corrected under its key, although an attempt is unknown', async () => {
+    const route = servers.route({ kind: 'validated', shop: times(3, 422), faults: ['lose'] });
+    const intents = open();
+    assert.deepEqual(outcome(await intents.send('a', route.url, tea)), ['pending', 'status', 422]);
+    assert.equal((await intents.send('a', `${route.url}?x`, { body: 'coffee' })).reason, 'request_changed');
+    assert.equal((await intents.send('a', route.url, { body: 'coffee' })).state, 'done');
+    assert.deepEqual([route.keys().length, route.calls.at(-1)], [1, 'coffee']);
+  });
+
+  test('a correction does not run if the unknown attempt did', async () => {
+    const route = servers.route({ faults: ['lose', [422], [422]] });
+    const intents = open();
+    assert.deepEqual(outcome(await intents.send('a', route.url, tea)), ['pending', 'status', 422]);
+    assert.deepEqual(outcome(await intents.send('a', route.url, { body: 'coffee' })), ['pending', 'key_reused', 422]);
+    assert.deepEqual(route.calls, ['tea']);
+  });
+
   test('an expired key stays pending and is never sent again', async () => {
     const route = servers.route({ kind: 'brief', faults: ['lose', GIVE_UP] });
     const intents = open();

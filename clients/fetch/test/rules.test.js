@@ -152,3 +152,8 @@ test('Retry-After is seconds or a date', () => {
   assert.deepEqual([wait('2'), wait('soon'), retryAfterMs()], [2000, 0, 0]);
   assert.ok(wait('Fri, 01 Jan 2100 00:00:00 GMT') > 86_400_000);
 });
+
+test("a replay of another service's error is no refusal, since the handler may have acted first", () => {
+  const body = JSON.stringify({ code: 'key_missing', effect: 'none', retryable: false });
+  assert.equal(classify(400, new Headers({ 'idempotent-replayed': 'true' }), body).kind, 'unknown');
+});

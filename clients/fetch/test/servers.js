@@ -28,6 +28,9 @@ replay_s = 1
 match = "POST /inflight/{id}"
 in_flight_statuses = [409]
 [[proxy.route]]
+match = "POST /validated/{id}"
+release = [422]
+[[proxy.route]]
 match = "POST /small/{id}"
 body_bytes_max = 8
 `;
