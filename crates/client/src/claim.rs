@@ -260,7 +260,9 @@ impl Claim {
             return Ok(Vec::new());
         }
         let client = crate::Client { link: self.owner.link.clone() };
-        Ok(client.read(wire::GetRequest { record: self.named(), with_outcome: None }).await?.fingerprints)
+        let record = client.read(wire::GetRequest { record: self.named(), with_outcome: None }).await?;
+        // With another fence, the key may by now belong to another request.
+        Ok(if record.fence == self.fence() { record.fingerprints } else { Vec::new() })
     }
 
     /// Whether this attempt runs under [`on_failure`](Self::on_failure) after one that may have taken effect.
