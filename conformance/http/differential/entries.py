@@ -97,8 +97,9 @@ def toml(value: Any) -> str:
 def proxy_settings(profile: str) -> str:
     route = dict(PROFILES[profile])
     route.pop("hash_principal", None)  # The proxy's header principal is readable already.
+    settings = {name: route.pop(name) for name in PROXY_WIDE if name in route}
     # Only the proxy learns CORS grants from other responses. Middleware leaves them to the application.
-    settings = {"cors_origins": []} | {name: route.pop(name) for name in PROXY_WIDE if name in route}
+    settings["cors_origins"] = []
     if route:
         methods = route.pop("methods", METHODS)
         rules = dict.fromkeys(methods, route) | {one: {"key": "ignore"} for one in METHODS if one not in methods}
