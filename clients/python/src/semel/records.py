@@ -196,7 +196,7 @@ class Commands(Generic[R]):
 
     async def _claim(self, body: Dict[str, Any], wait_ms: int, withdraws: bool) -> Answer:
         client, tries = self._client, Tries()
-        await client._reports.before_claim(body["record"], self._call_for_claim)
+        await client._reports.before_claim(body["record"], self._call_for_claim, self._sleep)
         try:
             answer = await self._await_answer(body, wait_ms, tries)
             return Granted(answer, body) if "proof" in answer else answer

@@ -13,13 +13,14 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from .._results import UNSTORABLE, not_stored
 from .._telemetry import Telemetry, continuing, start_detached
 from ..errors import ConfigurationError, Refused, RefusedAtLast, SemelError
-from .bridge import resolved, run_blocking
+from .bridge import resolved, run_blocking, sleep
 from .proof import send_proving
 from .retry import Backoff
 
@@ -29,9 +30,12 @@ PAUSE_S_MIN = 0.05
 PAUSE_S_MAX = 1.0
 #: Reports that are sent at once after a successful probe.
 SENDERS_MAX = 16
+#: How long a node that answers again gets to apply the claims that were waiting in its sockets.
+SECOND_LOOK_S = 1.0
 
 Name = tuple[str, ...]
 Call = Callable[[str, Mapping[str, Any]], Any]
+Sleep = Callable[[float], Any]
 
 _queues: weakref.WeakSet[ReportQueue] = weakref.WeakSet()
 
@@ -55,6 +59,10 @@ def is_final(error: BaseException) -> bool:
     if isinstance(error, Refused):
         return not error.retryable and error.code not in ("unauthenticated", "forbidden", "internal")
     return isinstance(error, (TypeError, ValueError, AttributeError))  # It cannot be encoded.
+
+
+class NoRecordYet(Exception):
+    """A withdrawal has found no record, but its read may have overtaken its claim."""
 
 
 @dataclass(eq=False)
@@ -123,6 +131,8 @@ class ReportQueue:
         self._sizes: dict[Report, int] = {}
         self._by_name: dict[Name, tuple[Report, ...]] = {}
         self._bytes = 0
+        #: When the latest wait for a second look began.
+        self._no_record_at = float("-inf")
         self._has_thread = self._is_woken = False
 
     def add(self, report: Report) -> None:
@@ -146,12 +156,12 @@ class ReportQueue:
         """Ends the backoff, because the store has answered."""
         self._is_woken = True
 
-    async def before_claim(self, record: Mapping[str, Any], call: Call) -> None:
+    async def before_claim(self, record: Mapping[str, Any], call: Call, sleep: Sleep = sleep) -> None:
         """Sends the record's queued reports, so that a retry gets the replay. Raises if it may not be claimed now."""
         if not self._sizes:
             return
         for report in self._by_name.get(name_of(record), ()):
-            if error := await self._deliver(report, call):
+            if error := await self._deliver(report, call, sleep):
                 raise _unavailable(f"an earlier attempt with this key is not recorded yet ({error})") from error
         if len(self._sizes) >= self._count_max or self._bytes >= self._bytes_max:
             raise _unavailable("too many outcomes are waiting for the store (reports_max, report_bytes_max)")
@@ -208,12 +218,12 @@ class ReportQueue:
                 return self._post(path, body)
 
         with continuing(report.trace):
-            run_blocking(self._deliver(report, post))
+            run_blocking(self._deliver(report, post, sleep))
 
-    async def _deliver(self, report: Report, call: Call) -> Exception | None:
+    async def _deliver(self, report: Report, call: Call, sleep: Sleep) -> Exception | None:
         """Returns the error if the report stays in the queue."""
         try:
-            await report.send(call)
+            await self._send(report, call, sleep)
         except Exception as error:
             if not is_final(error):
                 return error
@@ -222,6 +232,20 @@ class ReportQueue:
         else:
             self._remove(report, "recorded")
         return None
+
+    async def _send(self, report: Report, call: Call, sleep: Sleep) -> None:
+        """Gives a withdrawal its second look. All that are queued when one starts to wait share that wait."""
+        asked_at = time.monotonic()
+        try:
+            return await report.send(call)
+        except NoRecordYet:
+            if self._no_record_at < report.queued_at:
+                self._no_record_at = time.monotonic()
+        due = self._no_record_at + SECOND_LOOK_S
+        if asked_at < due:
+            await resolved(sleep(max(0.0, due - time.monotonic())))
+            with suppress(NoRecordYet):
+                await report.send(call)
 
     def _remove(self, report: Report, result: str) -> bool:
         with self._lock:

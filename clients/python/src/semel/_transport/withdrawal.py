@@ -8,7 +8,7 @@ from typing import Any
 
 from ..errors import NONE, ClusterChanged, SemelError
 from .bridge import resolved
-from .reports import Call, Report, log_fields
+from .reports import Call, NoRecordYet, Report, log_fields
 from .sharing import NOT_SENT
 
 #: How long an unanswered claim is assumed to be on its way into the store's log.
@@ -55,7 +55,7 @@ class Withdrawal(Report):
             body = {"record": grant.get("record") or self.body["record"], "fence": grant["fence"], "evidence": EVIDENCE}
             await Report(self.claimed, self.verb, body, self.trace, may_be_retake).send(call)
 
-    async def _find_grant(self, call: Call, may_repeat: bool) -> Any:
+    async def _find_grant(self, call: Call, is_recent: bool) -> Any:
         """Reads first, because a repeat could take over from another attempt."""
         try:
             record = await resolved(call("/v1/get", {"record": self.body["record"]}))
@@ -66,8 +66,10 @@ class Withdrawal(Report):
             # Attempt 0 was never granted: it records a claim that a restore left in doubt.
             is_own = record.get("attempt_id") == self.body["attempt_id"] and record["attempt"] > 0
             return record if is_own and record.get("state") in ("in_progress", "indeterminate") else None
+        if not is_recent:
+            raise NoRecordYet
         # A step cannot be staged, and the store stages a request with steps by itself.
-        if not may_repeat or self.body.get("step_of"):
+        if self.body.get("step_of"):
             return None
         repeat = {**self.body, "staged": not self.body.get("steps"), "lease_ms": REPEAT_LEASE_MS}
         answer = await resolved(call("/v1/claim", repeat))
