@@ -15,6 +15,8 @@ const PROBE_MS = 5000;
 const LONG_PROBE_MS = 12_000;
 const PROBES_PER_LONG_PROBE = 8;
 const DRAIN_POLL_MS = 10;
+/** How long a node that answers again gets to apply the claims that were waiting in its sockets. */
+const SECOND_LOOK_MS = 1000;
 
 /** An attempt that `close` waits for. */
 export interface Owner {
@@ -69,6 +71,8 @@ export class Reports {
   #sending = false;
   /** A shutdown has already waited in vain for the queue, and the store has not answered since. */
   #hasWaited = false;
+  /** When the latest wait for a second look began. */
+  #noRecordAt = Number.NEGATIVE_INFINITY;
   #stop = new AbortController();
   #wake: (() => void) | undefined;
 
@@ -144,6 +148,12 @@ export class Reports {
     if (this.#queue.size >= this.#countMax || this.#bytes >= this.#bytesMax) {
       throw new UnavailableError(`${this.#queue.size} outcomes are waiting to be recorded`, { effect: 'none' });
     }
+  }
+
+  /** When a withdrawal that found no record looks again. All that are queued when a wait starts share it. */
+  secondLookAt(queuedAt: number): number {
+    if (this.#noRecordAt < queuedAt) this.#noRecordAt = performance.now();
+    return this.#noRecordAt + SECOND_LOOK_MS;
   }
 
   /** The store has answered a call. */

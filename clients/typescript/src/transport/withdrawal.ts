@@ -2,6 +2,7 @@
 import { hasCode } from '../values/errors.js';
 import type { ClaimAnswer, ClaimCommand, StoredRecord } from '../values/wire.js';
 import { releaseReport } from './failures.js';
+import { sleep } from './retry.js';
 import type { Call, Transport } from './transport.js';
 
 /** How long an unanswered claim is assumed to be on its way into the store's log. */
@@ -11,6 +12,7 @@ const REPEAT_LEASE_MS = 100;
 export const NOT_STARTED = 'the handler was never started';
 
 type Granted = Extract<ClaimAnswer, { answer: 'new' }>;
+type Found = StoredRecord & { attempt_id?: string };
 
 /** Queues the release of a claim's grant, which is looked up unless it is `known`. */
 export function withdraw(
@@ -22,11 +24,8 @@ export function withdraw(
   if (known?.nested) return;
   const failedAt = performance.now();
   async function send(call: Call): Promise<void> {
-    const isRecent = performance.now() - failedAt < IN_FLIGHT_MS;
-    // The lease of a staged claim frees its key. The store stages a request with steps by itself.
-    if (!known && (command.staged || command.steps) && !isRecent) return;
     const traced = { ...call, trace };
-    const grant = known ?? (await findGrant(transport, command, isRecent, traced));
+    const grant = known ?? (await findGrant(transport, command, failedAt, traced));
     if (grant) await releaseReport(transport, grant.record ?? command.record, grant, NOT_STARTED).send(traced);
   }
   transport.reports.add({
@@ -44,20 +43,38 @@ export function withdraw(
 async function findGrant(
   transport: Transport,
   command: ClaimCommand,
-  mayRepeat: boolean,
+  failedAt: number,
   call: Call,
 ): Promise<StoredRecord | Granted | undefined> {
-  try {
-    const found = await transport.call<StoredRecord & { attempt_id?: string }>('get', { record: command.record }, call);
+  const askedAt = performance.now();
+  const isRecent = askedAt - failedAt < IN_FLIGHT_MS;
+  // The lease of a staged claim frees its key. The store stages a request with steps by itself.
+  if ((command.staged || command.steps) && !isRecent) return undefined;
+  let found = await read(transport, command, call);
+  if (!found && !isRecent) {
+    // The read may have overtaken the claim.
+    const due = transport.reports.secondLookAt(failedAt);
+    if (askedAt >= due) return undefined;
+    await sleep(Math.max(0, due - performance.now()), call.signal);
+    found = await read(transport, command, call);
+  }
+  if (found) {
     const isOpen = found.state === 'in_progress' || found.state === 'indeterminate';
     // Attempt 0 was never granted: it records a claim that a restore left in doubt.
     return isOpen && found.attempt_id === command.attempt_id && found.attempt > 0 ? found : undefined;
-  } catch (error) {
-    if (!hasCode(error, 'not_found', 'forbidden')) throw error;
   }
   // A step cannot be staged.
-  if (!mayRepeat || command.step_of) return undefined;
+  if (!isRecent || command.step_of) return undefined;
   const repeat = { ...command, staged: !command.steps, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
   const answer = await transport.call<ClaimAnswer>('claim', repeat, call);
   return answer.answer === 'new' && !answer.nested ? answer : undefined;
+}
+
+async function read(transport: Transport, { record }: ClaimCommand, call: Call): Promise<Found | undefined> {
+  try {
+    return await transport.call<Found>('get', { record }, call);
+  } catch (error) {
+    if (hasCode(error, 'not_found', 'forbidden')) return undefined;
+    throw error;
+  }
 }
