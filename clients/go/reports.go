@@ -3,6 +3,7 @@ package semel
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -18,7 +19,12 @@ const (
 	// singleTryTimeout bounds the wait of a caller whose outcome is safe in a receipt.
 	singleTryTimeout  = time.Second
 	drainPollInterval = 5 * time.Millisecond
+	// secondLookDelay is how long a node that answers again gets to apply the claims that were waiting in its sockets.
+	secondLookDelay = time.Second
 )
+
+// errNoRecordYet means that a withdrawal has found no record, but that its read may have overtaken its claim.
+var errNoRecordYet = errors.New("an earlier claim of this key may still arrive")
 
 // A caller makes a call to the store, with or without retries.
 type caller func(verb string, request, answer any) error
@@ -60,6 +66,8 @@ type reportQueue struct {
 	bytes   int
 	working bool
 	owners  map[*Claim]*report // running attempts, with the report that each is sending itself
+	// noRecordAt is when the latest wait for a second look began.
+	noRecordAt time.Time
 }
 
 func newReportQueue(transport *transport, settings *settings) *reportQueue {
@@ -187,7 +195,11 @@ func (q *reportQueue) next(count int) []*report {
 
 // try sends a queued report once. It returns an error if the report stays queued.
 func (q *reportQueue) try(ctx context.Context, r *report, timeout time.Duration) error {
+	askedAt := time.Now()
 	err := r.send(q.once(ctx, timeout))
+	if errors.Is(err, errNoRecordYet) {
+		err = q.lookAgain(ctx, r, askedAt, timeout)
+	}
 	switch {
 	case isTemporary(err):
 		return err
@@ -197,6 +209,27 @@ func (q *reportQueue) try(ctx context.Context, r *report, timeout time.Duration)
 		q.emit(r, "refused")
 	default:
 		q.emit(r, "recorded")
+	}
+	return nil
+}
+
+// lookAgain gives a withdrawal its second look. All that are queued when one starts to wait share that wait.
+func (q *reportQueue) lookAgain(ctx context.Context, r *report, askedAt time.Time, timeout time.Duration) error {
+	q.mu.Lock()
+	if q.noRecordAt.Before(r.queuedAt) {
+		q.noRecordAt = time.Now()
+	}
+	due := q.noRecordAt.Add(secondLookDelay)
+	q.mu.Unlock()
+	if !askedAt.Before(due) {
+		return nil
+	}
+	wait := time.Until(due)
+	if sleep(ctx, min(wait, timeout)); wait > timeout || ctx.Err() != nil {
+		return unavailable(errNoRecordYet)
+	}
+	if err := r.send(q.once(ctx, timeout)); !errors.Is(err, errNoRecordYet) {
+		return err
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func (c *Client) withdraw(ctx context.Context, request claimRequest, wasStaged b
 }
 
 // findGrant returns nil if the claim has none. It reads first, because a repeat could take over from another attempt.
-func findGrant(call caller, request claimRequest, mayRepeat bool) (*claimAnswer, error) {
+func findGrant(call caller, request claimRequest, isRecent bool) (*claimAnswer, error) {
 	var record recordAnswer
 	err := call("get", getRequest{Record: request.Record}, &record)
 	if err == nil {
@@ -52,7 +52,10 @@ func findGrant(call caller, request claimRequest, mayRepeat bool) (*claimAnswer,
 	if code := ErrorCode(err); code != "not_found" && code != "forbidden" {
 		return nil, err
 	}
-	if !mayRepeat || request.StepOf != nil { // A step cannot be staged.
+	if !isRecent {
+		return nil, errNoRecordYet
+	}
+	if request.StepOf != nil { // A step cannot be staged.
 		return nil, nil
 	}
 	var answer claimAnswer
