@@ -30,6 +30,8 @@ final class ReportQueue {
     private static final long DRAIN_POLL_MILLIS = 10;
     /** What a drain still gets when the JVM's exit has used up the drain timeout. */
     private static final long LAST_DRAIN_NANOS = 1_000_000_000;
+    /** How long a node that answers again gets to apply the claims that were waiting in its sockets. */
+    private static final long SECOND_LOOK_NANOS = 1_000_000_000;
 
     private final int maxReports;
     private final Duration drainTimeout;
@@ -42,6 +44,8 @@ final class ReportQueue {
     private final Set<Report> queued = new LinkedHashSet<>();
     private long bytes;
     private boolean hasWorker;
+    /** When the latest wait for a second look began. */
+    private long noRecordAt = System.nanoTime();
 
     ReportQueue(int maxReports, Duration drainTimeout) {
         this.maxReports = maxReports;
@@ -108,6 +112,14 @@ final class ReportQueue {
                 hasWorker = true;
             }
         }
+    }
+
+    /** When a withdrawal that found no record looks again. All that are queued when a wait starts share it. */
+    synchronized long secondLookAt(long queuedAt) {
+        if (noRecordAt - queuedAt <= 0) {
+            noRecordAt = System.nanoTime();
+        }
+        return noRecordAt + SECOND_LOOK_NANOS;
     }
 
     void wake() {

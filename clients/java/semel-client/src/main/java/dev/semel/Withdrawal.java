@@ -37,29 +37,42 @@ final class Withdrawal {
         boolean isRecent = System.nanoTime() - failedAt < IN_FLIGHT.toNanos();
         // The lease of a staged claim frees its key. The store stages a request with steps by itself.
         if (isRecent || !claim.path("staged").asBoolean() && !claim.has("steps")) {
-            // A step cannot be staged, so a repeat whose release is lost would hold it.
-            findGrant(sender, isRecent && !claim.has("step_of")).ifPresent(grant ->
+            findGrant(sender, isRecent).ifPresent(grant ->
                     client.granted(claim, grant, failedAt).releaseUnlessRetaken(Claim.NOT_STARTED).send(sender));
         }
     }
 
     /** Reads first, because a repeat could take over from another attempt. */
-    private Optional<JsonNode> findGrant(Api.Sender sender, boolean mayRepeat) {
-        try {
-            return Optional.of(sender.send("get", id.command())).filter(this::isOwn)
-                    .map(found -> ((ObjectNode) found).put("lease_ms", 0));
-        } catch (SemelException e) {
-            if (!NO_RECORD.contains(e.code())) {
-                throw e;
+    private Optional<JsonNode> findGrant(Api.Sender sender, boolean isRecent) {
+        long askedAt = System.nanoTime();
+        Optional<JsonNode> record = read(sender);
+        if (record.isEmpty() && !isRecent) {
+            // The read may have overtaken the claim.
+            long due = client.reports().secondLookAt(failedAt);
+            if (askedAt - due < 0) {
+                Api.sleep(due - System.nanoTime());
+                record = read(sender);
             }
         }
-        if (!mayRepeat) {
-            return Optional.empty();
+        // A step cannot be staged, so a repeat whose release is lost would hold it.
+        if (record.isPresent() || !isRecent || claim.has("step_of")) {
+            return record.filter(this::isOwn).map(found -> ((ObjectNode) found).put("lease_ms", 0));
         }
         JsonNode repeat = claim.deepCopy().put("staged", !claim.has("steps"))
                 .put("lease_ms", REPEAT_LEASE_MILLIS).put("ttl_ms", IN_FLIGHT.toMillis());
         return Optional.of(sender.send("claim", repeat))
                 .filter(answer -> Wire.text(answer, "answer").equals("new") && !answer.path("nested").asBoolean());
+    }
+
+    private Optional<JsonNode> read(Api.Sender sender) {
+        try {
+            return Optional.of(sender.send("get", id.command()));
+        } catch (SemelException e) {
+            if (NO_RECORD.contains(e.code())) {
+                return Optional.empty();
+            }
+            throw e;
+        }
     }
 
     /** Attempt 0 was never granted: it records a claim that a restore left in doubt. */
