@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import hashlib
+import math
 import socket
 import time
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import kit
@@ -25,6 +28,8 @@ USUAL_DEADLINE_MS = 15_000
 ENDINGS = {"return": "completed", "no_effect": "absent", "throw": "indeterminate"}
 #: How long a staged claim stays in the report queue.
 IN_FLIGHT_S = 5
+#: How far a late claim is behind the store's first answer. A second look comes later than this.
+LATE_S = 0.5
 LOG_BYTES_READ = 16 << 10
 
 scenarios = Scenarios("outages")
@@ -159,6 +164,71 @@ async def an_unanswered_claim_is_released_after_an_outage_that_outlasts_its_leas
     s.gateway.routes.clear()
     expect("the events and the record", (await s.close(), await s.states("k")), (["queued", "recorded"], ["absent"]))
     expect("the claims", [request.verb for request in s.gateway.take()].count("claim"), 1)
+
+
+async def overtake_a_claim(s: Session, *keys: str) -> Callable[[], Awaitable[Response]]:
+    """Leaves the keys' claims unanswered until they are no longer recent, as a paused node does.
+
+    The claim of the first key that is then read arrives `LATE_S` later, or just before another claim. The others never
+    arrive. Returns a function that waits for the late claim, and sends it if no request has caused that yet.
+    """
+    await connect(s, drain_ms=DEADLINE_MS)
+    s.gateway.routes = {"claim": always(LOST), "get": always(BUSY)}
+    for key in keys:
+        await s.done(s.send(s.run(key, staged=False)), effect="unknown")
+    await asyncio.sleep(IN_FLIGHT_S + 1)
+    held = {request.keys[0]: request for request in s.gateway.take() if request.verb == "claim"}
+    arrives_at = math.inf
+
+    @functools.cache
+    def arrive() -> Awaitable[Response]:
+        return asyncio.create_task(s.gateway.forward(held[s.gateway.requests[0].keys[0]]))
+
+    async def resumed(request: Request) -> Response:
+        nonlocal arrives_at
+        if request.verb == "claim" or time.monotonic() > arrives_at:
+            await arrive()
+        response = await s.gateway.forward(request)
+        arrives_at = min(arrives_at, time.monotonic() + LATE_S)
+        return response
+
+    s.gateway.routes = dict.fromkeys(["claim", "get"], resumed)
+    return arrive
+
+
+@scenarios.add()
+async def an_unanswered_claim_that_arrives_after_its_withdrawal_is_released(s: Session) -> None:
+    arrive = await overtake_a_claim(s, *"abc")
+    expect("the events", await s.close(), ["queued"] * 3 + ["recorded"] * 3)
+    expect("the late claim's status", (await arrive()).status, 200)
+    expect("the records", await s.states(*"abc"), ["absent"] * 3)
+    # The first withdrawal has waited for all, so the others look once.
+    expect("the requests", [request.verb for request in s.gateway.take()], ["get", "get", "release", "get", "get"])
+
+
+@scenarios.add(slow=True)
+async def a_retry_waits_for_its_unanswered_claim_to_arrive(s: Session) -> None:
+    await overtake_a_claim(s, "k")
+    await s.perform_run("k", result="ran")
+
+
+@scenarios.add("cancel", slow=True)
+async def a_cancelled_retry_leaves_its_unanswered_claim_to_the_queue(s: Session) -> None:
+    arrive = await overtake_a_claim(s, "k")
+    resumed, is_cancelled = s.gateway.routes["get"], asyncio.Event()
+
+    async def after_the_cancellation(request: Request) -> Response | None:
+        await is_cancelled.wait()
+        return await resumed(request)
+
+    s.gateway.routes["get"] = in_turn(resumed, after_the_cancellation)
+    retry = s.send(s.run("k"))
+    await until("the first look", lambda: s.gateway.requests)
+    await s.done(s.send(about(retry, "cancel")), "cancelled")
+    is_cancelled.set()
+    expect("the events", await s.close(), ["queued", "recorded"])
+    await arrive()
+    expect("the record", await s.states("k"), ["absent"])
 
 
 @scenarios.add()
