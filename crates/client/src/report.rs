@@ -6,7 +6,7 @@ use prost::Message;
 use semel_core::{id::hex, refusal::Code};
 use semel_proto::wire::{self, Answer, item::Command, item_answer};
 use sha2::{Digest, Sha256};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     done::answering_record,
@@ -48,13 +48,13 @@ impl From<Command> for Report {
 
 impl Report {
     /// Cancelling it loses nothing, and it can be repeated.
-    pub(super) async fn send(&mut self, link: &Link, kind: Kind, give_up: Instant) -> Result<wire::State, Error> {
+    pub(super) async fn send(&mut self, link: &Link, kind: Kind, mut give_up: Instant) -> Result<wire::State, Error> {
         #[cfg(feature = "testing")]
         if let Some(scene) = &link.options.scene {
             Box::pin(scene.before_report(link, &self.command)).await?;
         }
         if let Command::Claim(request) = &self.command {
-            match Box::pin(release_of_grant(link, request, self.created.elapsed() < IN_FLIGHT, kind, give_up)).await? {
+            match Box::pin(withdrawal(link, request, self.created, kind, &mut give_up)).await? {
                 Some(release) => self.command = release,
                 None => return Ok(wire::State::Unspecified),
             }
@@ -159,6 +159,29 @@ impl Summary {
 pub(super) fn release_unstarted(record: Option<wire::RecordId>, fence: u64, attempt: u32, evidence: &str) -> Command {
     let evidence = (attempt <= 1).then(|| evidence.to_owned());
     Command::Release(wire::ReleaseRequest { record, fence: Some(fence), evidence, fenced: None })
+}
+
+/// The release of an unanswered claim's grant. After an outage the read may overtake the claim, so it looks a second
+/// time if it finds no grant. That wait postpones `give_up`.
+async fn withdrawal(
+    link: &Link,
+    request: &wire::ClaimRequest,
+    created: Instant,
+    kind: Kind,
+    give_up: &mut Instant,
+) -> Result<Option<Command>, Error> {
+    let (asked_at, is_recent) = (Instant::now(), created.elapsed() < IN_FLIGHT);
+    let release = release_of_grant(link, request, is_recent, kind, *give_up).await?;
+    if release.is_some() || is_recent || request.staged() || request.steps() {
+        return Ok(release);
+    }
+    let due = link.reports.second_look_at(created);
+    if asked_at >= due {
+        return Ok(None);
+    }
+    *give_up += due.saturating_duration_since(Instant::now());
+    sleep_until(due).await;
+    release_of_grant(link, request, false, kind, *give_up).await
 }
 
 /// Finds the grant of an unanswered claim. It reads first, because a repeat could take over from another attempt.

@@ -41,6 +41,8 @@ pub(super) const DRAIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Well below the 3 s for which a node waits for late reports after an outage.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long a node that answers again gets to apply the claims that were waiting in its sockets.
+const SECOND_LOOK: Duration = Duration::from_secs(1);
 
 /// The reports that a client is sending in the background, from [`Client::backlog`](crate::Client::backlog).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,6 +83,8 @@ struct State {
     logged: u64,
     backlog: Backlog,
     last_error: Option<Error>,
+    /// When the latest wait for a second look began.
+    no_grant_at: Option<Instant>,
 }
 
 struct Entry {
@@ -130,6 +134,14 @@ impl ReportQueue {
         if self.is_active.load(Ordering::Acquire) {
             self.answered.notify_one();
         }
+    }
+
+    /// When a withdrawal that found no grant looks again. All that are queued when a wait starts share it.
+    pub(super) fn second_look_at(&self, created: Instant) -> Instant {
+        let mut state = self.lock();
+        let since = state.no_grant_at.filter(|at| *at >= created).unwrap_or_else(Instant::now);
+        state.no_grant_at = Some(since);
+        since + SECOND_LOOK
     }
 
     /// Sends the queued reports about a claim's record, and refuses the claim if that fails or the queue is full.
