@@ -44,11 +44,19 @@ final class LibraryTypes extends NopAnnotationIntrospector {
         }
     }
 
-    private static Object read(JsonNode json, Class<?> type) throws ReflectiveOperationException {
+    private static Object read(JsonNode json, Class<?> type) throws ReflectiveOperationException, IOException {
         ClassLoader loader = type.getClassLoader();
         if (inherits(type, JACKSON_3)) {
             Object mapper = loader.loadClass("tools.jackson.databind.json.JsonMapper").getMethod("shared").invoke(null);
-            return mapper.getClass().getMethod("readTree", String.class).invoke(mapper, json.toString());
+            Object tree = mapper.getClass().getMethod("readTree", String.class).invoke(mapper, json.toString());
+            if (TREES.readTree(tree.toString()).toString().equals(json.toString())) {
+                return tree;
+            }
+            // Doubles would lose digits, so the result had decimals.
+            Class<?> feature = loader.loadClass("tools.jackson.databind.DeserializationFeature");
+            Object exact = mapper.getClass().getMethod("reader", feature)
+                    .invoke(mapper, feature.getField("USE_BIG_DECIMAL_FOR_FLOATS").get(null));
+            return exact.getClass().getMethod("readTree", String.class).invoke(exact, json.toString());
         }
         if (inherits(type, GSON)) {
             return loader.loadClass("com.google.gson.JsonParser").getMethod("parseString", String.class)

@@ -15,6 +15,7 @@ import com.stripe.model.Address;
 import com.stripe.model.PaymentIntent;
 import com.sun.net.httpserver.HttpServer;
 import dev.semel.exception.NotStoredException;
+import java.math.BigDecimal;
 import java.net.InetSocketAddress;
 import java.time.Instant;
 import java.util.List;
@@ -98,6 +99,14 @@ class LibraryValuesTest {
     private <T> T replay(T value, Class<T> declared) {
         JavaType type = codec.resultType(declared);
         return codec.decode(codec.encode(value, type), type);
+    }
+
+    @Test
+    void aTreeOfJackson3KeepsEveryDigit() {
+        for (String amount : List.of("10.50", "12345678901234567.891")) {
+            JsonNode tree = JsonMapper.shared().createObjectNode().put("amount", new BigDecimal(amount));
+            assertThat(replay(tree, JsonNode.class).toString()).isEqualTo("{\"amount\":" + amount + "}");
+        }
     }
 
     @Test
