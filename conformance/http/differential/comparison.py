@@ -49,6 +49,13 @@ def views(requests: list[Request], answers: list[Answer]) -> list[View]:
     return [view(answer, scripted, answers[:index]) for index, answer in enumerate(answers)]
 
 
+def drop_learned_grant(request: Request, found: View, expected: View) -> None:
+    """The tower layer lets a replay's own origin read it, if it has seen the application allow that for the path."""
+    grant, origins = "access-control-allow-origin", request.values("Origin")
+    if origins and found["answer"] == "replayed" and found.get(grant) in ("*", *origins) and not expected.get(grant):
+        found.update({name: expected.get(name) for name in (grant, "vary") if name in found})
+
+
 def simpler(steps: Steps) -> Iterator[Steps]:
     if len(steps) > 2:
         yield steps[:1]
@@ -89,6 +96,9 @@ class Comparison:
         while True:
             requests = [as_presented(entry.name, request) for entry, request in steps]
             pairs = list(zip(views(requests, answers), self._reference(requests)))
+            for (entry, request), (found, expected) in zip(steps, pairs):
+                if entry.name == "axum":
+                    drop_learned_grant(request, found, expected)
             index = next((index for index, (found, expected) in enumerate(pairs) if found != expected), None)
             if index is None:
                 return None

@@ -98,7 +98,7 @@ def proxy_settings(profile: str) -> str:
     route = dict(PROFILES[profile])
     route.pop("hash_principal", None)  # The proxy's header principal is readable already.
     settings = {name: route.pop(name) for name in PROXY_WIDE if name in route}
-    # Only the proxy learns CORS grants from other responses. Middleware leaves them to the application.
+    # The proxy would learn CORS grants from other cases. Middleware leaves them to the application.
     settings["cors_origins"] = []
     if route:
         methods = route.pop("methods", METHODS)
