@@ -65,6 +65,12 @@ pub(in crate::records) fn follow(state: &mut impl State, record: &RecordRef, old
     if let (Some(request), Stored::Trace(_)) = (terms.step_of, &new.stored) {
         strike(state, &request.within(&record.tenant), record, Moment { position: new.version, at: now });
     }
+    // Later changes, such as a row of history, must not shorten the windows of a step that ended after its request.
+    if let (Stored::Completed((_, was)), Stored::Completed((_, done))) = (&old.stored, &new.stored)
+        && (was.forgotten, was.replay_until) == (done.forgotten, done.replay_until)
+    {
+        return;
+    }
     let until = match &new.stored {
         Stored::Completed((_, done)) => done.forgotten.map_or(done.replay_until, |at| at.min(done.replay_until)),
         // A lost report has given the key to another request.
