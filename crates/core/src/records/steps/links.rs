@@ -71,6 +71,11 @@ pub(in crate::records) fn follow(state: &mut impl State, record: &RecordRef, old
     {
         return;
     }
+    // Nor must the next use of an expired key, which the sweep may or may not have removed first.
+    if matches!((&old.stored, &new.stored), (Stored::Completed((_, was)), Stored::Indeterminate(_)) if now >= was.evidence_until)
+    {
+        return;
+    }
     let until = match &new.stored {
         Stored::Completed((_, done)) => done.forgotten.map_or(done.replay_until, |at| at.min(done.replay_until)),
         // A lost report has given the key to another request.
