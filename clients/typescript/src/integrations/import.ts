@@ -39,7 +39,7 @@ export interface ImportParams<Row>
   key: (row: Row) => MessageId;
   /**
    * Rows in each call of the handler: at most 256, which is the default. A crash leaves all rows of a call in doubt, so
-   * use 1 if each row is an effect of its own, such as a mail.
+   * use 1 if each row has a separate effect, such as a mail.
    */
   batchSize?: number;
   /** Batches handled at once. Defaults to 1. */

@@ -48,7 +48,7 @@ export function rebuildBody(settings: Settings, request: HttpRequest, { content,
   return { ...body, lossy };
 }
 
-/** Writes a form as browsers do. `Response` would pick a boundary of its own, and change the line ends in values. */
+/** Writes a form as browsers do. `Response` would generate a new boundary, and change the line ends in values. */
 export async function rebuildForm(headers: HeaderLines, form: FormData): Promise<Buffer> {
   if (headers.mediaType === FORM_TYPE) return Buffer.from(String(new URLSearchParams([...form] as [string, string][])));
   const delimiter = Buffer.from(`--${boundaryOf(headers)}`, 'latin1');

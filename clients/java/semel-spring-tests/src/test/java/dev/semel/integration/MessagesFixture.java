@@ -23,7 +23,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 
-/** For listeners in this process. Each has an operation of its own, and a message's text is its key. */
+/** For listeners in this process. Each has a separate operation, and a message's text is its key. */
 public abstract class MessagesFixture {
     @RegisterExtension
     protected static final SemelExtension SEMEL = new SemelExtension();

@@ -28,7 +28,7 @@ import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.servlet.config.annotation.EnableWebMvc;
 
-/** Spring Framework 7 has a {@code @Retryable} of its own. */
+/** Spring Framework 7 has a built-in {@code @Retryable}. */
 class ResilienceTest extends MessagesFixture {
     @Test
     void eachTryIsAClaim() {
