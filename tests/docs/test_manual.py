@@ -31,15 +31,13 @@ class Manual(unittest.TestCase):
         self.assertEqual(pages - listed, set(), "add these to docs/README.md")
 
     def test_rust_code_is_an_excerpt_of_a_doc_test(self) -> None:
-        for page in (ROOT / "README.md", DOCS / "guides" / "rust.md"):
-            blocks = re.findall(
-                r"^(?:<!-- excerpt: (\S+) -->\n)?```rust\n(.*?)^```$", page.read_text("utf-8"), re.M | re.S
-            )
-            self.assertTrue(blocks, page)
-            for source, code in blocks:
-                with self.subTest(page=page.name, source=source):
-                    self.assertTrue(source, f"put <!-- excerpt: FILE --> above:\n{code}")
-                    self.assertTrue(any(code in test for test in doc_tests(ROOT / source)), f"no doc test has:\n{code}")
+        text = (DOCS / "guides" / "rust.md").read_text("utf-8")
+        blocks = re.findall(r"^(?:<!-- excerpt: (\S+) -->\n)?```rust\n(.*?)^```$", text, re.M | re.S)
+        self.assertTrue(blocks)
+        for source, code in blocks:
+            with self.subTest(source=source):
+                self.assertTrue(source, f"put <!-- excerpt: FILE --> above:\n{code}")
+                self.assertTrue(any(code in test for test in doc_tests(ROOT / source)), f"no doc test has:\n{code}")
 
     def test_one_page_lists_the_statuses_that_free_a_key(self) -> None:
         pages = [page for page in PAGES if page.name != "CHANGELOG.md" and "421, 425" in page.read_text("utf-8")]
@@ -48,7 +46,7 @@ class Manual(unittest.TestCase):
     def test_ratios_follow_from_their_rates(self) -> None:
         text = (DOCS / "performance.md").read_text("utf-8")
         systems = table(text, "System")
-        http = next(row for row in systems if row["System"].endswith("HTTP"))
+        http = next(row for row in systems if row["System"] == "Production, HTTP")
         for peer in ("etcd", "PostgreSQL"):
             base = next(row["Cycles/s"] for row in systems if row["System"].startswith(peer))
             for row in systems:

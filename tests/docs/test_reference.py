@@ -11,13 +11,6 @@ from pathlib import Path
 import console
 import generate
 
-EXAMPLES = {
-    "python": "clients/python/README.md",
-    "ts": "clients/typescript/README.md",
-    "go": "clients/go/README.md",
-    "java": "clients/java/README.md",
-}
-
 
 class Reference(unittest.TestCase):
     def test_generated_pages_are_current(self) -> None:
@@ -47,15 +40,6 @@ class Reference(unittest.TestCase):
                 for key, is_table in re.findall(r"^(\w+) = (\{)?", example, re.M):
                     # An inline table is printed under a header of its own.
                     self.assertIn(f".{key}]\n" if is_table else f"\n{key} = ", printed)
-
-    def test_the_readme_quotes_examples_that_the_clients_test(self) -> None:
-        blocks = dict(
-            re.findall(r"^```(\w+)\n(.*?)^```$", (console.ROOT / "README.md").read_text("utf-8"), re.M | re.S)
-        )
-        for language, source in EXAMPLES.items():
-            example = (console.ROOT / source).read_text("utf-8")
-            with self.subTest(source):
-                self.assertEqual([line for line in blocks[language].splitlines() if line.strip() not in example], [])
 
 
 if __name__ == "__main__":

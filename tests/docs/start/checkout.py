@@ -1,0 +1,127 @@
+"""Follows a "Protect a checkout" page of docs/start as a reader would, in one shell.
+
+To add a language, add its page with the headings of `OUTLINE`. These blocks count, in the order of the page:
+
+- A block after a sentence that ends in "as `PATH`:" is saved as that file, relative to the shell's directory.
+- An `sh` block must succeed. A line that ends in `&` starts a server, and the page goes on once the port that is named
+  last in that line accepts connections.
+- A `console` block must succeed and print what the page says, where a line `…` stands for any lines.
+
+The shell starts in a stand-in for the repository. Free ports replace those of `PORTS` in commands and files.
+A page with the comment `<!-- quick test -->` must also work with the tests' own Python packages instead of its
+installation, and scripts/test then runs it without the crash test.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import socket
+import subprocess
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from kit import ROOT, SEMEL, Sandbox, until
+
+OUTLINE = ["Install", "Write the checkout", "Run it", "Crash-test it", "Next"]
+PAGES = sorted(
+    page for page in (ROOT / "docs/start").glob("*.md") if page.read_text().startswith("# Protect a checkout")
+)
+QUICK = "<!-- quick test -->"
+#: A node's three ports, the shop's, the proxy's and the provider's.
+PORTS = (7171, 7172, 7173, 8000, 8080, 8090)
+COMMAND_S_MAX = 3600
+ELEMENT = re.compile(r"^## ([^\n]*)$|(?:as\s`([^`\n]+)`:\n\n)?^```(\w*)\n(.*?)^```$", re.S | re.M)
+COMMAND = re.compile(r"^\$ (.*(?:\n> .*)*)\n((?:(?!\$ ).*\n)*)", re.M)
+#: Gives the commands that listen on a default port a free one.
+WRAPPER = """#!/bin/sh
+case $1 in
+dev) set -- "$@" --listen 127.0.0.1:7171 --peer-listen 127.0.0.1:7172 --admin-listen 127.0.0.1:7173 ;;
+proxy) set -- "$@" --listen 127.0.0.1:8080 ;;
+esac
+"""
+DEFAULT_PORTS = {"semel dev": "7171", "semel proxy": "8080"}
+
+
+@dataclass
+class Block:
+    section: str
+    file: str
+    language: str
+    text: str
+
+
+def blocks(page: Path) -> Iterator[Block]:
+    section = ""
+    for heading, file, language, text in ELEMENT.findall(page.read_text("utf-8")):
+        section = heading or section
+        if not heading:
+            yield Block(section, file, language, text)
+
+
+class Reader:
+    def __init__(self, box: Sandbox) -> None:
+        self.ports = {str(port): str(box.port()) for port in PORTS}
+        repository = box.dir / "semel"
+        (binary := repository / "target/debug/semel").parent.mkdir(parents=True)
+        binary.write_text(f'{self.with_ports(WRAPPER)}exec {shlex.quote(str(SEMEL))} "$@"\n')
+        binary.chmod(0o700)
+        for name in ("clients", "examples"):
+            (repository / name).symlink_to(ROOT / name)
+        # Package managers need the developer's settings.
+        env = {name: value for name, value in os.environ.items() if not name.startswith(("SEMEL_", "PYTHONPATH"))}
+        env["SEMEL_ENDPOINT"] = self.with_ports("http://127.0.0.1:7171")
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.shell = box.spawn("shell", "bash", "--norc", env=env, cwd=repository, start_new_session=True, **pipes)
+
+    def with_ports(self, text: str) -> str:
+        return re.sub(r"\b\d{4}\b", lambda number: self.ports.get(number[0], number[0]), text)
+
+    def run(self, command: str) -> list[str]:
+        """Returns the lines that a command prints, and fails if the command does."""
+        assert self.shell.stdin and self.shell.stdout
+        end = f"end {os.urandom(8).hex()}"
+        self.shell.stdin.write(f"{{ {self.with_ports(command)}\n}} < /dev/null\nprintf '\\n{end} %s\\n' $?\n")
+        self.shell.stdin.flush()
+        watchdog = threading.Timer(COMMAND_S_MAX, self.shell.close)
+        watchdog.start()
+        printed = line = ""
+        try:
+            while (line := self.shell.stdout.readline()) and not line.startswith(end):
+                printed += line
+        finally:
+            watchdog.cancel()
+        print(f"$ {command}\n{printed}", end="", flush=True)
+        assert line == f"{end} 0\n", f"failed: {command}\n{printed}"
+        return printed.rstrip("\n").splitlines()
+
+    def follow(self, block: Block) -> None:
+        if block.file:
+            path = Path(self.run("pwd")[0], block.file)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(self.with_ports(block.text), "utf-8")
+        elif block.language == "sh":
+            for line in block.text.replace("\\\n", "").splitlines():
+                self.run(line)
+                if line.endswith("&"):
+                    self.wait_for_server(line)
+        else:
+            assert block.language == "console", f"neither a file nor commands:\n{block.text}"
+            for command, expected in COMMAND.findall(block.text):
+                pattern = "".join(r"(.*\n)*" if line == "…" else f"{shape(line)}\n" for line in expected.splitlines())
+                printed = "".join(f"{line}\n" for line in self.run(command.replace("\n> ", "\n")))
+                assert re.fullmatch(pattern, printed), f"$ {command}\nthe page says\n{expected}and it prints\n{printed}"
+
+    def wait_for_server(self, line: str) -> None:
+        named = [number for number in re.findall(r"\b\d{4}\b", line) if number in self.ports]
+        if port := DEFAULT_PORTS.get(" ".join(line.split()[:2])) or named and named[-1]:
+            until(lambda: socket.create_connection(("127.0.0.1", int(self.ports[port]))), line).close()
+
+
+def shape(line: str) -> str:
+    """A pattern for a line. In a crash test's report, the numbers depend on the seed and on timing."""
+    pattern = r"\s*" + r"\s+".join(map(re.escape, line.split()))
+    return re.sub(r"\d+", r"\\d+", pattern) if re.search(r"\b(once|held)\b", line) else pattern

@@ -1,0 +1,41 @@
+"""The "Protect a checkout" pages work as written. checkout.py says how a page is read."""
+
+import re
+
+import pytest
+from checkout import OUTLINE, PAGES, QUICK, Reader, blocks
+from kit import ROOT
+
+
+def each(pages):
+    return pytest.mark.parametrize("page", pages, ids=lambda page: page.stem)
+
+
+@each(PAGES)
+def test_the_page_follows_the_outline(page):
+    assert re.findall(r"^## (.*)", page.read_text(), re.M) == OUTLINE
+    assert any(block.text.startswith("$ semel crash-test") for block in blocks(page))
+
+
+@each([page for page in PAGES if QUICK in page.read_text()])
+def test_a_retry_is_replayed(box, page):
+    reader = Reader(box)
+    reader.run(f"export PYTHONPATH='{ROOT}/clients/python/src'")
+    make_directory, *rest = blocks(page)
+    for block in [make_directory, *(block for block in rest if block.section in OUTLINE[1:3])]:
+        reader.follow(block)
+
+
+@pytest.mark.slow
+@each(PAGES)
+def test_from_installing_to_a_passing_crash_test(box, page):
+    reader = Reader(box)
+    for block in blocks(page):
+        reader.follow(block)
+
+
+def test_the_readme_quotes_the_python_page():
+    shown = [block.text for block in blocks(ROOT / "README.md") if block.language in ("python", "console")]
+    assert len(shown) == 2
+    for text in shown:
+        assert text in (ROOT / "docs/start/python.md").read_text()
