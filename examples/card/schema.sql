@@ -1,7 +1,6 @@
 CREATE TABLE orders (
     number bigserial PRIMARY KEY,
-    reference uuid NOT NULL UNIQUE,  -- the idempotency key at Stripe
-    status text NOT NULL DEFAULT 'pending',
-    cart jsonb,
+    cents integer NOT NULL,
+    declines integer NOT NULL DEFAULT 0,
     payment_intent text
 );

@@ -22,7 +22,6 @@ from semel.resolver import Resolver
 from fake_stripe import KEY_LIFE_S, SEARCH_LAG_S, FakeStripe
 
 HERE = Path(__file__).parent
-CART = {"item": "lamp", "cents": 4200, "payment_method": "pm_visa"}
 
 
 class Shop:
@@ -45,34 +44,37 @@ class Shop:
         self.resolver = self.serve(make_server("127.0.0.1", 0, Resolver(self.code.resolve, secret=None).wsgi))
         self.sql = box.enter_context(psycopg.connect(database, autocommit=True)).execute
         self.sql("DROP TABLE IF EXISTS orders;" + (HERE / "schema.sql").read_text())
+        self.sql("INSERT INTO orders (cents) VALUES (4200)")
+        self.code.receipts.create_table()
 
     def serve(self, server):
         threading.Thread(target=self.box.enter_context(server).serve_forever, args=[0.02]).start()
         self.box.callback(server.shutdown)
         return f"http://127.0.0.1:{server.server_port}"
 
-    def check_out(self, **changes):
-        return self.code.check_out("payment-1", CART | changes)
+    def pay(self, card="pm_visa"):
+        return self.code.pay_order(1, card)
 
-    def fail(self, fault, error=stripe.StripeError, **changes):
+    def fail(self, fault, error=stripe.StripeError, card="pm_visa"):
         self.stripe.fault = fault
         with pytest.raises(error) as raised:
-            self.check_out(**changes)
+            self.pay(card)
         return raised.value
 
     def reconcile(self, expected, resolver=None):
-        flags = ["--service=shop", "--once", "--resolver-timeout=2m", resolver or f"--url={self.resolver}"]
+        flags = ["--service=shop", "--operation=charge", "--once", "--resolver-timeout=2m"]
+        flags.append(resolver or f"--url={self.resolver}")
         output = until(lambda: self.box.run("reconcile", *flags, **self.env).stdout, "a question")
         assert output.split()[0] == expected, output
 
-    def orders(self):
-        return self.sql("SELECT status, cart, payment_intent FROM orders").fetchall()
+    def order(self):
+        return self.sql("SELECT declines, payment_intent FROM orders").fetchone()
 
-    def assert_paid_once(self):
-        assert self.orders() == [("paid", CART, "pi_1")]
-        assert [(one["amount"], one["status"]) for one in self.stripe.intents] == [(4200, "succeeded")]
+    def assert_paid_once(self, declines=0):
+        (paid,) = [one for one in self.stripe.intents if one["status"] == "succeeded"]
+        assert (self.order(), paid["amount"]) == ((declines, paid["id"]), 4200)
         posts = self.stripe.posts
-        assert self.check_out().value() == {"order": 1, "status": "paid"}
+        assert self.pay("pm_other") == "paid"
         assert self.stripe.posts == posts
 
 
@@ -89,51 +91,64 @@ def shop(box, servers):
 
 def test_the_guide_shows_this_code():
     guide = (ROOT / "docs/guides/charge-a-card.md").read_text()
-    for language, file in [("python", "payments.py"), ("sql", "schema.sql")]:
-        assert (blocks := re.findall(f"```{language}\n(.*?)```", guide, re.S))
-        for block in blocks:
-            assert block in (HERE / file).read_text()
+    assert (blocks := re.findall("```python\n(.*?)```", guide, re.S))
+    for block in blocks:
+        assert block in (HERE / "payments.py").read_text()
 
 
-def test_duplicates_are_replayed_even_after_stripe_forgot_the_key(shop):
+def test_duplicates_charge_once_even_after_stripe_forgot_the_key(shop):
     with ThreadPoolExecutor() as pool:
-        assert list(pool.map(lambda _: shop.check_out().status, range(3))) == [201] * 3
+        assert list(pool.map(lambda _: shop.pay(), range(3))) == ["paid"] * 3
     shop.stripe.now += KEY_LIFE_S
     shop.assert_paid_once()
 
 
+def test_two_tabs_with_two_cards_charge_once(shop):
+    with ThreadPoolExecutor() as pool:
+        with shop.stripe.lock:  # The tab that gets the key waits here, so the other one ends first.
+            tabs = [pool.submit(shop.pay, card) for card in ("pm_visa", "pm_other")]
+            (refused,) = until(lambda: [tab for tab in tabs if tab.done()], "a refused tab")
+        assert isinstance(refused.exception(), semel.Conflict)
+    shop.assert_paid_once()
+
+
 @pytest.mark.parametrize("fault", ["lost request", "lost response", "429"])
-def test_a_retry_finishes_the_order(shop, fault):
+def test_only_the_same_card_finishes_an_open_payment(shop, fault):
     shop.fail(fault)
-    shop.fail(None, semel.Conflict, cents=1)
-    shop.check_out()
+    shop.fail(None, semel.Conflict, "pm_other")
+    shop.pay()
     shop.assert_paid_once()
 
 
 def test_a_database_error_after_the_charge(shop):
-    shop.sql("ALTER TABLE orders ADD CONSTRAINT broken CHECK (status = 'pending')")
+    shop.sql("ALTER TABLE orders ADD CONSTRAINT broken CHECK (payment_intent IS NULL)")
     shop.fail(None, psycopg.Error)
+    shop.fail(None, semel.Conflict, "pm_other")
     shop.sql("ALTER TABLE orders DROP CONSTRAINT broken")
-    shop.check_out()
+    shop.pay()
     shop.assert_paid_once()
 
 
-def test_a_stored_decline_is_an_outcome(shop):
-    shop.fail("lost response", payment_method="pm_declined")
-    assert [shop.check_out(payment_method="pm_declined").status for _ in range(2)] == [402, 402]
-    assert (shop.stripe.posts, len(shop.stripe.intents), shop.orders()[0][0]) == (2, 1, "declined")
+def test_another_card_pays_once_the_first_is_known_to_be_declined(shop):
+    shop.fail("lost response", card="pm_declined")
+    shop.fail(None, semel.Conflict)
+    assert [shop.pay("pm_declined"), shop.pay()] == ["declined", "paid"]
+    shop.assert_paid_once(declines=1)
 
 
 def test_an_invalid_request_frees_the_key(shop):
-    shop.fail(None, semel.NoEffect, cents=0)
-    shop.check_out()
+    shop.sql("UPDATE orders SET cents = 0")
+    shop.fail(None, semel.NoEffect)
+    shop.sql("UPDATE orders SET cents = 4200")
+    shop.pay()
     shop.assert_paid_once()
 
 
 def test_an_invalid_request_says_nothing_about_an_earlier_attempt(shop):
-    shop.fail("lost request", cents=0)
-    shop.fail(None, stripe.InvalidRequestError, cents=0)
-    shop.fail(None, semel.Conflict)
+    shop.sql("UPDATE orders SET cents = 0")
+    shop.fail("lost request")
+    shop.fail(None, semel.NoEffect)
+    shop.fail(None, semel.Conflict, "pm_other")
 
 
 def test_key_in_use_is_no_outcome(shop):
@@ -141,13 +156,13 @@ def test_key_in_use_is_no_outcome(shop):
     assert shop.fail(None).http_status == 409
     shop.reconcile("unknown")
     shop.stripe.finish_running()
-    shop.check_out()
+    shop.pay()
     shop.assert_paid_once()
 
 
-def test_the_resolver_program_charges_for_a_customer_who_never_retries(shop):
+def test_a_payment_is_finished_for_a_customer_who_never_retries(shop):
     shop.fail("lost request")
-    shop.reconcile("completed", "--exec=" + shlex.join([sys.executable, str(HERE / "payments.py")]))
+    until(lambda: shop.code.finish_abandoned(0), "a finished payment")
     shop.assert_paid_once()
 
 
@@ -156,33 +171,37 @@ def test_a_stored_500_is_settled_once_the_search_shows_the_charge(shop):
     assert shop.fail(None).http_status == 500
     shop.reconcile("unknown")
     shop.stripe.now += SEARCH_LAG_S
-    shop.reconcile("completed")
+    shop.reconcile("completed", "--exec=" + shlex.join([sys.executable, str(HERE / "payments.py")]))
+    shop.pay()
     shop.assert_paid_once()
 
 
 @pytest.mark.parametrize("fault", ["500 before", "processing"])
-def test_without_a_successful_charge_the_order_stays_pending(shop, fault):
+def test_without_a_successful_charge_the_order_stays_open(shop, fault):
     shop.fail(fault, (stripe.APIError, shop.code.Pending))
     shop.stripe.now += SEARCH_LAG_S
     shop.reconcile("unknown")
-    assert shop.orders() == [("pending", None, None)]
+    assert shop.order() == (0, None)
 
 
 def test_a_parameter_mismatch_is_no_outcome(shop):
     shop.fail("lost response")
-    with patch.object(shop.code, "open_order", return_value=2):
+    charge = shop.code.charge
+    with patch.object(shop.code, "charge", lambda payment, key: charge(payment | {"cents": 1}, key)):
         shop.fail(None, stripe.IdempotencyError)
         shop.stripe.now += SEARCH_LAG_S
         shop.reconcile("completed")
+        shop.pay()
     shop.assert_paid_once()
 
 
 def test_nothing_is_resent_after_the_window(shop):
     shop.fail("lost response")
     shop.stripe.now += KEY_LIFE_S
-    # The window ends `effect_ms_max` and a lease before `resend_for`. This leaves 1 ms of it.
+    # The window ends `effect_ms_max` and a lease before `within`. This leaves 1 ms of it.
     shop.code.client.records.set_policy({"effect_ms_max": 23 * 3600_000 - 5000 - 1})
     shop.fail(None, semel.Indeterminate)
     shop.reconcile("completed")
+    shop.pay()
     assert shop.stripe.posts == 1
     shop.assert_paid_once()

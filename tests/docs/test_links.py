@@ -13,6 +13,7 @@ PAGES = [
     *ROOT.glob("clients/*/README.md"),
     *ROOT.glob("clients/*/docs/*.md"),
     *ROOT.glob("examples/*/README.md"),
+    ROOT / "conformance" / "http" / "NAMES.md",
     ROOT / "simulation" / "README.md",
     *sorted((ROOT / "docs").rglob("*.md")),
 ]

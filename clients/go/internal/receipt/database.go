@@ -1,4 +1,4 @@
-// Package receipt is the receipt protocol of docs/guides/own-database.md. Packages semelsql and semelpgx adapt a driver to it.
+// Package receipt is the receipt protocol of docs/reference/receipts.md. Packages semelsql and semelpgx adapt a driver to it.
 package receipt
 
 import (

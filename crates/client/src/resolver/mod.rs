@@ -1,4 +1,4 @@
-//! The resolver protocol, shared by `semel reconcile` and the proxy. Not a stable API.
+//! The resolver protocol, shared by `semel reconcile` and the proxy.
 //!
 //! A [`Resolver`] answers "did this happen?". A [`Settler`] asks it, about one record or about all open ones, and
 //! records the answers.

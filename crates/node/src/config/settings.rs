@@ -174,7 +174,7 @@ table! {
     RaftSettings {
         /// Leader heartbeat interval in ms. Keep it well above the time of a slow fsync.
         heartbeat_ms: u64 = limits::HEARTBEAT_MS_DEFAULT, "";
-        /// Minimum election timeout in ms. Each timeout is chosen at random between the minimum and the maximum.
+        /// Minimum election timeout in ms. Timeouts are random, and at least three quarters of the maximum.
         election_ms_min: u64 = limits::ELECTION_MS_MIN_DEFAULT, "";
         /// Maximum election timeout in ms. Keep it above five round trips between nodes.
         election_ms_max: u64 = limits::ELECTION_MS_MAX_DEFAULT, "";
