@@ -176,8 +176,14 @@ fn calls(times: u64) {
                 body: Payload(Bytes::from_static(&[b'x'; 300])),
                 valid_until: None,
             };
-            let request =
-                OwnerRequest { record, fence, action: OwnerAction::Complete(outcome), ended: false, claim: None };
+            let request = OwnerRequest {
+                record,
+                fence,
+                action: OwnerAction::Complete(outcome),
+                ended: false,
+                claim: None,
+                labels: Default::default(),
+            };
             service.owner(&caller, request.into()).await.expect("the claim is held");
         }
     });

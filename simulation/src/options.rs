@@ -55,6 +55,8 @@ pub struct Options {
     pub wan_ms: u64,
     /// Whether the recovery workload also sends requests with steps.
     pub checkouts: bool,
+    /// Whether cancellations race requests.
+    pub cancels: bool,
     /// The faults, with their rates.
     pub faults: BTreeMap<FaultKind, u32>,
 }
@@ -97,6 +99,7 @@ impl Options {
             // From the seed's number, so that nothing else draws differently.
             wan_ms: if seed % 16 == 5 { WAN_MS[(seed / 16 % 3) as usize] } else { 0 },
             checkouts: true,
+            cancels: true,
             faults: BTreeMap::new(),
         };
         // One run in sixteen is calm: what fails there fails without any fault.
@@ -154,7 +157,7 @@ impl fmt::Display for Options {
         write!(
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
-             operations={} latency_ms={}-{} wan_ms={} checkouts={} faults={}",
+             operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -168,6 +171,7 @@ impl fmt::Display for Options {
             self.latency_max_ms,
             self.wan_ms,
             u8::from(self.checkouts),
+            u8::from(self.cancels),
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
         )
     }
@@ -201,6 +205,7 @@ impl FromStr for Options {
                     (options.latency_min_ms, options.latency_max_ms) = (number(min)?, number(max)?);
                 }
                 "wan_ms" => options.wan_ms = number(value)?,
+                "cancels" => options.cancels = number::<u8>(value)? != 0,
                 "checkouts" => options.checkouts = number::<u8>(value)? != 0,
                 "faults" => options.faults = faults(value)?,
                 _ => return Err(wrong(name, "is no option")),

@@ -38,6 +38,7 @@ mod run;
 mod setup;
 mod show;
 mod standing;
+mod support;
 mod systemd;
 mod tenant;
 #[cfg(test)]
@@ -103,6 +104,12 @@ enum Command {
     Release(records::Release),
     /// Mark an outcome as unknown. The claim's --on-failure decides whether the key can run again.
     Suspend(records::Suspend),
+    /// Find a request by an order number, a provider's id, a key or a downstream key.
+    Find(support::Find),
+    /// Tell what has become of a key, without running it.
+    Status(support::Status),
+    /// Make sure that a key's request never runs, or tell what has already happened.
+    Cancel(support::Cancel),
     /// Read a record without claiming it.
     Get(records::Get),
     /// List records.
@@ -190,6 +197,9 @@ impl Command {
             Command::Complete(command) => command.run(),
             Command::Release(command) => command.run(),
             Command::Suspend(command) => command.run(),
+            Command::Find(command) => command.run(),
+            Command::Status(command) => command.run(),
+            Command::Cancel(command) => command.run(),
             Command::Get(command) => command.run(),
             Command::List(command) => command.run(),
             Command::History(command) => command.run(),

@@ -161,6 +161,7 @@ impl Claim {
             "indeterminate" => "The outcome is unknown. Don't run the request again. Check what happened, then: \
                      semel resolve OP KEY"
                 .to_owned(),
+            "expired" if member("reason") == "cancelled" => "The key was cancelled. Don't run the request.".to_owned(),
             "expired" => {
                 "The key has expired: there is no outcome to replay, and the request must not run again.".to_owned()
             }
@@ -247,11 +248,15 @@ owner_command! {
         /// The body of the outcome: a file, or - for standard input.
         #[arg(long, value_name = "FILE|-")]
         body: Option<String>,
+        /// A label to add, such as the provider's id. Can be repeated.
+        #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+        label: Vec<(String, String)>,
         #[command(flatten)]
         outcome: OutcomeDetails,
     } |this, members| {
         let body = this.body.as_deref().map(read_input).transpose()?;
         members.value("outcome", this.outcome.json(body)?);
+        members.pairs("labels", &this.label)?;
     }
 }
 

@@ -84,6 +84,9 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
     call("suspend", record=record, fence=new["fence"], in_flight=True, ended=True)
     assert call("investigate", record=record, services=["sh*"], resend=True)["resend_ms_left"] > 0
     assert call("open-keys", downstream_keys=[new["downstream_key"]])["open"]
+    assert call("key-status", record=record)["state"] == "indeterminate"
+    assert call("cancel", record=record)["state"] == "indeterminate"
+    assert call("find", text=new["downstream_key"])["records"]
     token = call("token/create", tenant="acme", permissions=["claim"], operations=["*"])
     call("token/revoke", token_id=token["token_id"], reason="test")
     for name in ["list", "policy/get", "token/list"]:

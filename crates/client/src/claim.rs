@@ -24,6 +24,7 @@ use tracing::Instrument;
 use super::{
     done::{Done, Grant, Indeterminate},
     error::Error,
+    labels::OutcomeLabels,
     lease::Lease,
     link::Link,
     outcome::{Outcome, Verdict, statement},
@@ -76,6 +77,7 @@ pub struct Claim {
     last_checkpoint: Option<Checkpoint>,
     /// Set for a request with steps.
     progress: Option<Arc<Progress>>,
+    labels: OutcomeLabels,
     pub(super) run: Measurement,
 }
 
@@ -202,6 +204,7 @@ impl Claim {
             owner,
             order: tokio::sync::Mutex::new(()),
             reported: grant.nested,
+            labels: progress.as_ref().map(|progress| progress.labels.clone()).unwrap_or_default(),
             report: None,
             proof: grant.proof.map(|proof| Proof::new(request, proof)),
             starts: Starts::ByHand,
@@ -284,6 +287,11 @@ impl Claim {
     /// different `step` for each; otherwise pass `""`.
     pub fn downstream_uuid(&self, step: &str) -> String {
         recovery::downstream_uuid(&self.downstream_key, step)
+    }
+
+    /// Adds a label that is recorded with the outcome, such as the provider's id. `semel find` finds the record by it.
+    pub fn label(&self, name: impl Into<String>, value: impl fmt::Display) {
+        self.labels.add(name.into(), value.to_string());
     }
 
     /// The last recovery point that an earlier attempt saved, if any.
@@ -473,6 +481,7 @@ impl Claim {
             record: self.named(),
             fence: Some(self.owner.fence),
             outcome: Some(message),
+            labels: self.labels.take(),
             ..Default::default()
         };
         let mut report = Report::from(Command::Complete(request));

@@ -136,7 +136,7 @@ impl Indeterminate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expired {
-    /// `replay_over`, `forgotten` or `too_old`.
+    /// `replay_over`, `forgotten`, `too_old`, or `cancelled` if the request has not run and never will.
     pub reason: String,
     /// When its outcome was reported, where that is known.
     pub completed_at: Option<SystemTime>,

@@ -49,6 +49,7 @@
 //! | run something once | [`Operation::run`] |
 //! | run several effects, each once | [`Steps`], `Operation::run_steps` (feature `serde`) |
 //! | let a retry run after a failure | [`Operation::on_failure`] |
+//! | ask what became of a key, or cancel it | [`Operation::status`], [`Operation::cancel`] |
 //! | rename an operation | [`Operation::formerly`] |
 //! | consume a queue | [`Operation::consume`] |
 //! | import many rows | [`Import`] |
@@ -70,6 +71,7 @@ mod error;
 mod former;
 mod import;
 mod investigation;
+mod labels;
 mod leader;
 mod lease;
 mod link;
@@ -93,6 +95,7 @@ mod report_queue;
 pub mod resolver;
 mod retry;
 mod session;
+mod status;
 mod steps;
 mod telemetry;
 #[cfg(feature = "testing")]
@@ -124,6 +127,7 @@ pub use self::{
     reconciler::{Finding, Pass, Reconciler},
     recovery::{OnFailure, check_service},
     report_queue::Backlog,
+    status::KeyStatus,
     steps::Steps,
     telemetry::{Event, EventKind, with_traceparent},
     unresolved::Unresolved,

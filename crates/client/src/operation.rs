@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{
-    Finding, Unresolved,
+    Finding, KeyStatus, Unresolved,
     claim::Claim,
     consumer::{Disposition, message_key},
     done::{Done, Found, Said, answering_record},
@@ -292,6 +292,32 @@ impl Operation {
     /// If the call fails. Should the claim have been granted anyway, it is released in the background.
     pub async fn claim(self) -> Result<Found, Error> {
         Ok(self.claim_located().await?.1)
+    }
+
+    /// Tells what has become of the key, without running it. It needs no request.
+    ///
+    /// For a route of the proxy or a middleware, the operation is the request's method and path, such as
+    /// `POST /orders`, and the principal is the user's id.
+    ///
+    /// # Errors
+    /// If the call fails, or the operation's keys have principals and this one has none.
+    pub async fn status(self) -> Result<KeyStatus, Error> {
+        let (client, formerly) = (self.client(), self.former_operations());
+        client.key_status(wire::StatusRequest { record: self.request.record, formerly }).await
+    }
+
+    /// Makes sure that no request runs with the key, unless an effect has begun. Only [`KeyStatus::Cancelled`] means
+    /// that it succeeded; any other status tells what has happened instead.
+    ///
+    /// # Errors
+    /// As [`status`](Self::status). The key may be cancelled all the same, so call it again.
+    pub async fn cancel(self, reason: impl Into<String>) -> Result<KeyStatus, Error> {
+        let (client, formerly) = (self.client(), self.former_operations());
+        client.cancel(wire::CancelRequest { record: self.request.record, formerly, reason: Some(reason.into()) }).await
+    }
+
+    fn former_operations(&self) -> Vec<String> {
+        self.request.formerly.iter().map(|former| former.operation.clone()).collect()
     }
 
     /// Like [`claim`](Self::claim), and also returns the record that answered.

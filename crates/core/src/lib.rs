@@ -20,5 +20,6 @@ pub mod problems;
 #[cfg(feature = "records")]
 pub mod records;
 pub mod refusal;
+pub mod routes;
 pub mod services;
 pub mod text_position;

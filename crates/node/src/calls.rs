@@ -15,8 +15,10 @@ use semel_api::{
         Calls, Changes, KeyQuery, Log, Service, StreamPlace,
         answer::*,
         goes_alone,
+        key_status::{KeyRequest, StatusAnswer},
         recovery::{OpenKeysAnswer, OpenKeysRequest},
         request::{Command as Item, *},
+        search::FindRequest,
     },
 };
 use semel_core::{
@@ -311,6 +313,9 @@ impl Calls for NodeCalls {
         investigate_with_wait(InvestigateRequest) -> (Record, Option<u64>), Method::Investigate;
         resolve(ResolveRequest) -> OwnerAnswer, Method::Resolve;
         open_keys(OpenKeysRequest) -> OpenKeysAnswer, "OpenKeys";
+        key_status(KeyRequest) -> StatusAnswer, "KeyStatus";
+        cancel(KeyRequest) -> StatusAnswer, "Cancel";
+        find(FindRequest) -> ListAnswer, "Find";
         forget(ForgetRequest) -> OwnerAnswer, Method::Forget;
         history(HistoryRequest) -> HistoryAnswer, Method::History;
         watch(WatchRequest) -> Changes, Method::WatchIndeterminate;

@@ -2,10 +2,11 @@
 //!
 //! It uses the HTTP API, so that only the store stands between a retry and a second effect. `caller` claims an order,
 //! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`]. Beside
-//! them, `users` sends the same keys for several principals, and `checkout` sends requests with steps.
+//! them, `users` sends the same keys for several principals, `checkout` sends requests with steps, and `cancels` gives up on some.
 
 mod attempt;
 mod caller;
+mod cancels;
 mod checkout;
 mod resolver;
 mod users;
@@ -113,12 +114,15 @@ impl Shop {
 
     /// Places orders for as long as the run goes on.
     pub async fn run(self: Rc<Self>, shelf: Rc<Shelf>) {
-        spawn_local(Rc::clone(&self).maintain_policies(shelf));
+        spawn_local(Rc::clone(&self).maintain_policies(Rc::clone(&shelf)));
         spawn_local(resolver::run(Rc::clone(&self)));
         let mut operations = vec![PAY, PAY, DEPOSIT, DEPOSIT, REFUND, REFUND, CLICK, CLICK];
         if self.starts_upgraded() {
             operations.push(INVITE);
             spawn_local(users::run(Rc::clone(&self)));
+            if self.setting.options.cancels {
+                spawn_local(cancels::run(Rc::clone(&self), shelf));
+            }
         }
         let mut export = spawn_local(caller::place_order(Rc::clone(&self), EXPORT));
         while self.goes_on() {

@@ -38,7 +38,7 @@ pub mod request {
     frozen! {
         #[derive(Eq)] OwnerRequest {
             record: RecordName, fence: Fence, action: OwnerAction,
-        } added { ended, claim }
+        } added { ended, claim, labels }
         #[derive(Eq)] BatchRequest {
             items: Vec<Result<Command, Refusal>> => each_ok,
         } added {}

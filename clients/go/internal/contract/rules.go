@@ -411,6 +411,9 @@ var ProblemTooOld = ProblemText{
 var ProblemForgotten = ProblemText{
 	"key_expired", 410, "unknown", "the request already ran, and its response was erased",
 }
+var ProblemCancelled = ProblemText{
+	"key_expired", 410, "none", "this key was cancelled; its request has not run and never will",
+}
 var ProblemStale = ProblemText{
 	"key_expired", 410, "unknown", "the request already ran, and its response is no longer valid",
 }

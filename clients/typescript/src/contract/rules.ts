@@ -395,6 +395,10 @@ export const PROBLEM_FORGOTTEN: ProblemText = {
   code: "key_expired", status: 410, effect: "unknown",
   detail: "the request already ran, and its response was erased",
 };
+export const PROBLEM_CANCELLED: ProblemText = {
+  code: "key_expired", status: 410, effect: "none",
+  detail: "this key was cancelled; its request has not run and never will",
+};
 export const PROBLEM_STALE: ProblemText = {
   code: "key_expired", status: 410, effect: "unknown",
   detail: "the request already ran, and its response is no longer valid",

@@ -230,13 +230,24 @@ methods! {
 }
 
 /// RPCs that share a row of the table, because the released enum cannot gain variants.
-const RPC_ALIASES: [(&str, Method); 6] = [
+const RPC_ALIASES: [(&str, Method); 9] = [
     ("/semel.v1.Records/SuspendInFlight", Method::Suspend),
     ("/semel.v1.Records/ClaimWithOptions", Method::Claim),
     ("/semel.v1.Records/InvestigateWithOptions", Method::Investigate),
     ("/semel.v1.Records/ResolveWithOptions", Method::Resolve),
     ("/semel.v1.Records/OpenKeys", Method::OPEN_KEYS),
+    ("/semel.v1.Records/KeyStatus", Method::Get),
+    ("/semel.v1.Records/Cancel", Method::Get),
+    ("/semel.v1.Records/Find", Method::List),
     ("/semel.v1.Policies/SetWithOptions", Method::SetPolicy),
+];
+
+/// The route, name and row of each call that is more than a variant of another. `Cancel` checks its own permission too.
+const ADDED_CALLS: [(&str, &str, Method); 4] = [
+    ("POST /v1/open-keys", "OpenKeys", Method::OPEN_KEYS),
+    ("POST /v1/key-status", "KeyStatus", Method::Get),
+    ("POST /v1/cancel", "Cancel", Method::Get),
+    ("POST /v1/find", "Find", Method::List),
 ];
 
 impl Method {
@@ -257,7 +268,15 @@ impl Method {
 
     /// Every HTTP route, with its row of the table.
     pub(crate) fn routes() -> impl Iterator<Item = (&'static str, Self)> {
-        Self::ALL.iter().map(|method| (method.route(), *method)).chain([("POST /v1/open-keys", Self::OPEN_KEYS)])
+        Self::ALL.iter().map(|method| (method.route(), *method)).chain(ADDED_CALLS.map(|(route, _, row)| (route, row)))
+    }
+
+    /// The name of the call at this HTTP or RPC path, if it has no row of its own.
+    pub(crate) fn added_call(path: &str) -> Option<&'static str> {
+        let rpc = path.strip_prefix("/semel.v1.Records/");
+        let is_it =
+            |(route, name, _): &(&str, &str, _)| route.strip_prefix("POST ") == Some(path) || rpc == Some(*name);
+        ADDED_CALLS.into_iter().find(is_it).map(|(_, name, _)| name)
     }
 }
 

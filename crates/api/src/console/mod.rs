@@ -10,6 +10,7 @@
 //! - Other pages: `events`, `live`, `nodes`, `tenants`.
 
 mod bulk;
+mod cancel;
 mod events;
 mod form;
 mod guard;
@@ -122,6 +123,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             .route("/console/records", get(Self::records_page))
             .route("/console/review", post(Self::review_page))
             .route("/console/resolve-many", post(Self::resolve_many))
+            .route("/console/key", get(Self::key_page).post(Self::cancel_key))
             .route("/console/investigate", post(Self::investigate))
             .route("/console/events", get(Self::events_page))
             .route("/console/live", get(Self::live_page))
@@ -276,6 +278,14 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
     async fn resolve(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
         this.done(request, async |this, session, form| this.settle(session, form).await).await
+    }
+
+    async fn key_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.shown(request, async |this, session, form, page| this.key(session, form, page).await).await
+    }
+
+    async fn cancel_key(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.done(request, async |this, session, form| this.cancel(session, form).await).await
     }
 
     async fn investigate(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {

@@ -14,9 +14,10 @@ use super::{
 use crate::auth::Method;
 
 /// The navigation: path, name and required permission.
-const PAGES: [(&str, &str, Method); 6] = [
+const PAGES: [(&str, &str, Method); 7] = [
     ("/console/queue", "Queue", Method::List),
     ("/console/records", "Records", Method::List),
+    ("/console/key", "Cancel", Method::History),
     ("/console/events", "Events", Method::Audit),
     ("/console/live", "Live", Method::ConsoleLive),
     ("/console/nodes", "Nodes", Method::ConsoleNodes),

@@ -99,6 +99,9 @@ fn summary(record: Option<&Record>) -> &'static str {
             "It is not known whether the request took effect. Retries are blocked until it is resolved."
         }
         StateWord::Completed => "The request finished. Retries get the recorded outcome.",
+        StateWord::Expired if record.is_some_and(|record| record.reason.is_some()) => {
+            "The key was cancelled. Nothing has happened under it, and no request will run."
+        }
         StateWord::Expired => "The request finished, but its outcome is no longer replayed.",
     }
 }

@@ -1,4 +1,4 @@
-//! Finds records. Keys are stored hashed, so an exact key is looked up directly and anything else needs a bounded scan.
+//! Finds records. An exact key or label is looked up directly, and a part of one needs a bounded scan.
 
 use std::time::Duration;
 
@@ -17,15 +17,14 @@ use crate::{
         Calls, KeyQuery,
         answer::Record,
         request::{GetRequest, ListRequest},
+        search::{FIND_BYTES_MAX, FindRequest},
     },
 };
 
 /// List calls made for one page of results.
 const SCAN_CALLS_MAX: usize = 50;
 /// After this long, a scan returns what it has and offers to continue.
-const SCAN_TIME_MAX: Duration = Duration::from_secs(2);
-/// Bytes of search text.
-const TEXT_BYTES_MAX: usize = 512;
+const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
 const ROWS: usize = limits::CONSOLE_PAGE_ROWS as usize;
 
 /// The values of the `state` filter.
@@ -36,6 +35,7 @@ pub(super) struct Search {
     list: ListRequest,
     only_abandoned: bool,
     key: Option<Key>,
+    text: String,
     /// The search text, normalized.
     phrase: String,
 }
@@ -59,8 +59,8 @@ impl Search {
         // An Idempotency-Key header is often pasted with its quotes.
         let text = form.text("q").trim();
         let text = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
-        if text.len() > TEXT_BYTES_MAX {
-            return Err(Refusal::invalid(format!("the search text is too long; use at most {TEXT_BYTES_MAX} bytes")));
+        if text.len() > FIND_BYTES_MAX {
+            return Err(Refusal::invalid(format!("the search text is too long; use at most {FIND_BYTES_MAX} bytes")));
         }
         let only_abandoned = state == "abandoned";
         let principal = form.given("principal").map(Principal::parse).transpose();
@@ -75,11 +75,11 @@ impl Search {
             cursor: form.given("cursor").map(str::to_owned),
             services: Vec::new(),
         };
-        Ok(Self { list, only_abandoned, key: Key::parse(text).ok(), phrase: normalized(text) })
+        Ok(Self { list, only_abandoned, key: Key::parse(text).ok(), text: text.to_owned(), phrase: normalized(text) })
     }
 
     pub(super) async fn run(&self, calls: &impl Calls, caller: &Caller, now: Time) -> Result<Results, Refusal> {
-        let exact = self.exact(calls, caller).await?;
+        let (mut exact, indexed) = (self.exact(calls, caller).await?, self.indexed(calls, caller).await?);
         let mut results = Results::default();
         if self.list.cursor.is_none() {
             for id in &exact {
@@ -91,6 +91,13 @@ impl Search {
                     }
                     _ => {}
                 }
+            }
+        }
+        for record in indexed {
+            if !exact.contains(&record.id) {
+                exact.push(record.id.clone());
+                let is_shown = self.list.cursor.is_none() && self.has_state_and_age(&record, now);
+                results.records.extend(is_shown.then_some(record));
             }
         }
         let (mut scanned, cursor) = self.scan(calls, caller, &exact).await?;
@@ -106,6 +113,33 @@ impl Search {
         let principal = principal.unwrap_or_else(|| Principal::parse("").expect("a principal may be empty"));
         let mut found = calls.find_key(caller, KeyQuery { tenant, principal, operation, key }).await?;
         found.truncate(ROWS);
+        Ok(found)
+    }
+
+    /// The records with exactly this label, id or downstream key.
+    async fn indexed(&self, calls: &impl Calls, caller: &Caller) -> Result<Vec<Record>, Refusal> {
+        if self.text.is_empty() {
+            return Ok(Vec::new());
+        }
+        let ListRequest { tenant, principal, operation, .. } = &self.list;
+        let user = principal.as_ref().map(ToString::to_string);
+        let request = FindRequest {
+            tenant: tenant.clone(),
+            text: self.text.clone(),
+            principal: user,
+            cursor: None,
+            scans: false,
+        };
+        let mut found = match calls.find(caller, request).await {
+            Err(error) if error.code == Code::NotFound => Vec::new(),
+            answer => answer?.records,
+        };
+        // The principal of a key may be stored as its hash, which `find` has tried too.
+        let is_own = |id: &RecordId| principal.as_ref().is_none_or(|own| *own == id.principal);
+        found.retain(|Record { id, .. }| {
+            operation.as_ref().is_none_or(|own| *own == id.operation)
+                && (is_own(id) || (Some(&id.key) == self.key.as_ref() && !id.principal.as_str().is_empty()))
+        });
         Ok(found)
     }
 

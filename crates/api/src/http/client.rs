@@ -117,9 +117,8 @@ impl<C: Calls> Clients<C> {
             (verb, _) => Method::of_route(verb, path),
         };
         let name = match path {
-            OPEN_KEYS_PATH | OPEN_KEYS_RPC => "OpenKeys",
             calls::PATH => "Calls",
-            _ => method.map_or("unknown", Method::as_str),
+            _ => Method::added_call(path).unwrap_or(method.map_or("unknown", Method::as_str)),
         };
         let parent = traces::parent(request.headers());
         // Boxed: a future is as large as the largest that it may await, and this one is moved several times before it runs.
@@ -235,14 +234,14 @@ impl<C: Calls> Clients<C> {
             let watch = Box::pin(watch::open(&self.door, caller, &head));
             return watch.await.unwrap_or_else(|refusal| problem::problem(&refusal));
         }
-        let (kept, is_open_keys) = (account(&head), head.uri.path() == OPEN_KEYS_PATH);
+        let (kept, added) = (account(&head), Method::added_call(head.uri.path()));
         let is_shared = head.uri.path() == calls::PATH;
         // Its fields lie in the buffer that it was read into, which a call that waits should not keep.
         drop(head);
         // Owners' commands never wait, because their leases are running.
         let uploads = (http_1 && matches!(method, Method::Claim | Method::Batch)).then_some(&self.uploads);
         match body::read(body, self.body_idle, &kept, uploads).await {
-            Ok(body) if is_open_keys => Box::pin(self.open_keys(&caller, &body.0, &kept))
+            Ok(body) if let Some(name) = added => Box::pin(self.added_call(name, &caller, &body.0, &kept))
                 .await
                 .unwrap_or_else(|refusal| problem::problem(&refusal)),
             Ok(body) if is_shared => Box::pin(calls::answer(&*self.door.calls, &caller, &body.0, &kept))
@@ -367,9 +366,32 @@ impl<C: Calls> Clients<C> {
         }
     }
 
-    async fn open_keys(&self, caller: &Caller, body: &[u8], kept: &Arc<Account>) -> Result<Response<Body>, Refusal> {
-        let request = request::<wire::OpenKeysRequest, _>(body).await?;
-        answer::<wire::OpenKeysAnswer>(kept, self.door.calls.open_keys(caller, request).await?).await
+    async fn added_call(
+        &self,
+        name: &str,
+        caller: &Caller,
+        body: &[u8],
+        kept: &Arc<Account>,
+    ) -> Result<Response<Body>, Refusal> {
+        let calls = &*self.door.calls;
+        match name {
+            "KeyStatus" => {
+                let request = request::<wire::StatusRequest, _>(body).await?;
+                answer::<wire::StatusAnswer>(kept, calls.key_status(caller, request).await?).await
+            }
+            "Cancel" => {
+                let request = request::<wire::CancelRequest, _>(body).await?;
+                answer::<wire::StatusAnswer>(kept, calls.cancel(caller, request).await?).await
+            }
+            "Find" => {
+                let request = request::<wire::FindRequest, _>(body).await?;
+                answer::<wire::ListAnswer>(kept, calls.find(caller, request).await?).await
+            }
+            _ => {
+                let request = request::<wire::OpenKeysRequest, _>(body).await?;
+                answer::<wire::OpenKeysAnswer>(kept, calls.open_keys(caller, request).await?).await
+            }
+        }
     }
 
     async fn owner<M>(&self, caller: &Caller, body: &[u8], kept: &Arc<Account>) -> Result<Response<Body>, Refusal>

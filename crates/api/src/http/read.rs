@@ -202,6 +202,7 @@ messages! {
         outcome: outcome,
         claim: |f| f.opt_object("claim")?.map(|claim| Message::read(claim).map(Box::new)).transpose(),
         proof: |f| f.opt_string_or_empty("proof"),
+        labels: |f| Ok(f.opt_strings("labels")?.unwrap_or_default().into_iter().collect()),
     }
     ReleaseRequest {
         record: record,
@@ -258,6 +259,14 @@ messages! {
         window_s: |f| f.opt_u32("window_s"),
     }
     OpenKeysRequest { downstream_keys: |f| strings(f, "downstream_keys") }
+    StatusRequest { record: record, formerly: |f| strings(f, "formerly") }
+    CancelRequest { record: record, formerly: |f| strings(f, "formerly"), reason: |f| f.opt_string_or_empty("reason") }
+    FindRequest {
+        tenant: |f| f.opt_string_or_empty("tenant"),
+        text: |f| text(f, "text"),
+        principal: |f| f.opt_string_or_empty("principal"),
+        cursor: |f| f.opt_string_or_empty("cursor"),
+    }
     ForgetRequest { record: record, reason: |f| f.opt_string_or_empty("reason") }
     HistoryRequest {
         record: record,

@@ -30,6 +30,10 @@ words! {
     State {
         "absent" Absent, "in_progress" InProgress, "indeterminate" Indeterminate, "completed" Completed, "expired" Expired
     }
+    KeyState {
+        "not_started" NotStarted, "in_progress" InProgress, "indeterminate" Indeterminate, "completed" Completed,
+        "cancelled" Cancelled
+    }
     Phase { "staged" Staged, "begun" Begun }
     OnLapse { "hold" Hold, "retake" Retake }
     OnFailure { "hold" Hold, "resend" Resend, "retry" Retry, "receipt" Receipt }

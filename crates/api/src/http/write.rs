@@ -267,6 +267,17 @@ impl ToJson for wire::OpenKeysAnswer {
     }
 }
 
+impl ToJson for wire::StatusAnswer {
+    fn outcome_bytes(&self) -> usize {
+        self.record.as_ref().map_or(0, ToJson::outcome_bytes)
+    }
+
+    fn to_json(&self) -> Json {
+        let state = word::<wire::KeyState>(Some(self.state));
+        Json::object([("state", state), ("record", opt(self.record.as_ref())), ("index", number(self.index))])
+    }
+}
+
 impl ToJson for wire::HistoryEvent {
     fn to_json(&self) -> Json {
         Json::object([

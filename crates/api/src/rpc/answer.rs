@@ -19,6 +19,7 @@ use crate::{
     auth::Permissions,
     service::{
         answer::*,
+        key_status::{CANCELLED, KeyState, StatusAnswer},
         recovery::{OpenKeysAnswer, RecordRecovery},
         request::{Checkpoint, OwnerKind},
         steps::Step,
@@ -130,7 +131,7 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             }
             Found::Expired { reason, completed_at, evidence_until } => {
                 m.set_answer(wire::Answer::Expired);
-                m.reason = Some(reason.as_str().to_owned());
+                m.reason = Some(if claim.recovery.is_cancelled { CANCELLED } else { reason.as_str() }.to_owned());
                 m.completed_at = completed_at.map(time);
                 m.evidence_until = evidence_until.map(time);
             }
@@ -228,6 +229,19 @@ impl From<Step> for wire::Step {
 impl From<OpenKeysAnswer> for wire::OpenKeysAnswer {
     fn from(OpenKeysAnswer { open, index }: OpenKeysAnswer) -> Self {
         Self { open, index: index.0 }
+    }
+}
+
+impl From<StatusAnswer> for wire::StatusAnswer {
+    fn from(StatusAnswer { state, record, index }: StatusAnswer) -> Self {
+        let state = match state {
+            KeyState::NotStarted => wire::KeyState::NotStarted,
+            KeyState::InProgress => wire::KeyState::InProgress,
+            KeyState::Indeterminate => wire::KeyState::Indeterminate,
+            KeyState::Completed => wire::KeyState::Completed,
+            KeyState::Cancelled => wire::KeyState::Cancelled,
+        };
+        Self { state: state.into(), record: record.map(Into::into), index: index.0 }
     }
 }
 

@@ -18,7 +18,9 @@ use super::{
 };
 use crate::{
     auth::Caller,
-    service::{Calls, answer::ListAnswer, recovery::OpenKeysRequest, request::*},
+    service::{
+        Calls, answer::ListAnswer, key_status::KeyRequest, recovery::OpenKeysRequest, request::*, search::FindRequest,
+    },
 };
 
 /// Messages of a stream.
@@ -174,6 +176,18 @@ impl<C: Calls> Records for Door<C> {
         request: Request<wire::OpenKeysRequest>,
     ) -> Result<Response<wire::OpenKeysAnswer>, Status> {
         answer!(self, request, OpenKeysRequest, open_keys)
+    }
+
+    async fn key_status(&self, request: Request<wire::StatusRequest>) -> Result<Response<wire::StatusAnswer>, Status> {
+        answer!(self, request, KeyRequest, key_status)
+    }
+
+    async fn cancel(&self, request: Request<wire::CancelRequest>) -> Result<Response<wire::StatusAnswer>, Status> {
+        answer!(self, request, KeyRequest, cancel)
+    }
+
+    async fn find(&self, request: Request<wire::FindRequest>) -> Result<Response<wire::ListAnswer>, Status> {
+        answer!(self, request, FindRequest, find)
     }
 
     async fn forget(&self, request: Request<wire::ForgetRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {

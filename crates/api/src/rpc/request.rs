@@ -23,6 +23,7 @@ use crate::{
     },
 };
 
+mod keys;
 mod policy;
 mod recovery;
 mod token;
@@ -248,7 +249,14 @@ impl TryFrom<wire::BeginRequest> for OwnerRequest {
 
     fn try_from(m: wire::BeginRequest) -> Checked<Self> {
         let action = OwnerAction::Begin { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false, claim: None })
+        Ok(OwnerRequest {
+            record: record(m.record)?,
+            fence: fence(m.fence)?,
+            action,
+            ended: false,
+            claim: None,
+            labels: Default::default(),
+        })
     }
 }
 
@@ -257,7 +265,14 @@ impl TryFrom<wire::RenewRequest> for OwnerRequest {
 
     fn try_from(m: wire::RenewRequest) -> Checked<Self> {
         let action = OwnerAction::Renew { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest { record: record(m.record)?, fence: fence(m.fence)?, action, ended: false, claim: None })
+        Ok(OwnerRequest {
+            record: record(m.record)?,
+            fence: fence(m.fence)?,
+            action,
+            ended: false,
+            claim: None,
+            labels: Default::default(),
+        })
     }
 }
 
@@ -268,7 +283,7 @@ impl TryFrom<wire::CheckpointRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let name = CheckpointName::parse("name", m.name)?;
         let action = OwnerAction::Checkpoint(Checkpoint { name, data: Payload(m.data.unwrap_or_default()) });
-        Ok(OwnerRequest { record, fence, action, ended: false, claim: None })
+        Ok(OwnerRequest { record, fence, action, ended: false, claim: None, labels: Default::default() })
     }
 }
 
@@ -283,7 +298,7 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
             (None, None) => None,
             _ => return Err(Refusal::invalid("claim and proof go together; give both or neither")),
         };
-        Ok(OwnerRequest { record, fence, action, ended: false, claim })
+        Ok(OwnerRequest { record, fence, action, ended: false, claim, labels: Labels::parse(m.labels)? })
     }
 }
 
@@ -294,7 +309,14 @@ impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let evidence = m.evidence.map(evidence).transpose()?;
         let ended = m.fenced.unwrap_or(false);
-        Ok(OwnerRequest { record, fence, action: OwnerAction::Release { evidence }, ended, claim: None })
+        Ok(OwnerRequest {
+            record,
+            fence,
+            action: OwnerAction::Release { evidence },
+            ended,
+            claim: None,
+            labels: Default::default(),
+        })
     }
 }
 
@@ -312,6 +334,7 @@ impl TryFrom<wire::SuspendRequest> for OwnerRequest {
             action: OwnerAction::Suspend { reason: reason(m.reason)? },
             ended: false,
             claim: None,
+            labels: Default::default(),
         })
     }
 }
@@ -336,6 +359,7 @@ impl TryFrom<Suspend> for OwnerRequest {
             action: OwnerAction::SuspendInFlight { reason: reason(m.reason)? },
             ended: m.ended == Some(true),
             claim: None,
+            labels: Default::default(),
         })
     }
 }

@@ -126,7 +126,11 @@ impl<'a, L: Log> Batch<'a, L> {
             if is_read { self.claims.look(self.caller, &draft, &mut self.passed).await } else { Ok(Look::Propose) };
         let decided = match looked {
             Ok(Look::Propose) => {
-                let claim = draft.sealed(self.caller, &target, self.claims.replica.may_bundle(&target));
+                let claim = draft.searchable(&self.claims.replica, &target, None).sealed(
+                    self.caller,
+                    &target,
+                    self.claims.replica.may_bundle(&target),
+                );
                 let command = records::command::Command::Claim(claim);
                 return Ok(Step::Propose(Item::Claim(request, target, attempt_id), command));
             }
@@ -154,15 +158,12 @@ impl<'a, L: Log> Batch<'a, L> {
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.
     async fn owner_item(&self, request: Box<super::request::OwnerRequest>) -> Result<Step, Refusal> {
         let kind = request.action.kind();
-        let id = self.claims.replica.authorize(self.caller, kind.method(), request.record)?;
+        let id = self.claims.replica.authorize(self.caller, kind.method(), request.record.clone())?;
         let Some(target) = self.claims.replica.known_target(id).await? else {
             return Err(at(self.claims.replica.position(), no_record()));
         };
         require_support(&self.claims.replica, &request.action, request.ended).await?;
-        Ok(Step::Propose(
-            Item::Owner(kind),
-            owner_command(self.caller, &target, request.fence, request.action, request.ended),
-        ))
+        Ok(Step::Propose(Item::Owner(kind), owner_command(&self.claims.replica, self.caller, &target, *request).await?))
     }
 
     async fn propose_items(&mut self) {

@@ -11,6 +11,7 @@ use semel_core::{
         command::{Command, RecordRef},
         former::is_moved,
         policy::{Effective, LowEntropyKeys},
+        quarantine::shown_reason,
         record::{ReasonTag, Standing, StateWord},
         recovery::{Held, Recovery},
         state::State,
@@ -251,7 +252,8 @@ impl<L: Log> Claims<L> {
     }
 
     async fn claim_in_log(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
-        let claim = claim.sealed(caller, target, self.replica.may_bundle(target));
+        let claim =
+            claim.searchable(&self.replica, target, None).sealed(caller, target, self.replica.may_bundle(target));
         let applied = self.replica.propose_by(caller, Command::Claim(claim)).await?;
         Decided::of(applied)
     }
@@ -447,6 +449,9 @@ impl<L: Log> Claims<L> {
                         recovery.step = self.replica.step_id(caller, target, step).map(Box::new);
                     }
                 }
+                answer::ClaimAnswer::Expired { completed_at: None, evidence_until: Some(_), .. } => {
+                    recovery.is_cancelled = true;
+                }
                 answer::ClaimAnswer::New(new) => {
                     recovery.nested = new.repeated && request.recovery.within == Some(new.attempt_id);
                     recovery.on_failure = new.head.grant().and_then(|grant| Some(Recovery::of(grant)?.on_failure));
@@ -499,7 +504,11 @@ impl<L: Log> Claims<L> {
                 if reason.tag == ReasonTag::Restored {
                     self.seen.count_quarantined();
                 }
-                let reason = view::reason(names, record, reason.tag, reason.text.as_ref())?;
+                let state = self.replica.records.read();
+                let shown = state.head(record).and_then(|head| shown_reason(&*state, &head, now));
+                drop(state);
+                let tag = shown.filter(|tag| *tag == ReasonTag::Restored && reason.tag == ReasonTag::LeaseLapsed);
+                let reason = view::reason(names, record, tag.unwrap_or(reason.tag), reason.text.as_ref())?;
                 Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: retry_after_ms(ms) }
             }
             answer::ClaimAnswer::Completed(replay) => Found::Completed(Box::new(replayed(target, &replay, now)?)),

@@ -8,6 +8,7 @@ use semel_core::{
         Decision, Request,
         answer::ClaimAnswer,
         bundle::reference,
+        cancel::{self, Cancellation, Fate},
         codec,
         command::{Claim, Fingerprints, RecordRef, Sealed},
         former::{Identities, Identity},
@@ -21,7 +22,12 @@ use semel_core::{
 use semel_runtime::entropy;
 use semel_storage::seal::{Field, Subject, bundle};
 
-use super::{replica::Target, request::ClaimRequest, users::User};
+use super::{
+    Log,
+    replica::{Replica, Target},
+    request::{ClaimRequest, Outcome},
+    users::User,
+};
 use crate::auth::Caller;
 
 /// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].
@@ -79,6 +85,32 @@ impl<'a> Draft<'a> {
     /// Makes it the report of a lost attempt, which asks for no grant.
     pub(super) fn report(&mut self, report: LostReport) {
         (self.options.report, self.options.identities.within) = (Some(Box::new(report)), None);
+    }
+
+    /// Makes it a cancellation, which asks for no grant.
+    pub(super) fn cancel(&mut self, by: Cancellation) {
+        self.options.cancellation = Some(Box::new(by));
+    }
+
+    /// What has become of its key, at applied time.
+    pub(super) fn fate(&self, state: &impl State) -> Fate {
+        cancel::fate(state, self.decoded(), state.globals().time)
+    }
+
+    /// Whether each of its names has or points to a record.
+    pub(super) fn covers_all_names(&self, state: &impl State) -> bool {
+        cancel::covers_all_names(state, self.decoded(), state.globals().time)
+    }
+
+    /// Adds the terms that find the addressed record. A claim that changes nothing is spared them.
+    pub(super) fn searchable(
+        mut self,
+        replica: &Replica<impl Log>,
+        target: &Target,
+        outcome: Option<&Outcome>,
+    ) -> Self {
+        self.options.search = replica.claim_terms(target, self.request, outcome);
+        self
     }
 
     /// Makes it a step of a request.
@@ -148,7 +180,6 @@ impl<'a> Draft<'a> {
             .chain(&kept_fingerprints(request))
             .map(|one| (one.scheme(), *one.digest()))
             .collect();
-        let labels: Vec<_> = request.labels.as_map().iter().collect();
         let (shown, actor, subject) = (codec::encode(&shown), caller.actor(None), Subject::Record(record.record));
         if may_bundle && let Some(all) = bundle::seal(names.cipher(), subject, id, &shown, actor.as_bytes()) {
             (claim.fingerprints.sealed, claim.actor) = (reference(&all), reference(&all));
@@ -158,7 +189,7 @@ impl<'a> Draft<'a> {
             claim.fingerprints.sealed = names.seal(Field::Fingerprints, record, shown);
             claim.actor = names.text(Field::Actor, record, actor);
         }
-        let labels = (!labels.is_empty()).then(|| names.seal(Field::Labels, record, codec::encode(&labels)));
+        let labels = (!request.labels.is_empty()).then(|| names.labels(record, &request.labels));
         let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
         let kept = kept.filter(|_| options.report.is_none());
         claim.labels = ClaimOptions { request: kept, ..options }.attach(labels);

@@ -7,6 +7,7 @@ use semel_core::{
         command::RecordRef,
         record::StateWord,
         recovery::selects,
+        search::INDEX,
         state::{Globals, SinceList, State},
     },
     refusal::Refusal,
@@ -164,12 +165,14 @@ fn examine(
         };
         let heads = state.heads(tenant, question.operation, after.as_ref(), max);
         let place = |record: &RecordRef| Place::Head { operation: record.operation, record: record.record };
-        let examined = heads.found.into_iter().map(|(record, head)| {
+        // The search index comes after all records.
+        let is_record = |record: &RecordRef| record.operation != INDEX;
+        let examined = heads.found.into_iter().filter(|(record, _)| is_record(record)).map(|(record, head)| {
             let place = place(&record);
             let loaded = Loaded::new(state, &record, head, state.globals().time);
             (record, Some(loaded), place)
         });
-        return Ok((examined.collect(), heads.reached.as_ref().map(place)));
+        return Ok((examined.collect(), heads.reached.filter(is_record).as_ref().map(place)));
     }
     let (first, mut from) = match after {
         Some(Place::Since { list, at, operation, record }) => {

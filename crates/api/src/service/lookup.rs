@@ -3,11 +3,14 @@
 //! Records are ordered by the hash of their operation. A skip scan reads one record of each operation to learn its
 //! name, then checks for the key there, so the cost depends on the number of operations and not of records.
 
+use std::time::Duration;
+
 use semel_core::{
     id::{Key, KeyedHash, Operation, Principal, RecordId, Tenant},
     records::{command::RecordRef, former::Reservation, record::Standing, state::State},
     refusal::Refusal,
 };
+use tokio::time::Instant;
 
 use super::{
     Log,
@@ -21,6 +24,8 @@ use crate::{
 
 /// Seeks of one skip scan: one for each operation, and more where many records were deleted.
 const SEEKS_MAX: usize = 1000;
+/// With many operations, the rest are left to the scan.
+const SEEK_TIME_MAX: Duration = Duration::from_millis(250);
 /// Heads read to find one that names its operation. Reservations don't, and can be more than half of them.
 const HEADS_PER_SEEK: usize = 32;
 
@@ -71,7 +76,8 @@ pub(super) async fn find_key(
 
 async fn operations(replica: &Replica<impl Log>, tenant: &Tenant, names: &Names) -> Result<Vec<Operation>, Refusal> {
     let (mut operations, mut after) = (Vec::new(), None);
-    for _ in 0..SEEKS_MAX {
+    let started = Instant::now();
+    for _ in (0..SEEKS_MAX).take_while(|_| started.elapsed() < SEEK_TIME_MAX) {
         let _turn = work::exclusive().await;
         let next = replica.records.read().heads(tenant, None, after.as_ref(), HEADS_PER_SEEK);
         after = match next.found.first() {

@@ -22,7 +22,7 @@ use super::{
     draft::Draft,
     owner::{self, changed},
     recovery::ProvenClaim,
-    request::{Outcome, OwnerAction, OwnerRequest},
+    request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest},
 };
 use crate::auth::{Caller, Method};
 
@@ -36,7 +36,9 @@ impl<L: Log> Claims<L> {
         if let (Some(proven), OwnerAction::Complete(outcome)) = (&request.claim, &request.action)
             && self.is_lost(caller, request.fence, proven).await?
         {
-            return self.report(caller, request.fence, proven, outcome).await;
+            let claim =
+                ClaimRequest { labels: proven.request.labels.clone().with(&request.labels), ..proven.request.clone() };
+            return self.report(caller, request.fence, &claim, outcome).await;
         }
         owner::owner(&self.replica, caller, request).await
     }
@@ -58,7 +60,7 @@ impl<L: Log> Claims<L> {
         &self,
         caller: &Caller,
         fence: Fence,
-        ProvenClaim { request, .. }: &ProvenClaim,
+        request: &ClaimRequest,
         outcome: &Outcome,
     ) -> Result<OwnerAnswer, Refusal> {
         if !self.replica.reaches_level(PROOF_LEVEL).await? {
@@ -73,7 +75,11 @@ impl<L: Log> Claims<L> {
             let (target, mut claim) = self.address_to_holder(caller, named, claim).await?;
             // The outcome is encrypted for the record that gets it.
             claim.report(LostReport { fence, outcome: target.names.outcome(&target.record, fence, outcome) });
-            let claim = claim.sealed(caller, &target, self.replica.may_bundle(&target));
+            let claim = claim.searchable(&self.replica, &target, Some(outcome)).sealed(
+                caller,
+                &target,
+                self.replica.may_bundle(&target),
+            );
             match changed(self.replica.propose_by(caller, Command::Claim(claim)).await?) {
                 Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
                 answer => return answer,

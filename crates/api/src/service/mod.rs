@@ -16,6 +16,7 @@ mod draft;
 mod events;
 pub(crate) mod former;
 mod guessable;
+pub mod key_status;
 mod late_reports;
 mod list;
 mod log;
@@ -32,6 +33,7 @@ mod reconcile;
 pub mod recovery;
 mod replica;
 pub mod request;
+pub mod search;
 mod seen;
 pub mod steps;
 mod streams;
@@ -50,12 +52,14 @@ use answer::*;
 pub(crate) use audit::plain_event as audit_event;
 #[doc(hidden)]
 pub use audit::sealed_as;
+use key_status::{KeyRequest, StatusAnswer};
 pub use log::Log;
 #[doc(hidden)]
 pub use lookup::KeyQuery;
 pub use node::{Service, set_tenants_with_own_table};
 use recovery::{OpenKeysAnswer, OpenKeysRequest};
 use request::*;
+use search::FindRequest;
 pub use seen::{Conflict, Seen};
 use semel_core::{
     id::{ClusterId, LineageId, Position, RecordId},
@@ -143,6 +147,30 @@ pub trait Calls: Send + Sync + 'static {
         _request: OpenKeysRequest,
     ) -> impl Future<Output = Result<OpenKeysAnswer, Refusal>> + Send {
         std::future::ready(Err(Refusal::new(Code::NotFound, "this server cannot list open keys")))
+    }
+    /// What has become of a key.
+    fn key_status(
+        &self,
+        _caller: &Caller,
+        _request: KeyRequest,
+    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send {
+        std::future::ready(Err(search::unsupported()))
+    }
+    /// Cancels a key, or tells what has already happened.
+    fn cancel(
+        &self,
+        _caller: &Caller,
+        _request: KeyRequest,
+    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send {
+        std::future::ready(Err(search::unsupported()))
+    }
+    /// The records that a text names.
+    fn find(
+        &self,
+        _caller: &Caller,
+        _request: FindRequest,
+    ) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send {
+        std::future::ready(Err(search::unsupported()))
     }
     /// Erases an outcome early.
     fn forget(

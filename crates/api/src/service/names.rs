@@ -12,6 +12,7 @@ use semel_core::{
         codec::{self, Blob},
         command::{KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
         recovery::KEPT_REQUEST_FENCE,
+        search::Term,
     },
     refusal::{Code, Refusal},
 };
@@ -20,7 +21,7 @@ use semel_storage::seal::{Cipher, Field, Subject};
 
 use super::{
     mac::KeyedMac,
-    request::{self, Headers},
+    request::{self, Headers, Labels},
 };
 
 /// A tenant's keys: the index key, ready to hash with, and what seals its fields.
@@ -94,6 +95,22 @@ impl Names {
     /// Keyed hash of a user's id, to tell users apart in a reservation.
     pub(crate) fn user(&self, id: &str) -> [u8; 8] {
         *self.digest(b"us", id.as_bytes()).first_chunk().expect("8 of 32 bytes")
+    }
+
+    /// Keyed hash of a text that finds a record.
+    pub(crate) fn term(&self, text: &str) -> Term {
+        *self.digest(b"se", text.as_bytes()).first_chunk().expect("10 of 32 bytes")
+    }
+
+    /// A record's labels, encrypted.
+    pub(crate) fn labels(&self, record: &RecordRef, labels: &Labels) -> Sealed {
+        self.seal(Field::Labels, record, codec::encode(&labels.as_map().iter().collect::<Vec<_>>()))
+    }
+
+    /// The labels that a record stores, if any.
+    pub(crate) fn opened_labels(&self, record: &RecordRef, sealed: Option<&Sealed>) -> Result<Labels, Refusal> {
+        let Some(sealed) = sealed else { return Ok(Labels::default()) };
+        Ok(Labels::stored(self.opened(Field::Labels, record, sealed)?))
     }
 
     /// Shows that this fence was granted to this claim, even to a cluster that has lost the grant.

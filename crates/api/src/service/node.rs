@@ -200,6 +200,9 @@ impl<L: Log> Calls for Service<L> {
 
     stateless! {
         list::list(ListRequest) -> ListAnswer;
+        key_status::key_status(KeyRequest) -> StatusAnswer;
+        key_status::cancel(KeyRequest) -> StatusAnswer;
+        search::find(FindRequest) -> ListAnswer;
         lookup::find_key(KeyQuery) -> Vec<RecordId>;
         reconcile::resolve(ResolveRequest) -> OwnerAnswer, throttled by record;
         reconcile::forget(ForgetRequest) -> OwnerAnswer, throttled by record;

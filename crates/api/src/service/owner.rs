@@ -41,7 +41,7 @@ pub(super) async fn owner(
     caller: &Caller,
     request: Box<OwnerRequest>,
 ) -> Result<OwnerAnswer, Refusal> {
-    let id = replica.authorize(caller, request.action.kind().method(), request.record)?;
+    let id = replica.authorize(caller, request.action.kind().method(), request.record.clone())?;
     let Some(target) = replica.known_target(id).await? else { return Err(at(replica.position(), no_record())) };
     if !replica.is_known(&target) {
         Box::pin(replica.log.barrier()).await?;
@@ -51,7 +51,7 @@ pub(super) async fn owner(
         }
     }
     require_support(replica, &request.action, request.ended).await?;
-    let command = owner_command(caller, &target, request.fence, request.action, request.ended);
+    let command = owner_command(replica, caller, &target, *request).await?;
     changed(replica.propose_by(caller, command).await?)
 }
 
@@ -72,14 +72,21 @@ pub(super) async fn require_support(
 }
 
 /// The command of an owner as it is proposed.
-pub(super) fn owner_command(
+pub(super) async fn owner_command(
+    replica: &Replica<impl Log>,
     caller: &Caller,
     target: &Target,
-    fence: semel_core::id::Fence,
-    action: OwnerAction,
-    ended: bool,
-) -> Command {
+    OwnerRequest { fence, action, ended, labels, .. }: OwnerRequest,
+) -> Result<Command, Refusal> {
     let Target { names, record, .. } = target;
+    let actor = names.text(Field::Actor, record, caller.actor(None));
+    let actor = match &action {
+        OwnerAction::Complete(outcome) => {
+            replica.labelling(target, (outcome, &labels), fence.0, (actor, Default::default())).await?
+        }
+        _ if ended => Extension::Ended(()).attach(Some(actor)),
+        _ => actor,
+    };
     let action = match action {
         OwnerAction::Begin { lease_ms } => command::OwnerAction::Begin(lease_ms),
         OwnerAction::Renew { lease_ms } => command::OwnerAction::Renew(lease_ms),
@@ -95,7 +102,5 @@ pub(super) fn owner_command(
             command::OwnerAction::Suspend(reason.map(|text| names.text(Field::Reason, record, text.as_str())))
         }
     };
-    let actor = names.text(Field::Actor, record, caller.actor(None));
-    let actor = if ended { Extension::Ended(()).attach(Some(actor)) } else { actor };
-    Command::Owner(Box::new(OwnerCommand { record: record.clone(), fence, action, actor }))
+    Ok(Command::Owner(Box::new(OwnerCommand { record: record.clone(), fence, action, actor })))
 }

@@ -50,6 +50,16 @@ pub(super) async fn get(
     let Some(target) = replica.known_target(id).await? else { return Err(not_found(replica.position())) };
     let target = settled(replica, caller, target, passed).await?;
     replica.judge(caller, Some(&target.record.tenant))?;
+    self::record(replica, caller, &target, with_outcome).await
+}
+
+/// A record at applied time, with its steps.
+pub(super) async fn record(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    target: &Target,
+    with_outcome: bool,
+) -> Result<Record, Refusal> {
     let _turn = if with_outcome { replica.turn_to_read(&target.record).await } else { None };
     let (globals, head, body) = {
         let state = replica.records.read();
@@ -63,7 +73,7 @@ pub(super) async fn get(
     let (names, of, body) = (&target.names, &target.record, body.as_ref());
     let record = view::record(&globals, (names, of), &head, now, index, with_outcome, body)?;
     let mut record = record.ok_or_else(|| not_found(index))?;
-    replica.add_steps(caller, &target, &mut record)?;
+    replica.add_steps(caller, target, &mut record)?;
     Ok(record)
 }
 

@@ -19,7 +19,7 @@ use super::{
     answer::{OwnerAnswer, Record},
     owner::changed,
     replica::{Replica, Target, mismatch, not_found},
-    request::{ForgetRequest, InvestigateRequest, ResolveRequest, Verdict},
+    request::{ForgetRequest, InvestigateRequest, Labels, ResolveRequest, Verdict},
     view,
 };
 use crate::auth::{Caller, Method, Scope};
@@ -129,11 +129,18 @@ pub(super) async fn resolve(
     };
     let basis = request.resolver.basis.filter(|_| request.verdict == Verdict::NoEffect);
     let options = supported(replica, &ResolverOptions { basis, ..request.resolver }).await?;
+    let mut by = reconciler(&target, caller.actor(named), ResolverOptions::default());
+    by.actor = match &request.verdict {
+        Verdict::Completed(outcome) => {
+            replica.labelling(&target, (outcome, &Labels::default()), 0, (by.actor, options)).await?
+        }
+        _ => options.attach(by.actor),
+    };
     let resolve = Resolve {
         record: target.record.clone(),
         version: request.version,
         verdict,
-        by: reconciler(&target, caller.actor(named), options),
+        by,
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };

@@ -92,6 +92,8 @@ pub struct AnswerRecovery {
     pub step: Option<Box<RecordId>>,
     /// The required steps that earlier attempts have started.
     pub earlier_steps: Vec<RecordId>,
+    /// The key has expired because it was cancelled.
+    pub is_cancelled: bool,
 }
 
 /// What a record shows about recovery.

@@ -136,6 +136,17 @@ impl Labels {
         Ok(Self(labels))
     }
 
+    /// Those of a record, which may have a claim's and an outcome's.
+    pub(super) fn stored(pairs: Vec<(String, String)>) -> Self {
+        Self(pairs.into_iter().collect())
+    }
+
+    /// These and more. Of two with one name, the added one stays.
+    pub(super) fn with(mut self, added: &Self) -> Self {
+        self.0.extend(added.0.clone());
+        self
+    }
+
     /// Names and values, in the names' order.
     pub fn as_map(&self) -> &BTreeMap<String, String> {
         &self.0
@@ -370,6 +381,8 @@ pub struct OwnerRequest {
     pub ended: bool,
     /// With a completion: the attempt's claim, in case a restore has lost it.
     pub claim: Option<Box<ProvenClaim>>,
+    /// With a completion: labels to add.
+    pub labels: Labels,
 }
 
 /// Reads a record.

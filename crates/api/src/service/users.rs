@@ -67,7 +67,7 @@ impl<'a> User<'a> {
     }
 }
 
-fn hash(id: &str) -> String {
+pub(super) fn hash(id: &str) -> String {
     hex(&Sha256::digest(id))
 }
 

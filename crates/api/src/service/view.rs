@@ -10,7 +10,7 @@ use semel_core::{
         codec::Blob,
         command::{RecordRef, Sealed},
         extension, late_report,
-        quarantine::may_have_run_elsewhere,
+        quarantine::{may_have_run_elsewhere, shown_reason},
         record::{self, BodyPlace, Head, Point, ReasonTag, Standing},
         recovery::{self, Ending, KEPT_REQUEST_FENCE, Outlook, Terms},
         state::{Globals, State},
@@ -22,9 +22,10 @@ use semel_storage::seal::Field;
 
 use super::{
     answer::{Investigation, Outcome, Reason, Record},
+    key_status::CANCELLED,
     names::{self, Names, OutcomeMeta},
     recovery::RecordRecovery,
-    request::{Checkpoint, CheckpointName, Labels, Payload},
+    request::{Checkpoint, CheckpointName, Payload},
 };
 
 /// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.
@@ -32,13 +33,19 @@ pub(super) struct Loaded {
     head: Arc<Head>,
     outlook: Option<Outlook>,
     has_other_name: bool,
+    reason: Option<ReasonTag>,
 }
 
 impl Loaded {
     pub(super) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
         let head = late_report::settled(state.globals(), head, now);
         let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
-        Self { outlook: recovery::outlook(state, record, &head, now), has_other_name, head }
+        Self {
+            outlook: recovery::outlook(state, record, &head, now),
+            has_other_name,
+            reason: shown_reason(state, &head, now),
+            head,
+        }
     }
 
     /// The record at the applied time.
@@ -90,7 +97,7 @@ pub(super) fn outcome(
 pub(super) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook, has_other_name }: &Loaded,
+    Loaded { head, outlook, has_other_name, reason: shown_tag }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
@@ -100,13 +107,7 @@ pub(super) fn record(
     let (Some((_, grant)), Some(since)) = (standing.present(), standing.since()) else { return Ok(None) };
     let id = names.opened_id(of, &head.id)?;
     let shown: Vec<(u32, [u8; 32])> = names.opened(Field::Fingerprints, of, &grant.fingerprints.sealed)?;
-    let labels = match &extension::content(grant.labels.as_ref()) {
-        Some(labels) => {
-            let pairs: Vec<(String, String)> = names.opened(Field::Labels, of, labels)?;
-            Labels::parse(pairs.into_iter().collect())?
-        }
-        None => Labels::default(),
-    };
+    let labels = names.opened_labels(of, extension::content(grant.labels.as_ref()).as_ref())?;
     let terms = Terms::of(grant);
     let was_released = terms.recovery.is_some_and(|recovery| recovery.ending == Ending::Released);
     let (doubt, why) = match standing {
@@ -117,8 +118,9 @@ pub(super) fn record(
         }
         Standing::Indeterminate { tag, stored, .. } => {
             let text = stored.and_then(|stored| stored.reason.as_ref());
-            (stored, Some(Reason(reason(names, of, tag, text)?)))
+            (stored, Some(Reason(reason(names, of, shown_tag.unwrap_or(tag), text)?)))
         }
+        Standing::Completed { .. } if terms.extras.is_cancelled => (None, Some(Reason(CANCELLED.to_owned()))),
         _ if standing.is_abandoned(globals) => (None, Some(Reason("abandoned".to_owned()))),
         _ => (None, None),
     };
@@ -161,8 +163,11 @@ pub(super) fn record(
         checkpoint: grant.checkpoint.as_ref().map(|point| checkpoint(names, of, point)).transpose()?,
         labels,
         outcome: shown_outcome,
-        completed_at: done.map(|done| done.completed.at),
-        replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
+        completed_at: done.filter(|_| !terms.extras.is_cancelled).map(|done| done.completed.at),
+        replay_until: done
+            .filter(|_| !terms.extras.is_cancelled)
+            .map(|done| done.replay_until)
+            .filter(|end| *end < WHILE_OPEN),
         evidence_until: done.map(|done| done.evidence_until).filter(|end| *end < WHILE_OPEN),
         investigation: investigation.transpose()?,
         check_again_at: doubt.and_then(|doubt| doubt.check_again_at),

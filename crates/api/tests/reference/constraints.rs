@@ -1,6 +1,9 @@
 //! The server's validation rules for requests, which protobuf cannot express. `tests/api` checks them against a node.
 
-use semel_api::{auth::Permission, service::recovery::OPEN_KEYS_MAX};
+use semel_api::{
+    auth::Permission,
+    service::{key_status::FORMERLY_MAX, recovery::OPEN_KEYS_MAX, search::FIND_BYTES_MAX},
+};
 use semel_core::{
     limits::*,
     records::recovery::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
@@ -21,6 +24,11 @@ fn range(min: u32, max: u32) -> Value {
 
 pub(crate) fn field(message: &str, name: &str) -> Value {
     match (message, name) {
+        ("FindRequest", "principal") => json!({}),
+        ("FindRequest", "text") => text(1, FIND_BYTES_MAX),
+        ("StatusRequest" | "CancelRequest", "formerly") => {
+            json!({"maxItems": FORMERLY_MAX, "items": ascii(1, OPERATION_BYTES_MAX)})
+        }
         (_, "tenant") => json!({"maxLength": TENANT_BYTES_MAX, "pattern": "^[a-z0-9._-]*$"}),
         (_, "principal") => ascii(0, PRINCIPAL_BYTES_MAX),
         (_, "operation") => ascii(1, OPERATION_BYTES_MAX),
@@ -110,6 +118,8 @@ pub(crate) fn message(name: &str) -> Value {
             {"properties": {"claim": unset, "proof": unset}},
             {"required": ["claim", "proof"], "properties": {"claim": {"type": "object"}, "proof": {"type": "string"}}},
         ]}),
+        "StatusRequest" | "CancelRequest" => json!({"required": ["record"]}),
+        "FindRequest" => json!({"required": ["text"]}),
         "GetRequest" | "InvestigateRequest" | "ForgetRequest" | "HistoryRequest" => json!({"required": ["record"]}),
         "ResolveRequest" => {
             let case = |verdict: &str, required: &str, outcome: &str, time: &str| {

@@ -20,6 +20,9 @@ pub(crate) fn permissions(method: Method, path: &str) -> String {
     if path.ends_with("/open-keys") || path.ends_with("/OpenKeys") {
         return "`reconcile` or `cluster`".to_owned();
     }
+    if path.ends_with("/cancel") || path.ends_with("/Cancel") {
+        return "`claim` or `reconcile`".to_owned();
+    }
     let Needs::AnyOf(needed) = method.needs() else { return "that of each command".to_owned() };
     let names = Permission::ALL.into_iter().filter(|one| needed.has(*one)).map(|one| format!("`{}`", one.as_str()));
     names.collect::<Vec<_>>().join(" or ")
@@ -78,6 +81,9 @@ fn errors() -> BTreeMap<u16, Vec<&'static str>> {
 fn operation(schemas: &mut Schemas<'_>, method: Method, path: &str) -> Value {
     let (name, grpc) = match path {
         "/v1/open-keys" => ("OpenKeys", "/semel.v1.Records/OpenKeys"),
+        "/v1/key-status" => ("KeyStatus", "/semel.v1.Records/KeyStatus"),
+        "/v1/cancel" => ("Cancel", "/semel.v1.Records/Cancel"),
+        "/v1/find" => ("Find", "/semel.v1.Records/Find"),
         _ => (method.as_str(), method.grpc()),
     };
     let proto = schemas.proto;

@@ -50,6 +50,12 @@ impl Steps {
         Self { progress: Arc::clone(&self.progress), ids: Some(ids) }
     }
 
+    /// Adds a label that is recorded with the request's outcome, such as its order number. `semel find` finds the request
+    /// by it. Call it outside a step, so that a retry adds it too.
+    pub fn label(&self, name: impl Into<String>, value: impl fmt::Display) {
+        self.progress.labels.add(name.into(), value.to_string());
+    }
+
     /// Stored data: `tests/vectors/step-keys.json` pins it.
     fn key(&self) -> String {
         let request = &self.progress.downstream_key;

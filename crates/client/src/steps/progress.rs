@@ -10,7 +10,7 @@ use std::{
 
 use semel_proto::wire;
 
-use crate::{Error, Operation, done::Grant, link::Link};
+use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link};
 
 // These two texts are those of `conformance/http/rules.json`.
 pub(crate) const STEP_OPEN: &str =
@@ -29,6 +29,7 @@ type Id = (String, String);
 pub(crate) struct Progress {
     pub(super) link: Arc<Link>,
     pub(super) downstream_key: String,
+    pub(crate) labels: OutcomeLabels,
     record: Option<wire::RecordId>,
     fence: u64,
     fingerprints: Vec<wire::Fingerprint>,
@@ -58,6 +59,7 @@ impl Progress {
         let mut record = record.cloned();
         link.options.name(&mut record);
         Some(Arc::new(Self {
+            labels: OutcomeLabels::default(),
             link: Arc::clone(link),
             downstream_key: grant.downstream_key.clone(),
             record,

@@ -12,9 +12,10 @@ use super::{
     },
     expiry,
     extension::{Extension, Slot},
+    late_report::PROOF_LEVEL,
     owner,
     policy::Effective,
-    quarantine, reconcile, recovery, rekey, reseal, sealing,
+    quarantine, reconcile, recovery, rekey, reseal, sealing, search,
     state::{AuditKind, Ended, Event, Formed, State, TenantState},
     sweep, token,
 };
@@ -76,9 +77,13 @@ fn apply_command(state: &mut impl State, command: &Command, at: Position, now: T
         Command::SealedTenantOpened(sealed) => sealing::open(state, sealed, at, now),
         Command::PolicySet(set) => set_policy(state, set, slot, at, now),
         Command::Claim(claim) => claim::apply(state, claim, slot, at, now),
-        Command::Owner(owner) => owner::apply(state, owner, slot, at, now),
+        Command::Owner(owner) => {
+            search::with_outcome(state, &owner.record, slot, now, |state| owner::apply(state, owner, slot, at, now))
+        }
         Command::Investigate(investigate) => reconcile::investigate(state, investigate, slot, at, now),
-        Command::Resolve(resolve) => reconcile::resolve(state, resolve, slot, at, now),
+        Command::Resolve(resolve) => search::with_outcome(state, &resolve.record, slot, now, |state| {
+            reconcile::resolve(state, resolve, slot, at, now)
+        }),
         Command::Forget(forget) => reconcile::forget(state, forget, at, now),
         Command::TokenCreated(created) => token::create(state, created, at, now),
         Command::TokenRevoked(revoked) => token::revoke(state, revoked, at, now),
@@ -133,9 +138,13 @@ fn apply_by_token(
     match &by.command {
         CallerCommand::PolicySet(set) => set_policy(state, set, slot, at, now),
         CallerCommand::Claim(claim) => claim::apply(state, claim, slot, at, now),
-        CallerCommand::Owner(owner) => owner::apply(state, owner, slot, at, now),
+        CallerCommand::Owner(owner) => {
+            search::with_outcome(state, &owner.record, slot, now, |state| owner::apply(state, owner, slot, at, now))
+        }
         CallerCommand::Investigate(investigate) => reconcile::investigate(state, investigate, slot, at, now),
-        CallerCommand::Resolve(resolve) => reconcile::resolve(state, resolve, slot, at, now),
+        CallerCommand::Resolve(resolve) => search::with_outcome(state, &resolve.record, slot, now, |state| {
+            reconcile::resolve(state, resolve, slot, at, now)
+        }),
         CallerCommand::Forget(forget) => reconcile::forget(state, forget, at, now),
         CallerCommand::TokenCreated(created) => token::create(state, created, at, now),
         CallerCommand::TokenRevoked(revoked) => token::revoke(state, revoked, at, now),
@@ -305,7 +314,10 @@ fn end_doubt(state: &mut impl State, ended: &DoubtEnded, at: Position, now: Time
         quarantine::keep_indeterminate(state, doubt, now)?;
     }
     state.globals_mut().doubt = None;
-    state.put_gap_start(None);
+    // From level 6 it stays, to tell which leases the restore has ended.
+    if !state.globals().has_level(PROOF_LEVEL) {
+        state.put_gap_start(None);
+    }
     state.note(Event::DoubtEnded);
     let note = audit::Note { kind: AuditKind::DoubtEnded, record: None, actor: Some(&ended.actor), detail: None };
     audit::append(state, None, at, now, note);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{
     command::{LapseRule, RecordRef},
     record::{Head, Row, Standing, StateWord, Stored},
+    search,
     state::{Counters, Deadline, DeadlineKind, Event, SinceList, State},
     steps,
 };
@@ -128,6 +129,9 @@ pub(super) fn change(
     }
     let new = new.map(Arc::new);
     state.put_head(record, new.clone());
+    if let Some(new) = &new {
+        search::follow(state, record, old.map(|old| &**old), new, now);
+    }
     if let Some((old, new)) = old.zip(new.as_ref()) {
         steps::follow(state, record, old, new, now);
     }
@@ -138,7 +142,9 @@ pub(super) fn change(
 pub(super) fn rewrite(state: &mut impl State, record: &RecordRef, old: &Arc<Head>, new: Head, now: Time) {
     let swept = is_swept(state, record, old, now);
     reindex(state, record, indexed(old, swept), indexed(&new, swept), None);
-    state.put_head(record, Some(Arc::new(new)));
+    let new = Arc::new(new);
+    state.put_head(record, Some(new.clone()));
+    search::follow(state, record, Some(old), &new, now);
 }
 
 /// Moves the index entries and the counters from `before` to `after`; `swept` where a sweep writes down a lapse.

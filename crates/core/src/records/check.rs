@@ -16,6 +16,7 @@ use super::{
     record::{Head, Row, Stored},
     recovery::{POLICY_PREFIX, RecoveryPolicy},
     sealing::{KeyRow, KeyTable, RingState},
+    search,
     state::{AuditRow, ChainHead, Counters, Deadline, Globals, SinceList, TenantState},
 };
 use crate::id::{KeyedHash, LineageId, Position, Tenant, Time, hex};
@@ -79,6 +80,7 @@ pub fn check<K: AsRef<[u8]>, V: AsRef<[u8]>>(entries: impl IntoIterator<Item = (
     whole.indexes()?;
     whole.parts()?;
     whole.outcomes()?;
+    whole.search()?;
     whole.closings()?;
     whole.chains()
 }
@@ -185,6 +187,16 @@ impl Whole {
             if grant.is_compact() != has_tombstones && migration.is_none_or(|(_, cursor)| record <= cursor) {
                 return Err(broken("R14", format!("{record:?} is not stored in the form of the feature level")));
             }
+        }
+        Ok(())
+    }
+
+    /// R38: every term of a record has its entry, and no entry outlasts a record's forgetting or its evidence window.
+    fn search(&self) -> Result<(), CheckError> {
+        let open = self.heads.iter().filter(|(record, _)| !self.keys.closings.contains_key(&record.tenant));
+        for (record, head) in open {
+            search::check(record, head, &self.globals, |other| self.heads.get(other))
+                .map_err(|what| broken("R38", format!("{record:?}: {what}")))?;
         }
         Ok(())
     }

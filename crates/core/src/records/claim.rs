@@ -7,6 +7,7 @@ use super::{
     answer::{Answer, ClaimAnswer, ExpiredReason, New, Phase, Reason, Replay},
     apply::effective,
     bundle,
+    cancel::{self, is_cancelled},
     change::{add_row, change},
     command::{Claim, Fingerprints, LapseRule, RecordRef, Sealed},
     extension::{self, Extension, Slot},
@@ -19,6 +20,7 @@ use super::{
     reconcile::last_sent,
     record::{Completed, Grant, Head, Indeterminate, Moment, PastAttempt, ReasonTag, Row, RowKind, Standing, Stored},
     recovery::{ClaimOptions, Declared, Held, RECOVERY_LEVEL, Recovery, Sender, Terms},
+    search,
     state::State,
     steps,
 };
@@ -207,6 +209,12 @@ fn decided<'a>(
                 }
             }
         }
+        // R37. The released answer has no reason of its own for this, so it is the one without a time of completion.
+        Standing::Completed { grant, done, .. } if is_cancelled(grant) => Decided::Answer(ClaimAnswer::Expired {
+            reason: ExpiredReason::Forgotten,
+            completed_at: None,
+            evidence_until: Some(done.evidence_until),
+        }),
         Standing::Completed { head, done, expired_since: None, .. } => Decided::Replay(head, done),
         Standing::Completed { done, expired_since: Some(_), .. } => {
             // A forgotten record never runs again before its original replay window is over.
@@ -298,9 +306,10 @@ pub(super) fn apply(
     let policy = effective(state, &claim.record);
     Request::with(claim, slot, |request| {
         let step = Step { request, labels, policy, moment };
-        match &request.options.report {
-            Some(report) => step.report(state, report),
-            None => step.claim(state).map(Answer::Claim),
+        match (&request.options.report, &request.options.cancellation) {
+            (Some(report), _) => step.report(state, report),
+            (None, Some(by)) => cancel::apply(state, request, by, moment),
+            (None, None) => step.claim(state).map(Answer::Claim),
         }
     })
 }
@@ -384,6 +393,9 @@ impl Step<'_> {
         };
         let head = late_report::accept(state, &claim.record, &head, (report.fence, &report.outcome), self.moment)?;
         let head = head.ok_or_else(owner::stale)?;
+        if !options.search.is_empty() {
+            search::label(state, &claim.record, self.labels, &options.search, now);
+        }
         Ok(Answer::Changed(owner::changed(Some(&head), now, state)))
     }
 

@@ -18,6 +18,7 @@ use super::{
     late_report::PROOF_LEVEL,
     recovery::{ClaimOptions, RECOVERY_LEVEL, RecoveryPatch, ResolverOptions, Terms},
     reseal::Resealed,
+    search::Labelled,
     state::Globals,
 };
 use crate::id::Time;
@@ -44,6 +45,8 @@ pub enum Extension {
     GapStart(Time),
     /// In the place of the actor of a note, which then only records what the members' clocks show.
     Clocks(Leads),
+    /// To the actor of a completion or a verdict.
+    Labelled(Labelled),
 }
 
 impl Extension {
@@ -84,14 +87,16 @@ impl Slot {
 
     /// Everything that is encrypted in `field`, which is the one that holds this slot.
     pub(super) fn encrypted<'a>(&'a self, field: Option<&'a Sealed>) -> impl Iterator<Item = &'a Sealed> {
-        let (request, outcome) = match self.extension() {
+        let (one, two) = match self.extension() {
             Some(Extension::Claim(options)) => {
-                (options.request.as_ref(), options.report.as_ref().map(|report| &report.outcome))
+                let outcome = options.report.as_ref().map(|report| [&report.outcome.meta, &report.outcome.body]);
+                let cancellation = options.cancellation.as_ref().map(|by| [&by.actor, &by.evidence]);
+                (options.request.as_ref(), outcome.or(cancellation))
             }
+            Some(Extension::Labelled(labelled)) => (labelled.labels.as_ref(), None),
             _ => (None, None),
         };
-        let outcome = outcome.into_iter().flat_map(|outcome| [&outcome.meta, &outcome.body]);
-        self.content(field).into_iter().chain(request).chain(outcome)
+        self.content(field).into_iter().chain(one).chain(two.into_iter().flatten())
     }
 }
 
@@ -102,6 +107,11 @@ pub(super) fn is_extended(field: &Sealed) -> bool {
 /// Whether a field has an extension that needs level 6. It is not decoded for that.
 pub(super) fn is_of_level_6(field: &Sealed) -> bool {
     is_extended(field) && Tagged::level(&field.bytes.0) == PROOF_LEVEL
+}
+
+/// Whether a grant's field has [`Extras`](super::recovery::Extras). It is not decoded for that.
+pub(super) fn has_extras(field: &Sealed) -> bool {
+    is_extended(field) && Tagged::has_extras(&field.bytes.0)
 }
 
 /// The extension and the usual content of an extended field.

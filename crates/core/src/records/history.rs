@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{
+    cancel::is_cancelled,
     command::Sealed,
     record::{Grant, Head, PastAttempt, Row, RowKind, Standing, Stored, VerdictWord},
     state::Globals,
@@ -50,7 +51,7 @@ pub fn history(head: Option<&Head>, rows: &[Arc<Row>], now: Time, globals: &Glob
             }),
         }
     }
-    if let Some(grant) = head.grant() {
+    if let Some(grant) = head.grant().filter(|grant| !is_cancelled(grant)) {
         current(&mut events, head, grant, &standing, now);
     }
     // Of one command the cause comes first: a checkpoint implies begin, a verdict completes.

@@ -11,6 +11,7 @@
 //! and counters · `sweep` what is due · `compact`, `expiry` tombstones · [`quarantine`] lost writes ·
 //! [`recovery`] what follows a failed attempt · [`late_report`] successes of earlier attempts · [`clocks`] bounds on
 //! the real time · [`former`] renamed records · [`steps`] requests and their steps ·
+//! [`cancel`] keys that must never run · [`search`] the index of labels ·
 //! [`extension`] fields added since feature level 5 · [`bundle`] fields that share a ciphertext ·
 //! [`token`] credentials · [`sealing`], [`rekey`], [`reseal`], [`closing`] the keys of a sealed
 //! cluster from their first day to their last · [`policy`] windows, limits, quotas · `audit` the chains · [`history`] the
@@ -78,6 +79,12 @@
 //!   starts no new step until that one has a result
 //! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed
 //! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
+//!
+//! From feature level 6, for cancellation and search:
+//!
+//! - R36 a key is cancelled only if nothing may have acted under any of its names, nor been lost by a restore
+//! - R37 within its evidence window, no request is granted or begins under a name of a cancelled key
+//! - R38 each search term of a record has an index entry, which goes with the record or when that is forgotten
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -86,6 +93,7 @@ mod apply;
 /// The audit chains.
 pub mod audit;
 pub mod bundle;
+pub mod cancel;
 mod change;
 pub mod check;
 mod claim;
@@ -114,6 +122,7 @@ pub mod recovery;
 pub mod rekey;
 pub mod reseal;
 pub mod sealing;
+pub mod search;
 #[cfg(test)]
 mod spec;
 pub mod state;

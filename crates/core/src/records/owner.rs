@@ -37,6 +37,9 @@ pub(super) fn apply(
         Some(Extension::Ended(())) => {
             (&OwnerCommand { actor: slot.actor(&command.actor), ..command.clone() }, Ending::Ended)
         }
+        Some(Extension::Labelled(_)) => {
+            (&OwnerCommand { actor: slot.actor(&command.actor), ..command.clone() }, Ending::Unknown)
+        }
         _ => (command, Ending::Unknown),
     };
     let stored = late_report::write_down(state, &command.record, now);

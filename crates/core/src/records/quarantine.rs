@@ -115,6 +115,16 @@ pub fn may_have_run_elsewhere(
         && !planted!(OtherNameIgnored)
 }
 
+/// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore
+/// did not lapse by its owner's fault.
+pub fn shown_reason(state: &impl State, head: &Head, now: Time) -> Option<ReasonTag> {
+    let globals = state.globals();
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return None };
+    let was_running = state.gap_start().map_or(globals.doubt.is_some(), |start| start < grant.deadline);
+    let is_restored = tag == ReasonTag::LeaseLapsed && grant.granted.position < globals.fence_floor && was_running;
+    Some(if is_restored { ReasonTag::Restored } else { tag })
+}
+
 /// Stores as indeterminate the backup's records that would otherwise return to `in_progress`. They already read as
 /// indeterminate, so their versions stay.
 ///

@@ -19,6 +19,7 @@ use super::{
         StateWord, Stored, VerdictWord,
     },
     recovery::{self, RECOVERY_LEVEL, Recovery, ResolverOptions, Terms},
+    search,
     state::{AuditKind, Globals, State},
     steps::{self, Steps, WHILE_OPEN},
 };
@@ -304,7 +305,7 @@ pub(super) fn forget(state: &mut impl State, command: &Forget, at: Position, now
     let row = row(RowKind::Forgotten, at, now, Some(grant.fence()), &command.actor, command.reason.clone());
     let early = now < done.replay_until;
     let done = Completed { outcome: None, forgotten: (early || grant.is_compact()).then_some(now), ..done };
-    let stored_anew = Stored::Completed((grant, Box::new(done)));
+    let stored_anew = Stored::Completed((search::erased(&grant), Box::new(done)));
     let mut head = Head { version: if early { at } else { stored.version }, stored: stored_anew, ..(*stored).clone() };
     if early {
         add_row(state, &command.record, &mut head, row);
@@ -327,11 +328,12 @@ pub fn erase_outcome(state: &mut impl State, record: &RecordRef) -> bool {
     // The erased outcome may be one that still waits in this state.
     let waited = late_report::completed_by_waiting(state.globals(), &old, Moment { position: old.version, at: now });
     let Stored::Completed((grant, done)) = &waited.as_ref().unwrap_or(&old).stored else { return false };
-    if done.outcome.is_none() {
+    let erased = search::erased(grant);
+    if done.outcome.is_none() && erased == *grant {
         return false;
     }
     let done = Completed { outcome: None, forgotten: Some(now), ..(**done).clone() };
-    let head = Head { stored: Stored::Completed((grant.clone(), Box::new(done))), ..(*old).clone() };
+    let head = Head { stored: Stored::Completed((erased, Box::new(done))), ..(*old).clone() };
     change(state, record, Some(&old), Some(head), now);
     true
 }

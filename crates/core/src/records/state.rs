@@ -315,7 +315,7 @@ pub trait State {
     fn ended(&self) -> Option<Ended>;
     /// Writes it, or removes it: what is restored begins anew.
     fn put_ended(&mut self, ended: Option<Ended>);
-    /// During a quarantine: the time of the last write that is certainly not lost, if that is known.
+    /// The time of the last write that the last restore has certainly not lost, if that is known.
     ///
     /// A state at feature level 5 must implement this. The default only keeps older implementations compiling.
     fn gap_start(&self) -> Option<Time> {

@@ -13,6 +13,7 @@ use super::{
     former::Reservation,
     late_report,
     record::{Head, StateWord, Stored},
+    search,
     state::{Counters, Deadline, DeadlineKind, Event, SinceList, State},
 };
 use crate::id::{Position, Time};
@@ -86,6 +87,7 @@ fn write_down(state: &mut impl State, record: &RecordRef, due: Time, deadline: D
             remove(state, record, Indexed { since: None, counts, ..owned })
         }
         DeadlineKind::Audit | DeadlineKind::Migration => {}
+        DeadlineKind::Trace if record.operation == search::INDEX => search::refresh(state, record, None, now),
         DeadlineKind::Trace if Reservation::prolong(state, record, now) => {}
         DeadlineKind::Trace => {
             let counts = Counters { records: 0, ..counts };

@@ -234,7 +234,7 @@ fn name() -> RecordName {
 }
 
 fn owner(fence: Fence, action: OwnerAction) -> Box<OwnerRequest> {
-    Box::new(OwnerRequest { record: name(), fence, action, ended: false, claim: None })
+    Box::new(OwnerRequest { record: name(), fence, action, ended: false, claim: None, labels: Default::default() })
 }
 
 fn list_of_all(page_size: u32, cursor: Option<String>) -> ListRequest {

@@ -50,6 +50,7 @@ pub(crate) fn indeterminate(
 pub(crate) fn expired(reason: &str) -> ProblemText {
     match reason {
         "too_old" => rules::PROBLEM_TOO_OLD,
+        "cancelled" => rules::PROBLEM_CANCELLED,
         "forgotten" => rules::PROBLEM_FORGOTTEN,
         _ => rules::PROBLEM_EXPIRED,
     }

@@ -2,13 +2,13 @@
 //! intent.
 
 use http::{HeaderMap, Method, Uri, header};
+pub(crate) use semel_core::routes::fit_operation;
 use semel_core::{
     fingerprint::{Body, Fingerprint, HttpRequest, Ignore},
-    id::hex,
+    routes,
 };
-use sha2::{Digest as _, Sha256};
 
-use crate::protocol::{multipart, path, route::Route, rules};
+use crate::protocol::{multipart, route::Route};
 
 /// The operation of requests of this method and path, where their route names none: `METHOD /path`, as received. A path that
 /// is too long, or has bytes that no operation has, is cut and told by its digest. So another path is another record.
@@ -18,21 +18,7 @@ pub fn operation(method: &Method, path: &str) -> String {
 
 /// The operation that every entry point derives for this request.
 pub(crate) fn canonical_operation(method: &Method, path: &str) -> String {
-    fit_operation(&format!("{method} ").to_ascii_uppercase(), &path::fold(path.as_bytes()))
-}
-
-pub(crate) fn fit_operation(prefix: &str, path: &str) -> String {
-    let whole = format!("{prefix}{path}");
-    if whole.len() <= rules::NAME_OPERATION_BYTES_MAX && whole.bytes().all(|byte| (0x20..=0x7e).contains(&byte)) {
-        return whole;
-    }
-    let shown: String = path
-        .bytes()
-        .take(rules::NAME_OPERATION_SHOWN_BYTES)
-        .map(|byte| if (0x20..=0x7e).contains(&byte) { char::from(byte) } else { '?' })
-        .collect();
-    let digest = hex(&Sha256::digest(path)[..rules::NAME_OPERATION_DIGEST_DIGITS / 2]);
-    format!("{prefix}{shown}~{digest}")
+    routes::canonical_operation(method.as_str(), path)
 }
 
 /// The scheme 1 fingerprint of a request on this route, as release 0.1.0 recorded it. It ignores credentials.

@@ -1,10 +1,8 @@
 //! Path normalization: the spellings that every server takes for one path, and those that some do.
 
-use std::fmt::Write;
-
-use percent_encoding::{percent_decode, percent_decode_str};
-
-use crate::protocol::rules;
+use percent_encoding::percent_decode_str;
+use semel_core::routes::encode;
+pub(crate) use semel_core::routes::fold;
 
 /// The path with uniform percent-encoding and without dot segments. Part of fingerprint scheme 2 (FORMAT.md).
 pub(crate) fn normalize(path: &str) -> String {
@@ -35,56 +33,6 @@ fn reencode(segment: &str) -> String {
         encode(percent_decode_str(piece), &mut out);
     }
     out
-}
-
-fn encode(bytes: impl IntoIterator<Item = u8>, out: &mut String) {
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || rules::SCHEME2_PATH_PUNCTUATION.as_bytes().contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            write!(out, "%{byte:02X}").expect("writing to a string does not fail");
-        }
-    }
-}
-
-/// One form for all spellings that some router treats alike. It names records, so it never changes.
-pub(crate) fn fold(path: &[u8]) -> String {
-    let decoded: Vec<u8> = percent_decode(path).map(|byte| byte.to_ascii_lowercase()).collect();
-    let mut segments: Vec<String> = Vec::new();
-    for sent in decoded.split(|byte| b"/\\".contains(byte)) {
-        let mut segment = String::new();
-        encode(sent.iter().copied().take_while(|byte| *byte != b';'), &mut segment);
-        match segment.trim_start_matches("%20").trim_end_matches("%20") {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
-            segment => segments.push(segment.to_owned()),
-        }
-    }
-    if let Some(last) = segments.last_mut() {
-        last.truncate(last.strip_suffix(".json").unwrap_or(last).len());
-    }
-    segments.retain(|segment| !segment.is_empty());
-    format!(
-        "/{}",
-        segments.into_iter().map(|segment| fold_id(&segment).unwrap_or(segment)).collect::<Vec<_>>().join("/")
-    )
-}
-
-/// The one spelling of a UUID or an integer.
-fn fold_id(id: &str) -> Option<String> {
-    if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Some([&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-"));
-    }
-    let unsigned = id.strip_prefix(['+', '-']).unwrap_or(id);
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let is_integer = whole.starts_with(|first: char| first.is_ascii_digit())
-        && whole.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_')
-        && fraction.bytes().all(|byte| byte == b'0');
-    is_integer.then(|| match whole.replace('_', "").trim_start_matches('0') {
-        "" => "0".to_owned(),
-        digits if id.starts_with('-') => format!("-{digits}"),
-        digits => digits.to_owned(),
-    })
 }
 
 /// The segments that a forgiving router sees: no empty or dot segments, no `;parameters`, no trailing spaces.

@@ -451,6 +451,11 @@ pub(crate) const PROBLEM_FORGOTTEN: ProblemText = ProblemText {
     detail: "the request already ran, and its response was erased",
 };
 #[rustfmt::skip]
+pub(crate) const PROBLEM_CANCELLED: ProblemText = ProblemText {
+    code: "key_expired", status: 410, effect: "none",
+    detail: "this key was cancelled; its request has not run and never will",
+};
+#[rustfmt::skip]
 pub(crate) const PROBLEM_STALE: ProblemText = ProblemText {
     code: "key_expired", status: 410, effect: "unknown",
     detail: "the request already ran, and its response is no longer valid",

@@ -384,6 +384,9 @@ PROBLEM_TOO_OLD: Final[ProblemText] = ProblemText(
 PROBLEM_FORGOTTEN: Final[ProblemText] = ProblemText(
     "key_expired", 410, "unknown", "the request already ran, and its response was erased",
 )
+PROBLEM_CANCELLED: Final[ProblemText] = ProblemText(
+    "key_expired", 410, "none", "this key was cancelled; its request has not run and never will",
+)
 PROBLEM_STALE: Final[ProblemText] = ProblemText(
     "key_expired", 410, "unknown", "the request already ran, and its response is no longer valid",
 )

@@ -16,7 +16,8 @@ use crate::{
         command::{KeyedDigest, Sealed},
         former::{Holder, Identities, Identity, Name, Reservation},
         late_report::PROOF_LEVEL,
-        recovery::{ClaimOptions, OnFailure, RECOVERY_LEVEL, Recovery, RecoveryPatch, ResolverOptions, Terms},
+        recovery::{ClaimOptions, Extras, OnFailure, RECOVERY_LEVEL, Recovery, RecoveryPatch, ResolverOptions, Terms},
+        search::{Labelled, Term},
     },
 };
 
@@ -34,6 +35,8 @@ tagged_values! {
         Grant(Terms) = 9,
         Reservation(Reservation) = 10,
         Clocks(Leads) = 11,
+        GrantWithExtras((Terms, Vec<Term>, bool)) = 12,
+        Labelled(Labelled) = 13,
     }
 }
 
@@ -42,6 +45,10 @@ impl Tagged {
     pub(super) fn level(bytes: &[u8]) -> u32 {
         if bytes.get(1).is_some_and(|tag| *tag >= 8) { PROOF_LEVEL } else { RECOVERY_LEVEL }
     }
+
+    pub(super) fn has_extras(bytes: &[u8]) -> bool {
+        bytes.get(1) == Some(&12)
+    }
 }
 
 impl From<Extension> for Tagged {
@@ -49,6 +56,10 @@ impl From<Extension> for Tagged {
         match extension {
             Extension::Claim(options) if options.needs_proof_level() => Self::Claim(options),
             Extension::Claim(options) => Self::ClaimOfLevel5(options.into()),
+            Extension::Grant(mut terms) if terms.extras != Extras::default() => {
+                let Extras { search, is_cancelled } = std::mem::take(&mut terms.extras);
+                Self::GrantWithExtras((terms, search, is_cancelled))
+            }
             Extension::Grant(terms) if terms.needs_proof_level() => Self::Grant(terms),
             Extension::Grant(terms) => Self::GrantOfLevel5((terms.service, terms.recovery, terms.request)),
             Extension::Reservation(Reservation { holders }) if holders.iter().all(Holder::is_unbound) => {
@@ -60,6 +71,7 @@ impl From<Extension> for Tagged {
             Extension::Policy(patch) => Self::Policy(patch),
             Extension::GapStart(time) => Self::GapStart(time),
             Extension::Clocks(leads) => Self::Clocks(leads),
+            Extension::Labelled(labelled) => Self::Labelled(labelled),
         }
     }
 }
@@ -82,6 +94,10 @@ impl From<Tagged> for Extension {
             Tagged::Policy(patch) => Self::Policy(patch),
             Tagged::GapStart(time) => Self::GapStart(time),
             Tagged::Clocks(leads) => Self::Clocks(leads),
+            Tagged::GrantWithExtras((terms, search, is_cancelled)) => {
+                Self::Grant(Terms { extras: Extras { search, is_cancelled }, ..terms })
+            }
+            Tagged::Labelled(labelled) => Self::Labelled(labelled),
         }
     }
 }

@@ -16,6 +16,7 @@ pub use reservation::{Holder, Reservation};
 
 use super::{
     apply::effective,
+    cancel::is_cancelled,
     clocks::Clocks,
     command::{Claim, KeyedDigest, RecordRef},
     late_report,
@@ -222,6 +223,8 @@ impl Identities {
                     );
                 let relation = match (is_same, identity.window_s) {
                     _ if is_running && self.within == Some(grant.attempt_id) => Relation::Enclosing,
+                    // R37. A name with a window stands for the content, which another key may still send.
+                    (_, None) if is_cancelled(grant) => Relation::Same,
                     (false, None) => Relation::Conflict,
                     (false, Some(_)) => continue,
                     _ if is_vacant(state, &name.within(tenant), standing, now) => Relation::Vacant,

@@ -17,7 +17,7 @@ pub(super) use repeat::{Sender, check_window};
 pub use resolver::{Basis, ResolverOptions};
 pub use settings::{ClaimOptions, OnFailure, POLICY_PREFIX, RecoveryPatch, RecoveryPolicy};
 pub(super) use settings::{Declared, set_policy};
-pub use terms::{Ending, KEPT_REQUEST, KEPT_REQUEST_FENCE, Recovery, Terms};
+pub use terms::{Ending, Extras, KEPT_REQUEST, KEPT_REQUEST_FENCE, Recovery, Terms};
 
 pub use crate::{
     limits::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},

@@ -50,6 +50,7 @@ impl ResolverOptions {
     pub(in crate::records) fn split(slot: &Slot, by: &Reconciler) -> (Self, Reconciler) {
         let options = match slot.extension() {
             Some(Extension::Resolver(options)) => options.clone(),
+            Some(Extension::Labelled(labelled)) => labelled.resolver.clone(),
             _ => Self::default(),
         };
         (options, Reconciler { actor: slot.actor(&by.actor), digest: by.digest })

@@ -11,6 +11,7 @@ use super::{RESEND_FOR_S_MAX, SHORT_LEASE_MS, Terms};
 use crate::{
     id::{KeyedHash, Tenant, Time, hex},
     records::{
+        cancel::Cancellation,
         claim::Request,
         codec::{CodecError, tagged_words},
         command::{PolicySet, Sealed},
@@ -20,6 +21,7 @@ use crate::{
         late_report::LostReport,
         policy::{Effective, Patch, PolicyLevel},
         record::Grant,
+        search::Term,
         state::State,
         steps::StepOf,
     },
@@ -66,6 +68,10 @@ pub struct ClaimOptions {
     pub has_steps: bool,
     /// The request that this record is a step of. Needs level 6.
     pub step_of: Option<StepOf>,
+    /// What is to find the record. Needs level 6.
+    pub search: Vec<Term>,
+    /// With a cancellation, the claim asks for no grant: it only names the key. Needs level 6.
+    pub cancellation: Option<Box<Cancellation>>,
 }
 
 impl ClaimOptions {
@@ -73,6 +79,8 @@ impl ClaimOptions {
         self.report.is_some()
             || self.has_steps
             || self.step_of.is_some()
+            || !self.search.is_empty()
+            || self.cancellation.is_some()
             || self.identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named)
     }
 

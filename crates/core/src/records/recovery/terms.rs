@@ -21,6 +21,7 @@ use crate::{
         late_report::PROOF_LEVEL,
         record::{Completed, Grant},
         reseal::Place,
+        search::{self, Term},
         state::Globals,
         steps::Steps,
     },
@@ -54,7 +55,32 @@ pub struct Terms {
     pub steps: Option<Steps>,
     /// The request of a step. Kept as long.
     pub step_of: Option<Name>,
+    /// Kept for as long as the record.
+    pub extras: Extras,
 }
+
+/// What few records have. It takes no bytes within [`Terms`]: a tag of its own stores it after them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extras {
+    /// R38: what finds the record.
+    pub search: Vec<Term>,
+    /// R37: the key is cancelled.
+    pub is_cancelled: bool,
+}
+
+impl Encode for Extras {
+    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
+        Ok(())
+    }
+}
+
+impl<C> Decode<C> for Extras {
+    fn decode<D: Decoder<Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
+}
+
+bincode::impl_borrow_decode!(Extras);
 
 impl Terms {
     /// The terms of a grant; empty if it has none.
@@ -84,10 +110,12 @@ impl Terms {
             has_own_window: has_level && declared.is_some_and(|declared| declared.has_own_window),
             steps: options.has_steps.then(Steps::default),
             step_of: options.step_of.map(|of| of.request),
+            extras: Extras { search: options.search.clone(), is_cancelled: false },
             ..Self::default()
         };
         let Some((grant, last_sent)) = earlier else { return first };
-        let before = Self::of(grant);
+        let mut before = Self::of(grant);
+        search::extend(&mut before.extras.search, &options.search);
         let recovery = declared.map(|declared| {
             before.recovery.unwrap_or(Recovery::first(declared, grant.granted.at)).next(declared, last_sent)
         });
@@ -105,13 +133,14 @@ impl Terms {
             waiting: None,
             steps: before.steps.map(|steps| steps.after(globals, grant)).or(first.steps),
             step_of: first.step_of.or(before.step_of),
+            extras: before.extras,
         }
     }
 
     /// Drops what only an open record needs.
     pub(in crate::records) fn complete(&mut self) {
-        let Self { service, owner, steps, step_of, .. } = std::mem::take(self);
-        *self = Self { service, owner, steps, step_of, ..Self::default() };
+        let Self { service, owner, steps, step_of, extras, .. } = std::mem::take(self);
+        *self = Self { service, owner, steps, step_of, extras, ..Self::default() };
     }
 
     pub(in crate::records) fn needs_proof_level(&self) -> bool {
@@ -126,6 +155,7 @@ impl Terms {
             waiting,
             steps,
             step_of,
+            extras: _,
         } = self;
         *owner != NameOwner::Named
             || *has_other_names

@@ -100,7 +100,8 @@ fn claim(world: &World, answer: &ClaimAnswer, applied: &Applied) -> String {
             format!("completed body={body} completed_at={}", ms(replay.completed_at))
         }
         ClaimAnswer::Expired { reason, completed_at, evidence_until } => {
-            let mut words = format!("expired reason={}", reason.as_str());
+            let is_cancelled = completed_at.is_none() && evidence_until.is_some();
+            let mut words = format!("expired reason={}", if is_cancelled { "cancelled" } else { reason.as_str() });
             if let (Some(completed_at), Some(until)) = (completed_at, evidence_until) {
                 let _ = write!(words, " completed_at={} evidence_until={}", ms(*completed_at), ms(*until));
             }

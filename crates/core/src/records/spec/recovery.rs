@@ -38,8 +38,8 @@ fn story() -> World {
     world
 }
 
-/// Commands that write every value of level 6. Those from the seventh on have its extensions.
-const PROVEN: [&str; 13] = [
+/// Commands that write every value of level 6. Most of those from the seventh on have its extensions.
+const PROVEN: [&str; 17] = [
     "raise level=6",
     "claim a on_failure=resend resend_for=1h",
     "claim a on_failure=resend resend_for=1h lease=1m at=5s",
@@ -53,6 +53,10 @@ const PROVEN: [&str; 13] = [
     "claim lost report=1 body=proven",
     "claim order steps",
     "claim mail of=order on_failure=hold optional",
+    "end-doubt",
+    "claim found terms=order labels=order",
+    "complete found fence=own terms=id labels=id",
+    "claim late cancel",
 ];
 
 fn story_of_level_6() -> World {
@@ -70,7 +74,7 @@ fn level_6_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let unknown: Vec<_> = commands.filter(|command| codec::encode(command)[1] == 30).collect();
     let levels: Vec<_> = unknown.iter().map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [&[1][..], &[PROOF_LEVEL; 7]].concat(), "the raise, and the commands that need it");
+    assert_eq!(levels, [&[1][..], &[PROOF_LEVEL; 10]].concat(), "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 3, "a version that 0.3.0 rejects");
 }
 

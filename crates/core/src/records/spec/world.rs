@@ -11,7 +11,9 @@ use crate::{
     id::{Fence, KeyedHash, Position, Tenant, Time, Uuid},
     records::{
         answer::{Answer, Applied, ClaimAnswer},
-        apply, check,
+        apply,
+        cancel::Cancellation,
+        check,
         clocks::Leads,
         codec,
         command::{
@@ -28,6 +30,7 @@ use crate::{
         policy::{ExpiredClaims, Limits, LowEntropyKeys, Oversize, Patch, Policy, PolicyPatch},
         quarantine::restored_actor,
         recovery::{Basis, ClaimOptions, OnFailure, RecoveryPatch, ResolverOptions},
+        search::{self, Labelled, Term},
         state::State,
         steps::StepOf,
     },
@@ -157,6 +160,10 @@ impl World {
         {
             self.model = None;
         }
+        // The model knows neither cancellation, which the simulation checks by its effects, nor the index.
+        if lines.iter().any(|line| line.flag("cancel") || line.value("terms").is_some()) {
+            self.model = None;
+        }
         self.sweep_eagerly(at);
         lines.iter().for_each(|line| self.open(line));
         if !is_command(&lines[0]) {
@@ -247,6 +254,19 @@ impl World {
         match line.verb.as_str() {
             "tick" => "ok".to_owned(),
             "get" => answer::view(self, late_report::read(&self.state, &record(), now).as_deref(), &record(), now),
+            "find" => {
+                let entries = self.state.heads_after(None, usize::MAX);
+                let entries = entries.iter().filter(|(at, _)| at.operation == search::INDEX);
+                let entries = entries.filter(|(at, _)| search::term_of(at) == term(line.key()));
+                let found = entries.flat_map(|(at, head)| search::found(&self.state, at, head, now));
+                let mut keys: Vec<_> = found.map(|(record, _)| self.names.keys[&record.record].clone()).collect();
+                keys.sort();
+                format!("found keys={}", if keys.is_empty() { "none".to_owned() } else { keys.join(",") })
+            }
+            "index" => {
+                let heads = self.state.heads_after(None, usize::MAX);
+                format!("index entries={}", heads.iter().filter(|(at, _)| at.operation == search::INDEX).count())
+            }
             "history" => answer::history(self, &record(), now),
             "counters" => {
                 let operation = line.value("op").map(|_| operation(line));
@@ -319,7 +339,15 @@ impl World {
                 record: self.record(line),
                 fence: Fence(self.position(line, "fence").expect("an owner's command names a fence").0),
                 action: owner_action(line),
-                actor: if line.flag("ended") { Extension::Ended(()).attach(Some(actor(line))) } else { actor(line) },
+                actor: match (line.flag("ended"), terms(line)) {
+                    (true, _) => Extension::Ended(()).attach(Some(actor(line))),
+                    (false, terms) if terms.is_empty() => actor(line),
+                    (false, terms) => {
+                        let labelled =
+                            Labelled { terms, labels: line.value("labels").map(sealed), ..Default::default() };
+                        Extension::Labelled(labelled).attach(Some(actor(line)))
+                    }
+                },
             })),
         }
     }
@@ -345,6 +373,9 @@ impl World {
             created_at: line.ms("created").map(|ms| self.time(ms)),
             report: (self.position(line, "report"))
                 .map(|fence| Box::new(LostReport { fence: Fence(fence.0), outcome: outcome(line) })),
+            search: terms(line),
+            cancellation: (line.flag("cancel"))
+                .then(|| Box::new(Cancellation { actor: actor(line), evidence: sealed("cancelled") })),
         };
         Claim {
             record: self.record(line),
@@ -545,6 +576,15 @@ fn fingerprints(text: &str) -> Fingerprints {
     let pairs = text.split(',').map(|pair| pair.split_once(':').unwrap_or(("1", pair)));
     let keyed = pairs.map(|(scheme, name)| (scheme.parse().expect("a scheme"), digest("fp", name))).collect();
     Fingerprints { keyed, sealed: sealed(text) }
+}
+
+fn term(text: &str) -> Term {
+    *hash(text).0.first_chunk().expect("10 of 16 bytes")
+}
+
+/// `terms=a,b` lists what finds the record.
+fn terms(line: &Line) -> Vec<Term> {
+    line.value("terms").into_iter().flat_map(|texts| texts.split(',')).map(term).collect()
 }
 
 /// `names=new,old` lists keys, each of the line's operation or as `OPERATION/KEY`. The other settings apply to all but the

@@ -339,6 +339,8 @@ final class Rules {
         "key_expired", 410, "unknown", "the request was first sent too long ago to know whether it ran");
     static final ProblemText PROBLEM_FORGOTTEN = new ProblemText(
         "key_expired", 410, "unknown", "the request already ran, and its response was erased");
+    static final ProblemText PROBLEM_CANCELLED = new ProblemText(
+        "key_expired", 410, "none", "this key was cancelled; its request has not run and never will");
     static final ProblemText PROBLEM_STALE = new ProblemText(
         "key_expired", 410, "unknown", "the request already ran, and its response is no longer valid");
     static final ProblemText PROBLEM_NOT_STORED = new ProblemText(

@@ -1,0 +1,318 @@
+//! Tells what has become of a key, and cancels it. The rules are in [`semel_core::records::cancel`].
+//!
+//! The caller names the key as its application knows it. The proxy and the middleware store a folded path and a hashed
+//! principal, so those spellings are derived here and count too.
+
+use semel_core::{
+    fingerprint::Fingerprint,
+    id::{Key, Operation, Position, Principal, RecordId, Tenant},
+    records::{
+        cancel::{Cancellation, Fate},
+        command::Command,
+        former::{Identity, Reservation},
+        late_report::PROOF_LEVEL,
+        record::StateWord,
+        state::State,
+    },
+    refusal::{Code, Refusal},
+    routes,
+};
+use semel_storage::seal::Field;
+
+use super::{
+    Log,
+    answer::Record,
+    draft::Draft,
+    read,
+    recovery::ClaimRecovery,
+    replica::{Passed, Replica, Target},
+    request::{ClaimRequest, Labels, Statement},
+    users::hash,
+};
+use crate::auth::{Caller, Method};
+
+/// The most former operations of one request.
+pub const FORMERLY_MAX: usize = 4;
+/// The `reason` of a cancelled record, and of the answer to a claim on it.
+pub const CANCELLED: &str = "cancelled";
+/// How often a call starts again because the key's record has changed under it.
+const TRIES_MAX: u32 = 8;
+/// Records of an operation that show whether its keys have principals.
+const SAMPLE_RECORDS: usize = 32;
+/// No request has this digest, which a cancelled record stores as its fingerprint.
+const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
+
+/// Names a key. The fields are described in `records.proto`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct KeyRequest {
+    pub(crate) tenant: Option<Tenant>,
+    /// None if the request left it out, which is not the same as an empty one here.
+    pub(crate) principal: Option<String>,
+    /// The current operation, then the former ones.
+    pub(crate) operations: Vec<String>,
+    pub(crate) key: Key,
+    pub(crate) reason: Option<Statement>,
+}
+
+/// What has become of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    /// Nothing has happened, and a request would run.
+    NotStarted,
+    /// A request is running.
+    InProgress,
+    /// A request may have taken effect.
+    Indeterminate,
+    /// A request has run.
+    Completed,
+    /// Nothing has happened, and nothing will.
+    Cancelled,
+}
+
+/// The answer to both calls.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StatusAnswer {
+    /// What has become of the key.
+    pub state: KeyState,
+    /// Its record, if it has one that the caller may see.
+    pub record: Option<Record>,
+    /// The position that the answer reflects.
+    pub index: Position,
+}
+
+/// The method and path of an operation that is written like a route.
+fn route(operation: &str) -> Option<(&str, &str)> {
+    let (method, target) = operation.split_once(' ')?;
+    let is_route = target.starts_with('/') && method.bytes().all(|byte| byte.is_ascii_alphabetic());
+    is_route.then(|| (method, target.split('?').next().unwrap_or(target)))
+}
+
+impl KeyRequest {
+    /// Every name of the key, the one that was given first.
+    fn names(&self, tenant: &Tenant) -> Result<Vec<RecordId>, Refusal> {
+        let mut operations = Vec::new();
+        for given in &self.operations {
+            let folded = route(given).map(|(method, path)| routes::canonical_operation(method, path));
+            let spellings = [Some(given.clone()), folded].into_iter().flatten();
+            let valid: Vec<_> = spellings.filter_map(|text| Operation::parse(&text).ok()).collect();
+            if let (true, Err(error)) = (valid.is_empty(), Operation::parse(given)) {
+                return Err(Refusal::invalid(error.to_string()));
+            }
+            operations.extend(valid);
+        }
+        let id = self.principal.as_deref().unwrap_or_default();
+        let principals = [Some(id.to_owned()), (!id.is_empty()).then(|| hash(id))];
+        let principals: Vec<_> = principals.iter().flatten().filter_map(|text| Principal::parse(text).ok()).collect();
+        // An Idempotency-Key header may have quotes, which are not part of the key.
+        let bare = self.key.as_str().strip_prefix('"').and_then(|rest| Key::parse(rest.strip_suffix('"')?).ok());
+        let mut names = Vec::new();
+        for key in std::iter::once(&self.key).chain(&bare) {
+            for (operation, principal) in operations.iter().flat_map(|op| principals.iter().map(move |one| (op, one))) {
+                let (tenant, operation, principal) = (tenant.clone(), operation.clone(), principal.clone());
+                let name = RecordId { tenant, principal, operation, key: key.clone() };
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+            }
+        }
+        Ok(names)
+    }
+}
+
+/// A key under all of its names.
+struct Named<'a, L> {
+    replica: &'a Replica<L>,
+    caller: &'a Caller,
+    /// Never empty.
+    names: Vec<Target>,
+    /// The claim that carries the names.
+    claim: ClaimRequest,
+}
+
+impl<'a, L: Log> Named<'a, L> {
+    /// None if the tenant has never been used, unless the call `opens` it.
+    async fn of(
+        replica: &'a Replica<L>,
+        caller: &'a Caller,
+        request: &KeyRequest,
+        (method, opens): (Method, bool),
+    ) -> Result<Option<Self>, Refusal> {
+        caller.permit(method)?;
+        let tenant = caller.tenant(request.tenant.as_ref())?;
+        let ids = request.names(&tenant)?;
+        let first = ids.iter().find(|id| caller.allows(&id.operation)).unwrap_or(&ids[0]);
+        caller.authorize(method, request.tenant.as_ref(), &first.operation)?;
+        replica.log.barrier().await?;
+        replica.judge(caller, Some(&tenant))?;
+        let keys = if opens { Some(replica.names_or_open(&tenant).await?) } else { replica.names_of(&tenant)? };
+        let Some(keys) = keys else { return Ok(None) };
+        let mut names = Vec::new();
+        for target in ids.into_iter().map(|id| Target::under(keys.clone(), id)) {
+            if caller.allows(&target.id.operation) {
+                names.push(target);
+            } else if replica.records.read().counters(&tenant, Some(target.record.operation)).bytes > 0 {
+                // An answer without this spelling could be wrong.
+                caller.authorize(method, request.tenant.as_ref(), &target.id.operation)?;
+            }
+        }
+        let claim = ClaimRequest {
+            record: names[0].id.clone().into(),
+            fingerprints: vec![Fingerprint::new(1, NO_REQUEST)],
+            attempt_id: None,
+            lease_ms: None,
+            wait_ms: 0,
+            staged: true,
+            on_lapse: None,
+            labels: Labels::default(),
+            first_sent_at: None,
+            replay_s: None,
+            evidence_s: None,
+            ttl_ms: None,
+            recovery: ClaimRecovery::default(),
+        };
+        Ok(Some(Self { replica, caller, names, claim }))
+    }
+
+    async fn draft(&self) -> Result<Draft<'_>, Refusal> {
+        let all = self.names.iter().map(|target| Identity::current(&target.record)).collect();
+        let created_at = self.replica.created_at(&self.names[0].record, &self.claim).await?;
+        Ok(Draft::of(&self.names[0], all, &self.claim, None, created_at))
+    }
+
+    /// Reads the key, and whether a cancellation would change anything. None if its record changed meanwhile.
+    async fn read(&self) -> Result<Option<(StatusAnswer, bool)>, Refusal> {
+        let (replica, draft, mut passed) = (self.replica, self.draft().await?, Passed::default());
+        for name in &self.names {
+            replica.settle(&name.record, &mut passed).await?;
+            replica.wait_for_late_report(&name.record).await?;
+        }
+        let look = || {
+            let state = replica.records.read();
+            (draft.fate(&*state), draft.covers_all_names(&*state), state.globals().position)
+        };
+        let (fate, is_covered, index) = look();
+        let holder = match &fate {
+            Fate::Unknown => {
+                return Ok(Some((StatusAnswer { state: KeyState::NotStarted, record: None, index }, true)));
+            }
+            Fate::Lost => {
+                return Ok(Some((StatusAnswer { state: KeyState::Indeterminate, record: None, index }, false)));
+            }
+            Fate::Staged(holder) | Fate::Recorded(holder) => holder,
+        };
+        let now = replica.settle(holder, &mut passed).await?;
+        let Some(head) = replica.records.read().head(holder).filter(|head| head.grant().is_some()) else {
+            return Ok(None);
+        };
+        let keys = &self.names[0].names;
+        let target = Target::under(keys.clone(), keys.opened_id(holder, &head.id)?);
+        let with_outcome = self.caller.permit(Method::GetOutcome).is_ok();
+        let record = match read::record(replica, self.caller, &target, with_outcome).await {
+            Err(refusal) if refusal.code == Code::NotFound => return Ok(None),
+            record => record?,
+        };
+        if look().0 != fate {
+            return Ok(None);
+        }
+        let is_staged = matches!(fate, Fate::Staged(_));
+        let has_lapsed = record.lease_deadline.is_some_and(|end| end <= now);
+        let state = match record.state {
+            StateWord::InProgress if is_staged && has_lapsed => KeyState::NotStarted,
+            StateWord::InProgress if !has_lapsed => KeyState::InProgress,
+            StateWord::Expired if record.reason.as_ref().is_some_and(|why| why.0 == CANCELLED) => KeyState::Cancelled,
+            StateWord::Completed | StateWord::Expired => KeyState::Completed,
+            _ => KeyState::Indeterminate,
+        };
+        let (index, may_change) = (record.index, is_staged || (state == KeyState::Cancelled && !is_covered));
+        let record = self.caller.allows(&record.id.operation).then_some(record);
+        Ok(Some((StatusAnswer { state, record, index }, may_change)))
+    }
+
+    /// Refuses to say that nothing has happened under a name that no request would have had.
+    fn check_plausible(&self, request: &KeyRequest) -> Result<(), Refusal> {
+        let state = self.replica.records.read();
+        let (mut sampled, mut with_principal) = (0, 0);
+        for Target { names, record, .. } in &self.names {
+            let heads = state.heads(&record.tenant, Some(record.operation), None, SAMPLE_RECORDS).found;
+            for (other, head) in heads.iter().filter(|(_, head)| Reservation::of(head).is_none()) {
+                sampled += 1;
+                with_principal += usize::from(!names.opened_id(other, &head.id)?.principal.as_str().is_empty());
+            }
+        }
+        if request.principal.is_none() && sampled > 0 && with_principal == sampled {
+            return Err(Refusal::invalid(
+                "the keys of this operation belong to users; give the user's id as principal, or an empty one for a guest",
+            ));
+        }
+        let is_pattern = |path: &str| path.contains(['{', '<']) || path.contains("/:");
+        if sampled == 0 && route(&request.operations[0]).is_some_and(|(_, path)| is_pattern(path)) {
+            return Err(Refusal::invalid(
+                "no record has this operation; give the path that the request has, such as `POST /orders/7/pay`, \
+                 and not its route's pattern",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn propose(&self, reason: Option<&Statement>) -> Result<(), Refusal> {
+        let (caller, own) = (self.caller, &self.names[0]);
+        let evidence = reason.map_or(CANCELLED.to_owned(), |reason| format!("{CANCELLED}: {}", reason.as_str()));
+        let mut draft = self.draft().await?;
+        draft.cancel(Cancellation {
+            actor: own.names.text(Field::Actor, &own.record, caller.actor(None)),
+            evidence: own.names.text(Field::Evidence, &own.record, &evidence),
+        });
+        let claim = draft.sealed(caller, own, false);
+        self.replica.propose_by(caller, Command::Claim(claim)).await?.answer.map(drop)
+    }
+}
+
+fn unsteady() -> Refusal {
+    Refusal::new(Code::Unavailable, "the key's record keeps changing; retry")
+}
+
+pub(super) async fn key_status(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: KeyRequest,
+) -> Result<StatusAnswer, Refusal> {
+    let Some(named) = Named::of(replica, caller, &request, (Method::Get, false)).await? else {
+        let may_be_lost = replica.records.read().globals().doubt.is_some();
+        let state = if may_be_lost { KeyState::Indeterminate } else { KeyState::NotStarted };
+        return Ok(StatusAnswer { state, record: None, index: replica.position() });
+    };
+    for _ in 0..TRIES_MAX {
+        if let Some((answer, _)) = named.read().await? {
+            if answer.state == KeyState::NotStarted && answer.record.is_none() {
+                named.check_plausible(&request)?;
+            }
+            return Ok(answer);
+        }
+    }
+    Err(unsteady())
+}
+
+pub(super) async fn cancel(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: KeyRequest,
+) -> Result<StatusAnswer, Refusal> {
+    let method = if caller.permit(Method::Claim).is_ok() { Method::Claim } else { Method::Resolve };
+    let named = Named::of(replica, caller, &request, (method, true)).await?.ok_or_else(unsteady)?;
+    if !replica.reaches_level(PROOF_LEVEL).await? {
+        return Err(Refusal::invalid("this cluster does not support cancel yet; upgrade every node to 0.4.0 first"));
+    }
+    for _ in 0..TRIES_MAX {
+        match named.read().await? {
+            Some((answer, false)) => return Ok(answer),
+            Some((answer, true)) => {
+                if answer.record.is_none() {
+                    named.check_plausible(&request)?;
+                }
+                named.propose(request.reason.as_ref()).await?;
+            }
+            None => {}
+        }
+    }
+    Err(unsteady())
+}

@@ -1,0 +1,52 @@
+//! Asks what became of a key, and cancels it.
+
+use std::sync::Arc;
+
+use semel_proto::wire;
+
+use crate::{Client, Error, Outcome, error::explain_old_method, leader::Node, retry::Kind};
+
+/// What has become of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyStatus {
+    /// Nothing has happened. A request that arrives with the key will run.
+    NotStarted,
+    /// A request is running.
+    InProgress,
+    /// A request may have taken effect.
+    Indeterminate,
+    /// A request has run. Its outcome is here during the replay window, if the token has `read_outcomes`.
+    Completed(Option<Outcome>),
+    /// Nothing has happened, and no request with the key will run.
+    Cancelled,
+}
+
+impl Client {
+    pub(crate) async fn key_status(&self, mut request: wire::StatusRequest) -> Result<KeyStatus, Error> {
+        self.link.options.name(&mut request.record);
+        let ask = |node: Arc<Node>, request| async move {
+            node.calls().key_status(request).await.map_err(explain_old_method)
+        };
+        Ok(of_message(self.link.call("key_status", Kind::Ordinary, request, ask).await?))
+    }
+
+    pub(crate) async fn cancel(&self, mut request: wire::CancelRequest) -> Result<KeyStatus, Error> {
+        self.link.options.name(&mut request.record);
+        let cancel =
+            |node: Arc<Node>, request| async move { node.calls().cancel(request).await.map_err(explain_old_method) };
+        Ok(of_message(self.link.call("cancel", Kind::Owner, request, cancel).await?))
+    }
+}
+
+fn of_message(answer: wire::StatusAnswer) -> KeyStatus {
+    match answer.state() {
+        wire::KeyState::NotStarted => KeyStatus::NotStarted,
+        wire::KeyState::InProgress => KeyStatus::InProgress,
+        wire::KeyState::Completed => {
+            KeyStatus::Completed(answer.record.and_then(|record| record.outcome).map(Outcome::of_message))
+        }
+        wire::KeyState::Cancelled => KeyStatus::Cancelled,
+        wire::KeyState::Indeterminate | wire::KeyState::Unspecified => KeyStatus::Indeterminate,
+    }
+}

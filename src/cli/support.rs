@@ -1,0 +1,163 @@
+//! The commands that answer a customer's question: find a request, tell what became of a key, cancel it.
+
+use anyhow::anyhow;
+use clap::Args;
+use semel_api::service::search::FOUND_MAX;
+use semel_core::json::Json;
+
+use super::{
+    args::{Connection, Members, RecordName},
+    call::Node,
+    failure::Failure,
+    show,
+};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  semel find 1234              # a label's value, or an id in the response's Location
+  semel find ch_3MqTl2         # a provider's id that the handler gave as a label
+  semel find sml_mq5kxcd5…     # a downstream key, or its UUID
+
+Exits with 1 if nothing is found.")]
+pub(super) struct Find {
+    /// A label's value, an id in a Location header, an idempotency key, or a downstream key or its UUID.
+    #[arg(value_name = "TEXT", required = true)]
+    text: Vec<String>,
+    /// Tenant. Default: the token's tenant, or `default` without authentication.
+    #[arg(long, env = "SEMEL_TENANT")]
+    tenant: Option<String>,
+    /// The user whose idempotency key TEXT is. Without it, such a key needs a scan.
+    #[arg(long)]
+    principal: Option<String>,
+    /// If the index has no match, read every record. That can take minutes.
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Find {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let (node, mut cursor) = (Node::of(&self.connection)?, None);
+        let mut records = Vec::new();
+        loop {
+            let mut members = Members::default();
+            members.text("text", &self.text.join(" "));
+            members.opt_text("tenant", self.tenant.as_deref());
+            members.opt_text("principal", self.principal.as_deref());
+            members.opt_text("cursor", cursor.as_deref());
+            let page = node.post("/v1/find", &members.json(), 0)?.json;
+            if let Some(Json::Array(found)) = page.member("records") {
+                let is_new =
+                    |one: &&Json| records.iter().all(|known: &Json| known.member("record") != one.member("record"));
+                records.extend(found.iter().filter(is_new).cloned().collect::<Vec<_>>());
+            }
+            cursor = page.member("cursor").and_then(Json::as_str).map(str::to_owned);
+            if cursor.is_none() || !self.all || records.len() >= FOUND_MAX {
+                break;
+            }
+        }
+        let count = records.len();
+        if self.connection.json {
+            println!("{}", show::json(&Json::object([("records", Json::Array(records))]).to_text()));
+        } else if count > 0 {
+            let rows: Vec<_> = records.iter().map(row).collect();
+            print!("{}", show::table(&["STATE", "SINCE", "OPERATION", "KEY", "PRINCIPAL", "LABELS", "STEP OF"], &rows));
+        }
+        match (count, cursor) {
+            (0, None) => return Err(anyhow!("no record matches").into()),
+            (0, Some(_)) => return Err(anyhow!("no indexed record matches; add --all to read the others too").into()),
+            (FOUND_MAX.., _) => eprintln!("\nOnly {FOUND_MAX} matches are shown. Search for a more specific value."),
+            (_, Some(_)) => eprintln!("\nNot every record was read. Add --all to look for more."),
+            (_, None) => {}
+        }
+        Ok(())
+    }
+}
+
+fn row(record: &Json) -> Vec<String> {
+    let text = |path| show::member(record, path);
+    let state =
+        if text("state") == "expired" && text("reason") == "cancelled" { text("reason") } else { text("state") };
+    let labels = match record.member("labels") {
+        Some(Json::Object(labels)) => &labels[..],
+        _ => &[],
+    };
+    let own = labels.iter().filter(|(name, _)| !matches!(name.as_str(), "method" | "path"));
+    let labels: Vec<_> = own.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default())).collect();
+    let request = format!("{} {}", text("step_of.operation"), text("step_of.key"));
+    let cells = ["since", "record.operation", "record.key", "record.principal"].map(text);
+    [state].into_iter().chain(cells).chain([show::printable(&labels.join(" ")), request.trim().to_owned()]).collect()
+}
+
+#[derive(Debug, Args)]
+struct KeyName {
+    #[command(flatten)]
+    record: RecordName,
+    /// An earlier name of the operation. Can be repeated.
+    #[arg(long, value_name = "OP")]
+    formerly: Vec<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl KeyName {
+    /// Sends the call, prints its answer and returns the key's state.
+    fn ask(&self, path: &str, reason: Option<&str>) -> Result<String, Failure> {
+        let mut members = Members::of(&self.record);
+        members.texts("formerly", &self.formerly);
+        members.opt_text("reason", reason);
+        let answer = Node::of(&self.connection)?.post(path, &members.json(), 0)?;
+        let state = show::member(&answer.json, "state");
+        if self.connection.json {
+            println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
+            return Ok(state);
+        }
+        println!("{state}");
+        if let Some(record @ Json::Object(_)) = answer.json.member("record").filter(|_| state != "cancelled") {
+            print!("\n{}", show::answer(record));
+        }
+        Ok(state)
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: semel status 'POST /orders' 5d0c7a9e-41f3 --principal 42
+
+Prints not_started, in_progress, indeterminate, completed or cancelled. For a route, give the request's method and path,
+and the user's id as your application knows it.")]
+pub(super) struct Status {
+    #[command(flatten)]
+    key: KeyName,
+}
+
+impl Status {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.key.ask("/v1/key-status", None).map(drop)
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example: semel cancel 'POST /orders' 5d0c7a9e-41f3 --principal 42 --reason 'paid by invoice'
+
+Exits with 0 only if the key is cancelled. Otherwise it prints what has already happened. For a route, give the
+request's method and path, and the user's id as your application knows it.")]
+pub(super) struct Cancel {
+    /// Why, for the history and the audit log.
+    #[arg(long)]
+    reason: Option<String>,
+    #[command(flatten)]
+    key: KeyName,
+}
+
+impl Cancel {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let why = match self.key.ask("/v1/cancel", self.reason.as_deref())?.as_str() {
+            "cancelled" => return Ok(()),
+            "completed" => "its request has run",
+            "in_progress" => "its request is running; ask again when that has ended",
+            _ => "its request may have taken effect; resolve it first, or wait for the quarantine to end",
+        };
+        Err(anyhow!("the key is not cancelled, because {why}").into())
+    }
+}

@@ -1,0 +1,140 @@
+"""What support does: find a request by its business name, ask what became of a key, and cancel it."""
+
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from hashlib import sha256
+
+import pytest
+from kit import Ledger, Node, form, request, start_dev, start_mock, start_proxy, until, write_tokens
+
+SEALED = 'seal.key_file = "seal.keys"'
+
+
+@pytest.fixture
+def node(box):
+    box.run("keys", "generate", "--out=seal.keys")
+    write_tokens(box, "acme", "globex")
+    return form([Node(box, config=SEALED).start()])[0]
+
+
+def found(node, text, tenant="acme", **fields):
+    return [one["record"]["key"] for one in node.api("find", {"text": text, **fields}, tenant)["records"]]
+
+
+def cli(node, *arguments, status=0):
+    return node.box.run(*arguments, f"--endpoint={node.url}", f"--token={node.token('acme')}", status=status)
+
+
+def restricted(node, permissions, operations):
+    grant = {"tenant": "acme", "permissions": permissions, "operations": operations}
+    token = node.api("token/create", grant)["token"]
+    return lambda verb, body: request(f"{node.client}/v1/{verb}", body, token).json()
+
+
+def test_labels_of_the_claim_and_the_outcome_find_a_record_until_it_is_erased(node):
+    claim = node.claim("first", labels={"order": "A-1234"})
+    node.complete("1234", labels={"order": "12345"})
+    node.complete("theirs", "globex", labels={"order": "A-1234"})
+    node.call("complete", "first", fence=claim["fence"], outcome={"status": 201}, labels={"charge": "ch_Zürich9"})
+    assert node.call("get", "first")["labels"] == {"order": "A-1234", "charge": "ch_Zürich9"}
+
+    key = claim["downstream_key"]
+    as_uuid = uuid.UUID(bytes=sha256(key.encode()).digest()[:16], version=4)
+    for text in ["A-1234", " a 1234", "order A-1234", "ch_zürich9", '"first"', key, f"{key}/capture", str(as_uuid)]:
+        assert found(node, text) == ["first"], text
+    assert found(node, "A-1234", "globex") == ["theirs"]
+    assert restricted(node, ["reconcile"], ["refund"])("find", {"text": "A-1234"})["records"] == []
+    assert restricted(node, ["claim"], ["*"])("find", {"text": "A-1234"})["code"] == "forbidden"
+    assert "charge=ch_Zürich9" in cli(node, "find", "order", "A-1234").stdout
+    assert len(node.api("list", {})["records"]) == 2
+
+    node.call("forget", "first")
+    assert found(node, "A-1234") == found(node, "ch_Zürich9") == []
+    assert node.call("get", "first")["labels"] == {}
+    assert "no record matches" in cli(node, "find", "A-1234", status=1).stderr
+    stored = b"".join(path.read_bytes() for path in node.data.rglob("*") if path.is_file())
+    assert b"12345" not in stored
+
+
+def test_a_record_without_labels_is_found_by_its_downstream_key(node):
+    node.complete("plain")
+    assert found(node, node.call("get", "plain")["downstream_key"]) == ["plain"]
+
+
+def test_the_order_in_a_location_header_is_the_only_match(box):
+    node = start_dev(box)
+    upstream, _ = start_mock(box, lambda path: (201, "", ("location", f"https://shop.example/v1{path}")))
+    proxy = start_proxy(box, node.url, f"http://{upstream}", 'principal = { header = "x-user", hash = true }')
+    for key, number in [("wanted", 1234), ("key-with-1234-in-it", 7), ("longer", 12345)]:
+        request(f"{proxy}/orders/{number}", {}, headers={"idempotency-key": key, "x-user": "ann"})
+    assert found(node, "1234") == found(node, "order #1234") == ["wanted"]
+    assert found(node, "longer", principal="ann") == ["longer"]
+    page = node.get("/console/records?q=1234").text
+    assert 0 < page.index("wanted") < page.index("key-with-1234-in-it")
+
+
+def test_a_cancelled_key_of_a_route_never_runs(box):
+    node, ledger = start_dev(box), Ledger(box)
+    proxy = start_proxy(box, node.url, ledger.url, 'principal = { header = "x-user" }')
+
+    def order(key, user="ann"):
+        return request(f"{proxy}/Orders/", {}, headers={"idempotency-key": key, "x-user": user})
+
+    def ask(verb, key, *flags, status=0):
+        return box.run(verb, "POST /orders", key, *flags, f"--endpoint={node.url}", status=status)
+
+    assert order("paid").status == 201
+    assert ask("cancel", "paid", "--principal=ann", status=1).stdout.startswith("completed\n")
+    assert ask("status", "late", "--principal=ann").stdout == "not_started\n"
+    assert ask("cancel", "late", "--principal=ann", "--reason=paid by invoice").stdout == "cancelled\n"
+    refused = order("late")
+    assert (refused.status, refused.json()["effect"]) == (410, "none")
+    assert "cancelled" in refused.json()["detail"]
+    assert order("late", "bob").status == 201
+    assert ledger.counts() == {"/Orders/": 2}
+    assert "cancelled: paid by invoice" in ask("history", "late", "--principal=ann").stdout
+
+    # A name that no request would have must not be reported as cancelled.
+    assert "belong to users" in ask("cancel", "paid", status=1).stderr
+    pattern = {"operation": "POST /orders/{id}/pay", "key": "paid"}
+    assert "pattern" in node.api("cancel", {"record": pattern})["detail"]
+
+
+def test_of_a_cancellation_and_a_claim_exactly_one_wins(node):
+    def race(key):
+        claim, cancel = pool.submit(node.claim, key), pool.submit(node.call, "cancel", key)
+        return claim.result().get("reason") or claim.result()["answer"], cancel.result()["state"]
+
+    with ThreadPoolExecutor(2) as pool:
+        assert {race(f"key-{number}") for number in range(30)} <= {("new", "in_progress"), ("cancelled", "cancelled")}
+
+
+def test_cancelling_needs_a_permission_and_shows_outcomes_only_with_theirs(node):
+    node.complete("done")
+    record = {"record": {"operation": "pay", "key": "done"}}
+    assert node.api("cancel", record)["record"]["outcome"]["status"] == 200
+    for permission in ["claim", "reconcile"]:
+        answer = restricted(node, [permission], ["pay"])("cancel", record)
+        assert (answer["state"], answer["record"]["outcome"]) == ("completed", None)
+    assert restricted(node, ["read_outcomes"], ["*"])("cancel", record)["code"] == "forbidden"
+    assert restricted(node, ["claim"], ["refund"])("cancel", record)["code"] == "forbidden"
+
+
+def test_a_restore_keeps_labels_and_cancellations_and_vouches_for_no_unknown_key(box, node):
+    node.claim("lapsed", lease_ms=100)
+    until(lambda: node.call("get", "lapsed")["state"] == "indeterminate", "the lease to lapse")
+    node.complete("labelled", labels={"order": "77"})
+    assert node.call("cancel", "cancelled")["state"] == "cancelled"
+    node.claim("running", lease_ms=1500)
+    node.kill()
+    box.run("backup", f"--from-data-dir={node.data}", "--out=backup", "--keyring=ring")
+    new = Node(box, config=SEALED, name="restored").start()
+    box.run("restore", "backup", "--keyring=ring", f"--node={new.member}", *new.admin_flags())
+    new.wait_ready()
+
+    assert new.claim("cancelled")["reason"] == "cancelled"
+    assert found(new, "77") == ["labelled"]
+    assert new.call("cancel", "unknown")["state"] == new.call("key-status", "unknown")["state"] == "indeterminate"
+    assert new.claim("running")["reason"] == "restored"
+    assert request(f"{new.admin}/v1/admin/end_doubt", {}, new.token("admin")).status == 200
+    assert [new.call("get", key)["reason"] for key in ("lapsed", "running")] == ["lease_lapsed", "restored"]
