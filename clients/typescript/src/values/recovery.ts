@@ -20,7 +20,7 @@ export interface RecoveryOptions {
   onFailure?: Exclude<OnFailure, 'receipt'>;
   /** How long the provider remembers a key. Required with `onFailure: 'resend'`. */
   resendForSeconds?: number;
-  /** Stores the request for the resolver, as JSON of up to 64 KiB. It is encrypted, and deleted on completion. */
+  /** Stores the request for the resolver, as JSON of up to 64 KiB. It is deleted on completion. */
   keepRequest?: boolean;
   /** Whose resolver may settle the key. Defaults to the client's service. */
   service?: string;
