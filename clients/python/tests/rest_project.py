@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import json
 import time
+import types
 import unittest
 from unittest import mock
 
@@ -44,14 +45,16 @@ django.setup()
 
 # ruff: noqa: E402
 from django.contrib import auth
-from django.contrib.auth.models import Group, User
+from django.contrib.auth.models import AnonymousUser, Group, User
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
 from django.db import transaction
 from django.http import HttpResponseRedirect, JsonResponse
 from django.test import Client, override_settings
 from django.urls import path
+from django.utils.functional import SimpleLazyObject
 from rest_framework import permissions, routers, serializers, viewsets
+from rest_framework.authentication import TokenAuthentication
 from rest_framework.authtoken.models import Token
 from rest_framework.decorators import action, api_view
 from rest_framework.request import Request
@@ -98,6 +101,12 @@ class Orders(viewsets.GenericViewSet):
     @idempotent(on_failure="receipt")
     def forgetful(self, request):
         return respond(insert())
+
+    @action(["post"], detail=False)
+    @idempotent(steps=True)
+    def stepwise(self, request):
+        faults.pop()()
+        return respond(semel.Steps.of(request).once("insert", insert))
 
     @action(["post"], detail=True, permission_classes=[IsMember])
     def repeat(self, request, pk):
@@ -203,6 +212,24 @@ class Tests(unittest.TestCase):
         self.assertEqual([self.post(token=name) for name in "aba"], [1, 2, 1])
         Token.objects.filter(key="a").update(key="renewed")
         self.assertEqual((self.post(), self.post(token="renewed")), (401, 1))
+
+    def test_cancel_finds_the_key_of_a_user_and_of_another_kind_of_caller(self):
+        def cancel(key, user):
+            return self.store.client.cancel("POST /orders", key, principal=user).state
+
+        self.assertEqual((self.post(), cancel("k", self.a), cancel("k", self.a.pk)), (1, "completed", "completed"))
+        self.assertEqual(cancel("late", SimpleLazyObject(lambda: self.a)), "cancelled")
+        self.assertEqual([self.post(token=name, key="late") for name in "ab"], [410, 2])
+        robot = types.SimpleNamespace(is_authenticated=True, pk=self.b.pk, id=self.b.pk)
+        with mock.patch.object(TokenAuthentication, "authenticate", lambda *_: (robot, None)):
+            self.assertEqual((self.post(), cancel("k", robot), cancel("k", self.b)), (3, "completed", "cancelled"))
+        guest = self.http.post("/own-dispatch", headers={"idempotency-key": "k"})
+        found = self.store.client.cancel("POST /own-dispatch", "k", principal=AnonymousUser())
+        self.assertEqual((found.state, found.outcome.body), ("completed", guest.content))
+
+    def test_a_cancel_before_the_first_step_answers_410(self):
+        faults.append(lambda: self.store.client.cancel("POST /orders/stepwise", "k", principal=self.a))
+        self.assertEqual(([self.post("/orders/stepwise") for _ in range(2)], Group.objects.count()), ([410, 410], 0))
 
     def test_a_replay_needs_the_object_permission(self):
         self.a.groups.add(insert()["id"])

@@ -13,6 +13,7 @@
 from pkgutil import extend_path as _extend_path
 
 from ._claims.finishing import Abandoned
+from ._claims.status import KeyStatus
 from ._claims.steps import AsyncSteps, Steps
 from ._telemetry import Event
 from ._values.recovery import downstream_uuid
@@ -67,6 +68,7 @@ __all__ = [
     "FingerprintError",
     "InProgress",
     "Indeterminate",
+    "KeyStatus",
     "LeaseSpent",
     "Lost",
     "NoEffect",

@@ -45,6 +45,7 @@ POLL_S = 0.25
 IMPORTED = result_of(None).outcome
 _IMPORTED_WIRE = given(**IMPORTED.to_wire())
 _DETAILS = {
+    "cancelled": "the row's key was cancelled, so it was not imported",
     "conflict": "a different row was already imported with this key",
     "in_progress": "the row is still held by an import; run again later",
     "indeterminate": "an earlier import stopped during this row; settle it with `semel reconcile` or `semel resolve`",
@@ -57,7 +58,7 @@ class RowProblem(NamedTuple):
     #: The row's position in the input, from 1.
     number: int
     row: Any
-    #: `conflict`, `in_progress`, `indeterminate`, `invalid` or `no_effect`.
+    #: `cancelled`, `conflict`, `in_progress`, `indeterminate`, `invalid` or `no_effect`.
     status: str
     detail: str
 
@@ -380,6 +381,8 @@ class Importer:
                 item.release("the import never started this row")
                 owned.append(item)
                 leases_ms.append(claim["lease_ms"])
+            elif claim["answer"] == "expired" and claim.get("reason") == "cancelled":
+                item.status = "cancelled"
             else:
                 item.status = "skipped" if claim["answer"] in ("completed", "expired") else claim["answer"]
                 if claim.get("held"):

@@ -21,6 +21,7 @@ from ._claims.asynchronous import AsyncRunner
 from ._claims.decorator import decorator, refuse_generator
 from ._claims.finishing import OLDER_THAN_S, Abandoned, finish
 from ._claims.lease import Renewals
+from ._claims.status import KeyStatus, ask
 from ._claims.steps import Steps, in_steps
 from ._results import NOT_STORED, Done
 from ._telemetry import Event, Telemetry, code_of
@@ -35,6 +36,7 @@ from ._transport.settings import endpoints_and_tls, flag
 from ._values.arguments import before_added_fields
 from ._values.former import former_identities, with_former_request
 from ._values.kept import identify
+from ._values.message_keys import MessageId
 from ._values.recovery import check_recovery, check_service
 from .claim import Claim, Once, found
 from .errors import ConfigurationError
@@ -349,6 +351,37 @@ class Client:
         """
         _check_plain(function)
         return run_blocking(finish(self, self, Steps, operation, function, older_than_s))
+
+    # Asking and cancelling.
+
+    def status(
+        self, operation: str, key: MessageId, *, principal: object = None, tenant: object = None, formerly: Sequence[str] = ()
+    ) -> KeyStatus:
+        """Tells what has become of a key, without running it. `not_started` is no promise: use `cancel` for that.
+
+        Name the key as its request does, because any other name is another key. For a route, `operation` is its
+        `operation` option, or else the request's method and whole path, with any mount prefix: "POST /api/orders/7/pay".
+        `principal` and `tenant` are what the route's options return. `principal` may be the user object if the route
+        has the default principal of `semel.drf` or `semel.fastapi`. It is "" for a guest and for a route without users.
+        """
+        return run_blocking(ask(self.records, "key-status", operation, key, principal, tenant, formerly))
+
+    def cancel(
+        self,
+        operation: str,
+        key: MessageId,
+        *,
+        principal: object = None,
+        tenant: object = None,
+        formerly: Sequence[str] = (),
+        reason: Optional[str] = None,
+    ) -> KeyStatus:
+        """Makes sure that no request runs with this key, unless one may have acted already. Safe to retry.
+
+        It has succeeded only if the answer's `state` is `cancelled`. Name the key as for `status`. `reason` goes into
+        the record's history.
+        """
+        return run_blocking(ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason))
 
     # Ending.
 

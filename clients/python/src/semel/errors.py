@@ -321,7 +321,7 @@ class Indeterminate(NotOwned):
 
 
 class Expired(NotOwned):
-    """It was done, too long ago for a replay; it does not run again."""
+    """The key has no replay and does not run. If `reason` is `cancelled`, nothing has happened under it."""
 
     code = "expired"
 
@@ -329,7 +329,10 @@ class Expired(NotOwned):
         self.reason = str(answer.get("reason"))
         self.completed_at: Optional[str] = answer.get("completed_at")
         self.evidence_until: Optional[str] = answer.get("evidence_until")
-        super().__init__(f"this key has expired ({self.reason}); it cannot be replayed and will not run again", answer)
+        text = f"this key has expired ({self.reason}); it cannot be replayed and will not run again"
+        if self.reason == "cancelled":
+            text, self.effect = rules.PROBLEM_CANCELLED.detail, NONE
+        super().__init__(text, answer)
 
 
 class NotStored(NotOwned):

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import inspect
-import uuid
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, TypeVar, cast
@@ -25,6 +23,7 @@ from ._middleware.gateway import Message, Receive, Send, asgi_body
 from ._middleware.incoming import FromScope
 from ._middleware.openapi import add_key_header
 from ._middleware.options import WRITE_METHODS, Options
+from ._values.users import is_id, starlette_id
 from .aio import AsyncClient
 from .client import Client
 from .errors import ConfigurationError
@@ -108,15 +107,12 @@ async def _request(request: Request) -> Request:
 
 async def _scope_user(request: Request) -> object:
     """The user of Starlette's `AuthenticationMiddleware`."""
-    user = request.scope.get("user")
-    with contextlib.suppress(NotImplementedError):
-        return getattr(user, "identity", None) if getattr(user, "is_authenticated", False) is True else None
-    return None
+    return starlette_id(request.scope.get("user"))
 
 
 async def _user_id(request: Request) -> object:
     user = request.scope.get("semel.user")
-    if user is None or isinstance(user, (str, bytes, int, uuid.UUID)):
+    if is_id(user):
         return user
     found = (user if isinstance(user, dict) else getattr(user, "__dict__", {})).get("id")
     if found is None and not isinstance(user, dict):

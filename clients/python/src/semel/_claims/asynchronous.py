@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
@@ -12,6 +12,7 @@ from .._results import Done
 from .._transport.asynchronous import AsyncTransport
 from .._transport.bridge import resolved
 from .._values.kept import identify
+from .._values.message_keys import MessageId
 from .._values.recovery import check_recovery
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
@@ -21,6 +22,7 @@ from .answers import replayed_outcome
 from .decorator import F, decorator, refuse_generator
 from .owner import Owner
 from .session import ClaimSession
+from .status import KeyStatus, ask
 from .steps import AsyncSteps, in_steps
 
 T = TypeVar("T")
@@ -101,6 +103,31 @@ class AsyncRunner:
     ) -> int:
         """Finishes the requests with steps that nobody has retried. See `Client.finish`."""
         return await finishing.finish(self, self.blocking, AsyncSteps, operation, function, older_than_s)
+
+    async def status(
+        self,
+        operation: str,
+        key: MessageId,
+        *,
+        principal: object = None,
+        tenant: object = None,
+        formerly: Sequence[str] = (),
+    ) -> KeyStatus:
+        """Tells what has become of a key, without running it. See `Client.status`."""
+        return await ask(self.records, "key-status", operation, key, principal, tenant, formerly)
+
+    async def cancel(
+        self,
+        operation: str,
+        key: MessageId,
+        *,
+        principal: object = None,
+        tenant: object = None,
+        formerly: Sequence[str] = (),
+        reason: str | None = None,
+    ) -> KeyStatus:
+        """Cancels a key. It has succeeded only if the answer's `state` is `cancelled`. See `Client.cancel`."""
+        return await ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason)
 
     def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that `aclose` waits for."""

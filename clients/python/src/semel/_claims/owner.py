@@ -18,12 +18,22 @@ from .._transport.bridge import resolved, run_blocking
 from .._transport.proof import proof_of, send_proving
 from .._transport.reports import Report, is_final, log_fields, name_of
 from .._values.former import located
+from .._values.labels import Labels
 from .._values.recovery import downstream_uuid
-from ..errors import ConfigurationError, Indeterminate, LeaseSpent, NoEffect, SemelError, Unrecorded, ends_ownership
+from ..errors import (
+    ConfigurationError,
+    Expired,
+    Indeterminate,
+    LeaseSpent,
+    NoEffect,
+    SemelError,
+    Unrecorded,
+    ends_ownership,
+)
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import Answer, Commands, statement
-from . import ambient, pauses
+from . import ambient, pauses, status
 from .lease import Lease, SuspendWatch
 from .progress import Progress
 from .session import ClaimSession
@@ -111,6 +121,8 @@ class Owner:
         # A proxy in front owns the record and its lease, so this claim sends nothing.
         self._is_nested = grant.get("nested") is True
         self._proof = proof_of(grant)
+        self._labels = Labels()
+        self._is_cancelled = False
         self._progress = Progress(grant) if grant.get("steps") else None
         self._is_step = "step_of" in self._proof.get("claim", ())
         self._records = records
@@ -161,6 +173,13 @@ class Owner:
         """The downstream key as a UUID. Name a `step` for each call if the handler makes several."""
         return downstream_uuid(self.downstream_key, step)
 
+    def label(self, name: str, value: object) -> None:
+        """Adds a label, such as an order number, by whose value `semel find` finds the request once it has completed.
+
+        It never raises. The value becomes text of up to 256 bytes and the name up to 64. At most 16 labels are kept.
+        """
+        self._labels.add(name, value)
+
     def check(self) -> None:
         """Call before each effect. Raises `LeaseSpent` if the record is lost or 95% of the lease has passed."""
         if not self.is_live:
@@ -193,6 +212,8 @@ class Owner:
             self.check()
         except BaseException as error:
             self._count(code_of(error))
+            if self._is_cancelled:
+                raise
             if self._may_have_acted:
                 await self._suspend(self._describe(error))
             else:
@@ -218,6 +239,7 @@ class Owner:
     ) -> Outcome:
         if isinstance(outcome, int):
             outcome = Outcome(outcome, body.encode() if isinstance(body, str) else body or b"", content_type)
+        self._refuse_if_cancelled()
         if self._progress and (obstacle := self._progress.obstacle(outcome.status)):
             await self._leave_unfinished(obstacle)
         if self._waits_for_commit and (connections := ambient.open_connections()):
@@ -225,6 +247,8 @@ class Owner:
         try:
             await self._report("complete", outcome=outcome)
         except SemelError as error:
+            if self._is_cancelled:
+                raise
             if self._progress and error.code == "wrong_state":
                 await self._leave_unfinished(rules.STEP_OPEN)
             if not (may_omit and error.code in UNSTORABLE):
@@ -236,7 +260,22 @@ class Owner:
     async def _leave_unfinished(self, reason: str) -> NoReturn:
         """Ends an attempt whose outcome would not cover all of the request's steps."""
         await self._suspend(reason, ended=True)
+        self._refuse_if_cancelled()
         raise Indeterminate({"reason": reason, "next": "retry", "retry_after_ms": rules.DEFAULT_RETRY_AFTER_MS})
+
+    async def _explain_loss(self, records: Commands[Any], error: SemelError) -> None:
+        """Raises `Expired` if a cancel is the reason why this attempt has lost its record."""
+        if ends_ownership(error) and self._proof and not self._is_cancelled:
+            self._is_cancelled |= await status.is_cancelled(records, self.record)
+        if self._is_cancelled:
+            self.lost.set()
+            self._count("expired")
+            self._stop_renewing()
+            self._refuse_if_cancelled()
+
+    def _refuse_if_cancelled(self) -> None:
+        if self._is_cancelled:
+            raise Expired({"answer": "expired", "reason": "cancelled"})
 
     def _complete_after_commit(self, connections: list[Any], outcome: Outcome) -> Outcome:
         """A rollback is a failure, and no release: the handler may also have had effects outside the database."""
@@ -367,7 +406,7 @@ class Owner:
                 await self._send(self._records, verb, give_up=give_up, _repeats=repeats, **fields)
             self._count(_RESULTS[verb])
         except BaseException as error:
-            if not is_final(error):
+            if not (is_final(error) or self._is_cancelled):
                 self._queue(verb, fields)
             if verb != "complete":
                 self._count(_RESULTS[verb])
@@ -385,7 +424,8 @@ class Owner:
                 self._count("unrecorded")
             elif value is not False:
                 body[name] = statement(value) if isinstance(value, str) else value
-        self._client._reports.add(Report(self._name, verb, body, self._trace, unless_retake, self._proof))
+        report = Report(self._name, verb, body, self._trace, unless_retake, self._proof, self._labels.copy())
+        self._client._reports.add(report)
 
     def _count(self, result: str) -> None:
         """Emits the one `run` event of this attempt."""
@@ -403,20 +443,25 @@ class Owner:
         if self._is_nested:
             return {}
 
-        def send(proof: Mapping[str, Any]) -> Any:
-            if not proof:
+        def send(more: Mapping[str, Any]) -> Any:
+            if not more:
                 return getattr(records, verb)(self.record, self.fence, **fields)
-            members = {"outcome": fields["outcome"].to_wire(), **proof}
+            members = {"outcome": fields["outcome"].to_wire(), **more}
             limits = {name: fields[name] for name in ("give_up", "_repeats") if name in fields}
             return records._owner(verb, self.record, self.fence, members, **limits)
 
         try:
             with continuing(self._trace):
-                answer: Answer = await send_proving(send, self._proof if verb == "complete" else {})
+                answer: Answer = await send_proving(
+                    send, self._proof if verb == "complete" else {}, self._labels.copy()
+                )
             return answer
         except SemelError as error:
             if ends_ownership(error):
                 self.lost.set()
+                # A cancel wins only before the first step or `begin`. Without steps, an outcome follows an effect.
+                if self._progress or not (self._may_have_acted or self._is_step or verb == "complete"):
+                    await self._explain_loss(records, error)
             raise
 
     def _stop_renewing(self) -> None:

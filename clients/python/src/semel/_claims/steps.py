@@ -14,7 +14,7 @@ from .._transport.bridge import resolved, run_blocking
 from .._values.codec import register_result_of
 from .._values.recovery import resend_seconds
 from .._values.step_names import StepId, step_key
-from ..errors import ConfigurationError, Indeterminate, InProgress, NotStored
+from ..errors import ConfigurationError, Indeterminate, InProgress, NotStored, OwnershipLost
 from ..fingerprint import Fingerprint
 from .owner import Owner
 
@@ -56,12 +56,17 @@ class _Steps:
             )
         return cls(claim)
 
+    def label(self, name: str, value: object) -> None:
+        """Adds a label, such as an order number, by whose value `semel find` finds the request. See `Claim.label`."""
+        self._claim.label(name, value)
+
     @contextmanager
     def _step(
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool = False
     ) -> Iterator[tuple[str, dict[str, Any], Callable[..., Any]]]:
         """Checks a step before it has any effect. Yields its key, its claim's options, and the function to call."""
         claim = self._claim
+        claim._refuse_if_cancelled()
         if claim._progress is None or claim._reported:
             raise ConfigurationError(f"the step {name!r} comes after its request has ended; call it before returning")
         if inspect.iscoroutinefunction(function) and not self._is_async:
@@ -105,6 +110,8 @@ class _Steps:
                 once = await resolved(self._client.claim(name, key, **options, **method))
                 done = Done(once.outcome, True) if once.claim is None else await _own(once.claim, call)
             except Exception as error:
+                if isinstance(error, OwnershipLost) and not has_started:
+                    await self._claim._explain_loss(self._client.records, error)
                 # Otherwise the step may not be in the queue, and would be lost.
                 is_queued = has_started or isinstance(error, (Indeterminate, InProgress, NotStored))
                 if not (is_optional and is_queued):
@@ -129,7 +136,11 @@ class _Steps:
             kind = "AsyncReceipts" if self._is_async else "Receipts"
             raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
         with self._step(name, item, function) as (key, options, start):
-            return _value(await receipts._step(self._client, name, key, start, {**options, "session": session}))
+            try:
+                return _value(await receipts._step(self._client, name, key, start, {**options, "session": session}))
+            except OwnershipLost as error:
+                await self._claim._explain_loss(self._client.records, error)
+                raise
 
 
 async def _own(claim: Owner, call: Callable[[Owner], Awaitable[Done]]) -> Done:

@@ -16,7 +16,11 @@ from .settings import Settings
 
 #: The store's errors that the client gets as they are.
 CALLER_ERRORS = ("invalid_argument", "quota_exceeded", "rate_limited")
-_EXPIRED = {"too_old": rules.PROBLEM_TOO_OLD, "forgotten": rules.PROBLEM_FORGOTTEN}
+_EXPIRED = {
+    "too_old": rules.PROBLEM_TOO_OLD,
+    "forgotten": rules.PROBLEM_FORGOTTEN,
+    "cancelled": rules.PROBLEM_CANCELLED,
+}
 
 
 class Answer(NamedTuple):

@@ -81,14 +81,14 @@ def principal_text(principal: object) -> bytes:
 
 
 def operation(request: Request, explicit: str | None) -> str:
-    return _fit_operation("", explicit.encode()) if explicit else _default_operation(request.method, request.path)
+    return fit_operation("", explicit.encode()) if explicit else _default_operation(request.method, request.path)
 
 
 def _default_operation(method: str, path: bytes) -> str:
-    return _fit_operation(f"{method.upper()} ", paths.fold(path))
+    return fit_operation(f"{method.upper()} ", paths.fold(path))
 
 
-def _fit_operation(prefix: str, text: bytes) -> str:
+def fit_operation(prefix: str, text: bytes) -> str:
     if is_printable(text, rules.NAME_OPERATION_BYTES_MAX - len(prefix)):
         return prefix + text.decode()
     shown = re.sub(rb"[^ -~]", b"?", text[: rules.NAME_OPERATION_SHOWN_BYTES]).decode()

@@ -28,7 +28,7 @@ from .._transport.bridge import resolved
 from ..aio import AsyncClaim, AsyncClient
 from ..claim import Claim
 from ..client import Client
-from ..errors import ConfigurationError, Refused, SemelError
+from ..errors import ConfigurationError, Expired, Refused, SemelError
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, prints, record_id
 from .gateway import Response, content_length
@@ -105,7 +105,8 @@ class Engine:
         return keys.needs_body(self.settings, incoming.sent) or self._key(incoming) is not None
 
     def refuse(self, request: message.Request, problem: Problem) -> Response:
-        if problem.effect == "none":  # Otherwise the request had a claim, which has counted it.
+        # Otherwise the request had a claim, which has counted it.
+        if problem.effect == "none" and problem.code.name != rules.PROBLEM_CANCELLED.code:
             operation = self.settings.operation if isinstance(self.settings.operation, str) else None
             self.client.blocking._telemetry.emit("run", "run", operation, problem.code.name, time.monotonic())
         return _sendable(answers.refuse(self.settings, request, problem))
@@ -359,6 +360,8 @@ def _from_wire(answer: Answer) -> answers.Answer:
 
 
 def _failure(error: SemelError) -> answers.Answer:
+    if isinstance(error, Expired):
+        return answers.Answer("expired", reason=error.reason)
     kind, detail = (error.code, error.detail) if isinstance(error, Refused) else ("unavailable", "")
     if isinstance(error, Refused) and isinstance(error, ConfigurationError):
         kind = "store_too_old" if "upgrade every node" in detail else "setting_refused"

@@ -17,7 +17,7 @@ from .._contract.settings import Settings
 from .._transport.bridge import run_blocking
 from .._transport.reports import is_final
 from ..aio import AsyncClaim
-from ..errors import Indeterminate, Unrecorded
+from ..errors import Expired, Indeterminate, Unrecorded
 from .exceptions import is_deliberate
 from .promise import ReceiptPromise
 
@@ -120,6 +120,8 @@ class Recorder:
             self.claim._await_transaction()
         else:
             await self._report()
+        if self.claim._is_cancelled:
+            raise Problem(rules.PROBLEM_CANCELLED)
         return bytes(self._held)
 
     def _later(self) -> Callable[[], None]:
@@ -155,7 +157,7 @@ class Recorder:
             await self.fail(reason, ended=self._verdict == "failed" and not self._may_still_run)
 
     async def raised(self, error: BaseException) -> None:
-        """Reports an exception that reaches the middleware."""
+        """Reports an exception that reaches the middleware. Raises `Problem` if the request was cancelled."""
         self.caught(error)
         self._check_promise(succeeded=False)
         # Once the view has answered, NoEffect from its stream or background task says nothing about the view.
@@ -163,6 +165,8 @@ class Recorder:
             await self.fail(self.claim._describe(error), ended=not _may_still_run(error))
         elif not (self.claim._reported or self.claim._is_nested):
             await self.claim._try_free(self.claim._describe(error))
+        if self.claim._is_cancelled and isinstance(error, Expired) and not self._has_started:
+            raise Problem(rules.PROBLEM_CANCELLED) from error
 
     async def fail(self, reason: str, *, ended: bool) -> None:
         if not (self.claim._reported or self.claim._is_nested):
@@ -186,6 +190,8 @@ class Recorder:
         outcome = outcomes.record(self._settings, self.request, self._status, self._headers, body)
         try:
             await self.claim._complete_or_omit(outcome)
+        except Expired:
+            pass  # A cancel has won, which `finish` tells the caller.
         except Indeterminate as error:
             log.error("%s answered %d, which is not recorded: %s", self.claim.record["operation"], self._status, error)
             raise Problem(rules.PROBLEM_UNFINISHED) from error

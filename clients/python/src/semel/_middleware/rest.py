@@ -15,6 +15,7 @@ from django.http import Http404, HttpResponse
 from django.urls import Resolver404, resolve
 
 from .._contract import rules
+from .._values.users import django_id
 from ..errors import ConfigurationError
 from .exceptions import frames_of, module_of
 from .gateway import Response
@@ -83,13 +84,7 @@ def options_of(kind: type, actions: Mapping[str, str] | None, method: str) -> Vi
 
 
 def user_id(request: Any) -> object:
-    user: Any = getattr(request, "user", None)
-    if getattr(user, "is_authenticated", False) is not True or getattr(user, "pk", None) is None:
-        return None
-    # Another kind of caller, such as a service account, may have the same primary key as a user.
-    model = getattr(getattr(user, "_meta", None), "concrete_model", None)
-    label = model._meta.label_lower if model else user.__class__.__name__
-    return str(user.pk) if label == settings.AUTH_USER_MODEL.lower() else f"{label}:{user.pk}"
+    return django_id(getattr(request, "user", None))
 
 
 @functools.cache

@@ -76,6 +76,7 @@ class Report:
     unless_retake: bool = False
     #: For a `complete`: what proves its grant to a restored store.
     proof: Mapping[str, Any] = field(default_factory=dict)
+    labels: Mapping[str, str] = field(default_factory=dict)
     queued_at: float = field(default_factory=time.monotonic)
 
     def __str__(self) -> str:
@@ -100,7 +101,7 @@ class Report:
 
     async def _post(self, call: Call, body: Mapping[str, Any]) -> None:
         proof = self.proof if self.verb == "complete" else {}
-        await send_proving(lambda more: call(f"/v1/{self.verb}", {**body, **more}), proof)
+        await send_proving(lambda more: call(f"/v1/{self.verb}", {**body, **more}), proof, self.labels)
 
 
 class ReportQueue:
@@ -137,7 +138,7 @@ class ReportQueue:
 
     def add(self, report: Report) -> None:
         """Takes the report even if the queue is full: the limits stop new claims."""
-        size = len(json.dumps([report.body, report.proof], default=str))
+        size = len(json.dumps([report.body, report.proof, report.labels], default=str))
         with self._lock:
             others = self._by_name.get(report.claimed, ())
             if any(one.identity() == report.identity() for one in others):

@@ -21,7 +21,19 @@ __all__ = ["Store", "temporary_store"]
 
 #: How long the reports that a test has left in the background may take.
 _DRAIN_S = 5.0
-_CALLS = ("claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get", "batch")
+_CALLS = (
+    "claim",
+    "begin",
+    "renew",
+    "checkpoint",
+    "complete",
+    "release",
+    "suspend",
+    "get",
+    "batch",
+    "key-status",
+    "cancel",
+)
 
 
 class Store:

@@ -1,0 +1,42 @@
+"""The labels that a handler gives its record together with the outcome."""
+
+from __future__ import annotations
+
+import logging
+import threading
+
+log = logging.getLogger("semel")
+
+LABELS_MAX = 16
+NAME_BYTES_MAX = 64
+VALUE_BYTES_MAX = 256
+
+
+class Labels:
+    """An effect may have happened by now, so a label that the server would refuse is cut or left out."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._labels: dict[str, str] = {}
+
+    def add(self, name: object, value: object) -> None:
+        name, value = _text(name, NAME_BYTES_MAX), _text(value, VALUE_BYTES_MAX)
+        with self._lock:
+            if name and value and (name in self._labels or len(self._labels) < LABELS_MAX):
+                self._labels[name] = value
+                return
+        log.warning("left out the label %r, because it is empty or there are %d already", name, LABELS_MAX)
+
+    def copy(self) -> dict[str, str]:
+        with self._lock:
+            return dict(self._labels)
+
+
+def _text(value: object, bytes_max: int) -> str:
+    try:
+        if isinstance(value, (bytes, bytearray)):
+            value = value.decode(errors="replace")
+        text = value if isinstance(value, str) else "" if value is None else str(value)
+        return text[:bytes_max].encode(errors="replace")[:bytes_max].decode(errors="ignore")
+    except Exception:
+        return ""
