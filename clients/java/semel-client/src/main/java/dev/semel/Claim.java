@@ -5,6 +5,7 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ExpiredException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
@@ -32,6 +33,7 @@ import java.util.stream.Stream;
 /** Ownership of a key. Its lease is renewed until it is completed, released, suspended or closed. Thread-safe. */
 public final class Claim implements ClaimResult, AutoCloseable {
     static final String NOT_STARTED = "the handler was never started";
+    static final String CANCELLED = "cancelled";
     private static final int MAX_CAUSES = 32;
     private static final int KEY_HASH_DIGITS = 16;
     private static final Set<String> OWNERSHIP_LOST =
@@ -57,7 +59,9 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private final long fence;
     private final AtomicReference<Lease> lease;
     private final AtomicBoolean open = new AtomicBoolean(true);
+    private final OutcomeLabels labels = new OutcomeLabels();
     private volatile boolean begun;
+    private volatile boolean cancelled;
     private volatile boolean lost;
     private volatile boolean gaveDownstreamKey;
     private volatile boolean usesReceipt;
@@ -113,6 +117,14 @@ public final class Claim implements ClaimResult, AutoCloseable {
     /** A separate UUID for each named provider call of one handler. */
     public UUID downstreamUuid(String step) {
         return DownstreamUuid.of(downstreamKey(), step);
+    }
+
+    /**
+     * Adds a label that is recorded with the outcome, so that {@code semel find VALUE} finds the record. It never
+     * throws: a name is cut to 64 bytes and a value to 256, and empty labels and those beyond 16 are left out.
+     */
+    public void label(String name, Object value) {
+        labels.add(name, value);
     }
 
     /** The recovery method that the request or the policy declared. */
@@ -174,13 +186,31 @@ public final class Claim implements ClaimResult, AutoCloseable {
             ensureLive();
             begun = true;
         } catch (SemelException e) {
-            // The store may be down, so the caller does not wait for the release.
+            SemelException error = explain(e);
             open.set(false);
-            client.reports().add(releaseUnlessRetaken(NOT_STARTED));
+            if (!cancelled) {
+                // The store may be down, so the caller does not wait for the release.
+                client.reports().add(releaseUnlessRetaken(NOT_STARTED));
+            }
             stopRenewing();
-            api.telemetry().endRun(e.code());
-            throw e;
+            api.telemetry().endRun(error.code());
+            throw error;
         }
+    }
+
+    /** The store refuses the owner of a cancelled key like any earlier owner, so this asks which of the two it is. */
+    SemelException explain(SemelException refusal) {
+        boolean mayBeCancelled = proven != null && !isStep && (!begun || progress != null);
+        if (!cancelled && mayBeCancelled && (refusal.code().equals("stale_fence") || lost)) {
+            ObjectNode query = id.command();
+            query.withObject("/record").put("principal", Objects.requireNonNullElse(id.principal(), ""));
+            Background.bestEffort(() -> cancelled |= KeyStatus.fromAnswer(api.once("key-status", query)).isCancelled());
+        }
+        return cancelled ? new ExpiredException(CANCELLED) : refusal;
+    }
+
+    boolean isCancelled() {
+        return cancelled;
     }
 
     /** Saves a recovery point. Implies {@link #begin}. */
@@ -197,9 +227,14 @@ public final class Claim implements ClaimResult, AutoCloseable {
      *
      * @throws UnrecordedException if Semel did not confirm it in time. It is then sent in the background.
      * @throws IndeterminateException if the request has a step that is skipped or has no result
+     * @throws ExpiredException if the key was cancelled before the request began
      */
     public void complete(Outcome outcome) {
         requireNonNull(outcome, "outcome");
+        if (cancelled) {
+            close();
+            throw new ExpiredException(CANCELLED);
+        }
         Optional<String> obstacle = progress == null ? Optional.empty() : progress.obstacle(outcome.status());
         if (obstacle.isPresent()) {
             suspendEnded(obstacle.get());
@@ -211,6 +246,9 @@ public final class Claim implements ClaimResult, AutoCloseable {
             if (progress != null && e.code().equals("wrong_state")) {
                 Background.bestEffort(() -> client.reports().send(suspension(suspendCommand(StepProgress.OPEN, true))));
                 throw IndeterminateException.unfinished(StepProgress.OPEN);
+            }
+            if (progress != null && explain(e) instanceof ExpiredException expired) {
+                throw expired;
             }
             // The report is queued. If it is lost too, a retry reads the receipt.
             if (!hasCommittedReceipt || Report.isFinal(e)) {
@@ -338,6 +376,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
     /** Sends an outcome, and again with the grant's proof if a restore may have lost the claim. */
     private void send(Api.Sender sender, JsonNode outcome) {
         ObjectNode command = command().set("outcome", outcome);
+        // A server that gives no proof refuses labels.
+        if (proven != null) {
+            labels.addTo(command);
+        }
         try {
             sender.send("complete", command);
         } catch (SemelException e) {
@@ -526,11 +568,11 @@ public final class Claim implements ClaimResult, AutoCloseable {
             throw new IllegalStateException("This claim was already completed, released or suspended");
         }
         try {
-            if (!isNested()) {
+            if (!isNested() && !cancelled) {
                 Api.Sender usual = isStep || progress != null ? api::reportUnlessDown : api::report;
                 client.reports().send(report, triesOnce ? api::onceUnlessDown : usual);
             }
-            api.telemetry().endRun(result);
+            api.telemetry().endRun(cancelled ? "expired" : result);
         } catch (SemelException e) {
             api.telemetry().endRun(result.equals("ran") ? "unrecorded" : result);
             throw e;

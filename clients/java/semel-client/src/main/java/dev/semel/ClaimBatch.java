@@ -41,17 +41,21 @@ final class ClaimBatch implements AutoCloseable {
         return Wire.object().set(verb, command);
     }
 
-    /** Begins these claims. The same call reports the earlier ones, so that only these are ever in doubt. */
+    /**
+     * Begins these claims. The same call reports the earlier ones, so that only these are ever in doubt.
+     * It skips those that are cancelled.
+     */
     void begin(List<Claim> next) {
         long sentAt = System.nanoTime();
         hasFailed = true;
         List<JsonNode> answers = sendReports(items("begin", next));
         hasFailed = false;
         extended(next, sentAt, "begin", answers);
-        if (!next.stream().allMatch(Claim::isLive)) {
-            renew(next);
+        List<Claim> begun = next.stream().filter(claim -> !claim.isCancelled()).toList();
+        if (!begun.stream().allMatch(Claim::isLive)) {
+            renew(begun);
         }
-        next.forEach(Claim::ensureLive);
+        begun.forEach(Claim::ensureLive);
     }
 
     void complete(Claim claim) {
@@ -188,8 +192,14 @@ final class ClaimBatch implements AutoCloseable {
                 claim.extended(sentAt, answer.path(verb));
             } else if (claims.contains(claim)) {
                 // Otherwise its report has overtaken this renewal.
-                error = Wire.error(answer.get("refused"));
-                claim.failed(error);
+                SemelException refusal = claim.explain(Wire.error(answer.get("refused")));
+                if (claim.isCancelled()) {
+                    claims.remove(claim);
+                    client.reports().removeOwner(claim);
+                } else {
+                    claim.failed(refusal);
+                    error = refusal;
+                }
             }
         }
         if (error != null) {

@@ -10,7 +10,7 @@ public enum ImportStatus {
     ALREADY_IMPORTED,
     /** Its key was used for a row with different content. */
     CONFLICT,
-    /** Its key or payload is not valid, or it was first sent too long ago. */
+    /** Its key or payload is not valid, its key was cancelled, or it was first sent too long ago. */
     INVALID,
     /** The handler threw {@link NoEffectException}. The next run tries it again. */
     NO_EFFECT,

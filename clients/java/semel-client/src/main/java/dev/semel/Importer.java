@@ -179,8 +179,19 @@ public final class Importer<R> {
             return busy;
         }
 
-        private void write(ClaimBatch batch, List<Owned<R>> group) throws E {
-            batch.begin(group.stream().map(Owned::claim).toList());
+        private void write(ClaimBatch batch, List<Owned<R>> claimed) throws E {
+            batch.begin(claimed.stream().map(Owned::claim).toList());
+            List<Owned<R>> group = new ArrayList<>();
+            for (Owned<R> row : claimed) {
+                if (row.claim().isCancelled()) {
+                    results.add(new Result<>(row.value(), ImportStatus.INVALID, Claim.CANCELLED));
+                } else {
+                    group.add(row);
+                }
+            }
+            if (group.isEmpty()) {
+                return;
+            }
             try {
                 sink.write(group.stream().map(Owned::row).toList());
             } catch (Throwable e) {
@@ -212,7 +223,8 @@ public final class Importer<R> {
             String reason = item.path("claim").path("reason").asText("");
             ImportStatus status = switch (Wire.text(item.path("claim"), "answer")) {
                 case "completed" -> ImportStatus.ALREADY_IMPORTED;
-                case "expired" -> reason.equals("too_old") ? ImportStatus.INVALID : ImportStatus.ALREADY_IMPORTED;
+                case "expired" -> reason.equals("too_old") || reason.equals(Claim.CANCELLED)
+                        ? ImportStatus.INVALID : ImportStatus.ALREADY_IMPORTED;
                 case "conflict" -> ImportStatus.CONFLICT;
                 case "indeterminate" -> ImportStatus.INDETERMINATE;
                 default -> throw Wire.malformed("answer");

@@ -22,7 +22,7 @@ public final class MessageConsumer {
 
     /** What to tell the broker. */
     public enum Action {
-        /** The effect has happened, now or earlier. Inside a transaction, acknowledge only after its commit. */
+        /** The effect has happened, or the key is cancelled. In a transaction, acknowledge only after its commit. */
         ACK,
         /** Deliver the message again after the delay. */
         RETRY_LATER,

@@ -11,6 +11,7 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.Function;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 
@@ -152,6 +153,16 @@ public final class MiddlewareSupport {
     /** Gives receipts the application's PlatformTransactionManagers. */
     public static void useTransactionManagers(SemelClient client, Supplier<List<?>> managers) {
         client.useTransactionManagers(managers);
+    }
+
+    /** Lets {@link KeyRequest#principal} take user objects. The function returns null for one that it cannot name. */
+    public static void useUserIds(SemelClient client, Function<Object, String> ids) {
+        client.useUserIds(ids);
+    }
+
+    /** Whether the claim has found that a cancel took its key before any effect. */
+    public static boolean isCancelled(Claim claim) {
+        return claim.isCancelled();
     }
 
     /** Replays only to this caller. Others get a conflict, or with {@code ownKeys} their own record. */

@@ -19,6 +19,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
+import java.util.function.Function;
 import java.util.function.Supplier;
 
 /**
@@ -44,6 +45,7 @@ public final class SemelClient implements AutoCloseable {
     private final Background background = new Background();
     private volatile boolean closed;
     private volatile Supplier<List<?>> transactionManagers = List::of;
+    private volatile Function<Object, String> userIds = user -> null;
 
     SemelClient(ClusterPin pin, Api api, ReportQueue reports, ValueCodec codec, String tenant, String service,
             boolean failureDetails) {
@@ -98,6 +100,32 @@ public final class SemelClient implements AutoCloseable {
      */
     public ClaimResult claim(RunRequest request) {
         return ask(prepare(request), request.maxWait()).result();
+    }
+
+    /** Tells what has become of a key, without running it. */
+    public KeyStatus status(Consumer<KeyRequest> key) {
+        return askAbout("key-status", key);
+    }
+
+    /**
+     * Makes sure that no request runs with a key, unless an effect has begun. It has succeeded only if the result
+     * {@link KeyStatus#isCancelled}; any other state tells what has happened instead.
+     *
+     * @throws SemelException if there is no answer. The key may be cancelled all the same, so call this again.
+     */
+    public KeyStatus cancel(Consumer<KeyRequest> key) {
+        return askAbout("cancel", key);
+    }
+
+    private KeyStatus askAbout(String verb, Consumer<KeyRequest> key) {
+        KeyRequest request = new KeyRequest();
+        key.accept(request);
+        try {
+            return KeyStatus.fromAnswer(api.call(verb, request.toJson(tenant, userIds, verb.equals("cancel"))));
+        } catch (SemelException e) {
+            // An unknown key is an answer, so it is the route that was not found.
+            throw e.code().equals("not_found") ? Wire.unsupported(verb) : e;
+        }
     }
 
     ClaimAnswer ask(ObjectNode body, Duration maxWait) {
@@ -264,6 +292,10 @@ public final class SemelClient implements AutoCloseable {
 
     void useTransactionManagers(Supplier<List<?>> managers) {
         transactionManagers = managers;
+    }
+
+    void useUserIds(Function<Object, String> ids) {
+        userIds = ids;
     }
 
     /** Throws unless a linearizable read is answered and new claims are admitted. */

@@ -8,6 +8,7 @@ import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.InProgressException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NotStoredException;
+import dev.semel.exception.SemelException;
 import java.lang.reflect.Type;
 import java.math.BigInteger;
 import java.sql.SQLException;
@@ -160,7 +161,11 @@ final class Step<T> {
     }
 
     private <R, E extends Exception> R during(StepProgress.Work<R, E> work) throws E {
-        return request.progress().during(name, key, () -> own != null, work);
+        try {
+            return request.progress().during(name, key, () -> own != null, work);
+        } catch (SemelException e) {
+            throw own == null ? request.explain(e) : e;
+        }
     }
 
     /** After any other error the step may have no record, and would be lost. */

@@ -86,6 +86,14 @@ public final class Steps {
         return new Steps(request, Stream.concat(ids.stream(), Stream.of(itemIds).map(Step::idText)).toList());
     }
 
+    /** Labels the request as {@link Claim#label} does. Call it outside a step, so that a retry adds the label too. */
+    public void label(String name, Object value) {
+        Claim claim = request.get();
+        if (claim != null) {
+            claim.label(name, value);
+        }
+    }
+
     /** Steps that the request can do without. */
     public OptionalSteps optional() {
         return new OptionalSteps(this);

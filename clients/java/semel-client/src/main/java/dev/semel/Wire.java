@@ -103,10 +103,15 @@ final class Wire {
 
     /** Truncates a reason or evidence, so that a long exception message cannot get a report rejected. */
     static String statement(String text) {
-        ByteBuffer bytes = ByteBuffer.allocate(MAX_STATEMENT_BYTES);
+        return truncate(text.strip(), MAX_STATEMENT_BYTES);
+    }
+
+    /** The whole characters that fit into this many bytes of UTF-8. */
+    static String truncate(String text, int maxBytes) {
+        ByteBuffer bytes = ByteBuffer.allocate(maxBytes);
         UTF_8.newEncoder()
                 .onMalformedInput(CodingErrorAction.REPLACE)
-                .encode(CharBuffer.wrap(text.strip()), bytes, true);
+                .encode(CharBuffer.wrap(text), bytes, true);
         return new String(bytes.array(), 0, bytes.position(), UTF_8);
     }
 
@@ -131,7 +136,7 @@ final class Wire {
     }
 
     static ConfigurationException unsupported(String feature) {
-        String release = feature.startsWith("step") ? "0.4.0" : "0.3.0";
+        String release = feature.matches("step.*|cancel|key-status") ? "0.4.0" : "0.3.0";
         return new ConfigurationException(
                 "The server does not support " + feature + "; upgrade every node to " + release + " first.");
     }

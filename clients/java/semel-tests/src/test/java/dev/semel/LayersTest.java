@@ -10,8 +10,8 @@ import org.junit.jupiter.api.Test;
 class LayersTest {
     private static final String VALUES = """
             AllArguments CanonicalJson Checkpoint DownstreamUuid EmptyFields Fingerprint HiddenState Lease LibraryTypes
-            Log MessageKeys OnFailure OnLapse Outcome PayloadWriter RecordId RecoveryOptions RunRequest RunResult
-            StateFields UntypedValues ValueCodec ValueComparison Wire exception.*
+            KeyRequest KeyStatus Log MessageKeys OnFailure OnLapse Outcome OutcomeLabels PayloadWriter RecordId
+            RecoveryOptions RunRequest RunResult StateFields UntypedValues ValueCodec ValueComparison Wire exception.*
             """;
     private static final String TRANSPORT = """
             Api Background BoundedBody ClusterPin Connections CredentialFiles Endpoints Outage Outgoing Reply

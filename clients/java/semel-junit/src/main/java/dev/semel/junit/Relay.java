@@ -129,7 +129,7 @@ final class Relay {
     }
 
     private static void moveToTenant(TestState test, String call, JsonNode command) {
-        JsonNode holder = call.matches("list|policy/.*") ? command : command.path("record");
+        JsonNode holder = call.matches("list|find|policy/.*") ? command : command.path("record");
         if (holder instanceof ObjectNode named) {
             named.put("tenant", test.tenant(named.path("tenant").asText("default")));
         }

@@ -24,8 +24,8 @@ import org.junit.jupiter.api.function.Executable;
  */
 public final class SemelExtension implements BeforeEachCallback, AfterEachCallback {
     private static final ReentrantLock TURN = new ReentrantLock();
-    private static final Set<String> CALLS =
-            Set.of("claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "batch");
+    private static final Set<String> CALLS = Set.of(
+            "claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "batch", "cancel", "key-status");
     private static Relay relay;
     private static SemelClient client;
 

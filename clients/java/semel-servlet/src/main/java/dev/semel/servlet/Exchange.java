@@ -4,6 +4,7 @@ import dev.semel.Claim;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.Outcome;
+import dev.semel.exception.ExpiredException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
@@ -104,7 +105,7 @@ final class Exchange implements AsyncListener {
             try {
                 chain.doFilter(request, wrapped);
             } catch (IOException | ServletException | RuntimeException e) {
-                if (!keepsResponse(e)) {
+                if ((async || !isCancelled()) && !keepsResponse(e)) {
                     throw e;
                 }
             }
@@ -121,6 +122,11 @@ final class Exchange implements AsyncListener {
         } else {
             finish();
         }
+    }
+
+    /** Whether a cancel has stopped the handler at its first step. Whatever it made of that error is not sent. */
+    private boolean isCancelled() {
+        return claim != null && MiddlewareSupport.isCancelled(claim);
     }
 
     private long lingerMillis() {
@@ -216,6 +222,10 @@ final class Exchange implements AsyncListener {
             return;
         }
         try (Claim owned = claim) {
+            if (isCancelled()) {
+                withhold(Rules.PROBLEM_CANCELLED);
+                return;
+            }
             if (owned != null && owned.isOpen()) {
                 if (hasUndoneStep && receipt == null && isSuccess() && completes(response)) {
                     warnIndeterminate(UNDONE_STEP);
@@ -229,6 +239,9 @@ final class Exchange implements AsyncListener {
         } catch (UnrecordedException e) {
             IdempotencyFilter.warn(e.getMessage());
             withhold(MiddlewareSupport.isQueued(e) ? Rules.PROBLEM_NOT_RECORDED_YET : Rules.PROBLEM_NOT_RECORDED);
+            return;
+        } catch (ExpiredException e) {
+            withhold(Rules.PROBLEM_CANCELLED);
             return;
         } catch (IndeterminateException e) {
             IdempotencyFilter.warn("A response of " + claim.id().operation() + " is not recorded: " + e.reason());

@@ -3,6 +3,7 @@ package dev.semel.servlet;
 import static java.util.Objects.requireNonNull;
 
 import dev.semel.Claim;
+import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.RunRequest;
 import dev.semel.SemelClient;
@@ -449,6 +450,10 @@ public final class IdempotencyFilter implements Filter {
         }
 
         public IdempotencyFilter build() {
+            if (authenticatedUser != null && (settings.hasPrincipalFunction || settings.hasFixedPrincipal)) {
+                // A cancel that took the id from a login, as the starter otherwise does, would miss its request.
+                MiddlewareSupport.useUserIds(client, user -> null);
+            }
             Callbacks callbacks =
                     new Callbacks(operation, tenant, principal, customizer, patterns, pathVariables, authenticatedUser);
             Legacy legacy = new Legacy(legacyHeaders, settings.ignore);

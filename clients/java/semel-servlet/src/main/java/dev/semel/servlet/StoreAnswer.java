@@ -17,15 +17,16 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
         Completed completed) {
     static final String TOO_OLD = "store_too_old";
     static final String SETTING_REFUSED = "setting_refused";
-    private static final Map<String, Rules.ProblemText> EXPIRED =
-            Map.of("too_old", Rules.PROBLEM_TOO_OLD, "forgotten", Rules.PROBLEM_FORGOTTEN);
+    private static final String CANCELLED = "cancelled";
+    private static final Map<String, Rules.ProblemText> EXPIRED = Map.of(
+            "too_old", Rules.PROBLEM_TOO_OLD, "forgotten", Rules.PROBLEM_FORGOTTEN, CANCELLED, Rules.PROBLEM_CANCELLED);
     private static final Map<String, String> HELD = Map.of(
             "method_changed", Rules.HELD_METHOD_CHANGED,
             "attempts_max", Rules.HELD_ATTEMPTS_MAX,
             "resend_window", Rules.HELD_RESEND_WINDOW,
             "other_service", Rules.HELD_OTHER_SERVICE,
             "other_name", Rules.HELD_OTHER_NAME);
-    private static final Set<String> ALREADY_RAN =
+    private static final Set<String> SETTLED =
             Set.of(Rules.PROBLEM_EXPIRED.code(), Rules.PROBLEM_NOT_STORED.code());
 
     StoreAnswer(String kind, String reason, long retryAfterMillis, long ageMillis, Completed completed) {
@@ -43,9 +44,11 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
             Reply replay = confirmWait(settings, request, StoredResponse.replay(request, completed.outcome()));
             return completed.at() == null ? replay : replay.withHeader(Rules.HEADER_COMPLETED_AT, completed.at());
         } catch (Problem problem) {
-            if (settings.isWebhook() && ALREADY_RAN.contains(problem.code())) {
+            if (settings.isWebhook() && SETTLED.contains(problem.code())) {
                 // A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-                return confirmWait(settings, request, new Reply(200, Map.of(Rules.HEADER_REPLAYED, "true"), ""));
+                Reply done = new Reply(200, Map.of(), "");
+                return CANCELLED.equals(reason)
+                        ? done : confirmWait(settings, request, done.withHeader(Rules.HEADER_REPLAYED, "true"));
             }
             Reply error = problem.toReply(settings, request);
             return error.status() == Rules.PROBLEM_IN_PROGRESS.status() ? confirmWait(settings, request, error) : error;

@@ -29,13 +29,22 @@ final class Callers {
 
     /** A stable id of the authenticated user, or null. */
     static String user(HttpServletRequest request) {
-        Principal user = request.getUserPrincipal();
-        String id = user == null ? null : user.getName();
-        if (Libraries.SECURITY) {
-            Object current = user == null ? SecurityContextHolder.getContext().getAuthentication() : user;
-            id = current instanceof Authentication authentication ? stableId(authentication) : id;
+        Object user = request.getUserPrincipal();
+        if (user == null && Libraries.SECURITY) {
+            user = SecurityContextHolder.getContext().getAuthentication();
         }
+        String id = idOf(user);
         return StringUtils.hasText(id) ? id : null;
+    }
+
+    /** The principal of this login's requests, which is empty for a guest. Null if the object is not a login. */
+    static String idOf(Object user) {
+        if (!(user instanceof Principal login)) {
+            return null;
+        }
+        String id = Libraries.SECURITY && login instanceof Authentication authentication
+                ? stableId(authentication) : login.getName();
+        return StringUtils.hasText(id) ? id : "";
     }
 
     /**

@@ -8,6 +8,7 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
 import dev.semel.RunResult;
 import dev.semel.SemelClient;
+import dev.semel.exception.ExpiredException;
 import dev.semel.exception.SemelException;
 import java.lang.reflect.Method;
 import java.lang.reflect.UndeclaredThrowableException;
@@ -67,8 +68,11 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
                 Redelivery.markUnfinished(e);
                 throw e;
             }
-            // The effect has happened, and only its result is missing.
-            if (!method.isListener() || method.returnType() != void.class) {
+            // Either the effect has happened and only its result is missing, or there is nothing to reply.
+            boolean hasNoReply = method.returnType() == void.class
+                    || e instanceof ExpiredException expired && expired.reason().equals("cancelled")
+                    && !invocation.getMethod().getReturnType().isPrimitive();
+            if (!method.isListener() || !hasNoReply) {
                 throw e;
             }
             result = new RunResult<>(null, true);

@@ -178,6 +178,20 @@ public class SemelAutoConfiguration {
             }, () -> mappings.orderedStream().toList());
         }
 
+        /** Also reaches a client that the application declares itself. */
+        @Bean
+        static BeanPostProcessor semelUserIds() {
+            return new BeanPostProcessor() {
+                @Override
+                public Object postProcessBeforeInitialization(Object bean, String name) {
+                    if (bean instanceof SemelClient client) {
+                        MiddlewareSupport.useUserIds(client, Callers::idOf);
+                    }
+                    return bean;
+                }
+            };
+        }
+
         @Bean
         FilterRegistrationBean<Filter> semelFilter() {
             FilterRegistrationBean<Filter> registration = new FilterRegistrationBean<>(filter);

@@ -7,6 +7,7 @@ import dev.semel.Claim;
 import dev.semel.Fingerprint;
 import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
+import dev.semel.SemelClient;
 import dev.semel.servlet.ClaimGate;
 import dev.semel.servlet.IdempotencyFilter;
 import jakarta.servlet.http.HttpServletRequest;
@@ -21,6 +22,9 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.core.SpringVersion;
 import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.mock.web.MockHttpServletResponse;
+import org.springframework.security.authentication.AnonymousAuthenticationToken;
+import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
+import org.springframework.security.core.authority.AuthorityUtils;
 
 class SecurityTest extends ShopFixture {
     @ParameterizedTest
@@ -41,6 +45,17 @@ class SecurityTest extends ShopFixture {
         assertThat(post("/pay", "ann", "X-Merchant-Id", "other").statusCode()).isEqualTo(422);
         assertThat(post("/pay", "bob").body()).isEqualTo("2");
         assertThat(post("/pay", null).statusCode()).isEqualTo(422);
+    }
+
+    @Test
+    void aCancelTakesItsPrincipalFromALoginAsTheHandlerDoes() throws Exception {
+        SemelClient client = context.getBean(SemelClient.class);
+        var ann = UsernamePasswordAuthenticationToken.authenticated("ann", null, List.of());
+        assertThat(client.cancel(r -> r.operation("POST /pay").key("k").principal(ann)).isCancelled()).isTrue();
+        assertThat(post("/pay", "ann").statusCode()).isEqualTo(410);
+        assertThat(post("/pay", null).body()).isEqualTo("1");
+        var guest = new AnonymousAuthenticationToken("k", "anonymousUser", AuthorityUtils.createAuthorityList("guest"));
+        assertThat(client.cancel(r -> r.operation("POST /pay").key("k").principal(guest)).outcome()).isPresent();
     }
 
     @Test

@@ -1,0 +1,42 @@
+package dev.semel;
+
+import com.fasterxml.jackson.databind.node.ObjectNode;
+
+/** The labels that a handler gives its record together with the outcome. Thread-safe. */
+final class OutcomeLabels {
+    private static final int MAX_LABELS = 16;
+    private static final int MAX_NAME_BYTES = 64;
+    private static final int MAX_VALUE_BYTES = 256;
+
+    private final ObjectNode labels = Wire.object();
+
+    /** An effect may have happened by now, so a label that the server would refuse is cut or left out. */
+    void add(String name, Object value) {
+        if (!put(cut(name, MAX_NAME_BYTES), cut(value, MAX_VALUE_BYTES))) {
+            Log.warn("A label was left out, because it has no text or there are " + MAX_LABELS + " already");
+        }
+    }
+
+    private synchronized boolean put(String name, String value) {
+        boolean fits = !name.isEmpty() && !value.isEmpty() && (labels.size() < MAX_LABELS || labels.has(name));
+        if (fits) {
+            labels.put(name, value);
+        }
+        return fits;
+    }
+
+    synchronized void addTo(ObjectNode command) {
+        if (!labels.isEmpty()) {
+            command.set("labels", labels.deepCopy());
+        }
+    }
+
+    private static String cut(Object value, int maxBytes) {
+        try {
+            return value == null ? "" : Wire.truncate(value.toString(), maxBytes);
+        } catch (RuntimeException | StackOverflowError e) {
+            // The toString of an entity may load lazily, or follow a cycle.
+            return "";
+        }
+    }
+}
