@@ -199,7 +199,7 @@ def test_errors_keep_their_type_and_attributes_in_another_process():
     for error, copier in [*itertools.product(errors, COPIERS), (Rollback(1), COPIERS[0])]:
         copied = copier(error)
         assert (repr(copied), str(copied), repr(vars(copied))) == (repr(error), str(error), repr(vars(error)))
-    assert (lost.args[0], semel.NoEffect("no").args) == (str(lost), ("no",))
+        assert error.args == copied.args == (() if isinstance(error, Rollback) else (str(error),))
 
 
 class Decorator(ClientTest):
@@ -353,6 +353,7 @@ class Decorator(ClientTest):
             # The copy is older than the outer claim, as it may seem to be by another machine's clock.
             self.assertRaises(semel.NoEffect, self.client.run, self.operation, outer, raising(copier(error)), request=1)
             self.assertEqual((self.state(inner), self.state(outer)), ("absent", "indeterminate"))
+            self.assertEqual(error.args, ("declined",))
 
     def test_ignored_arguments(self):
         function = self.decorate(lambda key, amount, db: amount, ignore=["/args/2"])

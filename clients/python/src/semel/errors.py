@@ -69,14 +69,19 @@ class SemelError(Exception):
 
     @property
     def args(self) -> tuple[Any, ...]:
-        """The message, and the attributes as JSON unless it implies them. Celery copies an error as `type(e)(*e.args)`."""
-        if type(self) in (SemelError, ConfigurationError, ProtocolError, NoEffect) and _USED_AT not in vars(self):
-            return super().args
-        return (*super().args, {_ATTRIBUTES: {name: _to_json(value) for name, value in _portable(self).items()}})
+        """The message. Celery gets the attributes too: it stores only `args`, and has no hook for an error's class."""
+        reader = str(sys._getframe(1).f_globals.get("__name__"))
+        return self._args_for_copy() if reader.startswith("celery.") else super().args
 
     @args.setter
     def args(self, args: tuple[Any, ...]) -> None:
         BaseException.args.__set__(self, [one for one in args if not _has_attributes(one)])
+
+    def _args_for_copy(self) -> tuple[Any, ...]:
+        """The message, and the attributes as JSON unless it implies them. The class takes these as its arguments."""
+        if type(self) in (SemelError, ConfigurationError, ProtocolError, NoEffect) and _USED_AT not in vars(self):
+            return super().args
+        return (*super().args, {_ATTRIBUTES: {name: _to_json(value) for name, value in _portable(self).items()}})
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -107,7 +112,7 @@ def _has_attributes(argument: object) -> bool:
 
 def _to_json(value: Any) -> list[Any]:
     if isinstance(value, SemelError):
-        return ["error", type(value).__name__, list(value.args)]
+        return ["error", type(value).__name__, list(value._args_for_copy())]
     if isinstance(value, Outcome):
         return ["outcome", value.to_wire()]
     return ["value", json.loads(json.dumps(value, default=repr, skipkeys=True))]
