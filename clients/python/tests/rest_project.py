@@ -3,16 +3,22 @@
 import contextlib
 import hashlib
 import json
+import subprocess
 import time
 import types
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
+from wsgiref.simple_server import make_server
 
 import django
+import httpx2
 import semel
 from django.conf import settings
 from semel.receipts import Django, Receipts
 from semel.testing import temporary_store
+
+from .node import BINARY, Node, port, until
 
 ADAPTER, OUTER = "semel.drf.IdempotencyMiddleware", "semel.django.IdempotencyMiddleware"
 GZIP = "django.middleware.gzip.GZipMiddleware"
@@ -48,6 +54,7 @@ from django.contrib import auth
 from django.contrib.auth.models import AnonymousUser, Group, User
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
+from django.core.wsgi import get_wsgi_application
 from django.db import transaction
 from django.http import HttpResponseRedirect, JsonResponse
 from django.test import Client, override_settings
@@ -319,6 +326,29 @@ class Tests(unittest.TestCase):
         self.assertEqual([statuses("/groups", "a", "{}"), statuses("/groups", "b", "{")], [[400, 201]] * 2)
         EagerGroups.counted = []
         self.assertEqual((statuses("/eager-groups", "c", "{}"), EagerGroups.counted), ([400, 422], [1]))
+
+    def test_a_rejected_body_also_frees_the_key_of_a_proxy_with_another_principal(self):
+        node, server = Node(), make_server("127.0.0.1", 0, lambda *args: get_wsgi_application()(*args))
+        self.addCleanup(node.stop)
+        self.stack.enter_context(server).timeout = 0.05
+        self.stack.enter_context(override_settings(ALLOWED_HOSTS=["127.0.0.1"]))
+        address = f"127.0.0.1:{port()}"
+        flags = [f"--listen={address}", f"--upstream=http://127.0.0.1:{server.server_port}"]
+        command = [BINARY, "proxy", *flags, f"--endpoint={node.endpoint}"]
+        proxy = self.stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+        self.stack.callback(proxy.kill)
+        http = self.stack.enter_context(httpx2.Client(transport=httpx2.HTTPTransport(retries=9), timeout=60))
+
+        def status(url, key, body):
+            headers = {"authorization": "Token a", "idempotency-key": key}
+            with ThreadPoolExecutor() as pool:  # The database in memory belongs to this thread.
+                sent = pool.submit(http.post, f"http://{address}{url}", json=body, headers=headers)
+                until("the proxy answers", lambda: server.handle_request() or sent.done())
+            return sent.result().status_code
+
+        bodies, EagerGroups.counted = [{}, {"name": "tea"}, {"name": "tea"}], []
+        self.assertEqual(([status("/groups", "a", one) for one in bodies], Group.objects.count()), ([400, 201, 201], 1))
+        self.assertEqual([status("/eager-groups", "b", one) for one in bodies[:2]], [400, 422])
 
     def test_schemas_list_the_key_header(self):
         from drf_spectacular import generators, openapi

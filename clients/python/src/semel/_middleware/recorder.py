@@ -60,6 +60,12 @@ class Recorder:
         return self._no_effect is not None and not (self._has_raised or self._may_still_run)
 
     @property
+    def _frees_key_behind_proxy(self) -> bool:
+        """Whether this attempt frees its own record, and a proxy with another principal or operation has one too."""
+        is_freed = self._had_no_effect and not (self.claim._reported or self.claim._progress)
+        return is_freed and claims.within(self.request) is not None
+
+    @property
     def _is_false_success(self) -> bool:
         return self._status < 400 and self.commits.has_failed
 
@@ -86,7 +92,7 @@ class Recorder:
         self._verdict = verdicts.decide(self._settings, self.request, status, self._headers, attempt).verdict
         if self._had_no_effect:
             self._verdict = "released"
-        if self.claim._is_nested:
+        if self.claim._is_nested or self._frees_key_behind_proxy:
             # The proxy cannot see the exception behind a status.
             seen = verdicts.decide(self._settings, self.request, status, self._headers, verdicts.Attempt())
             if seen.verdict == "released" and self._verdict != "released":
