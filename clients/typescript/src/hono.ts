@@ -103,7 +103,7 @@ async function run(c: Context, next: Next, recorder: Recorder): Promise<void> {
     await recorder.commits.collect(next);
     if (c.error) recorder.threw(c.error);
     recorder.errorHandled = true; // Hono's default handler copies no status.
-    if (!c.finalized) return await recorder.abandon('the handler returned no response');
+    if (!c.finalized) return void (await recorder.abandon('the handler returned no response'));
     const changes = recorder.headerChanges(c.res.status, new HeaderLines(c.res.headers));
     const response = await record(c.res, recorder, mayBeCut);
     if (!('ok' in response)) return replaceResponse(c, response);

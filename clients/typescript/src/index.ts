@@ -17,6 +17,7 @@ export {
   type ResolverHandler,
   type ResolverOptions,
 } from './integrations/resolver.js';
+export type { CancelParams, KeyStatus, StatusParams } from './transport/key-status.js';
 export type { CallOptions, Logger, SemelOptions } from './transport/options.js';
 export type { ListParams, Records, Verdict } from './transport/records.js';
 export type { SemelEvent, TraceContext } from './transport/telemetry.js';

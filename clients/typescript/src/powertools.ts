@@ -152,7 +152,7 @@ export class SemelPersistenceLayer extends BasePersistenceLayer {
     if (record.state === 'indeterminate') {
       throw new IndeterminateError(record.reason ?? '', { mayRunAgain: record.next === 'retry' });
     }
-    if (!record.outcome) throw new ExpiredError('replay_over');
+    if (!record.outcome) throw new ExpiredError(record.reason === 'cancelled' ? 'cancelled' : 'replay_over');
     return this.#completed(idempotencyKey, fromWire(record.outcome), new Date(record.since ?? 0), payloadHash);
   }
 

@@ -7,7 +7,7 @@ import { sharedNode } from './testing/node.js';
 import { Relay } from './testing/relay.js';
 import { ConfigurationError } from './values/errors.js';
 
-const CALLS = ['claim', 'begin', 'renew', 'checkpoint', 'complete', 'release', 'suspend'] as const;
+const CALLS = ['claim', 'begin', 'renew', 'checkpoint', 'complete', 'release', 'suspend', 'cancel'] as const;
 
 export interface TestKit {
   /** For the application's own client, for example as `SEMEL_ENDPOINT`. It stays the same after `reset`. */

@@ -28,7 +28,7 @@ import { catchError, map, mergeMap, type OperatorFunction, retry, takeUntil, thr
 import { type Claim, NoEffectError } from 'semel';
 import { idempotency } from 'semel/express';
 import { CurrentClaim, type IdempotencyOptions, Idempotent, SemelModule } from 'semel/nestjs';
-import { gate, timeOut } from './faults.js';
+import { gate, mustNotRun, timeOut } from './faults.js';
 import { caller, JSON_TYPE, result } from './http.js';
 import { listen, startNode } from './server.js';
 
@@ -136,6 +136,25 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
         assert.deepEqual([answers, mails], [['invalid_argument', 429, 201, 'replayed'], 1]);
       });
     }
+
+    it("cancels a user's key before the request, or before its first step", async () => {
+      const cancel = (key: string) => node.client().cancel({ operation: 'POST /api/orders', key, principal: 'ann' });
+      const configure = (app: INestApplication) => app.setGlobalPrefix('api');
+      const { post } = await start(
+        async ({ record, steps }) => {
+          assert.equal((await cancel(record.key)).state, 'cancelled');
+          await steps.once('mail', mustNotRun);
+        },
+        { options: { steps: true }, configure },
+      );
+      const plain = await start(mustNotRun, { configure });
+      const key = randomUUID();
+      await cancel(key);
+      const early = await plain.post({ headers: { authorization: 'ann.1', 'idempotency-key': key } }, '/api/orders');
+      for (const response of [early, await post(as('ann.1'), '/api/orders')]) {
+        assert.deepEqual([response.status, Object(await response.json()).effect], [410, 'none']);
+      }
+    });
 
     it('needs no user for a webhook with steps, and refuses steps for all routes', async () => {
       const options = { steps: true, preset: 'webhook', keyFrom: { json: '/id' } };

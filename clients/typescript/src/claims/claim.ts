@@ -1,18 +1,21 @@
 import * as rules from '../contract/rules.js';
 import { sendComplete } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
+import { lostToCancel } from '../transport/key-status.js';
 import type { CallOptions } from '../transport/options.js';
 import { isTemporary, type Owner, type Report } from '../transport/reports.js';
 import { type Call, type Transport, withTrace } from '../transport/transport.js';
 import { shareClasses, shared } from '../values/copies.js';
 import {
   ConfigurationError,
+  ExpiredError,
   hasCode,
   IndeterminateError,
   messageOf,
   NoEffectError,
   UnrecordedError,
 } from '../values/errors.js';
+import { addLabel } from '../values/labels.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
 import { fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
@@ -56,7 +59,9 @@ export class Claim {
   #untrack: (() => void) | undefined;
   #signal: AbortSignal | undefined;
   #queue: Promise<unknown> = Promise.resolve();
+  #labels: Map<string, string> | undefined;
   #decided = false;
+  #cancelled = false;
   #hasReceipt = false;
   #omittedResult = false;
   #steps: Steps | undefined;
@@ -146,6 +151,22 @@ export class Claim {
     return this.#decided;
   }
 
+  /** @internal Whether the key is known to have been cancelled before the first step. */
+  get cancelled(): boolean {
+    return this.#cancelled;
+  }
+
+  /** @internal Throws `ExpiredError` if a cancellation is why the store has refused a call with `error`. */
+  async throwIfCancelled(error?: unknown): Promise<void> {
+    if (!this.#steps || this.#steps.progress.hasStarted) return;
+    if (!this.#cancelled && !(await lostToCancel(this.#transport, this.record, error))) return;
+    this.#cancelled = true;
+    this.#untrack?.();
+    const cancelled = new ExpiredError('cancelled');
+    this.#lease.revoke(cancelled);
+    throw cancelled;
+  }
+
   /** @internal Whether a proxy in front owns the key. It renews the lease and reports the outcome. */
   get nested(): boolean {
     return this.#grant.nested === true;
@@ -189,6 +210,17 @@ export class Claim {
     this.#lease.check();
   }
 
+  /**
+   * Adds a label that is stored with the outcome, so that `semel find VALUE` finds the request. It never throws: the
+   * value becomes text of at most 256 bytes, and an empty label or a 17th is left out.
+   */
+  label(name: string, value: unknown): void {
+    this.#labels ??= new Map();
+    if (this.#decided || !addLabel(this.#labels, name, value)) {
+      this.#warn('goes on without a label', 'it is empty, one too many, or comes after the outcome');
+    }
+  }
+
   /** Saves a recovery point for a resolver or a later attempt. */
   async checkpoint(name: string, data: string | Uint8Array = ''): Promise<void> {
     const params = { name, data: Buffer.from(data).toString('base64') };
@@ -207,6 +239,7 @@ export class Claim {
     if (this.#steps) {
       const { progress } = this.#steps;
       await progress.claimed();
+      await this.throwIfCancelled();
       const obstacle = progress.obstacle(result instanceof Outcome ? result.status : 200);
       if (obstacle) return this.#leaveUnfinished(obstacle);
     }
@@ -223,8 +256,15 @@ export class Claim {
     } catch (error) {
       stored = omitResult(error);
     }
+    // A server that gives no proof refuses the member.
+    const labels = this.#grant.proof && this.#labels?.size ? Object.fromEntries(this.#labels) : undefined;
     const complete = (call: Call): Promise<unknown> =>
-      sendComplete(this.#transport, { record: this.record, fence: this.fence, outcome: stored }, this.#grant, call);
+      sendComplete(
+        this.#transport,
+        { record: this.record, fence: this.fence, outcome: stored, labels },
+        this.#grant,
+        call,
+      );
     const send = (call: Call): Promise<unknown> =>
       complete(call).catch((error) => {
         if (!hasCode(error, ...UNSTORABLE)) throw error;
@@ -232,11 +272,15 @@ export class Claim {
         return complete(call);
       });
     try {
-      const bytes = (outcome?.body.length ?? 0) + JSON.stringify(stored.headers).length;
+      const bytes =
+        (outcome?.body.length ?? 0) +
+        JSON.stringify(stored.headers).length +
+        (labels ? JSON.stringify(labels).length : 0);
       await this.#report({ method: 'complete', status: String(stored.status), bytes, send });
       this.#recorded = outcome;
       return outcome;
     } catch (error) {
+      if (this.#cancelled) throw error;
       if (this.#steps && hasCode(error, 'wrong_state')) return await this.#leaveUnfinished(rules.STEP_OPEN);
       throw new UnrecordedError(outcome ?? notStored(), error);
     } finally {
@@ -300,6 +344,7 @@ export class Claim {
   /** Ends an attempt whose outcome would not cover all of the request's steps. */
   async #leaveUnfinished(reason: string): Promise<never> {
     await this.suspend(reason, { ended: true });
+    await this.throwIfCancelled();
     throw new IndeterminateError(reason, { mayRunAgain: true, retryAfterMs: rules.DEFAULT_RETRY_AFTER_MS });
   }
 
@@ -314,8 +359,9 @@ export class Claim {
     this.#untrack?.();
     const limit = this.#hasReceipt ? { onceMs: Math.min(SINGLE_TRY_MS, timeoutMs) } : { timeoutMs };
     try {
-      if (!this.nested) await this.#inOrder(() => reports.submit(report, limit));
+      if (!this.nested && !this.#cancelled) await this.#inOrder(() => reports.submit(report, limit));
     } catch (error) {
+      await this.throwIfCancelled(error);
       if (!this.#hasReceipt || !isTemporary(error)) throw error;
     } finally {
       untrack();

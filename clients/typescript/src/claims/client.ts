@@ -1,6 +1,15 @@
 import { randomUUID } from 'node:crypto';
 import { toCreatedAt } from '../contract/first-sent.js';
 import { withClaim } from '../transport/completion.js';
+import {
+  askKey,
+  type CancelParams,
+  cancelCommand,
+  type KeyStatus,
+  keyCommand,
+  lostToCancel,
+  type StatusParams,
+} from '../transport/key-status.js';
 import { type CallOptions, env, type SemelOptions } from '../transport/options.js';
 import { Records } from '../transport/records.js';
 import { type Call, Transport } from '../transport/transport.js';
@@ -62,7 +71,7 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
   waitMs?: number;
   /** Prefer `onFailure`. `retake` lets a retry run after a crash, so the effect must be safe to repeat. */
   onLapse?: 'hold' | 'retake';
-  /** Shown to whoever reconciles the record. */
+  /** Shown to whoever reconciles the record. `semel find` searches their values. */
   labels?: Record<string, string>;
   /** When the request was first sent. One that is older than the evidence window is rejected as expired. */
   firstSentAt?: Date;
@@ -221,7 +230,7 @@ export class Semel {
       result = await handler(claim);
     } catch (error) {
       await claim.fail(error, { ended: true });
-      throw error;
+      throw claim.cancelled ? new ExpiredError('cancelled') : error;
     }
     const outcome = claim.recorded ?? (await claim.complete(result));
     return outcome
@@ -239,6 +248,23 @@ export class Semel {
   async finish(operation: string, handler: Finisher, options: FinishOptions = {}): Promise<number> {
     checkHandler(handler);
     return finish(this, operation, handler, options);
+  }
+
+  /** Tells what has become of a key, without running it. */
+  async status(params: StatusParams): Promise<KeyStatus> {
+    return askKey(this.transport, 'key-status', keyCommand(params, this.records.tenant), params);
+  }
+
+  /**
+   * Makes sure that no request runs with a key, unless an effect has begun. Only the state `cancelled` means that it
+   * succeeded; any other tells what has happened instead. After an error the key may be cancelled, so call it again.
+   *
+   * @example
+   * const { state } = await semel.cancel({ operation: 'POST /orders', key, principal: user.id });
+   * if (state === 'cancelled') offerAnotherWayToPay();
+   */
+  async cancel(params: CancelParams): Promise<KeyStatus> {
+    return askKey(this.transport, 'cancel', cancelCommand(params, this.records.tenant), params);
   }
 
   /** `run` for code that does not fit in a callback. Returns an earlier outcome, or a claim that you must end. */
@@ -287,6 +313,9 @@ export class Semel {
     } catch (error) {
       const isLost = !(error instanceof SemelError && (error.effect === 'none' || error.code === 'cluster_changed'));
       const grant = answer?.answer === 'new' ? answer : undefined;
+      if (grant && !command.step_of && (await lostToCancel(this.transport, grant.record ?? command.record, error))) {
+        throw new ExpiredError('cancelled');
+      }
       if (grant || isLost) withdraw(this.transport, command, grant, trace);
       throw error;
     } finally {

@@ -9,6 +9,8 @@ const enclosing = new AsyncLocalStorage<{ progress: Progress; name: string; isRu
 
 /** Steps are known by their name and key. They may run side by side. */
 export class Progress {
+  /** Whether the function of any step has started. */
+  hasStarted = false;
   readonly #unreached: Map<string, string>;
   readonly #taken = new Set<string>();
   /** The steps that have failed, each with whether its function started. If not, the store may not know. */
@@ -54,7 +56,7 @@ export class Progress {
     const current = { progress: this, name, isRunning: true };
     try {
       return await enclosing.run(current, work, () => {
-        hasStarted = true;
+        hasStarted = this.hasStarted = true;
         answered();
       });
     } catch (error) {

@@ -87,7 +87,7 @@ export class Steps {
     }
     if (optional) throw new ConfigurationError(`The step "${name}" is a transaction, so it cannot be optional.`);
     const params = { ...this.#params(name, work, { id }), strict: true };
-    return this.progress.step(name, params.key, async (granted) => {
+    return this.#step(name, params.key, async (granted) => {
       const result = await receipts.run(params as never, async (tx) => {
         granted();
         return refuseHiddenFields(name, await work(tx));
@@ -123,6 +123,20 @@ export class Steps {
     return this.#run(params, () => effect()) as Promise<Result<T, Optional>>;
   }
 
+  /** Labels the request, as `Claim.label` does. Call it after a step and not inside, so that a retry calls it too. */
+  label(name: string, value: unknown): void {
+    this.#request.label(name, value);
+  }
+
+  #step<T>(name: string, key: string, work: (granted: () => void) => Promise<T>): Promise<T> {
+    return this.progress.step(name, key, (granted) =>
+      work(granted).catch(async (error) => {
+        await this.#request.throwIfCancelled(error);
+        throw error;
+      }),
+    );
+  }
+
   /** Checks a step before it has any effect, and returns the parameters of its claim. */
   #params(name: string, effect: unknown, { id, optional }: OnceOptions): RunParams {
     const { record, fence, downstreamKey, decided, gaveUp } = this.#request;
@@ -143,7 +157,7 @@ export class Steps {
 
   #run(params: RunParams, effect: (claim: Claim) => unknown): Promise<unknown> {
     const { operation: name, key, stepOf } = params;
-    return this.progress.step(name, key, async (granted) => {
+    return this.#step(name, key, async (granted) => {
       let own: Claim | undefined;
       let result: RunResult<unknown>;
       try {

@@ -69,6 +69,7 @@ function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0, step }: Answer,
     case 'completed':
       return new Problem(rules.PROBLEM_NOT_STORED);
     case 'expired':
+      if (reason === 'cancelled') return new Problem(rules.PROBLEM_CANCELLED);
       if (reason === 'too_old') return new Problem(rules.PROBLEM_TOO_OLD);
       return new Problem(reason === 'forgotten' ? rules.PROBLEM_FORGOTTEN : rules.PROBLEM_EXPIRED);
     case 'store_too_old':

@@ -1,4 +1,5 @@
 // A record's name and fingerprint, and the other names under which the same request may have run.
+import { ConfigurationError } from '../values/errors.js';
 import { isName } from '../values/limits.js';
 import type { FormerIdentity, RecordId, RecordName, WireFingerprint } from '../values/wire.js';
 import { accountHeaders, credentials } from './credentials.js';
@@ -46,7 +47,21 @@ export function bindsCredentials(settings: Settings, resolved: Resolved): boolea
 }
 
 export function operationName(request: HttpRequest, explicit: string | undefined): string {
-  return explicit ? fitOperation('', encodeUtf8(explicit)) : defaultOperation(request.method, request.path);
+  return explicit ? explicitOperation(explicit) : defaultOperation(request.method, request.path);
+}
+
+export function explicitOperation(name: string): string {
+  return fitOperation('', encodeUtf8(name));
+}
+
+/** A principal, tenant or operation as text. `subject` starts the error's message. */
+export function nameText(value: unknown, subject: string): string | undefined {
+  if (value == null) return undefined;
+  // As a string, every user object would be the same "[object Object]".
+  if (typeof value !== 'string' && typeof value !== 'bigint' && !Number.isFinite(value)) {
+    throw new ConfigurationError(`${subject} a string or a number.`);
+  }
+  return String(value);
 }
 
 function defaultOperation(method: string, path: ByteString): string {

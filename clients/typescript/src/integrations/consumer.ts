@@ -1,3 +1,4 @@
+import { Claim } from '../claims/claim.js';
 import { checkHandler, type RunParams } from '../claims/client.js';
 import { ConfigurationError, ExpiredError, hasCode, IndeterminateError, SemelError } from '../values/errors.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
@@ -6,7 +7,13 @@ const RETRY_DELAY_MS = 1000;
 
 /** What to tell the broker about a message. */
 export type Disposition =
-  | { action: 'ack'; duplicate: boolean }
+  | {
+      action: 'ack';
+      /** Whether the handler's effect was skipped, because the key has run or is `cancelled`. */
+      duplicate: boolean;
+      /** The key was cancelled, and the message has had no effect. */
+      cancelled?: true;
+    }
   | { action: 'retry'; delayMs: number; error: unknown }
   | { action: 'dead-letter'; error: unknown };
 
@@ -28,13 +35,18 @@ export async function consume<Args extends unknown[]>(
 ): Promise<Disposition> {
   checkHandler(handler);
   let started = false;
+  let claim: Claim | undefined;
   try {
     const { replayed } = await runner.run({ ...params, key: messageKey(params.key) }, (...args) => {
       started = true;
+      claim = args.find((one) => one instanceof Claim);
       return handler(...args);
     });
     return { action: 'ack', duplicate: replayed };
   } catch (error) {
+    if (started ? claim?.cancelled : error instanceof ExpiredError && error.reason === 'cancelled') {
+      return { action: 'ack', duplicate: true, cancelled: true };
+    }
     // A handler's error may be about another key. The next delivery learns the state of this one.
     if (started || !(error instanceof SemelError)) return { action: 'retry', delayMs: RETRY_DELAY_MS, error };
     if (error instanceof ConfigurationError) throw error;

@@ -11,11 +11,12 @@ import {
 import { Lease, now } from '../claims/lease.js';
 import { needsProof, sendComplete, withClaim } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
+import { lostToCancel } from '../transport/key-status.js';
 import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
 import { NOT_STARTED } from '../transport/withdrawal.js';
-import { hasCode, needsServerUpgrade, SemelError, UnrecordedError } from '../values/errors.js';
+import { ExpiredError, hasCode, needsServerUpgrade, SemelError, UnrecordedError } from '../values/errors.js';
 import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
@@ -75,7 +76,7 @@ export interface ImportReport<Row> {
   imported: number;
   /** Rows that were imported before. */
   skipped: number;
-  /** Rows that are invalid, changed, indeterminate or still owned by another run. */
+  /** Rows that are invalid, changed, cancelled, indeterminate or still owned by another run. */
   failed: number;
   /** The first 1,000 of those. */
   failures: ImportFailure<Row>[];
@@ -84,6 +85,8 @@ export interface ImportReport<Row> {
 type Handler<Row> = (items: Required<ImportItem<Row>>[], context: { signal: AbortSignal }) => unknown;
 type Entry<Row> = { row: Row; index: number; record: RecordId; command: ClaimCommand };
 type Owned<Row> = Entry<Row> & { grant: Grant };
+/** The answer to `begin` or `renew`. */
+type Extended = { lease_ms: number } | SemelError;
 
 /**
  * Passes each row to `handler` once, in batches. Run it again to resume.
@@ -106,6 +109,14 @@ export async function importRows<Row>(
 
 function recoveryMethod<Row>({ onFailure }: ImportParams<Row>): RecoveryOptions['onFailure'] {
   return typeof onFailure === 'function' ? undefined : (onFailure ?? undefined);
+}
+
+function shortestMs(answers: Extended[]): number {
+  const leases = answers.map((answer) => {
+    if (answer instanceof SemelError) throw answer;
+    return answer.lease_ms;
+  });
+  return Math.min(...leases);
 }
 
 class Import<Row> {
@@ -181,7 +192,8 @@ class Import<Row> {
           else fatal = answer;
         } else if (answer.answer === 'new')
           owned.push({ ...entry, record: answer.record ?? entry.record, grant: withClaim(answer, entry.command) });
-        else if (answer.answer === 'completed' || answer.answer === 'expired') this.#report.skipped++;
+        else if (answer.answer === 'completed' || (answer.answer === 'expired' && answer.reason !== 'cancelled'))
+          this.#report.skipped++;
         else if (answer.answer === 'in_progress' && mayWait) busy.push(entry);
         else this.#fail(entry, claimError(answer));
       }
@@ -209,26 +221,40 @@ class Import<Row> {
     return transport.batch('claim', commands.map(forOlderServer));
   }
 
-  async #begin(owned: Owned<Row>[]): Promise<Lease> {
-    const params = { lease_ms: owned[0]?.grant.lease_ms };
-    const extend = async (method: string, call: Call): Promise<number> => {
-      const answers = await this.#send<{ lease_ms: number }>(method, owned, () => params, call);
-      return Math.min(...answers.map((answer) => answer.lease_ms));
+  /** Begins the rows that have not been cancelled since their claim. Without any, there is no lease. */
+  async #begin(claimed: Owned<Row>[]): Promise<{ owned: Owned<Row>[]; lease?: Lease }> {
+    const { transport } = this.semel;
+    const lease_ms = claimed[0]?.grant.lease_ms;
+    let owned = claimed;
+    const extend = (method: string, call: Call): Promise<Extended[]> => {
+      const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, lease_ms }));
+      return transport.batch<{ lease_ms: number }>(method, commands, { ...call, owner: true });
     };
     try {
       const sentAt = now();
-      const lease = new Lease(sentAt, await extend('begin', {}), (call) => extend('renew', call));
+      const begun: Extended[] = [];
+      for (const [position, answer] of (await extend('begin', {})).entries()) {
+        const entry = claimed[position] as Owned<Row>;
+        if (await lostToCancel(transport, entry.record, answer)) {
+          owned = owned.filter((other) => other !== entry);
+          this.#fail(entry, new ExpiredError('cancelled'));
+        } else if (answer instanceof SemelError) throw answer;
+        else begun.push(answer);
+      }
+      if (owned.length === 0) return { owned };
+      const lease = new Lease(sentAt, shortestMs(begun), (call) => extend('renew', call).then(shortestMs));
       this.params.signal?.throwIfAborted();
       await lease.start();
-      return lease;
+      return { owned, lease };
     } catch (error) {
       await this.#release(owned, NOT_STARTED);
       throw error;
     }
   }
 
-  async #apply(owned: Owned<Row>[]): Promise<void> {
-    const lease = await this.#begin(owned);
+  async #apply(claimed: Owned<Row>[]): Promise<void> {
+    const { owned, lease } = await this.#begin(claimed);
+    if (!lease) return;
     try {
       const items = owned.map(({ row, grant }) => ({
         row,
@@ -256,15 +282,6 @@ class Import<Row> {
     lease.stop();
     if (error) throw new UnrecordedError(outcome, error);
     this.#report.imported += owned.length;
-  }
-
-  async #send<T>(method: string, owned: Owned<Row>[], params: (grant: Grant) => object, call: Call = {}): Promise<T[]> {
-    const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, ...params(grant) }));
-    const answers = await this.semel.transport.batch<T>(method, commands, { ...call, owner: true });
-    return answers.map((answer) => {
-      if (answer instanceof SemelError) throw answer;
-      return answer;
-    });
   }
 
   async #release(owned: Owned<Row>[], evidence: string): Promise<void> {

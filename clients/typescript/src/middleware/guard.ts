@@ -6,7 +6,7 @@ import { bind } from '../contract/callers.js';
 import { keptRequest, labels, waitMs, within } from '../contract/claims.js';
 import { type Body, decodeBody } from '../contract/encoding.js';
 import { firstSent } from '../contract/first-sent.js';
-import { type Identity, identify, type Resolved } from '../contract/identity.js';
+import { type Identity, identify, nameText, type Resolved } from '../contract/identity.js';
 import { coversMethod, findKey, needsBody } from '../contract/keys.js';
 import type { HttpRequest, HttpResponse } from '../contract/message.js';
 import { foldPath } from '../contract/paths.js';
@@ -15,7 +15,14 @@ import { nextKey, redirectTarget, relation } from '../contract/redirects.js';
 import * as rules from '../contract/rules.js';
 import { errorCode } from '../transport/telemetry.js';
 import type { Call } from '../transport/transport.js';
-import { ConfigurationError, hasCode, InvalidInputError, needsServerUpgrade, SemelError } from '../values/errors.js';
+import {
+  ConfigurationError,
+  ExpiredError,
+  hasCode,
+  InvalidInputError,
+  needsServerUpgrade,
+  SemelError,
+} from '../values/errors.js';
 import type { ClaimCommand, FormerIdentity, NoGrant, RecordId, StoredRecord } from '../values/wire.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
 import { legacyIdentities } from './legacy.js';
@@ -111,12 +118,7 @@ export class Guard<Context> {
     for (const option of ['principal', 'tenant', 'operation'] as const) {
       const setting = this.settings[option];
       const value = typeof setting === 'function' ? await setting(context) : setting;
-      if (value == null) continue;
-      // As a string, every user object would be the same "[object Object]".
-      if (typeof value !== 'string' && typeof value !== 'bigint' && !Number.isFinite(value)) {
-        throw new ConfigurationError(`${option} must return a string or a number.`);
-      }
-      resolved[option] = String(value);
+      resolved[option] = nameText(value, `${option} must return`);
     }
     return resolved;
   }
@@ -200,7 +202,8 @@ export class Guard<Context> {
     } catch (error) {
       if (!(error instanceof SemelError)) throw error;
       emit(error.code);
-      const answer = { kind: errorKind(error), reason: error.message, retryAfterMs: error.retryAfterMs };
+      const reason = error instanceof ExpiredError ? error.reason : error.message;
+      const answer = { kind: errorKind(error), reason, retryAfterMs: error.retryAfterMs };
       const response = respond(settings, request, resolved, answer);
       if (response.status >= 500) logger.warn(`semel: rejected a request with ${response.status}: ${error.message}`);
       return response;

@@ -201,8 +201,8 @@ export class Recorder {
   }
 
   /** Makes the key indeterminate. A handler that finishes later still completes it. */
-  async abandon(reason: string, ended = false): Promise<undefined> {
-    if (!this.#ended || ended) await this.#end(() => this.claim.failBecause(reason, ended), reason);
+  async abandon(reason: string, ended = false): Promise<HttpResponse | undefined> {
+    return !this.#ended || ended ? this.#end(() => this.claim.failBecause(reason, ended), reason) : undefined;
   }
 
   /** Never throws. A report that fails is queued or logged by the client. */
@@ -214,6 +214,10 @@ export class Recorder {
     clearTimeout(this.#abandon);
     const error: unknown = claim.decided ? undefined : await report().catch((error) => error);
     this.#markEnded();
+    if (claim.cancelled) {
+      if (isFirst) this.emit('expired');
+      return this.#problem(rules.PROBLEM_CANCELLED);
+    }
     if (error instanceof UnrecordedError) {
       if (isFirst) this.emit('unrecorded');
       const text = isTemporary(error.cause) ? rules.PROBLEM_NOT_RECORDED_YET : rules.PROBLEM_NOT_RECORDED;

@@ -53,12 +53,13 @@ export function verdictToWire(verdict: Verdict): object {
 /** Reads and reconciles records. */
 export class Records {
   readonly #transport: Transport;
-  readonly #tenant: string | undefined;
+  /** @internal */
+  readonly tenant: string | undefined;
 
   /** @internal */
   constructor(transport: Transport, tenant: string | undefined) {
     this.#transport = transport;
-    this.#tenant = tenant;
+    this.tenant = tenant;
   }
 
   /** @internal Validates an id and fills in the client's tenant. */
@@ -76,7 +77,7 @@ export class Records {
         `principal must be a string of at most ${NAME_BYTES_MAX} printable ASCII characters.`,
       );
     }
-    return { operation, key, principal, tenant: tenant ?? this.#tenant };
+    return { operation, key, principal, tenant: tenant ?? this.tenant };
   }
 
   /** Reads a record without claiming it. Returns `undefined` if there is none. */
@@ -95,7 +96,7 @@ export class Records {
 
   /** Lists records, fetching pages as needed. */
   async *list(params: ListParams = {}, options?: CallOptions): AsyncGenerator<StoredRecord> {
-    const filter = { ...params, tenant: params.tenant ?? this.#tenant, page_size: PAGE_SIZE };
+    const filter = { ...params, tenant: params.tenant ?? this.tenant, page_size: PAGE_SIZE };
     let page: { records: StoredRecord[]; cursor?: string | null } | undefined;
     do {
       page = await this.#transport.call<NonNullable<typeof page>>('list', { ...filter, cursor: page?.cursor }, options);

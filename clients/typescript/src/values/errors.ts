@@ -149,10 +149,14 @@ export class IndeterminateError extends SemelError {
   }
 }
 
-/** The replay window has ended. The key does not run again. */
+/** The replay window has ended, or `reason` is `cancelled` and the request never ran. The key does not run. */
 export class ExpiredError extends SemelError {
   constructor(readonly reason: string) {
-    super('expired', `This key has expired (${reason}): its result cannot be replayed, and it will not run again.`);
+    const isCancelled = reason === 'cancelled';
+    const message = isCancelled
+      ? 'This key was cancelled: its request has not run and never will.'
+      : `This key has expired (${reason}): its result cannot be replayed, and it will not run again.`;
+    super('expired', message, { effect: isCancelled ? 'none' : 'unknown' });
   }
 }
 
@@ -202,7 +206,7 @@ const UNKNOWN_OPTION =
 const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps|upgrade every node)\b/;
 
 export function unsupported(feature: string, cause: unknown): ConfigurationError {
-  const release = feature.startsWith('step') ? '0.4.0' : '0.3.0';
+  const release = /^(step|cancel|key-status)/.test(feature) ? '0.4.0' : '0.3.0';
   return new ConfigurationError(`The server does not support ${feature}: upgrade every node to ${release} first.`, {
     cause,
   });

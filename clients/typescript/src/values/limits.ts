@@ -25,8 +25,8 @@ export function toName(text: string): string {
 }
 
 /** Makes any text a valid reason or evidence. */
-export function toNote(text: string): string {
-  const bytes = Buffer.alloc(NOTE_BYTES_MAX);
+export function toNote(text: string, maxBytes = NOTE_BYTES_MAX): string {
+  const bytes = Buffer.alloc(maxBytes);
   return bytes.toString('utf8', 0, bytes.write(text.replace(/\p{Cc}/gu, ' ')));
 }
 

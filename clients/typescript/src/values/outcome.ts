@@ -118,8 +118,12 @@ export function fromWire(wire: WireOutcome): Outcome {
   return checkStored(decodeOutcome(wire));
 }
 
+export function isStored(outcome: Outcome): boolean {
+  return !outcome.headers[NOT_STORED_HEADER];
+}
+
 export function checkStored(outcome: Outcome): Outcome {
-  if (outcome.headers[NOT_STORED_HEADER]) throw new NotStoredError();
+  if (!isStored(outcome)) throw new NotStoredError();
   return outcome;
 }
 

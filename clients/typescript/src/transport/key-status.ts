@@ -1,0 +1,96 @@
+// Asks what has become of a key, and cancels it. The server derives a route's folded path and hashed principal.
+import { explicitOperation, nameText } from '../contract/identity.js';
+import { ConfigurationError, hasCode, SemelError, unsupported } from '../values/errors.js';
+import { toNote } from '../values/limits.js';
+import { type MessageId, messageKey } from '../values/message-key.js';
+import { decodeOutcome, isStored, type Outcome } from '../values/outcome.js';
+import type { RecordId, StoredRecord } from '../values/wire.js';
+import type { CallOptions } from './options.js';
+import type { Call, Transport } from './transport.js';
+
+const STATES = ['not_started', 'in_progress', 'indeterminate', 'completed', 'cancelled'] as const;
+const ROUTE = /^[a-z]+ \//i;
+/** How the store refuses an owner whose key was cancelled. */
+const DISOWNED = ['stale_fence', 'wrong_state', 'lease_lapsed', 'outcome_immutable'];
+
+export interface StatusParams extends CallOptions {
+  /** For a route: its `operation`, or else the method and the whole path as sent, such as `POST /api/orders/7/pay`. */
+  operation: string;
+  /** The key, or the id that `consume` or `importRows` was given. */
+  key: MessageId;
+  /** What the route's `principal` function returns. Pass `''` or `null` for a guest. Leave it out if keys have none. */
+  principal?: string | number | bigint | null;
+  /** Defaults to the client's tenant, then to the token's. */
+  tenant?: string | number | bigint | null;
+  /** Up to 4 earlier names of the operation. */
+  formerly?: readonly string[];
+}
+
+export interface CancelParams extends StatusParams {
+  /** For the key's history and the audit log. */
+  reason?: string;
+}
+
+/** What has become of a key. */
+export interface KeyStatus {
+  /** Only `cancelled` means that the request has not run and never will. After `not_started` it still may. */
+  readonly state: (typeof STATES)[number];
+  /** The result of a `completed` key, if it can be replayed and the token has `read_outcomes`. */
+  readonly outcome?: Outcome;
+}
+
+/** The middleware shortens a long `operation` in another way than a long path, and the two may look alike. */
+function spellings(operation: unknown): string[] {
+  if (typeof operation !== 'string' || !operation) {
+    throw new ConfigurationError("operation must be a name, or a request's method and path, such as 'POST /orders'.");
+  }
+  const stored = explicitOperation(operation);
+  return stored !== operation && ROUTE.test(operation) ? [operation, stored] : [stored];
+}
+
+/** The members that name a key in both calls. */
+export function keyCommand({ operation, key, principal, tenant, formerly = [] }: StatusParams, defaultTenant?: string) {
+  if (!Array.isArray(formerly)) throw new ConfigurationError("formerly must be a list, such as ['order.create'].");
+  const [current, ...others] = [operation, ...formerly].flatMap(spellings);
+  const record = {
+    operation: current,
+    key: messageKey(key),
+    principal: principal === null ? '' : nameText(principal, 'principal must be'),
+    tenant: nameText(tenant, 'tenant must be') ?? defaultTenant,
+  };
+  return { record, formerly: others };
+}
+
+export function cancelCommand(params: CancelParams, defaultTenant?: string): object {
+  const reason = toNote(String(params.reason ?? '')).trim() || undefined;
+  return { ...keyCommand(params, defaultTenant), reason };
+}
+
+export async function askKey(
+  transport: Transport,
+  method: 'key-status' | 'cancel',
+  command: object,
+  { signal, timeoutMs, trace }: CallOptions,
+): Promise<KeyStatus> {
+  const call: Call = { signal, timeoutMs, trace, owner: method === 'cancel' };
+  const answer = await transport
+    .call<{ state: string; record?: StoredRecord }>(method, command, call)
+    .catch((error) => {
+      throw hasCode(error, 'not_found') ? unsupported(method, error) : error;
+    });
+  const state = STATES.find((known) => known === answer.state) ?? 'indeterminate';
+  const outcome = state === 'completed' && answer.record?.outcome && decodeOutcome(answer.record.outcome);
+  return outcome && isStored(outcome) ? { state, outcome } : { state };
+}
+
+/** Whether the store refused an owner's call because the key was cancelled. False if that cannot be learned. */
+export async function lostToCancel(transport: Transport, record: RecordId, error: unknown): Promise<boolean> {
+  if (!hasCode(error, ...DISOWNED)) return false;
+  try {
+    const command = { record: { ...record, principal: record.principal ?? '' } };
+    return (await askKey(transport, 'key-status', command, {})).state === 'cancelled';
+  } catch (failure) {
+    if (failure instanceof SemelError) return false;
+    throw failure;
+  }
+}

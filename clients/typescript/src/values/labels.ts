@@ -1,0 +1,22 @@
+// The labels that a handler gives its record together with the outcome.
+import { toNote } from './limits.js';
+
+const LABELS_MAX = 16;
+const LABEL_NAME_BYTES_MAX = 64;
+const LABEL_VALUE_BYTES_MAX = 256;
+
+function toText(value: unknown, maxBytes: number): string {
+  try {
+    return toNote(String(value ?? ''), maxBytes).trim();
+  } catch {
+    return '';
+  }
+}
+
+/** An effect may have happened by now, so a label that the server would refuse is cut, or left out with `false`. */
+export function addLabel(labels: Map<string, string>, name: unknown, value: unknown): boolean {
+  const [key, text] = [toText(name, LABEL_NAME_BYTES_MAX), toText(value, LABEL_VALUE_BYTES_MAX)];
+  if (!key || !text || (labels.size >= LABELS_MAX && !labels.has(key))) return false;
+  labels.set(key, text);
+  return true;
+}
