@@ -62,12 +62,25 @@ export function classify(status: number, headers: Headers, text: string): Attemp
   return { kind: 'refusal', retry: true, reason };
 }
 
+/** Any other expired key has an unknown effect. */
+export function isCancelled({ kind, reason }: Attempt): boolean {
+  return reason === 'key_expired' && kind !== 'unknown';
+}
+
+/** Whether the server has a record of a request with this key that it did not refuse. */
+export function showsUse({ kind, reason, response }: Attempt): boolean {
+  const replayed = response?.headers.get('idempotent-replayed') === 'true';
+  return kind === 'unknown' && (replayed || reason === 'key_reused' || reason === 'outcome_not_stored');
+}
+
 /** Reads an attempt together with the one before it. */
 export function combine(before: Attempt | undefined, now: Attempt): Attempt {
   if (before?.kind !== 'refusal') return now;
   const status = before.response?.status;
   const repeated = { kind: 'repeated_refusal', retry: false } as const;
-  if (now.kind === 'refusal' && now.response?.status === status) return { ...now, ...repeated };
+  // A handler may relay another service's cancellation, so that too counts only if it is repeated.
+  const isAlike = now.response?.status === status && isCancelled(now) === isCancelled(before);
+  if (now.kind === 'refusal' && isAlike) return { ...now, ...repeated };
   // A refusal that sets a cookie makes its own repeat another caller's request. A 401 or 403 is not recorded.
   const isRecorded = now.reason === 'key_reused' && before.reason === 'status' && status !== 401 && status !== 403;
   return isRecorded ? { ...before, ...repeated, recorded: true } : now;

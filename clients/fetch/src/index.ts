@@ -1,6 +1,6 @@
 // `fetch` with one idempotency key for each intent. docs/guides/callers.md explains the rules.
 
-import { type Attempt, attempt, combine, retryAfterMs } from './attempt.js';
+import { type Attempt, attempt, combine, isCancelled, retryAfterMs, showsUse } from './attempt.js';
 import { checksumOf, isSameTarget, newKey, type SendInit, serialize } from './request.js';
 import { type Intent, type KeyValueStorage, openStorage } from './storage.js';
 
@@ -80,6 +80,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
     const { key, firstSent } = keepsKey || isCorrected ? old : { key: newKey(), firstSent: new Date().toISOString() };
     const unknown = isCorrected ? old.unknown : 0;
     const intent: Intent = { name, key, firstSent, state: 'pending', request, checksum, unknown };
+    if (isCorrected && old.used) intent.used = true;
     remove(intents, (one) => one === old);
     intents.push(intent);
     return intent;
@@ -181,11 +182,15 @@ function keyOf(intent: { key: string }): string {
 }
 
 /** Applies an attempt to its pending intent. */
-function settle(intents: Intent[], intent: Intent, { kind, retry, reason, recorded, response }: Attempt): void {
+function settle(intents: Intent[], intent: Intent, now: Attempt): void {
+  const { kind, retry, reason, recorded, response } = now;
+  if (showsUse(now)) intent.used = true;
   if (kind === 'no_effect') intent.unknown -= 1;
   if (kind === 'repeated_refusal') intent.unknown -= 2;
-  const isRefused = kind === 'replayed_refusal' || (intent.unknown === 0 && !retry);
-  if (reason === 'key_expired' || (isRefused && recorded)) intent.spent = true;
+  // A cancel succeeds only if no attempt has begun. So if one is known to have, it ran for another principal or route.
+  const isVoid = kind === 'repeated_refusal' && isCancelled(now) && !intent.used;
+  const isRefused = kind === 'replayed_refusal' || isVoid || (intent.unknown === 0 && !retry);
+  if ((reason === 'key_expired' && kind !== 'refusal') || (isRefused && recorded)) intent.spent = true;
   const isInvalid = kind === 'repeated_refusal' && reason === 'status' && [400, 422].includes(response?.status ?? 0);
   if (isInvalid && !isRefused) intent.invalid = true;
   if (kind !== 'success' && !isRefused) return;

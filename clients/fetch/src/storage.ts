@@ -17,8 +17,10 @@ export interface Intent {
   checksum: number;
   /** Attempts that may have had an effect. Each is counted before it is sent, so a crash leaves it counted. */
   unknown: number;
-  /** The key is never sent again: it has expired, or the server replays a refusal for it. */
+  /** The key is never sent again: it has expired or was cancelled, or the server replays a refusal for it. */
   spent?: boolean;
+  /** A response has shown that the key was used, so a cancellation does not prove that nothing happened. */
+  used?: boolean;
   /** The application rejects the request as invalid, but an earlier attempt is unknown. A correction keeps the key. */
   invalid?: boolean;
 }

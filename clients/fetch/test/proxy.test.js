@@ -206,6 +206,34 @@ describe('through the proxy', { concurrency: true }, () => {
     assert.deepEqual([route.sent.length, route.calls.length], [3, 1]);
   });
 
+  async function cancel(route, key) {
+    const body = JSON.stringify({ record: { operation: `POST ${new URL(route.url).pathname}`, key } });
+    const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body };
+    assert.equal((await (await fetch(`${servers.node}/v1/cancel`, init)).json()).state, 'cancelled');
+  }
+
+  for (const kind of ['orders', 'stripe']) {
+    test(`a cancelled key is refused, although earlier attempts had no answer (${kind})`, async () => {
+      const route = servers.route({ kind, hideHeaders: true, faults: ['drop', GIVE_UP] });
+      const intents = open();
+      const { key } = await intents.send('a', route.url, tea);
+      await cancel(route, key);
+      assert.deepEqual(outcome(await intents.resume({ key })), ['refused', 'key_expired', 410]);
+      assert.deepEqual(await intents.send('a', route.url, tea), { state: 'refused', key });
+      assert.deepEqual([await intents.pending(), route.calls], [[], []]);
+      assert.equal((await intents.send('a', route.url, { body: 'coffee' })).state, 'done');
+    });
+  }
+
+  test('a cancelled key stays pending if an earlier attempt showed that it has run', async () => {
+    const route = servers.route({ faults: [[500, { 'idempotent-replayed': 'true' }]] });
+    const intents = open();
+    const { key } = await intents.send('a', route.url, tea);
+    await cancel(route, key);
+    assert.deepEqual(outcome(await intents.resume({ key })), ['pending', 'key_expired', 410]);
+    assert.deepEqual(await intents.resume({ key }), { state: 'pending', key, reason: 'key_expired' });
+  });
+
   test('an intent that the server may have forgotten is not sent', async () => {
     const route = servers.route({ faults: ['lose', GIVE_UP] });
     const storage = asyncStorage();

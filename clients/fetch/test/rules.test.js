@@ -157,3 +157,21 @@ test("a replay of another service's error is no refusal, since the handler may h
   const body = JSON.stringify({ code: 'key_missing', effect: 'none', retryable: false });
   assert.equal(classify(400, new Headers({ 'idempotent-replayed': 'true' }), body).kind, 'unknown');
 });
+
+test('a cancellation counts only if it is repeated, and if no attempt has met a used key', async (t) => {
+  const problem = (status, code, effect) => () => Response.json({ code, effect, retryable: false }, { status });
+  const cancelled = problem(410, 'key_expired', 'none');
+  const cases = {
+    relayed: [cancelled, problem(409, 'outcome_indeterminate', 'unknown')],
+    reused: [problem(422, 'key_reused', 'none'), cancelled, cancelled],
+    notStored: [problem(410, 'outcome_not_stored', 'unknown'), cancelled, cancelled],
+  };
+  const fetch = answer(t, 201);
+  for (const [name, responses] of Object.entries(cases)) {
+    fetch.mock.mockImplementation(() => responses.shift()());
+    const intents = createIntents({ ...options, storage: mapStorage() });
+    let result = await intents.send(name, API);
+    if (responses.length > 0) result = await intents.resume(result);
+    assert.deepEqual([result.state, responses.length], ['pending', 0], name);
+  }
+});
