@@ -1,9 +1,9 @@
-// Lists breaking changes between two directories of the TypeScript SDK, and writes into the first.
+// Lists breaking changes between two directories of the TypeScript SDK or of semel-fetch, and writes into the first.
 //
 // The compiler decides whether each export can stand in for the released one. A released type X is renamed to
 // ReleasedX, and references to X mean today's type, as in a user's program. So adding a method to a class is no break.
 import { execFileSync } from 'node:child_process';
-import { readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 
 const [released, current] = process.argv.slice(2);
@@ -13,18 +13,18 @@ const INPUT = /(Options|Params|Init)$|^(ImportItem|Logger|Resolver|Verdict)$/;
 const OPTIONS = {
   strict: true,
   module: ts.ModuleKind.Node16,
-  types: ['node'],
+  types: existsSync(`${current}/node_modules/@types/node`) ? ['node'] : [],
   typeRoots: [`${current}/node_modules/@types`],
 };
 
 /** Emits a package's declarations, and maps its entry points to their modules. */
 function declare(directory, output) {
-  const flags = ['--project', `${directory}/src`, '--outDir', output, '--emitDeclarationOnly', '--noCheck'];
+  const project = existsSync(`${directory}/src/tsconfig.json`) ? `${directory}/src` : directory;
+  const flags = ['--project', project, '--outDir', output, '--emitDeclarationOnly', '--noCheck'];
   execFileSync(`${current}/node_modules/.bin/tsc`, flags, { stdio: 'inherit' });
   const entries = Object.entries(JSON.parse(readFileSync(`${directory}/package.json`, 'utf8')).exports);
-  return new Map(
-    entries.filter(([, to]) => to.import).map(([name, to]) => [name, to.import.replace('./dist/esm', output)]),
-  );
+  const modules = entries.map(([name, to]) => [name, (to.import ?? to).replace(/^\.\/dist(\/esm)?/, output)]);
+  return new Map(modules.filter(([, module]) => module.endsWith('.js')));
 }
 
 const isPrivate = (member) => /^(#|private |protected )/.test(member.getText());
