@@ -48,6 +48,8 @@ type Claim struct {
 	nested    bool  // a proxy in front owns the key, renews its lease and reports the outcome
 	fenced    *bool // see call.Options
 	freed     atomic.Bool
+	hasSteps  bool        // it begins only with its first step
+	cancelled atomic.Bool // the store has said so
 
 	mu            sync.Mutex
 	lease         time.Duration
@@ -55,6 +57,7 @@ type Claim struct {
 	renewal       *time.Timer
 	ended         bool
 	cancelHandler context.CancelCauseFunc
+	labels        map[string]string
 }
 
 func newClaim(ctx context.Context, client *Client, request claimRequest, answer *claimAnswer) *Claim {
@@ -73,6 +76,7 @@ func newClaim(ctx context.Context, client *Client, request claimRequest, answer 
 		grant:         ownerRequest{Record: answer.record(request), Fence: answer.Fence},
 		proof:         answer.proof(request),
 		nested:        answer.Nested,
+		hasSteps:      answer.Steps,
 		lease:         millis(answer.LeaseMS),
 	}
 }
@@ -219,7 +223,7 @@ func (c *Claim) end(cause error) {
 
 // invoke calls the handler. If that fails or panics, it releases or suspends the key.
 func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error) error {
-	handlerCtx, cancel := context.WithCancelCause(ctx)
+	handlerCtx, cancel := context.WithCancelCause(c.labelling(ctx))
 	defer cancel(nil)
 	c.mu.Lock()
 	if c.cancelHandler = cancel; c.ended {
@@ -276,11 +280,17 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 	// The caller gets the outcome too, and may change it while the report is queued. One byte too many marks an excess.
 	bodyBytes := len(outcome.Body)
 	outcome.Body, outcome.Headers = slices.Clone(outcome.Body[:min(bodyBytes, maxOutcomeBytes+1)]), maps.Clone(outcome.Headers)
+	labels := c.outcomeLabels()
 	return &report{claim: c, verb: "complete", status: outcome.Status, bytes: outcome.size(), send: func(call caller) error {
 		dropped, err := storeOutcome(outcome, func(outcome *Outcome) error {
 			request := c.grant
-			request.Outcome = outcome
-			if err := call("complete", request, nil); !c.needsProof(err) {
+			request.Outcome, request.Labels = outcome, labels
+			err := call("complete", request, nil)
+			if request.mayBeRefusedForLabels(err) {
+				request.Labels = nil
+				err = call("complete", request, nil)
+			}
+			if !c.needsProof(err) {
 				return err
 			}
 			request.grantProof = c.proof
@@ -332,6 +342,16 @@ func (c *Claim) releaseReport(evidence string) *report {
 
 // releaseErasesCheckpoint reports whether an earlier attempt's checkpoint would be lost. Under OnFailure it stays.
 func (c *Claim) releaseErasesCheckpoint() bool { return c.Checkpoint != nil && c.OnFailure == "" }
+
+// giveUp ends an attempt that could not begin, and returns its error.
+func (c *Claim) giveUp(err error, abandon func()) error {
+	if c.lostToCancel(err) {
+		c.end(nil)
+		return c.cancelledError()
+	}
+	abandon()
+	return err
+}
 
 // abandon releases a key whose handler never started, in the background.
 func (c *Claim) abandon() {

@@ -135,13 +135,17 @@ func (c *Client) do(
 	}
 	if claim.nested && options.HTTP != nil {
 		options.HTTP.Nested = true
-		result.Value, err = handler(ctx, claim)
+		result.Value, err = handler(claim.labelling(ctx), claim)
 		return result, err
 	}
 	if err := claim.begin(ctx, request, claimedAt); err != nil {
-		claim.abandon()
-		return result, err
+		return result, claim.giveUp(err, claim.abandon)
 	}
+	defer func() {
+		if claim.cancelled.Load() {
+			result, err = Result[Outcome]{}, claim.cancelledError()
+		}
+	}()
 	invoke := func(ctx context.Context) (err error) {
 		result.Value, err = handler(ctx, claim)
 		return err

@@ -17,7 +17,7 @@ const (
 type Action string
 
 const (
-	// ActionAck means that the message has taken effect, now or earlier.
+	// ActionAck means that the message has taken effect, now or earlier, or that its key was cancelled.
 	ActionAck Action = "ack"
 	// ActionRetry means that the message should be handled again after [Decision.Delay]. Unless its handler has failed, keep
 	// the delivery and call again, as the README shows. A broker counts each redelivery, and at its limit may drop the message.
@@ -62,7 +62,7 @@ var nullOutcome = jsonOutcome([]byte("null"))
 // [CodeMisconfigured] is retried too, because the message is not at fault.
 func Decide(err error) Decision {
 	switch e := details(err); {
-	case err == nil, completedEarlier(err):
+	case err == nil, completedEarlier(err), wasCancelled(err):
 		return Decision{Action: ActionAck, Err: err}
 	case e.Code == CodeConflict, e.Code == CodeExpired, e.Code == CodeInvalidArgument:
 		return Decision{Action: ActionDeadLetter, Err: err}
@@ -75,5 +75,5 @@ func Decide(err error) Decision {
 // have run.
 func completedEarlier(err error) bool {
 	e := details(err)
-	return e.Code == CodeNotStored || e.Code == CodeExpired && e.Reason != "too_old"
+	return e.Code == CodeNotStored || e.Code == CodeExpired && e.Reason != "too_old" && e.Reason != reasonCancelled
 }

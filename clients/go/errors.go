@@ -21,7 +21,8 @@ const (
 	// CodeIndeterminate means that the effect may have happened. Unless [Error.MayRunAgain] is set, the key is blocked
 	// until it is resolved.
 	CodeIndeterminate Code = "indeterminate"
-	// CodeExpired means that the key is too old to replay. It does not run again.
+	// CodeExpired means that the key is too old to replay, or that it was cancelled, in which case [Error.Reason] is
+	// "cancelled" and its request has not run. It does not run from now on.
 	CodeExpired Code = "expired"
 	// CodeNotStored means that an earlier attempt completed, but its value was not kept or does not fit the result type.
 	CodeNotStored Code = "not_stored"
@@ -45,9 +46,18 @@ const (
 	CodeMisconfigured Code = "misconfigured"
 	// CodeNotFound means that there is no such record.
 	CodeNotFound Code = "not_found"
+	// CodeTooLate means that [Client.Cancel] changed nothing, because a request has or may have taken effect.
+	CodeTooLate Code = "too_late"
 
 	codeOwnerMayAct Code = "owner_may_act"
 )
+
+const reasonCancelled = "cancelled"
+
+func wasCancelled(err error) bool {
+	e := details(err)
+	return e.Code == CodeExpired && e.Reason == reasonCancelled
+}
 
 // Error is the error type of this package.
 type Error struct {

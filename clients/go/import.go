@@ -41,7 +41,7 @@ type ImportStats struct {
 	Applied, Skipped int
 	// Indeterminate rows are blocked until they are resolved, unless [OnFailure] lets the next run repeat them.
 	Indeterminate int
-	// Failed rows did not take effect in this run, for example because of a conflict or an invalid key.
+	// Failed rows did not take effect in this run, for example because of a conflict, or an invalid or cancelled key.
 	Failed int
 }
 
@@ -158,7 +158,7 @@ func (im *importer[T]) count(row *importRow[T], replayed bool, err error) {
 		fatal = e.Err != nil // Without a cause it is an earlier run's.
 	default:
 		im.stats.Failed++
-		fatal = e.Code != CodeNoEffect && e.Code != CodeInProgress && Decide(err).Action != ActionDeadLetter
+		fatal = e.Code != CodeNoEffect && e.Code != CodeInProgress && Decide(err).Action == ActionRetry
 	}
 	if err != nil {
 		named := fmt.Errorf("row %q: %w", row.id, err)

@@ -101,8 +101,7 @@ func (b *importBatch[T]) start(ctx context.Context, row *importRow[T]) {
 	}
 	sentAt := time.Now()
 	if err := b.completeAnd(ctx, batchCall{"begin": row.claim.beginRequest()})[0].err; err != nil {
-		b.abandon(row)
-		b.finish(row, false, err)
+		b.finish(row, false, row.claim.giveUp(err, func() { b.abandon(row) }))
 		return
 	}
 	row.claim.extend(sentAt, row.claim.lease)
@@ -125,10 +124,10 @@ func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) [
 		return b.client.transport.batch(ctx, b.client.timeout, others)
 	}
 	request := row.claim.grant
-	request.Outcome = &nullOutcome
+	request.Outcome, request.Labels = &nullOutcome, row.claim.outcomeLabels()
 	results := b.client.transport.batch(ctx, b.client.recordTimeout, append([]batchCall{{"complete": request}}, others...))
 	row.claim.end(nil)
-	if err := results[0].err; row.claim.needsProof(err) {
+	if err := results[0].err; row.claim.needsProof(err) || request.mayBeRefusedForLabels(err) {
 		b.finish(row, false, row.claim.complete(nullOutcome, false))
 	} else {
 		b.client.reports.followUp(row.claim.completeReport(nullOutcome), err)

@@ -43,7 +43,7 @@ type Params struct {
 	ReplayWindow, EvidenceWindow time.Duration
 	// FirstSentAt is when the request was first made. One older than the evidence window gets [CodeExpired].
 	FirstSentAt time.Time
-	// Labels are shown to resolvers and operators. There can be 16.
+	// Labels are shown to resolvers and operators, and "semel find" searches their values. There can be 16.
 	Labels map[string]string
 }
 

@@ -122,7 +122,7 @@ func (q *reportQueue) deliverBy(r *report, call caller) error {
 func (q *reportQueue) followUp(r *report, err error) {
 	if isTemporary(err) {
 		q.add(r)
-	} else if err != nil {
+	} else if err != nil && !(r.claim.hasSteps && r.claim.lostToCancel(err)) {
 		r.log("the store refused a report", "error", err)
 	}
 }

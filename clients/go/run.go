@@ -32,6 +32,9 @@ func Run[T any](
 		result.Value = value
 		return outcomeOf(claim, &value), nil
 	})
+	if wasCancelled(err) {
+		return Result[T]{}, err
+	}
 	if !raw.Replayed {
 		return result, err
 	}

@@ -160,7 +160,7 @@ func (a *stepAttempt) complete(claim *Claim, outcome Outcome) error {
 	case len(unreached) > 0:
 		reason = strings.ReplaceAll(contract.StepSkipped, "{value}", unreached[0].name)
 	default:
-		if err := claim.complete(outcome, false); ErrorCode(details(err).Err) != "wrong_state" {
+		if err := claim.complete(outcome, false); ErrorCode(details(err).Err) != "wrong_state" || claim.cancelled.Load() {
 			return err
 		}
 	}

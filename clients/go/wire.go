@@ -141,6 +141,9 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 		}
 	case CodeExpired:
 		err.Message = "the key has expired, so it is neither replayed nor run again"
+		if a.Reason == reasonCancelled {
+			err.Message = contract.ProblemCancelled.Detail
+		}
 	default:
 		err = unavailable(fmt.Errorf("unexpected answer %q to a claim", a.Answer))
 	}
@@ -149,17 +152,24 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 
 // An ownerRequest is any call that carries a fence.
 type ownerRequest struct {
-	Record   RecordID `json:"record"`
-	Fence    uint64   `json:"fence,string"`
-	LeaseMS  uint32   `json:"lease_ms,omitempty"`
-	Outcome  *Outcome `json:"outcome,omitempty"`
-	Evidence string   `json:"evidence,omitempty"`
-	Reason   string   `json:"reason,omitempty"`
-	InFlight bool     `json:"in_flight,omitempty"`
-	Ended    bool     `json:"ended,omitempty"`
-	Fenced   bool     `json:"fenced,omitempty"`
+	Record   RecordID          `json:"record"`
+	Fence    uint64            `json:"fence,string"`
+	LeaseMS  uint32            `json:"lease_ms,omitempty"`
+	Outcome  *Outcome          `json:"outcome,omitempty"`
+	Evidence string            `json:"evidence,omitempty"`
+	Reason   string            `json:"reason,omitempty"`
+	InFlight bool              `json:"in_flight,omitempty"`
+	Ended    bool              `json:"ended,omitempty"`
+	Fenced   bool              `json:"fenced,omitempty"`
+	Labels   map[string]string `json:"labels,omitempty"`
 	*Checkpoint
 	*grantProof
+}
+
+// mayBeRefusedForLabels reports whether a complete that failed like this may succeed without its labels, as on a node
+// that is older than the one that granted the claim. A label must never cost an outcome.
+func (r ownerRequest) mayBeRefusedForLabels(err error) bool {
+	return len(r.Labels) > 0 && ErrorCode(err) == CodeInvalidArgument
 }
 
 // grantProof lets an outcome be recorded although a restore has lost its claim.
@@ -259,8 +269,10 @@ func inUnits(d, unit time.Duration) uint32 {
 }
 
 // statement fits an error's text into a reason or evidence, so that the server does not reject the call.
-func statement(text string) string {
-	return strings.TrimSpace(strings.ToValidUTF8(text[:min(len(text), maxStatementBytes)], ""))
+func statement(text string) string { return cut(text, maxStatementBytes) }
+
+func cut(text string, maxBytes int) string {
+	return strings.TrimSpace(strings.ToValidUTF8(text[:min(len(text), maxBytes)], ""))
 }
 
 func newUUID() string {

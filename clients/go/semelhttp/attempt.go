@@ -166,7 +166,9 @@ func (a *attempt) markNoEffect(header http.Header) {
 
 // finish ends the response. A client gets a whole response that is still to be recorded only if a receipt backs it.
 func (a *attempt) finish(err error) {
-	if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect && !a.extras.Nested && !a.extras.Queued {
+	// Only the store's word that the key was cancelled before the first step ends an attempt like this.
+	isCancelled := semel.ErrorCode(err) == semel.CodeExpired
+	if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect && !isCancelled && !a.extras.Nested && !a.extras.Queued {
 		logger := a.logger.With("operation", a.claim.ID.Operation, "downstream_key", a.claim.DownstreamKey, "error", err)
 		if a.claim.OnFailure.MayRunAgain() {
 			logger.Warn("semel: a request failed, and its retry may run again")
@@ -176,11 +178,13 @@ func (a *attempt) finish(err error) {
 	}
 	switch isUnfinished := errors.Is(err, call.ErrUnfinished); {
 	case a.out.detached:
-	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut && !isUnfinished, a.extras.Durable && a.extras.Queued:
+	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut && !isUnfinished && !isCancelled, a.extras.Durable && a.extras.Queued:
 		a.out.finish()
 	case a.out.streaming:
 		a.out.breakOff()
 		panic(http.ErrAbortHandler)
+	case isCancelled:
+		writeResponse(a.w, a.settings.Respond(a.head, a.scope, *a.storeAnswer(semel.Result[semel.Outcome]{}, err)))
 	case isUnfinished:
 		a.refuse(contract.ProblemUnfinished.New())
 	case a.cut:

@@ -8,7 +8,7 @@ import (
 )
 
 var (
-	expiredTexts = map[string]ProblemText{"too_old": ProblemTooOld, "forgotten": ProblemForgotten}
+	expiredTexts = map[string]ProblemText{"too_old": ProblemTooOld, "forgotten": ProblemForgotten, "cancelled": ProblemCancelled}
 	heldTexts    = map[string]string{
 		"method_changed": HeldMethodChanged, "attempts_max": HeldAttemptsMax,
 		"resend_window": HeldResendWindow, "other_service": HeldOtherService, "other_name": HeldOtherName,

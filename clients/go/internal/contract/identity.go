@@ -123,7 +123,7 @@ func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, lega
 func (s *Settings) currentIdentity(r *Request, key string, scope Scope, digest fingerprint.Digest) Identity {
 	name := Name{Operation: r.Operation(scope.Operation), Key: key}
 	if scope.Principal != "" {
-		name.Principal = hexDigest(scope.Principal)
+		name.Principal = HashPrincipal(scope.Principal)
 	}
 	if s.isWebhook() {
 		name.Key = s.subscriberKey(r, key)

@@ -1,0 +1,174 @@
+package semel_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/test"
+)
+
+func keyOf(params semel.Params) semel.KeyParams {
+	return semel.KeyParams{Operation: params.Operation, Key: params.Key, Principal: params.Principal}
+}
+
+func mustNotRun(context.Context, *semel.Claim) (string, error) { panic("it ran") }
+
+func isCancelled(t *testing.T, err error) {
+	t.Helper()
+	test.HasCode(t, err, semel.CodeExpired)
+	test.Mentions(t, err, "was cancelled; its request has not run")
+}
+
+func answering(verb string, status int, body string) semel.Config {
+	return semel.Config{WrapTransport: test.Intercept(verb, func(*http.Request, http.RoundTripper) (*http.Response, error) {
+		return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(body))}, nil
+	})}
+}
+
+func TestCancelledKeyNeverRuns(t *testing.T) {
+	store, params, ctx := test.Store(t), test.Params(), t.Context()
+	test.Equal(t, test.Must(store.Client.Status(ctx, keyOf(params))).State, semel.KeyNotStarted)
+	store.LoseAnswer("cancel")
+	test.Equal(t, test.Must(store.Client.Cancel(ctx, keyOf(params), strings.Repeat("é", 999))), semel.KeyStatus{State: semel.KeyCancelled})
+	test.Equal(t, test.Must(store.Client.Status(ctx, keyOf(params))).State, semel.KeyCancelled)
+	_, err := semel.Run(ctx, store.Client, params, mustNotRun)
+	isCancelled(t, err)
+	decision := semel.Consume(ctx, store.Client, params, func(context.Context, *semel.Claim) error { panic("it ran") })
+	test.Equal(t, decision.Action, semel.ActionAck)
+}
+
+func TestLostCancelIsAnErrorAndTellsWhatHappened(t *testing.T) {
+	client, params, ctx := test.Store(t).Client, test.Params(), t.Context()
+	loses := func(want semel.KeyState) *semel.Outcome {
+		status, err := client.Cancel(ctx, keyOf(params), "")
+		test.HasCode(t, err, semel.CodeTooLate)
+		test.Equal(t, status.State, want)
+		test.Equal(t, test.Must(client.Status(ctx, keyOf(params))), status)
+		return status.Outcome
+	}
+	test.Must(semel.Run(ctx, client, params, func(context.Context, *semel.Claim) (int, error) {
+		loses(semel.KeyInProgress)
+		return 7, nil
+	}))
+	test.Equal(t, string(loses(semel.KeyCompleted).Body), "7")
+	params.Key = "failed"
+	test.Suspend(t, params)
+	loses(semel.KeyIndeterminate)
+
+	client = test.Client(t, answering("cancel", 200, `{"state": "of_a_later_release"}`))
+	status, err := client.Cancel(ctx, keyOf(params), "")
+	test.HasCode(t, err, semel.CodeTooLate)
+	test.Equal(t, status.State, semel.KeyIndeterminate)
+}
+
+func TestCancelNeedsAServerThatHasIt(t *testing.T) {
+	client := test.Client(t, answering("cancel", 404, `{"code": "not_found", "effect": "none"}`))
+	_, err := client.Cancel(t.Context(), keyOf(test.Params()), "")
+	test.Mentions(t, err, "upgrade every node to 0.4.0")
+}
+
+func TestCancelRefusesAnAmbiguousName(t *testing.T) {
+	client, params, ctx := test.Store(t).Client, test.Params(), t.Context()
+	params.Principal = "user-1"
+	test.Must(semel.Run(ctx, client, params, func(context.Context, *semel.Claim) (int, error) { return 7, nil }))
+	for advice, key := range map[string]semel.KeyParams{
+		"belong to users":           {Operation: params.Operation, Key: params.Key},
+		"either Principal or Guest": {Operation: params.Operation, Key: params.Key, Principal: "user-1", Guest: true},
+		"are required":              {Operation: params.Operation},
+		"percent-encode":            {Operation: "POST /caf\xe9", Key: "k"},
+		"own method and path":       {Operation: "pay", Key: "k", Formerly: []string{"POST /orders/{id}/pay"}},
+	} {
+		_, err := client.Cancel(ctx, key, "")
+		test.Mentions(t, err, advice)
+	}
+	test.Must(client.Cancel(ctx, semel.KeyParams{Operation: params.Operation, Key: params.Key, Guest: true}, ""))
+
+	renamed := test.Must(client.WithRename(semel.Rename{Operation: "new", Formerly: []string{params.Operation}}))
+	params.Operation = "new"
+	_, err := renamed.Cancel(ctx, keyOf(params), "")
+	test.HasCode(t, err, semel.CodeTooLate)
+}
+
+func TestCancelWinsAgainstAStagedClaim(t *testing.T) {
+	params := test.Params()
+	client := test.Client(t, semel.Config{WrapTransport: test.Intercept("begin",
+		func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+			test.Must(test.Store(t).Client.Cancel(t.Context(), keyOf(params), ""))
+			return next.RoundTrip(r)
+		})})
+	_, err := semel.Run(t.Context(), client, params, mustNotRun)
+	isCancelled(t, err)
+}
+
+func TestCancelWinsBeforeTheFirstStep(t *testing.T) {
+	step := func(ctx context.Context, options ...semel.StepOption) (string, error) {
+		return semel.Once(ctx, "charge", func(context.Context) (string, error) { panic("it ran") }, options...)
+	}
+	for name, rest := range map[string]func(context.Context) (string, error){
+		"a step":           func(ctx context.Context) (string, error) { return step(ctx) },
+		"an optional step": func(ctx context.Context) (string, error) { return step(ctx, semel.Optional()) },
+		"an ignored error": func(ctx context.Context) (string, error) { step(ctx); return "paid", nil },
+		"no step":          func(context.Context) (string, error) { return "paid", nil },
+		"no effect":        func(context.Context) (string, error) { return "", semel.NoEffect(io.EOF) },
+		"a long wait":      func(ctx context.Context) (string, error) { <-ctx.Done(); return "", ctx.Err() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			client, params := test.Store(t).Client, test.Params()
+			params.Lease = 5 * time.Second
+			result, err := semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (string, error) {
+				test.Must(client.Cancel(t.Context(), keyOf(params), ""))
+				return rest(ctx)
+			})
+			isCancelled(t, err)
+			test.Equal(t, result.Value, "")
+			test.Equal(t, test.Must(client.Status(t.Context(), keyOf(params))).State, semel.KeyCancelled)
+		})
+	}
+}
+
+func TestImportGoesOnPastCancelledRows(t *testing.T) {
+	client, ctx := test.Store(t).Client, t.Context()
+	params := func(row int) semel.Params { return semel.Params{Operation: "row", Key: fmt.Sprint(row)} }
+	test.Must(client.Cancel(ctx, keyOf(params(0)), ""))
+	var applied []int
+	stats, err := semel.Import(ctx, client, func(yield func(int, error) bool) {
+		for row := 0; row < 4 && yield(row, nil); row++ {
+		}
+	}, semel.ImportParams[int]{Params: params, Apply: func(ctx context.Context, claim *semel.Claim, row int) error {
+		applied = append(applied, row)
+		claim.Label("row", fmt.Sprint(row))
+		_, err := client.Cancel(ctx, keyOf(params(2)), "") // It is staged in the same batch.
+		return err
+	}})
+	isCancelled(t, err)
+	test.Equal(t, stats, semel.ImportStats{Applied: 2, Failed: 2})
+	test.Equal(t, applied, []int{1, 3})
+	test.Equal(t, test.Must(client.Get(ctx, params(1).ID())).Labels, map[string]string{"row": "1"})
+}
+
+func TestCancelOrRunButNeverBoth(t *testing.T) {
+	client, params := test.Store(t).Client, test.Params()
+	for round := range 20 {
+		params.Key = fmt.Sprint(round)
+		var running sync.WaitGroup
+		ran := false
+		running.Add(1)
+		go func() {
+			defer running.Done()
+			semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (any, error) {
+				return semel.Once(ctx, "charge", func(context.Context) (any, error) { ran = true; return nil, nil })
+			})
+		}()
+		time.Sleep(time.Duration(round) * time.Millisecond)
+		_, err := client.Cancel(t.Context(), keyOf(params), "")
+		running.Wait()
+		test.Equal(t, ran, err != nil)
+	}
+}
