@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use object_store::{
-    ClientConfigKey, RetryConfig,
+    ClientConfigKey, RetryConfig, RetryError,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum},
 };
 use url::{Host, Url};
@@ -116,13 +116,23 @@ fn trim(value: &str) -> &str {
 }
 
 fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
-    Some(document.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
+    Some(document.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0.trim())
 }
 
-/// Whether an upload was refused for lack of a checksum, as in a bucket with Object Lock.
-pub(super) fn wants_checksum(error: &object_store::Error) -> bool {
-    let message = element(&error.to_string(), "Message").unwrap_or_default().to_ascii_lowercase();
-    message.contains("content-md5") || message.contains("x-amz-checksum")
+fn response(error: &object_store::Error) -> Option<&RetryError> {
+    anyhow::Chain::new(error).find_map(|cause| cause.downcast_ref())
+}
+
+/// Whether an upload may have been refused for lack of a checksum, as in a bucket with Object Lock. Providers agree on
+/// the status, but not on the code or the message.
+pub(super) fn may_want_checksum(error: &object_store::Error) -> bool {
+    response(error).and_then(RetryError::status) == Some(http::StatusCode::BAD_REQUEST)
+}
+
+/// Whether the object is missing, and not its whole bucket.
+pub(super) fn is_missing_object(error: &object_store::Error) -> bool {
+    let code = response(error).and_then(|response| element(response.body()?, "Code"));
+    matches!(error, object_store::Error::NotFound { .. }) && code != Some("NoSuchBucket")
 }
 
 /// One printable line without secrets. S3 error documents can echo the signed request, so only their code and

@@ -19,7 +19,7 @@ use tokio::{runtime::Runtime, sync::watch};
 
 use super::{
     Location, S3Options,
-    s3::{describe, wants_checksum},
+    s3::{describe, is_missing_object, may_want_checksum},
 };
 
 /// Time allowed for a request with little data, including its retries.
@@ -55,7 +55,8 @@ pub(super) struct Object {
 struct Bucket {
     name: String,
     options: S3Options,
-    with_checksums: OnceLock<Option<AmazonS3>>,
+    /// Set once an upload has succeeded with a checksum after it was refused without one.
+    with_checksums: OnceLock<AmazonS3>,
 }
 
 /// The objects below one prefix. Clones share the connections.
@@ -154,12 +155,13 @@ impl Store {
         let Some(Bucket { name, options, with_checksums }) = self.bucket.as_deref() else {
             return put(&*self.client).await;
         };
-        if let Some(Some(client)) = with_checksums.get() {
+        if let Some(client) = with_checksums.get() {
             return put(client).await;
         }
         match put(&*self.client).await {
-            Err(error) if wants_checksum(&error) => {
-                put(with_checksums.get_or_init(|| options.client(name, true).ok()).as_ref().ok_or(error)?).await
+            Err(error) if may_want_checksum(&error) => {
+                let client = options.client(name, true).map_err(|_| error)?;
+                put(&client).await.map(|()| drop(with_checksums.set(client)))
             }
             done => done,
         }
@@ -181,7 +183,7 @@ impl Store {
     pub(super) fn find(&self, name: &str, bytes_max: u64) -> Result<Option<Bytes>> {
         let found = self.request(("read", name), REQUEST_TIMEOUT, async {
             match self.client.get(&self.key(name)).await {
-                Err(error @ Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => Ok(None),
+                Err(error) if is_missing_object(&error) => Ok(None),
                 // With a policy that allows listing only below a prefix, a missing object can be a 403.
                 Err(error @ Error::PermissionDenied { .. }) => {
                     let listed = self.client.list_with_delimiter(Some(&self.prefix)).await?.objects;
@@ -233,7 +235,7 @@ impl Store {
             self.request(("delete in", ""), TRANSFER_TIMEOUT, async {
                 let mut results = self.client.delete_stream(stream::iter(batch).map(Ok).boxed());
                 while let Some(result) = results.next().await {
-                    if !matches!(result, Err(Error::NotFound { .. })) {
+                    if !result.as_ref().is_err_and(is_missing_object) {
                         result?;
                     }
                 }

@@ -20,7 +20,7 @@ class Restricted(BaseHTTPRequestHandler):
         if self.command == "POST" or "if-none-match" in self.headers:
             return error(501, "NotImplemented", "No bulk deletes or conditional writes")
         if self.command == "PUT" and "x-amz-checksum-sha256" not in self.headers:
-            return error(400, "InvalidRequest", "Object Lock needs Content-MD5 or an x-amz-checksum- header")
+            return error(400, self.server.lock_code, "Uploads to this bucket need an integrity check")
         if self.command == "DELETE" and not self.server.deletes:
             return error(403, "AccessDenied", "Objects are retained")
         with closing(HTTPConnection("127.0.0.1", self.server.s3_port)) as server:
@@ -42,13 +42,27 @@ class Restricted(BaseHTTPRequestHandler):
     do_PUT = do_POST = do_DELETE = do_GET
 
 
-@pytest.mark.slow
-def test_a_restricted_bucket(site, s3_port):
+def restricted(site, s3_port, lock_code="InvalidRequest"):
     bucket = site.box.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Restricted))
-    bucket.s3_port, bucket.deletes = s3_port, False
+    bucket.s3_port, bucket.deletes, bucket.lock_code = s3_port, False, lock_code
     threading.Thread(target=bucket.serve_forever, daemon=True).start()
     site.box.callback(bucket.shutdown)
-    endpoint = f"http://127.0.0.1:{bucket.server_port}"
+    return bucket, f"http://127.0.0.1:{bucket.server_port}"
+
+
+@pytest.mark.parametrize("code", ["InvalidRequest", "MissingContentMD5"])
+def test_object_lock_in_any_words(site, s3_port, code):
+    bucket, endpoint = restricted(site, s3_port, code)
+    bucket.deletes = True
+    [node] = site.cluster("")
+    node.complete("a")
+    node.run(f"backup --out s3://backups/locked-{code} --s3-endpoint {endpoint}")
+    site.run(f"verify s3://backups/locked-{code}")
+
+
+@pytest.mark.slow
+def test_a_restricted_bucket(site, s3_port):
+    bucket, endpoint = restricted(site, s3_port)
     url, rings = "s3://backups/restricted", "s3://backups/restricted-rings"
     site.run("keys generate --out seal.keys")
     [node] = site.cluster(SEAL + backup_config(url, keyring_url=rings, endpoint=endpoint))
