@@ -209,6 +209,9 @@ impl Observed for Observing {
             gap,
             diverged: self.consensus.diverged_members(),
             wal_stall: self.consensus.wal_stall(),
+            client_tls: self.secure.has_client_tls(),
+            keys: self.consensus.keys().held(),
+            static_tokens: self.auth.static_tokens(),
         };
         standing::shown(&status, &whole)
     }

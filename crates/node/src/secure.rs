@@ -22,6 +22,10 @@ pub(super) struct Secure {
 }
 
 impl Secure {
+    pub(crate) fn has_client_tls(&self) -> bool {
+        self.client.is_some()
+    }
+
     pub(crate) fn read(config: &Config, clock: &Arc<dyn Clock>) -> Result<Self, TlsError> {
         let tls = &config.tls;
         for door in [&tls.client, &tls.admin].into_iter().flatten() {

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use semel_core::{id::NodeId, json::Json, limits, records::quarantine::Gap};
+use semel_core::{
+    id::{NodeId, hex},
+    json::Json,
+    limits,
+    records::{quarantine::Gap, sealing::OuterKey},
+};
 use semel_raft::{DiskRoom, MemberStanding, MemberStatus, RoleWord, Status, Topology};
 use semel_storage::{progress::Progress, store::directory::EngineKind};
 
@@ -114,12 +119,20 @@ pub(super) struct Whole {
     /// Members whose committed log contradicts this node's.
     pub diverged: Vec<NodeId>,
     pub wal_stall: Duration,
+    pub client_tls: bool,
+    pub keys: Vec<OuterKey>,
+    /// Their digest and their names.
+    pub static_tokens: (String, Vec<String>),
 }
 
 /// The whole of it.
 pub(super) fn shown(status: &Status, whole: &Whole) -> Json {
     let Whole { kind, disk_bytes, room, position, records, time_rate, .. } = *whole;
     let members = status.members.iter().map(|one| member(status, one, whole));
+    let key = |key: &OuterKey| object(vec![("id", number(key.id)), ("check", text(hex(&key.check)))]);
+    let (digest, names) = &whole.static_tokens;
+    let static_tokens =
+        object(vec![("digest", text(digest)), ("names", Json::Array(names.iter().map(text).collect()))]);
     object(vec![
         ("node_id", number(status.node_id)),
         ("cluster_id", or_null(status.cluster_id)),
@@ -147,6 +160,9 @@ pub(super) fn shown(status: &Status, whole: &Whole) -> Json {
         ("diverged", Json::Array(whole.diverged.iter().map(number).collect())),
         ("wal_stall_ms", number(whole.wal_stall.as_millis())),
         ("jobs", Json::Array(whole.jobs.iter().map(job).collect())),
+        ("client_tls", Json::Bool(whole.client_tls)),
+        ("encryption_keys", Json::Array(whole.keys.iter().map(key).collect())),
+        ("static_tokens", static_tokens),
         ("store", text(kind)),
         ("disk_bytes", decimal(Some(disk_bytes))),
         ("disk_free_bytes", or_null(room.map(|room| room.free_bytes))),

@@ -40,7 +40,7 @@ use super::{
     refused::{Lately, Reason, Refusals, Why},
     remembered::Remembered,
     token::{ID_BYTES, TokenKey, TokenText},
-    token_file::{TokenFile, TokenFileError},
+    token_file::{self, TokenFile, TokenFileError},
 };
 
 /// What an unknown token is compared with.
@@ -190,6 +190,20 @@ impl Authenticator {
         Ok(Self::of(Mode::Tokens(tokens)))
     }
 
+    fn key(&self) -> Option<TokenKey> {
+        self.log.get()?.key()
+    }
+
+    /// The [summary](TokenFile::summary) and the actors of the static tokens that are in force.
+    #[doc(hidden)]
+    pub fn static_tokens(&self) -> (String, Vec<String>) {
+        let file = match &self.mode {
+            Mode::Tokens(tokens) => tokens.current.load_full(),
+            Mode::Open | Mode::Closed => Arc::new(TokenFile::parse("", 1).expect("an empty file is valid")),
+        };
+        (file.summary().to_owned(), file.actors(self.key().as_ref()))
+    }
+
     /// Whether no credential is needed.
     pub fn is_open(&self) -> bool {
         matches!(self.mode, Mode::Open)
@@ -240,7 +254,9 @@ impl Authenticator {
                 // Both are looked for, whatever the first look finds: the time tells nothing.
                 let of_log = self.of_log(token);
                 let of_file = match &self.mode {
-                    Mode::Tokens(tokens) => tokens.current.load().find(token).cloned(),
+                    Mode::Tokens(tokens) => {
+                        tokens.current.load().caller(&token_file::digest(token), self.key().as_ref())
+                    }
                     Mode::Open | Mode::Closed => None,
                 };
                 of_log.or_else(|why| match of_file {
@@ -338,7 +354,7 @@ impl Authenticator {
                 if *reading == current.reading() {
                     return Ok(caller.clone());
                 }
-                current.find_digest(digest).cloned().ok_or_else(caller::unauthenticated)
+                current.caller(digest, self.key().as_ref()).ok_or_else(caller::unauthenticated)
             }
             (Mode::Tokens(_) | Mode::Closed, Some(Credential::Log(id))) => {
                 let log = self.log.get().ok_or_else(caller::unauthenticated)?;

@@ -69,6 +69,11 @@ impl TokenKey {
     pub fn of(downstream_secret: &[u8]) -> Self {
         Self(mac(&digest(mac(downstream_secret), &[b"semel-token-key-v1"])))
     }
+
+    /// A public name for the static token with this digest. It is keyed, so a guess can't be checked against it.
+    pub(super) fn static_name(&self, token_digest: &[u8; 32]) -> String {
+        letters(&digest(self.0.clone(), &[b"name", token_digest])[..ID_BYTES])
+    }
 }
 
 fn mac(key: &[u8]) -> Hmac<Sha256> {

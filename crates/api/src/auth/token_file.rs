@@ -2,6 +2,7 @@
 //!
 //! ```toml
 //! [[token]]
+//! name = "billing"                               # optional; shown in the history as file:billing
 //! token = "a-long-random-text-of-16-to-256-characters"
 //! tenant = "acme"
 //! operations = ["POST /v1/*"]                    # default: all
@@ -13,11 +14,12 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
 };
 
-use semel_core::limits;
+use semel_core::{id::hex, limits};
 use semel_runtime::text_file;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -26,7 +28,12 @@ use subtle::{Choice, ConditionallySelectable, ConstantTimeEq};
 use super::{
     caller::{Caller, Credential},
     grant::{Grant, GrantError},
+    token::TokenKey,
 };
+
+const NAME_BYTES_MAX: usize = 64;
+/// Readings count from 1, so a caller with this one is looked up again at its next use.
+const NO_READING: u64 = 0;
 
 /// Why a token file can't be used. Names the entry by its place, never quotes a token.
 #[derive(Debug, thiserror::Error)]
@@ -89,11 +96,13 @@ impl TokenFileError {
 pub struct TokenFile {
     reading: u64,
     entries: Vec<Entry>,
+    summary: String,
 }
 
 struct Entry {
     digest: [u8; 32],
     caller: Caller,
+    is_named: bool,
 }
 
 // Digests of tokens aren't shown: a short token could be guessed from them.
@@ -113,11 +122,25 @@ struct FileText {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EntryText {
+    name: Option<toml::Spanned<String>>,
     token: String,
     tenant: Option<String>,
     #[serde(default = "every_operation")]
     operations: Vec<String>,
     permissions: Vec<String>,
+}
+
+impl EntryText {
+    /// What the entry means, whatever its spelling.
+    fn canonical(&self) -> String {
+        let [operations, permissions] = [&self.operations, &self.permissions].map(|list| {
+            let mut sorted = list.clone();
+            sorted.sort();
+            sorted.join("\t")
+        });
+        let name = self.name.as_ref().map_or("", |name| name.get_ref().as_str());
+        [name, &self.token, self.tenant.as_deref().unwrap_or_default(), &operations, &permissions, ""].join("\n")
+    }
 }
 
 fn every_operation() -> Vec<String> {
@@ -154,7 +177,27 @@ impl TokenFile {
             }
             entries.push(entry);
         }
-        Ok(Self { reading, entries })
+        check_names(text, &file.token)?;
+        let mut canonical: Vec<String> = file.token.iter().map(EntryText::canonical).collect();
+        canonical.sort();
+        let summary = Sha256::new().chain_update(b"semel-token-file-v1").chain_update(canonical.concat()).finalize();
+        Ok(Self { reading, entries, summary: hex(&summary[..8]) })
+    }
+
+    /// One digest of all entries, in any order. Only a right guess of every token at once can be checked against it.
+    #[doc(hidden)]
+    pub fn summary(&self) -> &str {
+        &self.summary
+    }
+
+    /// The actor of each entry, in the order of the file.
+    pub(super) fn actors(&self, key: Option<&TokenKey>) -> Vec<String> {
+        self.entries.iter().map(|entry| entry.caller(key).actor.to_string()).collect()
+    }
+
+    /// The caller of the token with this digest, under a name that does not depend on its place in the file.
+    pub(super) fn caller(&self, digest: &[u8; 32], key: Option<&TokenKey>) -> Option<Caller> {
+        self.entry(digest).map(|entry| entry.caller(key))
     }
 
     /// How many tokens there are.
@@ -174,17 +217,16 @@ impl TokenFile {
 
     /// The caller of this token. Takes the same time wherever it stands, and where it doesn't.
     pub fn find(&self, token: &[u8]) -> Option<&Caller> {
-        self.find_digest(&digest(token))
+        self.entry(&digest(token)).map(|entry| &entry.caller)
     }
 
-    /// The caller of the token with this digest.
-    pub(super) fn find_digest(&self, digest: &[u8; 32]) -> Option<&Caller> {
+    fn entry(&self, digest: &[u8; 32]) -> Option<&Entry> {
         let mut found = u32::MAX;
         for (at, entry) in (0u32..).zip(&self.entries) {
             let same: Choice = entry.digest.ct_eq(digest);
             found.conditional_assign(&at, same);
         }
-        self.entries.get(found as usize).map(|entry| &entry.caller)
+        self.entries.get(found as usize)
     }
 }
 
@@ -197,12 +239,45 @@ impl Entry {
         let grant = Grant::parse(text.tenant.as_deref(), &text.operations, &text.permissions);
         let grant = grant.map_err(|source| TokenFileError::Grant { entry, source })?;
         let digest = digest(text.token.as_bytes());
-        Ok(Self { digest, caller: grant.into_caller(format!("file:{entry}"), Credential::File { digest, reading }) })
+        let name = text.name.as_ref().map_or_else(|| entry.to_string(), |name| name.get_ref().clone());
+        let caller = grant.into_caller(format!("file:{name}"), Credential::File { digest, reading });
+        Ok(Self { digest, caller, is_named: text.name.is_some() })
+    }
+
+    /// A token without a name gets one from the cluster's key. A node that is in no cluster yet can only number it.
+    fn caller(&self, key: Option<&TokenKey>) -> Caller {
+        let mut caller = self.caller.clone();
+        match key {
+            _ if self.is_named => {}
+            Some(key) => caller.actor = format!("file:{}", key.static_name(&self.digest)).into(),
+            None => caller.credential = Some(Credential::File { digest: self.digest, reading: NO_READING }),
+        }
+        caller
     }
 }
 
+/// A name starts with a letter, because older histories call tokens by their number.
+fn check_names(text: &str, entries: &[EntryText]) -> Result<(), TokenFileError> {
+    let mut seen = BTreeSet::new();
+    for spanned in entries.iter().filter_map(|entry| entry.name.as_ref()) {
+        let name = spanned.get_ref();
+        let is_valid = name.len() <= NAME_BYTES_MAX
+            && name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "._@-".contains(c));
+        let reason = if !is_valid {
+            format!("a name starts with a letter, and has at most {NAME_BYTES_MAX} letters, digits and . _ @ -")
+        } else if !seen.insert(name) {
+            "another token has this name".to_owned()
+        } else {
+            continue;
+        };
+        return Err(TokenFileError::Shape { line: line_of(text, spanned.span().start), reason });
+    }
+    Ok(())
+}
+
 /// Hashed under a name of its own, so that the digest is of use nowhere else.
-fn digest(token: &[u8]) -> [u8; 32] {
+pub(super) fn digest(token: &[u8]) -> [u8; 32] {
     Sha256::new().chain_update(b"semel-file-token-v1").chain_update(token).finalize().into()
 }
 
@@ -280,7 +355,8 @@ mod tests {
             entry(SECRET, "tenant = \"acme\"\noperations = [\"POST *\"]\npermissions = [\"claim\"]").into_bytes(),
             TokenText::draw().reveal().into_bytes(),
         ];
-        let words = &["[[token]]\n", "token = ", "permissions = [\"cluster\"]\n", "\"", "[", "semel_", "."];
+        let words =
+            &["[[token]]\n", "token = ", "name = \"a\"\n", "permissions = [\"cluster\"]\n", "\"", "[", "semel_", "."];
         Target { name: "tokens", good, words, cases: 3000 }.run(
             |_| {},
             |bytes| {

@@ -243,6 +243,7 @@ table! {
     AuthSettings {
         /// TOML file of static tokens, reloaded when it changes. Each `[[token]]` has `token`, `tenant`, `operations`
         /// and `permissions`: any of claim, reconcile, read_outcomes and administer, or only cluster, without a tenant.
+        /// An optional `name` identifies it in the history.
         token_file: Option<String> = None, "\"/etc/semel/tokens.toml\"";
     }
     /// Callers that show a JSON Web Token.
