@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod init;
+mod joining;
 
 use std::{
     collections::BTreeSet,
@@ -10,6 +11,8 @@ use std::{
 
 use catch_up::CatchUp;
 use clap::{Args, Subcommand};
+use joining::Joining;
+pub(super) use joining::check_founders;
 use semel_core::{
     json::{Json, Number},
     limits,
@@ -54,7 +57,7 @@ Without --wait, every node must already be running. Of two concurrent attempts, 
         /// The node, as ID=PEER_ADDRESS,CLIENT_ADDRESS. Node ids can't be reused.
         #[arg(value_name = "ID=PEER,CLIENT", value_parser = member)]
         node: Member,
-        /// Wait until the node has caught up, for as long as it makes progress.
+        /// Wait until the node has caught up and serves, for as long as it makes progress.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -84,8 +87,8 @@ Waits as long as the node makes progress, or until --timeout if you give one.")]
   semel cluster replace 2
   semel cluster replace 2 --node 2=10.0.0.9:7172,10.0.0.9:7171
 
-Existing data on the node is moved aside, not deleted. Waits as long as the node makes progress, or until --timeout \
-if you give one. The replacement continues if you interrupt this command.")]
+The node needs the cluster's encryption keys and static tokens. Existing data on it is moved aside, not deleted. \
+Returns once the node serves, and waits as long as it makes progress, or until --timeout if you give one. The replacement continues if you interrupt this command.")]
     Replace {
         #[command(flatten)]
         which: Forcible,
@@ -228,18 +231,20 @@ impl ClusterCommand {
             }
             ClusterCommand::Status { connection } => Standing::ask(&connection.connection()),
             ClusterCommand::Add { node, wait, connection } => {
-                change(&connection.clone().connection(), "add", node.members(), limits::CLUSTER_CHANGE_MS)?;
-                if wait { CatchUp::new(node.id, connection)?.wait() } else { Ok(()) }
+                let plain = connection.clone().connection();
+                Joining::new(node.id, Some(&node), &plain).check()?;
+                change(&plain, "add", node.members(), limits::CLUSTER_CHANGE_MS)?;
+                if wait { CatchUp::new(node.id, Some(&node), connection)?.wait() } else { Ok(()) }
             }
             ClusterCommand::Promote { id, connection } => {
-                CatchUp::new(id, connection)?.change("promote", id_member(id))
+                CatchUp::new(id, None, connection)?.change("promote", id_member(id))
             }
             ClusterCommand::Remove { which, connection } => {
                 change(&connection.connection(), "remove", which.members(), limits::CLUSTER_CHANGE_MS)
             }
             ClusterCommand::Replace { which, node, connection } => {
                 let mut members = which.members();
-                if let Some(node) = node {
+                if let Some(node) = &node {
                     if node.id != which.id {
                         return Err(Failure::Usage(
                             "a replaced node keeps its id; use the same id in --node".to_owned(),
@@ -248,7 +253,7 @@ impl ClusterCommand {
                     members.value("node", node.members().json());
                 }
                 eprintln!("semel: replacing the node; waiting for it to catch up and become a voter");
-                CatchUp::new(which.id, connection)?.change("replace", members)
+                CatchUp::new(which.id, node.as_ref(), connection)?.change("replace", members)
             }
             ClusterCommand::TakeOver { connection } => {
                 change(&connection.connection(), "backup", super::backup::action("take_over"), 0)?;

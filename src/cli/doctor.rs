@@ -3,6 +3,7 @@
 //! `survey` collects what every node reports; `membership`, `topology`, `gauges` and `tokens` turn that into findings. Missing data
 //! is a finding of its own, and never passes a check.
 
+mod copies;
 mod finding;
 mod gauges;
 mod membership;
@@ -76,6 +77,7 @@ enum Check {
     Disks,
     Certificates,
     Tokens,
+    Copies,
     Issuers,
     Backup,
     Indeterminate,
@@ -123,6 +125,7 @@ impl Doctor {
             Check::Disks => gauges::disks(survey),
             Check::Certificates => gauges::certificates(survey, now, self.expiry_warning.into()),
             Check::Tokens => tokens::check(survey, self.endpoint.as_deref(), now, self.expiry_warning),
+            Check::Copies => copies::check(survey),
             Check::Issuers => gauges::issuers(survey),
             Check::Backup => gauges::backup(survey, self.max_backup_age.into()),
             Check::Indeterminate => gauges::indeterminate(survey, self.max_indeterminate_age.into()),

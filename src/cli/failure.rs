@@ -138,7 +138,10 @@ fn advice(code: &str) -> Option<&'static str> {
     Some(match code {
         "invalid_argument" => "Correct the command; nothing was changed.",
         "unauthenticated" => "Pass a token with --token @FILE or SEMEL_TOKEN.",
-        "forbidden" => "Check --tenant and the operation, and that the token has the permission for this command.",
+        "forbidden" => {
+            "Check --tenant, the operation and the token's permissions. A `cluster` token has no access to records, \
+             but can create a token that has: `semel token create --tenant NAME --permission reconcile`."
+        }
         "not_found" => {
             "Check the tenant, principal, operation and key: all four name the record. `semel list` \
                  shows existing records."

@@ -1,10 +1,16 @@
 //! `semel keys`: the keys that everything is sealed under.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use clap::{Args, Subcommand};
 use semel_core::{json::Json, limits};
-use semel_storage::seal::key_file::{KeyFileError, generate};
+use semel_storage::{
+    disk::OsDisk,
+    seal::{
+        Keychain,
+        key_file::{KeyFileError, KeySource, generate},
+    },
+};
 
 use super::{
     args::{AdminConnection, Connection, Members},
@@ -19,6 +25,15 @@ use super::{
 pub(super) enum KeysCommand {
     /// Generate a key-encryption key and add it to a key file.
     Generate(Generate),
+    /// Check that a key file has every key that a data directory needs. The `install` script of `semel setup` runs this.
+    #[command(hide = true)]
+    Check {
+        /// The key file.
+        file: PathBuf,
+        /// The node's data directory.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
     /// Show the encryption keys, which nodes have them, and rotation progress.
     #[command(after_help = "Example: semel keys status --json
 
@@ -30,7 +45,7 @@ progress is shown when the leader is reachable.")]
     },
     /// Rotate the key-encryption key or the data keys.
     #[command(after_help = "Examples:
-  # add a key, copy the file to every node, and send SIGHUP
+  # add a key, and hand it out: semel setup --renew, or copy it and send SIGHUP
   semel keys generate --out seal.keys
   semel keys rotate
   semel keys rotate --to 7
@@ -87,6 +102,7 @@ impl KeysCommand {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self {
             KeysCommand::Generate(command) => command.run(),
+            KeysCommand::Check { file, data_dir } => Ok(check(file, data_dir)?),
             KeysCommand::Status { connection } => status(&connection.connection()),
             KeysCommand::Rotate { to, data, tenant, connection } => {
                 let mut members = Members::default();
@@ -100,6 +116,12 @@ impl KeysCommand {
             }
         }
     }
+}
+
+fn check(file: PathBuf, data_dir: PathBuf) -> anyhow::Result<()> {
+    let keys = Keychain::read(Some(KeySource::File(file)), Arc::new(OsDisk), data_dir)?;
+    anyhow::ensure!(!keys.lacked_key_at_start(), "the file lacks a key that is in use; see `semel keys status`");
+    Ok(())
 }
 
 /// Asks an operators' port, and prints what came of it.

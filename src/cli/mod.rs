@@ -35,6 +35,7 @@ mod records;
 mod recovery;
 mod restore;
 mod run;
+mod secrets;
 mod setup;
 mod show;
 mod standing;

@@ -46,10 +46,10 @@ use semel_storage::{
 };
 
 use super::{
-    args::{AdminConnection, Connection, Members, local_actor},
+    args::{AdminConnection, Connection, Members, local_actor, url},
     backup::source::{Source, SourceArgs},
     call::{Node, UPLOAD_TIMEOUT},
-    cluster::{Member, member},
+    cluster::{Member, check_founders, member},
     failure::Failure,
     jobs::Watch,
     progress::{self, note},
@@ -140,6 +140,13 @@ impl Restore {
         let joining = match Joining::of(&verified.keys, lineage_id, ring.as_ref(), &held, self.close_missing, wall) {
             // A node that runs may have the key, and judges for itself.
             Err(KeyringError::Unknown(_)) if self.data_dir.is_none() => Joining::default(),
+            Err(error @ KeyringError::Needed) => {
+                return Err(anyhow!(
+                    "{error}\nFor a continuous backup, pass the nodes' `backup.keyring_url`. The new nodes also need the \
+                     key file (seal.keys).\nThe script `restore` in the directory of `semel setup` has all the flags."
+                )
+                .into());
+            }
             joining => joining.map_err(|error| Failure::Failed(error.into()))?,
         };
         // Without the keys nothing can be sealed here, and in a sealed cluster nobody is named in clear.
@@ -156,8 +163,12 @@ impl Restore {
                 let owned = owner.iter().try_for_each(owner::Owner::apply);
                 restored?;
                 owned.context("could not give the files to the data directory's owner; run chown -R on it")?;
+                if let Some(sealing) = &joining.table.sealing {
+                    let id = sealing.current;
+                    eprintln!("semel: the data is encrypted; the node's [seal] key_file must hold key {id}");
+                }
             }
-            None => self.online(&verified, ring.as_ref().map(Ring::encode))?,
+            None => self.online(&verified, ring.as_ref())?,
         }
         if !self.no_gap {
             self.explain_gap(verified.globals.time, wall);
@@ -298,7 +309,7 @@ impl Restore {
         Ok(())
     }
 
-    fn online(&self, verified: &Verified, ring: Option<Vec<u8>>) -> Result<(), Failure> {
+    fn online(&self, verified: &Verified, ring: Option<&Ring>) -> Result<(), Failure> {
         let connection = self.connection.clone().connection();
         let node = Node::of(&connection)?;
         for member in &self.nodes {
@@ -310,6 +321,11 @@ impl Restore {
                 .into());
             }
         }
+        if verified.keys.table.sealing.is_some() {
+            let entries = ring.iter().flat_map(|ring| &ring.entries);
+            let keys = entries.filter_map(|entry| Some(entry.stored().ok()?.root?.wrapping_id));
+            check_founders(&self.nodes, &keys.collect(), &connection)?;
+        }
         let manifest = &verified.manifest;
         let mut head = Members::default();
         head.value("nodes", Json::object(self.nodes.iter().map(|node| (node.id().to_string(), node.json()))));
@@ -317,7 +333,7 @@ impl Restore {
         head.text("sha256", &semel_core::id::hex(&manifest.sha256));
         head.opt_text("gap_end", self.gap_end.map(time_text).as_deref());
         head.flag("no_gap", self.no_gap);
-        let ring = ring.unwrap_or_default();
+        let ring = ring.map(Ring::encode).unwrap_or_default();
         if !ring.is_empty() {
             head.text("keyring_bytes", &ring.len().to_string());
         }
@@ -333,6 +349,9 @@ impl Restore {
 
 /// The cluster that answers where clients of a new member are to connect.
 fn old_cluster(member: &Member, connection: &Connection) -> Option<String> {
-    let asked = Connection { token: None, ..connection.at(member.client()) };
-    Node::of(&asked).ok()?.cluster_id()
+    // The client port may use TLS although the admin port does not, or the reverse.
+    [true, false].into_iter().find_map(|is_tls| {
+        let asked = Connection { endpoint: url(member.client(), is_tls), token: None, ..connection.clone() };
+        Node::of(&asked).ok()?.cluster_id()
+    })
 }

@@ -1,39 +1,40 @@
-//! `semel setup`: writes the certificates, keys, tokens and configuration of a new cluster.
+//! `semel setup`: writes the certificates, keys, tokens and configuration of a cluster.
 //!
-//! The flags become a `Plan`, which is saved for `--renew`. This file creates what every cluster has, and `hosts` or
-//! `kubernetes` hands it out. Only `Directory::replace` overwrites, and only what can be generated again.
+//! The flags become a `Plan`, which is saved for `--renew`. This file creates the originals that every cluster has.
+//! `hosts` or `kubernetes` copies them for the nodes, and `copies` decides which copies a renewal may overwrite.
 
 mod backup;
 mod certificates;
+mod copies;
 mod directory;
 mod hosts;
 mod kubernetes;
+mod tokens;
 mod zones;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use backup::{Backup, BackupFlags};
 use certificates::Authorities;
 use clap::{ArgGroup, Args};
+use copies::{Copies, HISTORY};
 use directory::Directory;
 use hosts::Hosts;
 use kubernetes::{Release, ReleaseFlags};
-use semel_api::auth::TokenText;
 use semel_core::id::Tenant;
 use semel_storage::seal::key_file;
 use serde::{Deserialize, Serialize};
 use zones::{ZoneFlags, Zones};
 
-use super::{certs::cluster_name, failure::Failure};
+use super::{certs::cluster_name, failure::Failure, show::printable};
 
 const PLAN: &str = "setup.json";
-const SEAL_KEYS: &str = "seal.keys";
-const TOKENS: &str = "tokens.toml";
+const DEFAULT_OUT: &str = "semel-cluster";
+pub(super) const SEAL_KEYS: &str = "seal.keys";
+pub(super) const TOKENS: &str = "tokens.toml";
 const ADMIN_TOKEN: &str = "admin.token";
-/// The application's tokens and their permissions. A proxy with a resolver needs both.
-const APP_TOKENS: [(&str, &[&str]); 3] =
-    [("claim", &["claim"]), ("reconcile", &["reconcile"]), ("proxy", &["claim", "reconcile"])];
+const VERSIONS_SCRIPT: (&str, &str) = ("versions.sh", include_str!("setup/versions.sh"));
 
 #[derive(Debug, Args)]
 #[command(
@@ -45,12 +46,13 @@ const APP_TOKENS: [(&str, &[&str]); 3] =
   semel setup --renew
 
 Turns on TLS, authentication and encryption at rest, and prints the commands that start and initialize the cluster. \
-It contacts nothing, and never replaces an encryption key, a CA or a token."
+To change keys, tokens or S3 credentials later, edit seal.keys, tokens.toml or semel.env in the directory and pass \
+--renew. It contacts nothing."
 )]
 pub(super) struct Setup {
-    /// Directory to create.
-    #[arg(long, default_value = "semel-cluster", value_name = "DIR")]
-    out: PathBuf,
+    /// The directory. Default: semel-cluster, or with --renew the one whose admin.env is in use.
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
     /// Names or IP addresses of the nodes, separated by commas. Ids count from 1, or write ID=HOST.
     #[arg(long, alias = "host", value_name = "HOST", num_args = 1.., conflicts_with = "ReleaseFlags")]
     hosts: Vec<String>,
@@ -68,7 +70,7 @@ pub(super) struct Setup {
     /// Validity of the certificates in days. Default: 90, or as before with --renew.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: Option<u32>,
-    /// Issue new certificates in an existing directory. With --hosts or --replicas, also for new nodes.
+    /// Issue new certificates, and update the nodes' copies of keys and tokens. --hosts or --replicas changes the nodes.
     #[arg(long, conflicts_with_all = [
         "ipv6", "cluster_name", "tenant", "kubernetes", "image", "release", "cluster_domain", "backup", "keyring",
         "no_backup", "copy_credentials",
@@ -84,7 +86,7 @@ pub(super) struct Setup {
 }
 
 /// The contents of `setup.json`. It holds no secret, and later releases must read it.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Plan {
     cluster_name: String,
     days: u32,
@@ -95,43 +97,76 @@ struct Plan {
     zones: Zones,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Target {
     Hosts(Hosts),
     Kubernetes(Release),
 }
 
+/// What a run leaves for its user to do.
+#[derive(Default)]
+struct Report {
+    next: Vec<String>,
+    notes: Vec<String>,
+    conflicts: Vec<String>,
+}
+
 impl Plan {
-    fn write(&self, directory: &Directory) -> Result<()> {
-        let authorities = Authorities::read(directory, self)?;
-        match &self.target {
-            Target::Hosts(hosts) => hosts.write(directory, self, &authorities)?,
-            Target::Kubernetes(release) => release.write(directory, self, &authorities)?,
-        }
-        directory.replace(PLAN, &(serde_json::to_string_pretty(self)? + "\n"))
+    /// `previous` is the saved plan of a renewal, and `out` the directory as a shell word.
+    fn write(&self, directory: &Directory, previous: Option<&Plan>, out: &str) -> Result<Report> {
+        let (authorities, mut copies) = (Authorities::read(directory, self)?, Copies::open(directory)?);
+        tokens::update_files(&mut copies, matches!(self.target, Target::Kubernetes(_)))?;
+        let next = match &self.target {
+            Target::Hosts(hosts) => {
+                hosts.write(&mut copies, self, previous, &authorities)?;
+                hosts.next_steps(out, previous.and_then(Plan::hosts))
+            }
+            Target::Kubernetes(release) => {
+                release.write(&mut copies, self, previous, &authorities)?;
+                release.next_steps(out, previous.is_some())
+            }
+        };
+        directory.replace(HISTORY, &copies.history)?;
+        directory.replace(PLAN, &(serde_json::to_string_pretty(self)? + "\n"))?;
+        Ok(Report { next, notes: copies.notes, conflicts: copies.conflicts })
+    }
+
+    fn hosts(&self) -> Option<&Hosts> {
+        if let Target::Hosts(hosts) = &self.target { Some(hosts) } else { None }
     }
 }
 
 impl Setup {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let plan = if self.renew { self.renew()? } else { self.create()? };
-        let path = self.out.to_string_lossy();
-        let next = match &plan.target {
-            Target::Hosts(hosts) => hosts.next_steps(&shell_path(&path), self.renew),
-            Target::Kubernetes(release) => release.next_steps(&shell_path(&path), self.renew),
-        };
+        let out = self.directory();
+        let path = out.to_string_lossy();
+        let word = shell_path(&path);
+        let (plan, Report { next, notes, conflicts }) =
+            if self.renew { self.renew(&out, &word)? } else { self.create(&out, &word)? };
         if self.json {
             println!("{}", serde_json::json!({"path": path, "next": next}));
+        } else {
+            println!("Wrote {path}. Keep a private copy: without {SEAL_KEYS}, neither disks nor backups can be read.");
+            println!("The certificates last {} days; `semel setup --renew --out {word}` issues new ones.", plan.days);
+            println!("\nNext:\n  {}", next.join("\n  "));
+        }
+        notes.iter().for_each(|note| eprintln!("semel: {}", printable(note)));
+        if conflicts.is_empty() {
             return Ok(());
         }
-        println!("Wrote {path}. Keep a private copy: without {SEAL_KEYS}, neither disks nor backups can be read.");
-        println!("The certificates last {} days; `semel setup --renew` issues new ones.", plan.days);
-        println!("\nNext:\n  {}", next.join("\n  "));
-        Ok(())
+        let text =
+            "these copies were edited, so they were not updated; correct that and renew again before you install";
+        Err(anyhow!("{text}:\n{}", conflicts.join("\n")).into())
     }
 
-    fn create(&self) -> Result<Plan, Failure> {
+    fn directory(&self) -> PathBuf {
+        let in_use = || directory_of(&std::env::var("SEMEL_CA").ok()?);
+        let in_use = in_use().filter(|_| self.renew && !Path::new(DEFAULT_OUT).exists());
+        self.out.clone().or(in_use).unwrap_or_else(|| DEFAULT_OUT.into())
+    }
+
+    fn create(&self, out: &Path, word: &str) -> Result<(Plan, Report), Failure> {
         let target = match self.release_flags.check().map_err(usage)? {
             Some(release) => Target::Kubernetes(release),
             None => Target::Hosts(Hosts::parse(&self.hosts).map_err(usage)?),
@@ -144,21 +179,24 @@ impl Setup {
         let mut zones = Zones::default();
         zones.update(&self.zone_flags, &self.hosts).map_err(usage)?;
         let plan = Plan { cluster_name: self.cluster_name.clone(), days, ipv6: self.ipv6, backup, target, zones };
-        Directory::create(&self.out, |directory| {
+        let mut report = Report::default();
+        Directory::create(out, |directory| {
             Authorities::create(directory, &plan)?;
             key_file::generate(&directory.path(SEAL_KEYS), None)?;
-            create_tokens(directory, &tenant, is_chart)?;
+            tokens::create(directory, &tenant, is_chart)?;
             directory.add("app/proxy.toml", include_str!("setup/proxy.toml"))?;
             directory.add(backup::CREDENTIALS, &credentials)?;
-            plan.write(directory)
+            report = plan.write(directory, None, word)?;
+            Ok(())
         })?;
-        Ok(plan)
+        Ok((plan, report))
     }
 
-    fn renew(&self) -> Result<Plan, Failure> {
-        let directory = Directory::open(&self.out);
+    fn renew(&self, out: &Path, word: &str) -> Result<(Plan, Report), Failure> {
+        let directory = Directory::open(out);
         let saved = directory.read(PLAN).context("--renew needs the --out directory of an earlier `semel setup`")?;
-        let mut plan: Plan = serde_json::from_str(&saved).context(PLAN)?;
+        let previous: Plan = serde_json::from_str(&saved).context(PLAN)?;
+        let mut plan = previous.clone();
         plan.days = self.days.unwrap_or(plan.days);
         match (&mut plan.target, &self.hosts[..], self.release_flags.replicas) {
             (_, [], None) => {}
@@ -168,30 +206,35 @@ impl Setup {
             _ => return Err(Failure::Usage("this cluster takes --replicas, not --hosts".into())),
         }
         plan.zones.update(&self.zone_flags, &self.hosts).map_err(usage)?;
-        plan.write(&directory)?;
-        Ok(plan)
+        let report = plan.write(&directory, Some(&previous), word)?;
+        Ok((plan, report))
     }
 }
 
-/// The chart's init Job needs a static admin token. On hosts, `init` stores only its hash in the cluster.
-fn create_tokens(directory: &Directory, tenant: &Tenant, is_chart: bool) -> Result<()> {
-    let mut table = "# Static tokens. To revoke one, delete its entry on every node.\n".to_owned();
-    let mut add_static = |file: &str, grant: String| {
-        // Without the prefix, which marks the tokens that `semel token revoke` knows.
-        let token = TokenText::draw().reveal().replacen("semel_", "static_", 1);
-        table += &format!("\n[[token]]\ntoken = \"{token}\"\n{grant}\n");
-        directory.add(file, &format!("{token}\n"))
-    };
-    for (name, permissions) in APP_TOKENS {
-        let grant = format!("tenant = {}\npermissions = {permissions:?}", quoted(tenant.as_str()));
-        add_static(&format!("app/{name}.token"), grant)?;
+/// The setup directory that a CA file belongs to, as when `admin.env` is in use.
+pub(super) fn directory_of(ca: &str) -> Option<PathBuf> {
+    let ca = std::path::absolute(ca).ok().filter(|ca| ca.ends_with("ca/clients-ca.pem"))?;
+    Some(ca.parent()?.parent()?.to_owned()).filter(|directory| directory.join(PLAN).is_file())
+}
+
+pub(super) fn renew_advice(directory: &Path) -> String {
+    format!(
+        "run `semel setup --renew --out {}` and the commands that it prints.",
+        shell_path(&directory.to_string_lossy())
+    )
+}
+
+/// The names of the hosts' directories, including those of hosts that have left the list.
+pub(super) fn node_directories(directory: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.strip_prefix("node-").is_some_and(|id| id.parse::<u64>().is_ok()) && directory.join(&name).is_dir() {
+            names.push(name);
+        }
     }
-    if is_chart {
-        add_static(ADMIN_TOKEN, "permissions = [\"cluster\"]".to_owned())?;
-    } else {
-        directory.add(ADMIN_TOKEN, &format!("{}\n", TokenText::draw().reveal()))?;
-    }
-    directory.add(TOKENS, &table)
+    names.sort();
+    Ok(names)
 }
 
 fn usage(error: anyhow::Error) -> Failure {

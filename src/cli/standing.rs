@@ -91,7 +91,8 @@ impl Standing {
         ];
         let rows: Vec<Vec<String>> = members(best).iter().map(|member| self.row(member)).collect();
         if show::member(best, "role") == "waiting_for_replace" && rows.is_empty() {
-            text += "\nThis node has lost its disk. Run `semel cluster replace` through another node.\n";
+            let id = show::printable(&show::member(best, "node_id"));
+            text += &format!("\nThis node has lost its disk. Run `semel cluster replace {id}` through another node.\n");
         } else if rows.is_empty() {
             text += "\nThis node is not in a cluster yet. Run: semel cluster init\n";
         } else {

@@ -1,6 +1,8 @@
 """The files of `semel setup`. tests/deploy runs them."""
 
 import base64
+import functools
+import re
 import shlex
 
 import pytest
@@ -122,3 +124,114 @@ def test_credentials_are_copied_only_on_request(box):
 def test_a_mistake_is_named_and_nothing_is_written(box, flags, message):
     assert message in box.run("setup", *flags, status=2).stderr
     assert not list(box.dir.iterdir())
+
+
+def edit(box, name, old, new):
+    path = box.dir / "semel-cluster" / name
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
+def delete_token(box, name, table="tokens.toml"):
+    """Returns the token."""
+    token, text = files(box)[f"app/{name}.token"].strip(), files(box)[table]
+    edit(box, table, "[[token]]" + next(entry for entry in text.split("[[token]]") if token in entry), "")
+    return token
+
+
+def handed_out(box):
+    """All that the nodes get, with the Secrets decoded."""
+    texts = {name: text for name, text in files(box).items() if name.startswith(("node-", "secrets/"))}
+    decode = functools.partial(
+        re.sub, r'(?m)(?<=: )"([\w+/=]{16,})"$', lambda found: base64.b64decode(found[1]).decode()
+    )
+    return {name: decode(text) if name.endswith(".yaml") else text for name, text in texts.items()}
+
+
+def as_release_0_3(box):
+    """That release kept no history and gave tokens no names."""
+    root = box.dir / "semel-cluster"
+    for path in root.rglob("history"):
+        path.unlink()
+    for path in root.rglob("tokens.toml"):
+        path.write_text(re.sub(r"(?m)^name = .*\n", "", path.read_text()))
+    for path in root.glob("secrets/admin.yaml"):
+        table = base64.b64encode((root / "tokens.toml").read_bytes()).decode()
+        path.write_text(re.sub(r"tokens.toml: .*", f'tokens.toml: "{table}"', path.read_text()))
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("target, holders", [(HOSTS, 3), (CHART, 1)])
+def test_a_renewal_updates_every_copy(box, target, holders, is_old):
+    box.run("setup", *target, *S3, "--copy-credentials")
+    if is_old:
+        as_release_0_3(box)
+    first_key = files(box)["seal.keys"]
+    box.run("keys", "generate", "--out=semel-cluster/seal.keys")
+    edit(box, "seal.keys", first_key, "")
+    token = delete_token(box, "proxy")
+    edit(box, "semel.env", S3_SECRET, "another-secret")
+    notes = box.run("setup", "--renew").stderr
+    assert "app/proxy.token is revoked" in notes
+    copies = handed_out(box)
+    assert {name for name, text in copies.items() if token in text} <= {"secrets/proxy.yaml"}
+    assert sum(files(box)["seal.keys"] in text for text in copies.values()) == holders
+    assert [text.strip() for text in files(box, "retired").values()] == [first_key.strip()]
+    # Without a history, an edit of the copy can't be told from one of the original.
+    assert sum("another-secret" in text for text in copies.values()) == (0 if is_old else holders)
+    assert notes.count("differs from semel-cluster/semel.env") == (holders if is_old else 0)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_an_edited_copy_is_kept_and_named(box, is_old):
+    box.run("setup", *HOSTS, "--no-backup")
+    if is_old:
+        as_release_0_3(box)
+    delete_token(box, "claim", "node-2/tokens.toml")
+    box.run("keys", "generate", "--out=semel-cluster/node-3/seal.keys")
+    before = files(box)
+    for _ in range(2):
+        error = box.run("setup", "--renew", status=1).stderr
+        for name in ("node-2/tokens.toml", "node-3/seal.keys"):
+            assert name in error and files(box)[name] == before[name]
+    assert files(box)["operator.pem"] != before["operator.pem"]
+    for name in ("node-2/tokens.toml", "node-3/seal.keys"):
+        (box.dir / "semel-cluster" / name).unlink()
+    box.run("setup", "--renew")
+
+
+@pytest.mark.parametrize("name, old, new", [("tokens.toml", '"claim"]', '"clam"]'), ("seal.keys", "id = 1", "id = 0")])
+def test_a_broken_original_reaches_no_node(box, name, old, new):
+    box.run("setup", *HOSTS, "--no-backup")
+    edit(box, name, old, new)
+    before = files(box)
+    assert f"nothing was written: semel-cluster/{name}" in box.run("setup", "--renew", status=1).stderr
+    assert files(box) == before
+
+
+def test_a_changed_token_reaches_its_file_and_secret(box):
+    box.run("setup", *CHART, "--no-backup")
+    edit(box, "secrets/claim.yaml", "metadata:\n", "metadata:\n  labels: { team: shop }\n")
+    edit(box, "tokens.toml", files(box)["app/claim.token"].strip(), "a-new-token-for-the-shop")
+    edit(box, "values.yaml", "20Gi", "50Gi")
+    box.run("setup", "--renew", "--replicas=5")
+    assert files(box)["app/claim.token"] == "a-new-token-for-the-shop\n"
+    assert re.search("team: shop.*a-new-token-for-the-shop", handed_out(box)["secrets/claim.yaml"], re.S)
+    assert re.search("replicas: 5\n.*50Gi", files(box)["values.yaml"], re.S)
+
+
+def test_a_new_name_reaches_an_edited_configuration(box):
+    box.run("setup", *HOSTS, "--no-backup")
+    edit(box, "node-1/semel.toml", "/var/lib/semel", "/data")
+    edit(box, "node-2/semel.toml", '["b.example"]', '["b.example", "console.example"]')
+    done = box.run("setup", "--renew", "--hosts=x.example,y.example,c.example,d.example")
+    config = tomllib.loads(files(box)["node-1/semel.toml"])
+    assert (config["data_dir"], config["console"]["hosts"]) == ("/data", ["x.example"])
+    assert 'node-2/semel.toml was edited, and is stale; it needs: hosts = ["y.example"]' in done.stderr
+    assert "set-address '1=x.example:7172,x.example:7171' '2=y.example" in done.stdout
+    assert "cluster add '4=d.example:7172,d.example:7171' && semel cluster promote 4" in done.stdout
+
+
+def test_a_renewal_finds_the_directory_in_use(box):
+    box.run("setup", *HOSTS, "--no-backup", "--out=elsewhere")
+    assert box.json("setup", "--renew", SEMEL_CA="elsewhere/ca/clients-ca.pem")["path"] == str(box.dir / "elsewhere")

@@ -11,11 +11,11 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use semel_core::{
-    id::{ClusterId, Position, Tenant, Time},
+    id::{ClusterId, NodeId, Position, Tenant, Time},
     records::{sealing::RingEntry, state::State},
     refusal::{Code, Refusal},
 };
-use semel_raft::{Consensus, Inactive};
+use semel_raft::{Addresses, Consensus, Inactive};
 use semel_runtime::{
     metrics::{Metrics, gauge_value},
     work,
@@ -288,9 +288,25 @@ pub(super) fn check_not_full_backup(root: &Store) -> Result<()> {
     Ok(())
 }
 
+/// The command that restores this backup into these nodes.
+fn restore_command(config: &Settings, members: &BTreeMap<NodeId, Addresses>) -> String {
+    let options = [
+        ("--keyring", config.keyring_url.as_ref().map(ToString::to_string)),
+        ("--s3-endpoint", config.s3.s3_endpoint.clone()),
+        ("--s3-region", config.s3.s3_region.clone()),
+    ];
+    let nodes = members.iter().map(|(id, at)| ("--node", Some(format!("{id}={},{}", at.peer, at.client))));
+    let word = |text: &str| match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:=,".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    };
+    let flags = options.into_iter().chain(nodes).filter_map(|(flag, value)| Some(format!(" {flag} {}", word(&value?))));
+    format!("semel restore {}{}", word(&config.url.to_string()), flags.collect::<String>())
+}
+
 /// Refuses to form an empty cluster where a backup shows that there was one: it would answer `new` for every old key.
-pub async fn check_unused(config: Settings) -> Result<(), Refusal> {
-    let url = config.url.clone();
+pub async fn check_unused(config: Settings, members: &BTreeMap<NodeId, Addresses>) -> Result<(), Refusal> {
+    let (url, restore) = (config.url.clone(), restore_command(&config, members));
     let found = work::run(move || {
         if let Some(keyring) = config.keyring_url.as_ref().filter(|url| creatable(url).is_none()) {
             Store::open(keyring, &config.s3)?.children()?;
@@ -309,7 +325,7 @@ pub async fn check_unused(config: Settings) -> Result<(), Refusal> {
         Ok(Some(id)) => Err(Refusal::new(
             Code::WrongState,
             format!(
-                "{url} holds a backup of cluster {id}; run `semel restore {url}` instead, or pass --ignore-backup \
+                "{url} holds a backup of cluster {id}; run `{restore}` instead, or pass --ignore-backup \
                  to create an empty cluster in which every old key is new"
             ),
         )),

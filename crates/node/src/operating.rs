@@ -111,7 +111,7 @@ impl Operating {
         if !nodes.contains_key(&self.node_id) {
             return Err(Refusal::invalid(format!("nodes must include this node (id {})", self.node_id)));
         }
-        let members = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
+        let members: BTreeMap<NodeId, Addresses> = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
         if wait && let Some(cluster_id) = self.consensus.existing_cluster(&members).await? {
             return Ok(initialized(Forming { cluster_id, created: false }));
         }
@@ -120,7 +120,7 @@ impl Operating {
             && !self.consensus.has_log()
         {
             #[cfg(feature = "archive")]
-            semel_archive::check_unused(backup.0.clone()).await?;
+            semel_archive::check_unused(backup.0.clone(), &members).await?;
             #[cfg(not(feature = "archive"))]
             match *backup {}
         }

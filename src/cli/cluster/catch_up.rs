@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use semel_core::{json::Json, limits};
 
-use super::RETRY_PAUSE;
+use super::{Joining, Member, RETRY_PAUSE};
 use crate::cli::{
     args::{AdminConnection, Connection, Members},
     call::Node,
@@ -22,16 +22,19 @@ pub(super) struct CatchUp {
     id: u64,
     connection: Connection,
     node: Node,
+    joining: Joining,
     /// When the command began, if `--timeout` limits all of it.
     began: Option<Instant>,
 }
 
 impl CatchUp {
-    pub(super) fn new(id: u64, connection: AdminConnection) -> Result<Self, Failure> {
+    pub(super) fn new(id: u64, addresses: Option<&Member>, connection: AdminConnection) -> Result<Self, Failure> {
         let began = connection.has_timeout().then(Instant::now);
-        let connection = endpoints::all_best(&connection.connection_for(limits::CLUSTER_CATCH_UP_MS));
+        let listed = connection.connection_for(limits::CLUSTER_CATCH_UP_MS);
+        let connection = endpoints::all_best(&listed);
         Ok(Self {
             id,
+            joining: Joining::new(id, addresses, &listed),
             node: Node::of(&Connection { timeout: 0, ..connection.clone() })?.stateless(),
             connection,
             began,
@@ -43,12 +46,19 @@ impl CatchUp {
         waited + RETRY_PAUSE >= Duration::from_millis(self.connection.timeout.into())
     }
 
-    /// Repeats `promote` or `replace` until the node votes.
+    fn wait_until_serving(&self) -> Result<(), Failure> {
+        let timeout = Duration::from_millis(self.connection.timeout.into());
+        self.joining.wait_until_serving(self.began.unwrap_or_else(Instant::now) + timeout)
+    }
+
+    /// Repeats `promote` or `replace` until the node votes, and waits until it serves.
     pub(super) fn change(&self, verb: &str, members: Members) -> Result<(), Failure> {
         let (path, request) = (format!("/v1/admin/{verb}"), members.json());
         let (mut watch, mut said) = (Watch::member(&self.node, self.id), String::new());
         let post = || self.node.post(&path, &request, self.connection.timeout.max(limits::CLUSTER_CHANGE_MS));
+        let mut is_checked = false;
         let answer = loop {
+            is_checked = is_checked || self.joining.check()?;
             let asked = Instant::now();
             match progress::every(POLL, || drop(watch.poll()), post) {
                 Err(failure @ Failure::Unavailable { .. }) if !self.is_over(&watch) => {
@@ -69,6 +79,7 @@ impl CatchUp {
             watch.poll();
         };
         drop(watch);
+        self.wait_until_serving()?;
         print(&self.connection, &answer);
         Ok(())
     }
@@ -83,7 +94,8 @@ impl CatchUp {
             {
                 let learner = members.iter().find(|member| show::member(member, "id") == self.id.to_string());
                 if wanted.is_some() && learner.and_then(applied) >= wanted {
-                    return Ok(());
+                    drop(watch);
+                    return self.wait_until_serving();
                 }
                 wanted = applied(&status);
             }

@@ -1,6 +1,7 @@
 //! `semel cluster init`.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -12,7 +13,7 @@ use semel_raft::Gate;
 use semel_runtime::clock::{Clock, SystemClock};
 use semel_storage::backup::manifest::parse_time;
 
-use super::{Member, RETRY_PAUSE, member, node_list};
+use super::{Member, RETRY_PAUSE, check_founders, member, node_list};
 use crate::cli::{
     args::{AdminConnection, Connection},
     call::{Answer, Node},
@@ -62,6 +63,7 @@ impl Init {
                 request.flag(name, true);
             }
         }
+        check_founders(&self.nodes, &BTreeSet::new(), &connection)?;
         let new_token_file = self.admin_token_file.as_deref().filter(|path| !path.exists());
         if let Some(path) = &self.admin_token_file {
             request.text("token", &kept_or_drawn(path)?.reveal());

@@ -179,7 +179,9 @@ pub(super) fn certificates(survey: &Survey, now: Time, warning_s: f64) -> Vec<Fi
             let file = format!("tls.{}.{} of {node}", expiry.label("port"), expiry.label("file"));
             let advice = match expiry.label("file") {
                 "ca" => "Add a new CA to every bundle, then issue new certificates from it.",
-                _ => "Replace the files, for example with `semel certs --renew`. Nodes reload them without a restart.",
+                _ => {
+                    "Replace the files, for example with `semel setup --renew` or `semel certs --renew`. Nodes reload them."
+                }
             };
             if left <= 0.0 {
                 found.push(Finding::new(Critical, format!("{file} expired {} ago", span(left)), advice));

@@ -13,7 +13,7 @@ use super::{
     survey::{Probe, Survey, call_timeout, client, items},
 };
 use crate::cli::{
-    args::{Connection, Members},
+    args::{Connection, Members, url},
     call::Node,
     failure::Failure,
     show::member,
@@ -32,8 +32,11 @@ pub(super) fn check(survey: &Survey, endpoint: Option<&str>, now: Time, warning_
     let mut tokens = match expiring(survey, node, endpoint, now.plus_ms(u64::from(warning_s) * 1000)) {
         Ok(tokens) => tokens,
         Err(failure) => {
-            let is_refused = matches!(failure, Failure::Refused { .. });
-            let advice = if is_refused { PASS_TOKEN } else { "Pass a client port's URL with --endpoint." };
+            let advice = match failure {
+                Failure::Refused { .. } => PASS_TOKEN,
+                Failure::Usage(_) => "Pass the client port's CA with --ca, or its URL with --endpoint.",
+                _ => "Pass a client port's URL with --endpoint.",
+            };
             return vec![Finding::new(Unknown, format!("not checked: {}", failure.summary()), advice)];
         }
     };
@@ -58,8 +61,15 @@ fn expiring(
     let connection = &survey.connection;
     // This read needs the `cluster` permission. Without it, the list would silently cover one tenant only.
     client(&node.endpoint, connection)?.post("/v1/admin/keys/status", &Members::default().json(), 0)?;
-    let is_ready = |one: &&Json| survey.node(&member(one, "id")).is_some_and(|node| node.ready.is_ok());
-    let advertised = survey.members.iter().filter(is_ready).map(|one| connection.at(&member(one, "client")).endpoint);
+    let advertised = survey.members.iter().filter_map(|one| {
+        let (node, address) =
+            (survey.node(&member(one, "id")).filter(|node| node.ready.is_ok())?, member(one, "client"));
+        Some(
+            node.field("client_tls")
+                .parse()
+                .map_or_else(|_| connection.at(&address).endpoint, |tls| url(&address, tls)),
+        )
+    });
     let endpoint = endpoint.map_or_else(|| advertised.collect::<Vec<_>>().join(","), str::to_owned);
     // This one retries, to get past a listed node that is cut off or empty.
     let api = Node::of(&Connection { endpoint, ..connection.clone() })?.within(call_timeout(connection));

@@ -30,7 +30,7 @@ pub(super) struct BackupFlags {
     s3: S3Options,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Backup {
     pub(super) url: String,
     pub(super) keyring_url: String,

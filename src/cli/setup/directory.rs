@@ -48,6 +48,11 @@ impl Directory {
         text_file::read(self.path(name)).with_context(|| self.path(name).display().to_string())
     }
 
+    /// Reads a file if it exists.
+    pub(super) fn find(&self, name: &str) -> Result<Option<String>> {
+        self.path(name).try_exists()?.then(|| self.read(name)).transpose()
+    }
+
     /// Writes a file unless it exists.
     pub(super) fn add(&self, name: &str, text: &str) -> Result<()> {
         if self.path(name).try_exists()? { Ok(()) } else { self.replace(name, text) }

@@ -10,10 +10,13 @@ use semel_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ADMIN_TOKEN, Authorities, Backup, Directory, Plan, SEAL_KEYS, TOKENS, backup::CREDENTIALS, quoted};
+use super::{
+    ADMIN_TOKEN, Authorities, Backup, Copies, HISTORY, Plan, SEAL_KEYS, TOKENS, VERSIONS_SCRIPT, backup::CREDENTIALS,
+    node_directories, quoted, tokens,
+};
 
 /// DNS names and IP addresses, which need no escaping in TOML or in a shell's quotes.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Hosts(BTreeMap<NodeId, String>);
 
 impl Hosts {
@@ -56,38 +59,85 @@ impl Hosts {
         Ok(())
     }
 
-    pub(super) fn write(&self, directory: &Directory, plan: &Plan, authorities: &Authorities<'_>) -> Result<()> {
-        let allow_http = if plan.backup.as_ref().is_some_and(Backup::uses_http) { "AWS_ALLOW_HTTP=true\n" } else { "" };
-        let shared = [
-            (SEAL_KEYS, directory.read(SEAL_KEYS)?),
-            (TOKENS, directory.read(TOKENS)?),
-            (CREDENTIALS, directory.read(CREDENTIALS)? + allow_http),
-            ("tls/clients-ca.pem", directory.read("ca/clients-ca.pem")?),
-            ("tls/peers-ca.pem", directory.read("ca/peers-ca.pem")?),
-            ("tls/operators-ca.pem", directory.read("ca/operators-ca.pem")?),
-        ];
+    pub(super) fn write(
+        &self,
+        copies: &mut Copies<'_>,
+        plan: &Plan,
+        previous: Option<&Plan>,
+        authorities: &Authorities<'_>,
+    ) -> Result<()> {
+        let directory = copies.directory;
         for (&id, host) in &self.0 {
-            for (name, text) in &shared {
-                directory.add(&format!("node-{id}/{name}"), text)?;
+            for name in ["clients", "peers", "operators"] {
+                directory
+                    .add(&format!("node-{id}/tls/{name}-ca.pem"), &directory.read(&format!("ca/{name}-ca.pem"))?)?;
             }
-            directory.add(&format!("node-{id}/semel.toml"), &configuration(plan, id, host))?;
-            directory.replace(&format!("node-{id}/install"), include_str!("install.sh"))?;
             for (name, text) in authorities.node(id, std::slice::from_ref(host))? {
                 directory.replace(&format!("node-{id}/tls/{name}"), &text)?;
+            }
+            let new = configuration(plan, id, host);
+            let old = previous.and_then(|plan| Some(configuration(plan, id, plan.hosts()?.0.get(&id)?)));
+            copies.merge(&format!("node-{id}/semel.toml"), old.as_deref().unwrap_or(&new), &new)?;
+        }
+        let allow_http = if plan.backup.as_ref().is_some_and(Backup::uses_http) { "AWS_ALLOW_HTTP=true\n" } else { "" };
+        let mut variables = directory.read(CREDENTIALS)?;
+        variables.extend((!variables.is_empty() && !variables.ends_with('\n')).then_some('\n'));
+        let shared =
+            [(SEAL_KEYS, copies.keys.clone()), (TOKENS, copies.tokens.clone()), (CREDENTIALS, variables + allow_http)];
+        let nodes = node_directories(&directory.path(""))?;
+        for node in &nodes {
+            for (name, wanted) in &shared {
+                let path = format!("{node}/{name}");
+                let found = directory.find(&path)?;
+                let is_original = found.as_deref().is_some_and(|found| match *name {
+                    SEAL_KEYS => copies.are_original_keys(found),
+                    TOKENS => tokens::is_original(found, false),
+                    _ => false,
+                });
+                if copies.should_write((&path, name), (found.as_deref(), wanted), is_original)? {
+                    directory.replace(&path, wanted)?;
+                }
+            }
+            if self.0.keys().all(|id| *node != format!("node-{id}")) {
+                let path = directory.path(node);
+                copies
+                    .notes
+                    .push(format!("{} is not among the hosts; delete it once that node is removed", path.display()));
+            }
+        }
+        for node in &nodes {
+            for (name, text) in
+                [(HISTORY, copies.history.as_str()), VERSIONS_SCRIPT, ("install", include_str!("install.sh"))]
+            {
+                directory.replace(&format!("{node}/{name}"), text)?;
             }
         }
         authorities.operator()?.iter().try_for_each(|(name, text)| directory.replace(name, text))?;
         directory.replace("admin.env", &self.admin_variables())?;
-        directory.replace("init", &self.init_script())
+        directory.replace("init", &self.init_script())?;
+        directory.replace("restore", &self.restore_script(plan.backup.as_ref()))
     }
 
-    pub(super) fn next_steps(&self, out: &str, is_renewal: bool) -> Vec<String> {
+    pub(super) fn next_steps(&self, out: &str, previous: Option<&Self>) -> Vec<String> {
         let install = |(id, host): (&NodeId, &String)| {
             let copy = format!("scp -r {out}/node-{id} '{}:'", bracketed(host));
             format!("{copy} && ssh -t {host} 'sudo sh node-{id}/install && rm -r node-{id}'")
         };
-        let init = (!is_renewal).then(|| format!("sh {out}/init"));
-        self.0.iter().map(install).chain(init).chain([format!("source {out}/admin.env && semel doctor")]).collect()
+        let mut steps: Vec<String> = self.0.iter().map(install).collect();
+        let admin = format!("source {out}/admin.env && semel");
+        match previous {
+            None => steps.push(format!("sh {out}/init")),
+            Some(Self(old)) => {
+                let moved = self.0.iter().filter(|(id, host)| old.get(id).is_some_and(|old| old != *host));
+                let moved: Vec<String> = moved.map(member).collect();
+                steps.extend((!moved.is_empty()).then(|| format!("{admin} cluster set-address {}", moved.join(" "))));
+                let add =
+                    |(id, host)| format!("{admin} cluster add {} && semel cluster promote {id}", member((id, host)));
+                steps.extend(self.0.iter().filter(|(id, _)| !old.contains_key(id)).map(add));
+            }
+        }
+        steps.push(format!("{admin} doctor"));
+        steps
     }
 
     fn admin_variables(&self) -> String {
@@ -103,23 +153,71 @@ export SEMEL_CA="$semel_setup/ca/clients-ca.pem"
 export SEMEL_CERT="$semel_setup/operator.pem"
 export SEMEL_KEY="$semel_setup/operator-key.pem"
 export SEMEL_TOKEN="@$semel_setup/{ADMIN_TOKEN}"
+
+# The admin token has no access to records, so `semel list`, `semel resolve` and the like use the reconcile token.
+semel() {{
+    case "${{1-}} ${{SEMEL_TOKEN-}}" in
+    audit\ * | backup\ * | cluster\ * | doctor\ * | keys\ * | restore\ * | tenant\ * | token\ *) command semel "$@" ;;
+    *" @$semel_setup/{ADMIN_TOKEN}") SEMEL_TOKEN="@$semel_setup/app/reconcile.token" command semel "$@" ;;
+    *) command semel "$@" ;;
+    esac
+}}
 "#
         )
     }
 
+    fn node_flags(&self) -> String {
+        self.0.iter().map(|node| format!("    --node {} \\\n", member(node))).collect()
+    }
+
     fn init_script(&self) -> String {
-        let member = |(id, host): (_, &String)| format!("    --node '{id}={0}:7172,{0}:7171' \\\n", bracketed(host));
         format!(
             r#"#!/bin/sh
-# Creates an empty cluster. After the loss of all disks, run `semel restore` with these --node flags instead.
+# Creates an empty cluster. After the loss of all disks, run `restore` instead.
 set -eu
 . "$(dirname -- "$0")/admin.env"
 exec semel cluster init --wait --admin-token-file "$semel_setup/{ADMIN_TOKEN}" \
 {}    "$@"
 "#,
-            self.0.iter().map(member).collect::<String>()
+            self.node_flags()
         )
     }
+
+    fn restore_script(&self, backup: Option<&Backup>) -> String {
+        let mut source = String::new();
+        if let Some(backup) = backup {
+            source = format!(" {} --keyring {}", shell_word(&backup.url), shell_word(&backup.keyring_url));
+            for (flag, value) in [("--s3-endpoint", &backup.endpoint), ("--s3-region", &backup.region)] {
+                source.extend(value.as_deref().map(|value| format!(" {flag} {}", shell_word(value))));
+            }
+        }
+        let allow_http = if backup.is_some_and(Backup::uses_http) { "export AWS_ALLOW_HTTP=true\n" } else { "" };
+        format!(
+            r#"#!/bin/sh
+# Restores the backup into running, empty nodes. Arguments such as --gap-end go to `semel restore`.
+set -eu
+. "$(dirname -- "$0")/admin.env"
+# The nodes' S3 key, unless you have exported another.
+if [ -z "${{AWS_ACCESS_KEY_ID-}}" ]; then
+    set -a
+    . "$semel_setup/{CREDENTIALS}"
+    set +a
+fi
+{allow_http}exec semel restore{source} \
+{}    "$@"
+"#,
+            self.node_flags()
+        )
+    }
+}
+
+/// A node as one shell word for `semel cluster`.
+fn member((id, host): (&NodeId, &String)) -> String {
+    format!("'{id}={0}:7172,{0}:7171'", bracketed(host))
+}
+
+fn shell_word(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 fn host(text: &str) -> Option<String> {

@@ -1,21 +1,63 @@
 #!/bin/sh
-# Installs this directory as /etc/semel and starts the node. If the node is installed, it only updates its certificates.
+# Installs this directory as /etc/semel and starts the node, or updates an installed node.
 set -eu
 cd -- "$(dirname -- "$0")"
+# shellcheck source=src/cli/setup/versions.sh
+. ./versions.sh
 etc=/etc/semel
-
-fail() {
-    echo "$1; nothing was changed" >&2
-    exit 1
-}
+status=0
 
 put() {
     for file; do
-        install -o root -g semel -m 0640 "$file" "$etc/$file.new"
+        if [ "$file" = semel.env ]; then mode=0600; else mode=0640; fi
+        install -o root -g semel -m $mode "$file" "$etc/$file.new"
+        sync "$etc/$file.new"
     done
     for file; do
         mv "$etc/$file.new" "$etc/$file"
     done
+}
+
+recorded() {
+    [ ! -e "$etc/installed/$1" ] || cat "$etc/installed/$1"
+}
+
+record() {
+    install -d -m 0700 $etc/installed
+    record_of "$(checksum <"$1")" >"$etc/installed/$1"
+}
+
+keep() {
+    echo "Kept $etc/$1: $2" >&2
+    status=1
+}
+
+has_needed_keys() {
+    grep '^[[:space:]]*key' $etc/seal.keys | grep -qvxFf seal.keys || return 0
+    data=$(sed -n 's/^data_dir *= *"\([^"]*\)".*/\1/p' $etc/semel.toml)
+    semel keys check seal.keys --data-dir "${data:-/var/lib/semel}"
+}
+
+update() {
+    # Its owner has removed it, for example to get the keys from a KMS.
+    [ -e "$etc/$1" ] || return 0
+    wanted=$(checksum <"$1") found=$(checksum <"$etc/$1") last=$(recorded "$1")
+    if [ "$found" = "$wanted" ]; then
+        record "$1"
+    elif [ "$1" = seal.keys ] && ! has_needed_keys; then
+        keep "$1" "the node needs one of its keys. Put that key into the setup directory's $1, and renew again."
+    elif is_forced || is_unedited "$found" "$last"; then
+        put "$1"
+        record "$1"
+        echo "Updated $1."
+        case $1 in semel.*) echo "To apply it, run on one node at a time: systemctl restart semel" ;; esac
+    elif [ "$1" = seal.keys ] || [ "$1" = tokens.toml ]; then
+        keep "$1" "it was edited on this host. Make the same change in the setup directory and renew again, or overwrite it: sudo sh $PWD/install --force"
+    elif [ "$wanted" != "${last#* }" ]; then
+        install -m 0600 "$1" "$etc/$1.setup"
+        record "$1"
+        echo "Kept $etc/$1, which was edited on this host and may be stale. Compare it with $etc/$1.setup." >&2
+    fi
 }
 
 [ "$(id -u)" = 0 ] || fail "run this as root"
@@ -23,9 +65,17 @@ getent group semel >/dev/null || fail "the group semel is missing: install the S
 
 set -- tls/node-*-peer.pem
 if [ -e "$etc/$1" ] && cmp -s tls/peers-ca.pem $etc/tls/peers-ca.pem; then
+    if is_newer "$(recorded tokens.toml)" && ! is_forced; then
+        fail "this host has newer files than $PWD: use the current setup directory"
+    fi
     put tls/node-*
-    echo "Updated the certificates and nothing else. A running node loads them within 10 s."
-    exit
+    echo "Updated the certificates."
+    for name in seal.keys tokens.toml semel.env semel.toml; do
+        update $name
+    done
+    sync -f $etc
+    if systemctl is-active --quiet semel; then systemctl reload semel; fi
+    exit $status
 fi
 
 for path in "$etc"/seal.keys "$etc"/tokens.toml "$etc"/semel.env "$etc"/tls/*.pem; do
@@ -37,8 +87,10 @@ done
 
 install -d -m 0755 $etc $etc/tls
 [ ! -e $etc/semel.toml ] || cp -p --backup=numbered $etc/semel.toml $etc/semel.toml.old
-install -m 0600 semel.env $etc/semel.env
+for name in seal.keys tokens.toml semel.env semel.toml; do
+    record $name
+done
 # peers-ca.pem comes last, so an interrupted run does not count as an installed node.
-put semel.toml seal.keys tokens.toml tls/*.pem
+put semel.env semel.toml seal.keys tokens.toml tls/*.pem
 sync -f $etc
 systemctl enable --now semel

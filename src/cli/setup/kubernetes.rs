@@ -8,12 +8,17 @@ use semel_runtime::clock::{Clock, SystemClock};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ADMIN_TOKEN, APP_TOKENS, Authorities, Directory, Plan, SEAL_KEYS, TOKENS, backup::CREDENTIALS, certificates::Files,
+    ADMIN_TOKEN, Authorities, Copies, Plan, SEAL_KEYS, TOKENS, Target, VERSIONS_SCRIPT,
+    backup::CREDENTIALS,
+    certificates::Files,
     cluster_name, quoted,
+    tokens::{self, APP_TOKENS},
 };
 
 /// The chart's limit on the prefix of its objects' names.
 const NAME_BYTES_MAX: usize = 47;
+/// Starts the last section of a Secret's manifest.
+const DATA: &str = "\ndata:\n";
 /// How long the printed install command can create a cluster. The chart allows an hour.
 const INIT_WITHIN_MS: u64 = 45 * 60_000;
 
@@ -57,7 +62,7 @@ impl ReleaseFlags {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Release {
     namespace: String,
     name: String,
@@ -72,20 +77,43 @@ impl Release {
         if self.name.contains("semel") { self.name.clone() } else { format!("{}-semel", self.name) }
     }
 
-    pub(super) fn write(&self, directory: &Directory, plan: &Plan, authorities: &Authorities<'_>) -> Result<()> {
+    pub(super) fn write(
+        &self,
+        copies: &mut Copies<'_>,
+        plan: &Plan,
+        previous: Option<&Plan>,
+        authorities: &Authorities<'_>,
+    ) -> Result<()> {
+        let directory = copies.directory;
         let file = |key: &str, path: &str| directory.read(path).map(|text| (key.to_owned(), text));
-        let add = |name, files| directory.add(&format!("secrets/{name}.yaml"), &self.secret(name, files));
-        add("admin", vec![file("token", ADMIN_TOKEN)?, file(TOKENS, TOKENS)?])?;
-        add("keys", vec![file(SEAL_KEYS, SEAL_KEYS)?])?;
+        self.update_secret(copies, ("admin", TOKENS), vec![file("token", ADMIN_TOKEN)?, file(TOKENS, TOKENS)?])?;
+        self.update_secret(copies, ("keys", SEAL_KEYS), vec![file(SEAL_KEYS, SEAL_KEYS)?])?;
         for (name, _) in APP_TOKENS {
-            add(name, vec![file("token", &format!("app/{name}.token"))?])?;
+            let path = format!("app/{name}.token");
+            if let Some(token) = directory.find(&path)? {
+                self.update_secret(copies, (name, &path), vec![("token".to_owned(), token)])?;
+            }
         }
         let credentials = directory.read(CREDENTIALS)?;
-        if !credentials.is_empty() {
-            let variables = credentials.lines().filter_map(|line| line.split_once('='));
-            add("backup", variables.map(|(name, value)| (name.into(), value.trim_matches('\'').into())).collect())?;
+        let lines = credentials.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+        let variable = |(name, value): (&str, &str)| (name.to_owned(), value.trim_matches(['\'', '"']).to_owned());
+        let mut variables: Files = lines.filter_map(|line| line.split_once('=')).map(variable).collect();
+        variables.sort();
+        let has_credentials = !variables.is_empty();
+        if has_credentials {
+            self.update_secret(copies, ("backup", CREDENTIALS), variables)?;
         }
-        directory.add("values.yaml", &self.values(plan, !credentials.is_empty()))?;
+        let old = match previous.map(|previous| &previous.target) {
+            Some(Target::Kubernetes(old)) => old,
+            _ => self,
+        };
+        copies.merge("values.yaml", &old.values(plan, has_credentials), &self.values(plan, has_credentials))?;
+        let names = format!("namespace={} prefix={}", self.namespace, self.prefix());
+        directory.replace(
+            "install",
+            &include_str!("update-secrets.sh").replace("namespace=NAMESPACE prefix=PREFIX", &names),
+        )?;
+        directory.replace(VERSIONS_SCRIPT.0, VERSIONS_SCRIPT.1)?;
 
         let mut tls = vec![file("clients-ca.pem", "ca/clients-ca.pem")?, file("peers-ca.pem", "ca/peers-ca.pem")?];
         let (prefix, Self { namespace, cluster_domain, .. }) = (self.prefix(), self);
@@ -104,7 +132,10 @@ impl Release {
 
     pub(super) fn next_steps(&self, out: &str, is_renewal: bool) -> Vec<String> {
         if is_renewal {
-            return vec![format!("kubectl replace -f {out}/secrets/tls.yaml")];
+            return vec![
+                format!("sh {out}/install"),
+                format!("kubectl -n {} exec {}-1 -- semel doctor", self.namespace, self.prefix()),
+            ];
         }
         let (prefix, Self { namespace, name, .. }) = (self.prefix(), self);
         vec![
@@ -117,6 +148,25 @@ impl Release {
             ),
             format!("kubectl -n {namespace} exec {prefix}-1 -- semel doctor"),
         ]
+    }
+
+    /// `files` are sorted by name, as Kubernetes lists them. The Secret's metadata stays as it is.
+    fn update_secret(&self, copies: &mut Copies<'_>, (name, source): (&str, &str), files: Files) -> Result<()> {
+        let path = format!("secrets/{name}.yaml");
+        let (manifest, wanted) = (copies.directory.find(&path)?, contents(&files));
+        let found = manifest.as_deref().map(secret_data);
+        let is_original = match (found.as_deref(), source) {
+            (Some([(_, keys)]), SEAL_KEYS) => copies.are_original_keys(keys),
+            (Some([_, (_, table)]), TOKENS) => tokens::is_original(table, true),
+            _ => false,
+        };
+        if !copies.should_write((&path, source), (found.as_deref().map(contents).as_deref(), &wanted), is_original)? {
+            return Ok(());
+        }
+        let new = self.secret(name, files);
+        let parts = manifest.as_deref().and_then(|old| old.split_once(DATA)).zip(new.split_once(DATA));
+        let merged = parts.map(|((head, _), (_, data))| format!("{head}{DATA}{data}"));
+        copies.directory.replace(&path, merged.as_deref().unwrap_or(&new))
     }
 
     fn secret(&self, suffix: &str, files: Files) -> String {
@@ -164,6 +214,21 @@ encryption:
         }
         text
     }
+}
+
+/// The files of a manifest that `Release::secret` wrote.
+fn secret_data(manifest: &str) -> Files {
+    let lines = manifest.split_once(DATA).map_or("", |(_, data)| data).lines();
+    let file = |(name, value): (&str, &str)| {
+        let bytes = STANDARD.decode(value.trim().trim_matches('"')).unwrap_or_else(|_| value.into());
+        (name.trim().to_owned(), String::from_utf8_lossy(&bytes).into_owned())
+    };
+    lines.filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| line.split_once(':')).map(file).collect()
+}
+
+/// What `update-secrets.sh` reads from a Secret.
+fn contents(files: &[(String, String)]) -> String {
+    files.iter().flat_map(|(_, text)| [text.as_str(), "\n"]).collect()
 }
 
 /// A fixed time, so that a saved copy of the command can't initialize again.

@@ -20,7 +20,7 @@ pub(super) struct ZoneFlags {
     leader_zones: Vec<String>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Zones {
     nodes: BTreeMap<NodeId, String>,
     leader: Vec<String>,
