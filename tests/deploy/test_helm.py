@@ -1,6 +1,8 @@
 """Installs and upgrades the chart against a real control plane on loopback. Only test_kubernetes.py runs its pods."""
 
+import base64
 import json
+import re
 
 import yaml
 from control_plane import ControlPlane
@@ -9,6 +11,7 @@ from kubelet import CORE
 from shell import manual, until
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+RENEWAL = "Certificates, keys and tokens"
 
 
 class Terminal:
@@ -50,7 +53,7 @@ def install(site):
         assert ACCOUNT not in json.dumps(pod)
         for secret in (volume["secret"] for volume in pod["spec"]["volumes"] if "secret" in volume):
             assert {item["key"] for item in secret.get("items", [])} <= secrets[secret["secretName"]].keys()
-    site.follow("Certificates")
+    site.follow(RENEWAL)
     assert [name for name, data in site.secrets().items() if data != secrets[name]] == ["semel-tls"]
 
 
@@ -96,6 +99,51 @@ def sync_like_argo_cd(site):
     for tag in ("old", "new"):
         site.sh(f"{render},image.tag={tag} > all.yaml")
         site.sh("kubectl apply --server-side -f all.yaml; kubectl diff --server-side -f all.yaml")
+
+
+def test_the_secrets_follow_the_directory(network):
+    need_tools("helm", "kubectl")
+    site = Terminal(network)
+    site.follow("Install")
+    site.follow("Install", 1)
+    # No pod runs here, so a rollout would never finish.
+    script = f'#!/bin/sh\n[ "$3 $4" = "rollout status" ] || PATH={network.env["PATH"]} exec kubectl "$@"\n'
+    (network.dir / "bin").mkdir()
+    network.file("bin/kubectl", script).chmod(0o755)
+    network.env["PATH"] = f"{network.dir}/bin:{network.env['PATH']}"
+    directory = network.dir / "semel-cluster"
+
+    def live(secret, name):
+        return base64.b64decode(site.secrets()[f"semel-{secret}"][name]).decode()
+
+    def has_restarted():
+        return "restartedAt" in json.dumps(site.api.call("GET", "/apis/apps/v1/namespaces/semel/statefulsets/semel"))
+
+    site.sh("cp -a semel-cluster old")
+    table = (directory / "tokens.toml").read_text()
+    (directory / "tokens.toml").write_text(re.sub(r'\[\[token]]\nname = "proxy"[^[]*\[.*\n', "", table))
+    site.follow(RENEWAL)
+    assert '"proxy"' not in live("admin", "tokens.toml") and '"claim"' in live("admin", "tokens.toml")
+    assert "newer than" in site.sh("sh old/install", status=1).stderr
+    assert not has_restarted()
+
+    site.sh("semel keys generate --out semel-cluster/seal.keys")
+    site.follow(RENEWAL)
+    assert live("keys", "seal.keys") == (directory / "seal.keys").read_text()
+    assert has_restarted()
+
+    site.sh("""
+        cp semel-cluster/seal.keys by-hand; semel keys generate --out by-hand
+        kubectl -n semel create secret generic semel-keys --from-file=seal.keys=by-hand --dry-run=client -o yaml |
+            kubectl replace -f -
+    """)
+    assert "semel-keys: it was edited" in site.follow(RENEWAL, status=1).stderr
+    assert "id = 3" in live("keys", "seal.keys")
+    site.sh("cp by-hand semel-cluster/seal.keys")
+    site.follow(RENEWAL)
+
+    site.sh("semel setup --kubernetes semel --image localhost/semel --no-backup --out other")
+    assert "another cluster" in site.sh("sh other/install --force", status=1).stderr
 
 
 def test_install_and_upgrade(network):

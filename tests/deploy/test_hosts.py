@@ -3,20 +3,27 @@
 Scripts stand in for ssh, scp, sudo and systemctl. The nodes run the unit's command as its user, in its directory.
 """
 
+import json
 import re
 import shutil
 import ssl
 
-from containers import GATEWAY
+import pytest
+from containers import GATEWAY, fetch, trusting
 from kit import ROOT, SEMEL, s3_variables, start_s3
 from shell import manual, until
 
 UNIT = dict(re.findall(r"^(\w+)=-?(.*)", (ROOT / "deploy/systemd/semel.service").read_text(), re.M))
+ADMIN = "source semel-cluster/admin.env; "
 STAND_INS = {
     "scp": 'cp -r "$2" "$SITE/${3%:}/home"',
     "ssh": 'exec env -i PATH="$PATH" sh "$SITE/$2/enter" "$3"',
     "sudo": 'exec "$@"',
-    "systemctl": 'echo "$@" >> /etc/systemctl.log',
+    "systemctl": """case $1 in
+        is-active) test -e /etc/node.pid ;;
+        reload) kill -HUP "$(cat /etc/node.pid)" ;;
+        *) echo "$@" >> /etc/systemctl.log ;;
+    esac""",
 }
 
 
@@ -47,78 +54,208 @@ class Host:
     def start(self):
         assert (self.dir / "etc/systemctl.log").read_text() == "enable --now semel\n"
         script = (
-            "set -a; . {EnvironmentFile}; cd {WorkingDirectory}; "
+            "echo $$ > /etc/node.pid; set -a; . {EnvironmentFile}; cd {WorkingDirectory}; "
             "exec setpriv --reuid={User} --regid={Group} --clear-groups {ExecStart}"
         ).format(**UNIT)
         self.process = self.network.spawn(self.name, "sh", self.dir / "enter", script)
+        self.process.until(lambda: "serving" in self.process.log.read_text())
+
+    def stop(self):
+        self.process.close()
+        self.process.log.unlink()
+
+    def erase(self):
+        """As if it was reinstalled, with only the package."""
+        self.stop()
+        self.sh("rm -rf /etc/semel /etc/systemctl.log /etc/node.pid /var/lib/semel/* node-*")
 
     def files(self):
-        return {path.name: path.read_text() for path in (self.dir / "etc/semel").rglob("*") if path.is_file()}
+        paths = [*self.dir.glob("etc/semel/*"), *self.dir.glob("etc/semel/tls/*")]
+        return {path.name: path.read_text() for path in paths if path.is_file()}
 
 
-def test_the_manual(network):
-    (network.dir / "bin").mkdir()
-    for name, script in STAND_INS.items():
-        network.file(f"bin/{name}", f"#!/bin/sh\n{script}\n").chmod(0o755)
-    network.env.update(SITE=str(network.dir), PATH=f"{network.dir}/bin:{network.env['PATH']}")
-    network.shared_ports.append(s3 := start_s3(network))
-    hosts = [Host(network, f"semel-{n}.example", network.attach()) for n in (1, 2, 3)]
-    network.publish([(host.name, host.address) for host in hosts])
-    laptop, (write, install, init, check) = Host(network, "laptop"), manual("cluster", "Set it up")
-    admin = "source semel-cluster/admin.env; "
+class Site:
+    """Three hosts that were installed as the manual says, and the operator's laptop."""
 
-    def clean_report():
-        return until(lambda: laptop.sh(check), "a clean report", tolerate=AssertionError, wait_s=120).stdout
+    def __init__(self, network):
+        (network.dir / "bin").mkdir()
+        for name, script in STAND_INS.items():
+            network.file(f"bin/{name}", f"#!/bin/sh\n{script}\n").chmod(0o755)
+        network.env.update(SITE=str(network.dir), PATH=f"{network.dir}/bin:{network.env['PATH']}")
+        network.shared_ports.append(s3 := start_s3(network))
+        self.network, self.s3, self.laptop = network, s3_variables(s3), Host(network, "laptop")
+        self.hosts = [Host(network, f"semel-{n}.example", network.attach()) for n in (1, 2, 3)]
+        network.publish([(host.name, host.address) for host in self.hosts])
+        self.dir, self.sh = self.laptop.dir / "home/semel-cluster", self.laptop.sh
+        write, self.install, self.init, self.check = manual("cluster", "Set it up")
+        self.sh(write, **self.s3)
+        self.sh(self.install)
+        for host in self.hosts:
+            host.start()
 
-    laptop.sh(write, **s3_variables(s3))
-    laptop.sh(install)
-    for host in hosts:
-        host.start()
-    for host in hosts:
-        host.process.until(lambda host=host: "serving" in host.process.log.read_text())
-    members = " ".join(f"--node={n}={host.name}:7172,{host.name}:7171" for n, host in enumerate(hosts, 1))
-    as_app = f"unset SEMEL_CERT SEMEL_KEY; semel cluster init --token @semel-cluster/app/claim.token {members}"
-    assert "forbidden" in laptop.sh(admin + as_app, status=1).stderr
-    laptop.sh(init)
-    outcome, *report = clean_report().splitlines()
+    def follow(self, heading, block=0, page="cluster", **options):
+        return self.sh(ADMIN + manual(page, heading)[block], **options)
+
+    def renew(self, heading="Keep the nodes current"):
+        """The commands that a renewal prints, but for the final `semel doctor`."""
+        return self.follow(heading).stdout.partition("Next:\n")[2].splitlines()[:-1]
+
+    def run(self, steps):
+        for step in steps:
+            self.sh(step)
+
+    def clean_report(self):
+        return until(lambda: self.sh(self.check), "a clean report", tolerate=AssertionError, wait_s=120).stdout
+
+    def doctor_finds(self, pattern):
+        until(lambda: re.search(pattern, self.sh(ADMIN + "semel doctor", status=None).stdout), pattern, wait_s=120)
+
+    def accepts(self, host, name):
+        token = (self.dir / f"app/{name}.token").read_text().strip()
+        headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
+        body = json.dumps({"record": {"operation": "report", "key": "monday"}})
+        tls = trusting((self.dir / "app/clients-ca.pem").read_text())
+        return fetch(host.address, 7171, "/v1/get", body, headers, tls=tls, name=host.name)[0] != 401
+
+
+def without_entry(text, marker):
+    """Deletes the table that contains `marker` from a TOML file."""
+    tables = re.split(r"(?m)^(?=\[\[)", text)
+    assert sum(marker in table for table in tables) == 1
+    return "".join(table for table in tables if marker not in table)
+
+
+def delete_entry(path, marker):
+    path.write_text(without_entry(path.read_text(), marker))
+
+
+@pytest.fixture
+def site(network):
+    return Site(network)
+
+
+def test_a_year_with_the_manual(site):
+    first, second, third = site.hosts
+    site.sh(site.init)
+    outcome, *report = site.clean_report().splitlines()
     assert "3 of 3 voters" in report[0] and report[-1] == "0 critical, 0 warning, 0 unknown"
-    assert not [
-        path for path in hosts[0].dir.glob("lib/semel/**/*") if path.is_file() and b"monday" in path.read_bytes()
-    ]
-    laptop.sh(init)
+    assert not [path for path in first.dir.glob("lib/semel/**/*") if path.is_file() and b"monday" in path.read_bytes()]
+    site.sh(site.init)
+    # The commands that `semel doctor` advises work with the same variables.
+    assert "monday" in site.sh(ADMIN + "semel list").stdout
+
+    before = first.files()
+    site.run(site.renew())
+    after = first.files()
+    assert {name for name in after if after[name] != before[name]} == {name for name in after if "node-1" in name}
+    until(lambda: ssl.get_server_certificate((first.address, 7171)) == after["node-1-client.pem"], "the reload")
+
+    shutil.copytree(site.dir, site.dir.with_name("january"))
+    site.follow("Rotate the encryption key")
+    site.doctor_finds("seal.keys has key 1 .*key 2")
+    site.run(site.renew())
+    site.follow("Rotate the encryption key", 1)
+    until(lambda: "unused" in site.sh(ADMIN + "semel keys status").stdout, "the rotation")
+    delete_entry(site.dir / "seal.keys", "id = 1\n")
+    steps = site.renew()
+    # A follower may need a moment to learn that the key is unused.
+    until(lambda: site.run(steps) is None, "the removal", tolerate=AssertionError, wait_s=60)
+    assert "id = 1" not in first.files()["seal.keys"]
+
+    shutil.copytree(site.dir, site.dir.with_name("june"))
+    delete_entry(site.dir / "tokens.toml", 'name = "proxy"')
+    steps = site.renew()
+    site.run(steps[:1])
+    site.doctor_finds("static tokens differ: on node 1: file:claim, file:reconcile with")
+    site.run(steps[1:])
+    until(lambda: not any(site.accepts(host, "proxy") for host in site.hosts), "the revocation")
+    assert "newer files" in site.sh(steps[0].replace("semel-cluster", "june"), status=1).stderr
+    site.clean_report()
+
+    site.network.publish([*site.network.records, ("db-3.example", third.address)])
+    (site.network.dir / "db-3.example").symlink_to(third.dir)
+    site.run(site.renew("Rename or add a host"))
+    site.network.publish([record for record in site.network.records if record[0] != third.name])
+    third.name = "db-3.example"
+    assert 'hosts = ["db-3.example"]' in third.files()["semel.toml"]
+    site.clean_report()
+
+    # A host that is rebuilt from an old copy of the directory stays out, with the reason.
+    for copy, reason in (("january", "node 2 lacks encryption key 2"), ("june", "other static tokens")):
+        second.erase()
+        site.sh(steps[1].replace("semel-cluster", copy))
+        second.start()
+        assert reason in site.follow("Replace a lost disk", status=1).stderr
+    site.sh(steps[1])
+    until(lambda: site.follow("Replace a lost disk"), "the old disk to be forgotten", tolerate=AssertionError)
+    site.sh(ADMIN + f"semel health --ready --admin-endpoint https://{second.name}:7173")
+    assert site.accepts(second, "claim") and not site.accepts(second, "proxy")
+    assert site.clean_report().splitlines()[0] == outcome
+
+    # The directory alone, without the operator's S3 variables, restores the cluster on empty hosts.
+    for host in site.hosts:
+        host.erase()
+    site.run(site.renew())
+    for host in site.hosts:
+        host.start()
+    assert "--ignore-backup" in site.sh(site.init, status=1).stderr
+    site.follow("Run the restore", page="restore")
+    site.sh(ADMIN + "semel cluster end-doubt")
+    assert site.clean_report().splitlines()[0] == outcome
+    assert not any(site.accepts(host, "proxy") for host in site.hosts)
+
+
+def test_mistakes_are_named_and_lose_nothing(site):
+    first, second, third = site.hosts
+    members = " ".join(f"--node={n}={host.name}:7172,{host.name}:7171" for n, host in enumerate(site.hosts, 1))
+    as_app = f"unset SEMEL_CERT SEMEL_KEY; semel cluster init --token @semel-cluster/app/claim.token {members}"
+    assert "forbidden" in site.sh(ADMIN + as_app, status=1).stderr
+    site.sh(site.init)
+    outcome = site.clean_report().splitlines()[0]
 
     # Neither another node's files nor another cluster's replace anything.
-    hosts[0].sh("semel keys generate --out /etc/semel/seal.keys")
-    before = hosts[0].files()
-    laptop.sh("semel setup --hosts semel-1.example --no-backup --out other")
+    before = first.files()
+    site.sh("semel setup --hosts semel-1.example --no-backup --out other")
     for wrong in ("semel-cluster/node-2", "other/node-1"):
-        assert "nothing was changed" in hosts[0].sh(f"sh {laptop.dir}/home/{wrong}/install", status=1).stderr
-    assert hosts[0].files() == before
+        assert "nothing was changed" in first.sh(f"sh {site.dir.parent}/{wrong}/install", status=1).stderr
+    assert first.files() == before
 
-    laptop.sh(manual("cluster", "Renew the certificates")[0] + install)
-    after = hosts[0].files()
-    assert {name for name in after if after[name] != before[name]} == {name for name in after if "node-1" in name}
-    until(lambda: ssl.get_server_certificate((hosts[0].address, 7171)) == after["node-1-client.pem"], "the reload")
+    # A token that was deleted only on a host does not come back there, and its other edits stay too.
+    delete_entry(first.dir / "etc/semel/tokens.toml", 'name = "proxy"')
+    first.sh("printf '[limits]\\nwal_segment_bytes = 1048576\\n' >> /etc/semel/semel.toml")
+    edited, steps = first.files(), site.renew()
+    assert "tokens.toml: it was edited on this host" in site.sh(steps[0], status=1).stderr
+    assert [first.files()[name] for name in ("tokens.toml", "semel.toml")] == [
+        edited["tokens.toml"],
+        edited["semel.toml"],
+    ]
+    assert first.files()["node-1-client.pem"] != edited["node-1-client.pem"]
+    delete_entry(site.dir / "tokens.toml", 'name = "proxy"')
+    site.run(site.renew())
+    site.clean_report()
 
-    # The saved directory is enough to restore the cluster on empty hosts.
-    for host in hosts:
-        host.process.terminate()
-    for host in hosts:
-        host.process.wait()
-        host.sh("rm -r /etc/semel /etc/systemctl.log /var/lib/semel/*")
-        host.process.log.unlink()
-    laptop.sh(install)
-    for host in hosts:
+    # The key in use is deleted from the directory before the rotation.
+    site.follow("Rotate the encryption key")
+    delete_entry(site.dir / "seal.keys", "id = 1\n")
+    site.doctor_finds("critical +copies")
+    assert "needs one of its keys" in site.sh(site.renew()[1], status=1).stderr
+    assert second.files()["seal.keys"] == before["seal.keys"]
+    [retired] = site.dir.glob("retired/*")
+    shutil.copy(retired, site.dir / "seal.keys")
+    site.run(site.renew())
+
+    # The command that `init` advises for a lost cluster works as printed.
+    for host in site.hosts:
+        host.stop()
+    for host in site.hosts:
+        host.sh("rm -r /var/lib/semel/*")
         host.start()
-    for host in hosts:
-        host.process.until(lambda host=host: "serving" in host.process.log.read_text())
-    assert "--ignore-backup" in laptop.sh(init, status=1).stderr
-    restore = f"semel restore s3://backups/semel --keyring s3://keyrings/semel {members}; semel cluster end-doubt"
-    laptop.sh(admin + restore, **s3_variables(s3))
-    assert clean_report().splitlines()[0] == outcome
+    [advice] = re.findall("`(semel restore .*)`", site.sh(site.init, status=1).stderr)
+    site.sh(f"{ADMIN}{advice}; semel cluster end-doubt", **site.s3)
+    assert site.clean_report().splitlines()[0] == outcome
 
     # An admin port that only its own host can reach is named as the cause.
-    hosts[2].process.close()
-    hosts[2].sh("sed -i s/0.0.0.0:7173/127.0.0.1:7173/ /etc/semel/semel.toml")
-    hosts[2].start()
-    until(lambda: "its own loopback" in laptop.sh(admin + "semel doctor", status=1).stdout, "the advice")
+    third.stop()
+    third.sh("sed -i s/0.0.0.0:7173/127.0.0.1:7173/ /etc/semel/semel.toml")
+    third.start()
+    site.doctor_finds("its own loopback")
