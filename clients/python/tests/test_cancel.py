@@ -158,6 +158,20 @@ def test_a_cancel_before_the_first_step_leaves_no_effect(semel_store, serve, the
         assert (response.status_code, response.json()["effect"], seen) == (410, "none", ["cancelled"])
 
 
+def test_a_cancel_stops_async_steps_that_run_side_by_side(semel_store):
+    app, client = FastAPI(), semel.AsyncClient(semel_store.client)
+    install(app, client)
+
+    @app.post("/orders")
+    @idempotent(principal="anonymous", steps=True)
+    async def route(steps: semel.AsyncSteps):
+        await client.cancel("POST /orders", "k", principal="")
+        await asyncio.gather(steps.once("mail", must_not_run), steps.resend("charge", must_not_run, within=3600))
+
+    assert post_asgi(app, "/orders", "k").status_code == 410
+    assert [one["reason"] for one in semel_store.client.records.list()] == ["cancelled"]
+
+
 @every_framework
 def test_a_cancel_after_the_first_step_loses_and_labels_find_the_request(semel_store, serve):
     def handler(request):

@@ -1,22 +1,34 @@
-"""The examples in docs/ and in the guide to imports run as written."""
+"""The examples in the README and in the guide to imports run as written, and its routes and tasks work."""
 
 import os
 import re
 import subprocess
 import sys
 
-from .node import ROOT
-from .support import PACKAGE, ClientTest
+from .node import ROOT, Node
+from .support import PACKAGE
+
+USE = """
+from fastapi.testclient import TestClient
+
+cart = {"id": "cart-9", "item": "tea"}
+sent = {"json": cart, "headers": {"idempotency-key": "k", "x-user": "ann"}}
+assert [TestClient(app).post("/orders", **sent).json()["order"] for _ in range(2)] == [3, 3]
+cancelled = {"idempotency-key": "key-8", "x-user": "ann"}
+assert TestClient(app).post("/orders", json=cart, headers=cancelled).status_code == 410
+sent["environ_base"] = {"REMOTE_USER": "bob"}
+assert [site.test_client().post("/orders", **sent).json["order"] for _ in range(2)] == [4, 4]
+assert [order_task.apply([cart]).get()["order"] for _ in range(2)] == [5, 5]
+assert handler({"order_id": 1}, None) == handler({"order_id": 1}, None)
+"""
 
 
-class Docs(ClientTest):
-    def test_the_examples(self):
-        blocks = []
-        for page in [*sorted(PACKAGE.glob("docs/*.md")), ROOT / "docs/guides/imports.md"]:
-            found = re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.S | re.M)
-            self.assertTrue(found, page)
-            blocks += [
-                f"exec(compile({block!r}, {page.name!r}, 'exec'), {{'__name__': '__main__'}})" for block in found
-            ]
-        env = {**os.environ, "SEMEL_ENDPOINT": self.node.endpoint, "SEMEL_RESOLVER_SECRET": "test secret"}
-        subprocess.run([sys.executable, "-c", "\n".join(blocks)], cwd=self.directory(), env=env, check=True)
+def test_the_examples(tmp_path, request):
+    node = Node()
+    request.addfinalizer(node.stop)
+    for page, use in [(PACKAGE / "README.md", USE), (ROOT / "docs/guides/imports.md", "")]:
+        blocks = re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.S | re.M)
+        assert blocks, page
+        program = "\n".join([*blocks, use]).replace("http://127.0.0.1:7171", node.endpoint)
+        env = {**os.environ, "SEMEL_ENDPOINT": node.endpoint}
+        subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=env, check=True)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import io
+import os
 import re
+import tempfile
 import unittest
 from pathlib import Path
 
@@ -16,7 +18,13 @@ README = (Path(__file__).resolve().parents[1] / "README.md").read_text("utf-8")
 class Readme(WithNode):
     def test_the_examples(self) -> None:
         blocks = re.findall(r"^```python\n(.*?)^```\n(?:\nIt prints\n\n```\n(.*?)^```\n)?", README, re.S | re.M)
-        self.assertEqual(len(blocks), 4)
+        # `check-package` runs this without any framework. test_docs.py runs the other examples too.
+        blocks = [one for one in blocks if not re.search(r"django|fastapi|flask|celery|powertools", one[0])]
+        self.assertEqual(len(blocks), 7)
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(directory.name)
         names: dict = {}
         for code, expected in blocks:
             out = io.StringIO()

@@ -23,6 +23,9 @@ class AsyncClient(AsyncRunner):
     """A client for asyncio. Takes the arguments of `semel.Client`, or a `Client` whose settings it then shares.
 
     It can be created at import time and used from several event loops.
+
+    `watch` and `trust_cluster` are on its `blocking` attribute. Cancelling a call after its handler has returned does
+    not stop the result from being recorded.
     """
 
     #: A blocking client with the same settings.

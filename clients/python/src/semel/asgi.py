@@ -27,7 +27,14 @@ class IdempotencyMiddleware:
     """Runs each request that has a key at most once, and replays its response.
 
     `client` defaults to one configured by the environment. A `principal` function gets the scope and may be async.
-    The application finds the claim in `scope["semel.claim"]`. docs/middleware.md lists the options.
+    The application finds the claim in `scope["semel.claim"]`. `semel.wsgi` describes the options and limits.
+
+    Under `add_middleware`, a bad option stops the server at start-up. Without lifespan events, as in a mounted
+    application, every request fails instead. FastAPI's OpenAPI document lists the key header once the application has
+    started.
+
+    If FastAPI rejects a body before it has called a dependency, the key is freed. On a route with dependencies, which
+    may have acted, the 422 is recorded. `semel.fastapi` claims after them, and avoids that.
     """
 
     def __init__(

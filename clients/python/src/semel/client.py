@@ -68,6 +68,19 @@ class Client:
     exception's text beside its type. `on_event` gets each `Event`, and `trace_context()` returns W3C trace headers.
     `wait_for_commit`: inside a Django transaction, a key completes after the commit, and a rollback is a failure.
     `share_requests`: concurrent calls share HTTP requests; default SEMEL_SHARE_REQUESTS, else on.
+
+    An endpoint without a scheme is `https` if a CA or certificate is set. A gateway must offer TLS 1.3, as nodes do.
+    Token, CA and certificate files are read again when they change. `insecure_plaintext` allows sending a token to
+    another host over plain HTTP.
+
+    Only the blocking client waits for a Django commit, and then refuses `import_rows` inside `atomic()`. For effects
+    that no rollback undoes, set `wait_for_commit=False`. Other transactions, such as SQLAlchemy's, can't be seen:
+    commit inside the handler, or use receipts.
+
+    Threads share requests from 6 concurrent calls and hold one for up to 2 ms; asyncio from 2, for one turn of the
+    loop. Each call keeps its own deadline, retries and `traceparent`, but loses `tracestate`. Calls go one by one
+    through a gateway that refuses `/v1/calls`, and if gevent leaves threads unpatched. Set `share_requests=False` if a
+    gateway or an instrumented `http.client` must see each call.
     """
 
     def __init__(
@@ -337,6 +350,18 @@ class Client:
         the key and the request to fingerprint; the default request is all arguments except `self`. A function with a
         parameter `claim` gets the claim. With `steps=True` it has a parameter `steps` instead.
         The call returns `Done.value`, or the `Outcome` if the function returned one.
+
+        It does not matter whether an argument is positional, named or left at its default. Two classes with the same
+        fields are the same request, and ids and times that a pydantic `default_factory` generates don't count. An
+        unsupported argument raises `FingerprintError` before the function runs. `created_at` is a function here.
+
+        A replay equals what the first caller got. A result of only JSON values and tuples comes back as JSON reads it,
+        on the first call too. Other results keep their types, except that a subclass of a built-in type becomes that
+        type, and a class that no longer exists becomes plain JSON. A class may bring `to_dict` and `from_dict`, or
+        `to_json` and `from_json`. The replay of a provider's object has no API key or account, so make further calls
+        through your own client.
+
+        In a Celery task, `self.retry()` counts as a failure, and `self.retry(exc=NoEffect(...))` frees the key.
         """
         return decorator(AsyncRunner(self), operation, key, request, options)
 
@@ -348,6 +373,9 @@ class Client:
 
         `function(abandoned, steps)` runs the same steps as the handler, and returns what a retry should get. The requests
         need `keep_request=True`, and the token needs the permissions `reconcile` and `read_outcomes`.
+
+        A value is recorded as JSON with status 200; for another, return an `Outcome`. Give a route with path parameters
+        a fixed `operation`, so that its requests can be listed.
         """
         _check_plain(function)
         return run_blocking(finish(self, self, Steps, operation, function, older_than_s))

@@ -60,6 +60,11 @@ def consume(
 
     A failure that `on_failure` lets run again is always retried. A key that the store holds is retried until a resolver
     settles it, unless `dead_letter_indeterminate` is set.
+
+    A message is acknowledged if its handler has completed, even if the result has expired or was not stored, or if its
+    key was cancelled. It is dead-lettered if the key was used for another message, if the key or request is invalid or
+    too large to keep, or if `first_sent_at` is older than the evidence window. Inside a transaction, act on the
+    decision only after the commit.
     """
     _check_plain(handler)
     if inspect.iscoroutinefunction(client.run):

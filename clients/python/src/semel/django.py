@@ -35,10 +35,23 @@ __all__ = ["IdempotencyMiddleware"]
 class IdempotencyMiddleware:
     """Runs each request that has a key at most once, and replays its response. Works under WSGI and ASGI.
 
-    The setting `SEMEL` is a dictionary of `client` and the options in docs/middleware.md. `principal` is a function of
-    the request, or its dotted path. Views find the claim in `request.META["semel.claim"]`.
+    The setting `SEMEL` is a dictionary of `client` and the options that `semel.wsgi` describes. `principal` is a
+    function of the request, or its dotted path. Views find the claim in `request.META["semel.claim"]`.
 
     For a view of Django REST framework, the key is claimed after the view's authentication and permission checks.
+
+    `DATA_UPLOAD_MAX_MEMORY_SIZE` limits the body too. If other middleware has parsed an upload, its fields and files
+    are fingerprinted.
+
+    With `duplicate_window_s`, a browser shows only the response to a second click, which is a replay without cookies.
+    So if the first request started or ended a session, the replay gets that session too:
+
+    - The second request needs the same body, cookies, address and user agent, within 10 s of the first one's end.
+    - It needs a session cookie, a CSRF cookie or a password field, because two strangers can send equal requests.
+    - Semel stores nothing of the session. A note in your session store points to it, and `clearsessions` removes old
+      notes. With `signed_cookies` the note is in Django's cache, which your processes must share, and lacks what
+      middleware further out adds to the session.
+    - Other cookies aren't repeated. Nor is the session, if a proxy in front answers the duplicate.
     """
 
     sync_capable = True

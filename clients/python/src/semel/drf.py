@@ -23,7 +23,17 @@ V = TypeVar("V")
 
 
 class IdempotencyMiddleware(django.IdempotencyMiddleware):
-    """Protects the framework's views, and no others. The default principal is the user that the view authenticates."""
+    """Protects the framework's views, and no others. The default principal is the user that the view authenticates.
+
+    The claim follows the view's `initial()`, so middleware further down and code in `dispatch()` also run for retries.
+    For the replay of a generic view with object permissions, `get_object()` is called too.
+
+    If a generic view's own `create` or `update` rejects the body, the key is freed, so a corrected retry runs. A 400
+    from a method that you wrote is recorded.
+
+    The framework's schema and drf-spectacular's list the key header. A management command that writes the schema does
+    so only if some view has `@idempotent`.
+    """
 
     _is_for_rest_only = True
 

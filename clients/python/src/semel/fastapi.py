@@ -1,4 +1,19 @@
-"""Idempotency keys for FastAPI routes, claimed after their dependencies have authenticated the request."""
+"""Idempotency keys for FastAPI routes, claimed after their dependencies have authenticated the request.
+
+- Put `@idempotent` directly above the function. Above `@app.post`, or without `install`, the route fails before it
+  runs.
+- The default principal is `request.user.identity`, or else the request's credentials.
+- Keys count for POST, PUT, PATCH and DELETE. To stream, return a `StreamingResponse`: a generator is refused.
+- While Semel doesn't answer, only one request waits inside dependencies with `yield`. The others leave them, which
+  frees their database connections, and run them again once they have the key.
+- The response waits for such a dependency, and for the background tasks that FastAPI runs before it. If a task fails,
+  the response is still sent and recorded, unless the route has left a write uncommitted. That is seen for SQLAlchemy,
+  and for an argument that is a connection of sqlite3, psycopg or asyncpg.
+- Without a receipt, a response is recorded even if the route has rolled back without an exception.
+
+Importing this module wraps `APIRoute.handle`, `serialize_response` and `get_openapi_path`, which then lists the key
+header. Other routes pass through them unchanged.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,17 @@
 
 The handler runs at most once for each key until somebody has said that a run came to nothing. That is where it differs
 from the layer for DynamoDB: a run that died, or that raised, isn't run again unless `on_failure` allows it.
+
+The record's operation and key are the two halves of the Powertools key, `FUNCTION#HASH`. Semel's errors arrive as the
+`__cause__` of an `IdempotencyPersistenceLayerError`. These differ from DynamoDB too:
+
+- A result that cannot be serialized completes the key, and retries get `NotStored`. Powertools 3.37.0 does not tell the
+  layer when an `output_serializer` fails, so there the key becomes indeterminate when its lease expires.
+- After `expires_after_seconds`, the key is `Expired` for the evidence window. See `evidence_s`.
+- The lease uses the cluster's clock, and is renewed.
+- A durable function that replays while its key is in progress gets `IdempotencyAlreadyInProgressError`. So a durable
+  handler that is decorated as a whole cannot resume after a wait: use `idempotent_function` inside its steps.
+- After you turn payload validation on, earlier records count as having a different payload.
 """
 
 from __future__ import annotations
@@ -70,6 +81,10 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
 
     An event from a queue, stream or bus has few deliveries. So while its key is in progress or Semel is down, it waits
     for up to half of the function's time-out.
+
+    With `idempotent_function`, it waits only if you call `config.register_lambda_context(context)` and pass the whole
+    record. A held key fails at once, so give the queue a redrive policy, or the function an on-failure destination, or
+    AWS drops the event in the end.
     """
 
     def __init__(

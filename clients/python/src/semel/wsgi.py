@@ -1,4 +1,38 @@
-"""Idempotency-Key middleware for WSGI. In Flask: `app.wsgi_app = IdempotencyMiddleware(app.wsgi_app)`."""
+"""Idempotency-Key middleware for WSGI. In Flask: `app.wsgi_app = IdempotencyMiddleware(app.wsgi_app)`.
+
+What follows holds for the other middleware and the route adapters too. The options are those of
+docs/reference/http-contract.md, and a bad one raises `ConfigurationError` when the middleware is created. They cover
+every route that it wraps, so to set `on_failure` for one path, use the policy of its operation.
+
+- A `principal`, `tenant` or `operation` function returns a string, bytes, integer, UUID or None. Except with this
+  module it may be async. `principal` can also be "shared", "anonymous" or {"fixed": NAME}.
+- `required` is True, or paths such as "/orders/{id}" and "/payments/*". `steps` takes such paths too.
+- `key_from` is a dictionary such as {"json": "/id"}, or a list of them.
+- Durations are seconds or a `timedelta`. `wait_s`, `lease_s` and the byte limits are capped at the contract's limits.
+
+`NoEffect` frees the key whatever the status, unless an earlier attempt failed. Another exception frees it only if your
+error handler answers 401, 403 or a status in `release`, because a 429 may be a provider's. The status alone decides
+only for a framework's own HTTP errors: `HTTPException`, FastAPI's `RequestValidationError`, REST framework's
+`APIException`, and Django's `Http404`, `PermissionDenied`, `BadRequest`, `SuspiciousOperation` and
+`MultiPartParserError`. So derive a rate limit's error from one of them, or list 429 in `release`.
+
+To see handled exceptions, the middleware wraps the function with which each of those frameworks picks an error handler.
+With other frameworks only the status counts, so answer a provider's error with a 5xx there. Behind the proxy the same
+goes for an error handler outside the middleware, such as Starlette's for `Exception`, so give `NoEffect` a handler of
+its own.
+
+Limits:
+
+- If the client disconnects, the application has at least 60 s to finish.
+- The default client holds a response for up to 10 s while it cannot record it, and then answers 503.
+- Only gzip and deflate are decoded, and the application is offered no other coding for its response.
+- Bodies that are compressed or above 16 KiB are parsed one at a time. Parsing JSON takes many times its size in memory,
+  so set `body_bytes_max` to what your API needs.
+- `REMOTE_USER` is a credential. A client certificate counts only if the server passes it in a header.
+- WSGI and Django join repeated header lines, and some WSGI servers give only the decoded path. A retry of such a
+  request through another entry point can get a 422.
+- If a proxy in front holds the record, the claim's methods send nothing, not even a checkpoint.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +59,7 @@ class IdempotencyMiddleware:
     """Runs each request that has a key at most once, and replays its response.
 
     `client` defaults to one configured by the environment. A `principal` function gets the environ. The application
-    finds the claim in `environ["semel.claim"]`. docs/middleware.md lists the options.
+    finds the claim in `environ["semel.claim"]`. This module describes the options and limits.
     """
 
     def __init__(self, app: Callable[..., Iterable[bytes]], client: Client | None = None, **options: Any) -> None:

@@ -17,12 +17,33 @@ from ._protocol import ReceiptProtocol, declare_receipt
 
 
 class Receipts(ReceiptProtocol[Tx]):
-    """Runs operations whose whole effect is one transaction in one database."""
+    """Runs operations whose whole effect is one transaction in one database.
+
+    A handler can end in these ways:
+
+    - It returns. Its changes and result commit. If Semel is down by then, `run` returns after at most one try, and the
+      result is reported in the background.
+    - It raises `Rollback(result)`. Its changes are undone, and `result` is recorded and replayed.
+    - It raises, or returns what cannot be stored. Its changes are undone, the error propagates, and a retry runs. So it
+      is if it catches an error that has ended the transaction, and goes on.
+    - It hits a serialization failure, a deadlock or MariaDB's error 1020. Unless it has joined your transaction, it is
+      called again, up to five times in all.
+    - It writes through another session of the engine, or another Django database. That statement raises
+      `ConfigurationError`. Other connections can't be seen.
+    - It commits by itself, then fails. The key is completed without a result, so the committed part never runs again.
+
+    A handler can return SQLModel rows, which are flushed first. A replay is a detached copy, which `session.add`
+    attaches. With a blocking `session`, its relationships load through that session, as they are now. Otherwise those
+    that the handler had loaded are stored, three levels deep and without cycles, or none if they take over 15 KiB
+    compressed. Reading a missing one raises `DetachedInstanceError`.
+
+    `table` may name a schema. In SQLite, a paused owner blocks all writers.
+    """
 
     _is_async = False
 
     def create_table(self) -> None:
-        """Creates the receipts table if it does not exist."""
+        """Creates the receipts table if it does not exist. In a Django migration, set `atomic = False`."""
         run_blocking(self._table.create())
 
     def run(self, operation: str, key: str, handler: Callable[[Tx, Claim], Any], **options: Any) -> Done:
@@ -33,6 +54,12 @@ class Receipts(ReceiptProtocol[Tx]):
 
         Inside Django's `atomic()`, or given a SQLAlchemy `session`, it joins that transaction and calls the handler
         once. The key completes when the application commits.
+
+        Until then the key is in progress, also for a second call inside the transaction. The lease is renewed for up to
+        five minutes after the handler, and a later commit is still safe. `session.commit()` in the handler flushes, and
+        commits once the receipt is written. If the session is bound to a connection whose transaction outlasts it, the
+        next retry or a resolver settles the key, and middleware records the response without waiting for that commit.
+        The other adapters and methods refuse an open transaction.
         """
         return run_blocking(self._run(operation, key, handler, options))
 
@@ -42,6 +69,18 @@ class Receipts(ReceiptProtocol[Tx]):
         `headers` is the request of an `idempotent` route, or behind `semel proxy` its headers. The handler returns the
         response, as an `Outcome` or the JSON value of a 200, because a resolver records it as it is. Raises
         `OwnershipLost` if the key was settled while this request was delayed.
+
+        Give the route `on_failure="receipt"`, which requires a key. After a failure the route runs again and gets the
+        stored result, so put every write, and any validation that the write itself would fail, into this one handler.
+        Once the receipt has committed, the caller gets the response even if Semel is down.
+
+        A route that succeeds without calling this logs a warning. If it has written through SQLAlchemy or Django
+        instead, retries of its failed requests get 409 until one of its requests does call this. Each process learns
+        that by itself, so a retry that is the first request of a process still runs.
+
+        In a joined transaction, a status below 400 is recorded only after the commit. Without one, the caller gets 502
+        and the attempt has failed. To undo the writes and still succeed, raise `Rollback(result)`. Transaction
+        middleware further out gets the response first, and must replace it if its commit fails.
         """
         return run_blocking(self._commit_request(headers, handler, session))
 

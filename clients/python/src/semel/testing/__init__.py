@@ -1,4 +1,8 @@
-"""Tests an application against a real, temporary Semel node. With pytest, use the fixture `semel_store`."""
+"""Tests an application against a real, temporary Semel node. With pytest, use the fixture `semel_store`.
+
+Each test process starts one `semel dev`, from SEMEL_BIN, the environment's scripts or the PATH, which ends with that
+process. It runs one test at a time, and does not relay `watch`. Policies that a test sets last for that test.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,11 @@ class Store:
         self._scene.faults.append(call)
 
     def crash_after_effect(self) -> None:
-        """The next handler runs, its report is lost for good, and its key is indeterminate as after a crash."""
+        """The next handler runs, its report is lost for good, and its key is indeterminate as after a crash.
+
+        So are the other keys held then, such as an enclosing route's. The caller gets `Unrecorded` or a 502, but
+        `Receipts.run` returns. As after a real crash, `on_failure="retry"` waits for the policy's `effect_ms_max`.
+        """
         self._scene.faults.append("crash")
 
     @contextmanager
