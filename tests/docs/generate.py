@@ -105,9 +105,10 @@ def errors() -> str:
 
 
 def metric_rows(source: str, declarations: str) -> Iterator[str]:
-    """Yields a table row for each metric. Its type aliases and label structs must be in the same `source` file."""
+    """Yields a table row for each metric. Label structs come from `source` or from the node's metrics."""
     aliases = dict(re.findall(r"^(?:pub\S* )?type (\w+) = (.*);", source, re.M))
-    structs = dict(re.findall(r"struct (\w+) \{\n(.*?)^\}", source, re.M | re.S))
+    shared = (ROOT / METRIC_SOURCES["Node"]).read_text("utf-8")
+    structs = dict(re.findall(r"struct (\w+) \{\n(.*?)^\}", shared + source, re.M | re.S))
     for declared, name, meaning in METRIC.findall(declarations):
         rust_type = aliases.get(declared, declared)
         kind = next((word.lower() for word in ("Histogram", "Counter") if word in rust_type), "gauge")

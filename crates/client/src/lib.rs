@@ -215,7 +215,13 @@ impl Client {
     /// For a readiness probe: fails if all nodes that answer within this time belong to a cluster that is refused.
     #[doc(hidden)]
     pub async fn check_cluster(&self, within: Duration) -> Result<(), Error> {
-        self.link.check_cluster(within).await
+        self.probe(within).await.map(drop)
+    }
+
+    /// Like [`check_cluster`](Self::check_cluster), and also returns why no node accepts this client, if none does.
+    #[doc(hidden)]
+    pub async fn probe(&self, within: Duration) -> Result<Option<Error>, Error> {
+        self.link.probe(within).await
     }
 
     /// The reports that are being sent in the background, for metrics.

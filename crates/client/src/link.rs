@@ -356,26 +356,31 @@ impl Link {
         self.cluster.check(origin, is_success, node.endpoint()).inspect_err(|_| self.nodes.failed(node))
     }
 
-    /// Asks every node for its cluster by opening an empty session. Fails if some answer in time and all are refused.
-    pub(super) async fn check_cluster(&self, within: Duration) -> Result<(), Error> {
+    /// Opens an empty session on every node. Fails if some answer in time and all belong to a refused cluster. Otherwise
+    /// returns why none took the session, if none did.
+    pub(super) async fn probe(&self, within: Duration) -> Result<Option<Error>, Error> {
         let ask = |node: Arc<Node>| async move {
             let (_, nothing) = mpsc::channel(1);
-            let origin = match node.session(self.options.request(nothing.into())).await {
-                Ok(response) => Origin::of(response.metadata()),
-                Err(status) => Origin::of(status.metadata()),
+            let (origin, error) = match node.session(self.options.request(nothing.into())).await {
+                Ok(response) => (Origin::of(response.metadata()), None),
+                Err(status) => (Origin::of(status.metadata()), Some(Error::of_status(&status, node.endpoint()))),
             };
-            origin.id.map(|_| self.cluster.check(&origin, false, node.endpoint()))
+            (origin.id.map(|_| self.cluster.check(&origin, false, node.endpoint())), error)
         };
         let mut answers: FuturesUnordered<_> = self.nodes.all().into_iter().map(ask).collect();
-        let (mut result, give_up) = (Ok(()), Instant::now() + within);
+        let (mut own, mut foreign, mut silent, give_up) = (None, None, None, Instant::now() + within);
         while let Ok(Some(answer)) = timeout_at(give_up, answers.next()).await {
             match answer {
-                Some(Ok(())) => return Ok(()),
-                Some(refused) => result = refused,
-                None => {}
+                (Some(Err(refused)), _) => foreign = Some(refused),
+                (Some(Ok(())), None) => return Ok(None),
+                (Some(Ok(())), error) => own = error,
+                (None, error) => silent = Some(error),
             }
         }
-        result
+        match (own, foreign) {
+            (None, Some(refused)) => Err(refused),
+            (own, _) => Ok(own.or_else(|| silent.unwrap_or(Some(Error::TimedOut { waited_ms: ms(within).into() })))),
+        }
     }
 
     /// What a status says, and where to go next.

@@ -30,7 +30,7 @@ use semel_core::{
 use semel_raft::{Consensus, Topology};
 use semel_runtime::{metrics::Metrics, traces};
 
-use super::touch::Touch;
+use super::{claim_results::ClaimResults, touch::Touch};
 
 /// Consensus as the service uses it.
 pub(crate) struct ConsensusLog {
@@ -135,6 +135,7 @@ pub struct NodeCalls {
     consensus: Consensus,
     pub(super) service: Service<ConsensusLog>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) results: ClaimResults,
     /// Whether it is in touch with its cluster.
     pub(super) touch: Arc<Touch>,
     rates: RequestRates,
@@ -148,7 +149,8 @@ impl NodeCalls {
         let log = ConsensusLog::new(consensus.clone(), Arc::clone(&metrics), is_encrypted);
         let touch = Arc::clone(&log.touch);
         let service = Service::new(Arc::new(log), consensus.records(), Arc::clone(consensus.keys()), rates.flood());
-        Self { consensus, service, metrics, touch, rates, is_leaving: AtomicBool::new(false) }
+        let results = ClaimResults::new(consensus.clone());
+        Self { consensus, service, metrics, results, touch, rates, is_leaving: AtomicBool::new(false) }
     }
 
     async fn admit(&self, caller: &Caller) -> Result<(), Refusal> {
@@ -234,11 +236,13 @@ macro_rules! counted {
 
 impl Calls for NodeCalls {
     async fn claim(&self, caller: &Caller, request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
-        let began = Instant::now();
+        let (began, pending) = (Instant::now(), self.results.pending(1, request.wait_ms));
         let answer = match self.admit(caller).await {
             Ok(()) => self.service.claim(caller, request).await,
             Err(refusal) => Err(refusal),
         };
+        pending.answered();
+        self.results.claim(answer.as_ref());
         self.count(Method::Claim, began, &answer, claim_word);
         answer
     }
@@ -249,8 +253,12 @@ impl Calls for NodeCalls {
             if !goes_alone(refusal) {
                 self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
             }
+            self.results.claim(Err(refusal));
         };
-        let _admitted = self.service.admit_claim(caller, &mut request).await.inspect_err(shed)?;
+        let pending = self.results.pending(1, request.wait_ms);
+        let admitted = self.service.admit_claim(caller, &mut request).await;
+        pending.answered();
+        let _admitted = admitted.inspect_err(shed)?;
         self.claim(caller, request).await
     }
 
@@ -264,6 +272,9 @@ impl Calls for NodeCalls {
             Err(refusal) => Err(refusal),
         };
         self.explain_stale(fence, &mut answer);
+        if answer.is_ok() {
+            self.results.report(method);
+        }
         self.count(method, began, &answer, |answer| answer.state.as_str());
         answer
     }
@@ -283,15 +294,24 @@ impl Calls for NodeCalls {
                 Err(_) => {}
             }
         }
+        let claims = methods.iter().filter(|(method, _)| *method == Method::Claim).count();
+        let pending = self.results.pending(claims, 0);
         let mut answer = match self.consensus.check_followable().await {
             Ok(()) => Box::pin(self.service.batch(caller, request)).await,
             Err(refusal) => Err(refusal),
         };
+        pending.answered();
         match &mut answer {
             Ok(answer) => {
                 for ((method, fence), item) in methods.into_iter().zip(&mut answer.items) {
                     if let Some(fence) = fence {
                         self.explain_stale(fence, item);
+                    }
+                    match &*item {
+                        Ok(ItemAnswer::Claim(claim)) => self.results.claim(Ok(claim)),
+                        Ok(_) => self.results.report(method),
+                        Err(refusal) if method == Method::Claim => self.results.claim(Err(refusal)),
+                        Err(_) => {}
                     }
                     self.count(method, began, item, |item| match item {
                         ItemAnswer::Claim(claim) => claim_word(claim),
@@ -300,7 +320,10 @@ impl Calls for NodeCalls {
                     });
                 }
             }
-            Err(refusal) => self.metrics.refused(Method::Batch, refusal.code, began.elapsed()),
+            Err(refusal) => {
+                (0..claims).for_each(|_| self.results.claim(Err(refusal)));
+                self.metrics.refused(Method::Batch, refusal.code, began.elapsed());
+            }
         }
         answer
     }

@@ -8,8 +8,10 @@
 mod backup_actions;
 mod backups;
 mod calls;
+mod claim_results;
 pub mod config;
 mod founding;
+mod incidents;
 mod keeper;
 mod keys;
 mod listeners;

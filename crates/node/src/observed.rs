@@ -23,7 +23,7 @@ use semel_core::{
 };
 use semel_raft::{Consensus, Status, Topology};
 use semel_runtime::{
-    metrics::{OfMember, OfTenant, OfZone, gauge_value},
+    metrics::{OfMember, OfTenant, OfZone, export_failures, gauge_value},
     unidle::Unidle,
 };
 use semel_storage::store::{directory::EngineKind, records::Records};
@@ -68,6 +68,8 @@ impl Observing {
         metrics.clock_offset_seconds.set(status.clock_offset_ms as f64 / 1000.0);
         metrics.time_rate.set(self.consensus.time_rate().unwrap_or(0) as f64 / 1000.0);
         self.refresh_members(&status);
+        let causes = [&metrics.claim_failures, &metrics.claim_rejections];
+        export_failures(&self.calls.results.failures.report(), &metrics.claims, causes, &metrics.recent_claims);
         metrics.slowed_requests.inc_by(self.calls.service.take_count_of_slowed());
         metrics.guessable_keys.inner().store(self.calls.service.seen.guessable_keys_total(), Ordering::Relaxed);
         metrics.waiters.set(gauge_value(self.calls.service.waiting() as u64));

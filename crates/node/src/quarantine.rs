@@ -1,14 +1,6 @@
 //! Tells operators about a quarantine. `cluster status`, `doctor` and the console show the texts of [`status`].
 
-use std::{sync::Arc, time::Duration};
-
-use semel_api::service::Seen;
 use semel_core::{id::Time, json::Json, records::quarantine::Gap};
-use semel_raft::Consensus;
-use tokio::time::{Instant, sleep};
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The `quarantine` member of a node's status.
 pub(super) fn status(gap: Gap) -> Json {
@@ -48,26 +40,32 @@ fn advice(gap: Gap) -> String {
     )
 }
 
-/// Logs the start and the end of each quarantine, and how many claims it holds. Never returns.
-pub(super) async fn log(consensus: Consensus, seen: Arc<Seen>) {
-    let (mut logged_gap, mut logged_total, mut next_at) = (None, 0, Instant::now());
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        let gap = Gap::of(&*consensus.records().read());
+/// Logs the start and the end of each quarantine, and the first claim that it holds.
+#[derive(Default)]
+pub(super) struct Log {
+    gap: Option<Gap>,
+    /// How many claims had been held before this quarantine.
+    held_before: u64,
+    has_logged_claims: bool,
+}
+
+impl Log {
+    /// `held_total` counts the claims that were held since the node started.
+    pub(super) fn update(&mut self, gap: Option<Gap>, held_total: u64) {
+        let held_claims = held_total - self.held_before;
         match gap {
-            _ if gap == logged_gap => {}
+            _ if gap == self.gap => {}
             Some(gap) => tracing::warn!("the cluster is in quarantine. {} {}", summary(gap), advice(gap)),
-            None => tracing::info!("the quarantine has ended"),
+            None => tracing::info!(held_claims, "the quarantine has ended"),
         }
-        logged_gap = gap;
-        let total = seen.quarantined_total();
-        if total > logged_total && Instant::now() >= next_at {
+        self.gap = gap;
+        if gap.is_none() {
+            *self = Self { held_before: held_total, ..Self::default() };
+        } else if held_claims > 0 && !std::mem::replace(&mut self.has_logged_claims, true) {
             tracing::warn!(
-                claims = total - logged_total,
                 "claims were held because their keys may have run before a restore or rollback; see `semel list \
                  --state indeterminate`"
             );
-            (logged_total, next_at) = (total, Instant::now() + LOG_INTERVAL);
         }
     }
 }

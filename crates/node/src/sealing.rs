@@ -32,6 +32,9 @@ pub(super) async fn give_way_while_locked(consensus: Consensus) {
                  requests until the key is added"
             );
         }
+        if was_locked && !is_locked {
+            tracing::info!("this node has the cluster's encryption keys again");
+        }
         was_locked = is_locked;
         if is_locked && consensus.leads() {
             consensus.resign().await;

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use semel_core::limits;
 use semel_runtime::{
     clock::Clock,
+    failures::Failures,
     metrics::{Metrics, OfTlsFile, gauge_value},
     net::{Listener, Net},
     tls::{Bounds, Certificates, Role, TlsError, TlsFiles, TlsListener, TlsNet},
@@ -58,16 +59,21 @@ impl Secure {
         }
     }
 
-    pub(crate) fn clients(&self, inner: Box<dyn Listener>, metrics: &Arc<Metrics>) -> Box<dyn Listener> {
-        self.over(inner, self.client.as_ref(), metrics)
+    pub(crate) fn clients(
+        &self,
+        inner: Box<dyn Listener>,
+        metrics: &Arc<Metrics>,
+        failures: Arc<Failures>,
+    ) -> Box<dyn Listener> {
+        self.over(inner, self.client.as_ref(), metrics, Some(failures))
     }
 
     pub(crate) fn peers(&self, inner: Box<dyn Listener>, metrics: &Arc<Metrics>) -> Box<dyn Listener> {
-        self.over(inner, self.peer.as_ref(), metrics)
+        self.over(inner, self.peer.as_ref(), metrics, None)
     }
 
     pub(crate) fn admins(&self, inner: Box<dyn Listener>, metrics: &Arc<Metrics>) -> Box<dyn Listener> {
-        self.over(inner, self.admin.as_ref(), metrics)
+        self.over(inner, self.admin.as_ref(), metrics, None)
     }
 
     fn over(
@@ -75,9 +81,13 @@ impl Secure {
         inner: Box<dyn Listener>,
         certificates: Option<&Arc<Certificates>>,
         metrics: &Arc<Metrics>,
+        failures: Option<Arc<Failures>>,
     ) -> Box<dyn Listener> {
         let Some(certificates) = certificates else { return inner };
-        Box::new(TlsListener::new(inner, Arc::clone(certificates), self.bounds, Some(Arc::clone(metrics))))
+        Box::new(
+            TlsListener::new(inner, Arc::clone(certificates), self.bounds, Some(Arc::clone(metrics)))
+                .with_failures(failures),
+        )
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<Certificates>> {

@@ -34,13 +34,13 @@ use crate::{
     backups::Backups,
     config::{Access, Config, Forming, StoreKind},
     founding::form_alone,
+    incidents,
     keeper::Keeper,
     keys::Keys,
     listeners::{Listeners, Port, bounds},
     observed::{self, Observing},
     operating::Operating,
     operations::{self, Operations},
-    quarantine,
     refusals::RefusalsTold,
     restores::Restores,
     sealing,
@@ -102,7 +102,7 @@ pub(crate) async fn assemble(config: Config, world: World) -> Result<Node, NodeE
         tokio::spawn(Arc::clone(&secure).keep_fresh(config.tls.reload)),
         tokio::spawn(tokens.keep_tidy()),
         tokio::spawn(Arc::clone(&calls.touch).keep()),
-        tokio::spawn(quarantine::log(consensus.clone(), Arc::clone(&calls.service.seen))),
+        tokio::spawn(incidents::log(consensus.clone(), Arc::clone(&calls))),
         tokio::spawn(refusals.clone().run()),
         tokio::spawn(sealing::give_way_while_locked(consensus.clone())),
         tokio::spawn(keeper.keep()),
@@ -261,12 +261,14 @@ impl Parts {
         let Self { config, calls, auth, secure, .. } = self;
         let door = Door { calls: Arc::clone(calls), auth: Arc::clone(auth), stopping: stopping.subscribe() };
         let api = Clients::new(door, port.address.ip().is_loopback()).with_body_idle(config.limits.requests.body_idle);
-        let api = Arc::new(api);
+        let failures = &calls.results.failures;
+        let api = Arc::new(api.with_failures(Arc::clone(failures)));
         let answer = move |mut request: ::http::Request<_>, peer| {
             request.extensions_mut().insert(peer);
             Arc::clone(&api).answer(request)
         };
-        let (listener, metrics) = (secure.clients(port.listener, &calls.metrics), Arc::clone(&calls.metrics));
+        let listener = secure.clients(port.listener, &calls.metrics, Arc::clone(failures));
+        let metrics = Arc::clone(&calls.metrics);
         serve::serve(listener, bounds(config, !auth.is_open()), Some(metrics), answer, stopping.subscribe())
     }
 

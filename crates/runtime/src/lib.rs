@@ -9,6 +9,7 @@ pub mod clock;
 #[cfg(feature = "server")]
 pub mod duration;
 pub mod entropy;
+pub mod failures;
 #[cfg(feature = "server")]
 pub mod fatal;
 #[cfg(feature = "server")]

@@ -3,7 +3,7 @@
 //! Labels are words of closed sets: methods, answers, codes. Never an operation or a key: those are the callers' own, and
 //! there is no bound on them. Tenants are told by name where the configuration wants it, and only so many.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::atomic::Ordering, time::Duration};
 
 use prometheus_client::{
     encoding::{EncodeLabelSet, prometheus_text},
@@ -15,6 +15,8 @@ use prometheus_client::{
     },
 };
 use semel_core::refusal::Code;
+
+use crate::failures::{Cause, Report};
 
 /// The content type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
@@ -37,6 +39,41 @@ pub struct Called {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Why {
     reason: &'static str,
+}
+
+/// Why a request with a key failed.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct OfCause {
+    cause: &'static str,
+}
+
+/// `served`, or why a request with a key failed.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct OfResult {
+    result: &'static str,
+}
+
+/// Copies a report into the metrics of a node or proxy. Every cause is exported from the start, because Prometheus
+/// can't see the increase that creates a series.
+#[doc(hidden)]
+pub fn export_failures(
+    report: &Report,
+    requests: &Counter,
+    [failures, rejections]: [&Family<OfCause, Counter>; 2],
+    recent: &Family<OfResult, Gauge>,
+) {
+    // Two scrapes may overlap, and a counter that goes down would read as a restart.
+    let raise = |counter: &Counter, to: u64| counter.inner().fetch_max(to, Ordering::Relaxed);
+    raise(requests, report.requests);
+    recent.get_or_create(&OfResult { result: "served" }).set(gauge_value(report.recently_served));
+    for cause in Cause::ALL {
+        let family = if cause.is_rejection() { rejections } else { failures };
+        let [total, lately] = [&report.failed, &report.recently_failed].map(|all| all.get(cause).map_or(0, |n| *n));
+        raise(&family.get_or_create(&OfCause { cause: cause.as_str() }), total);
+        recent.get_or_create(&OfResult { result: cause.as_str() }).set(gauge_value(lately));
+    }
 }
 
 /// An identity provider, by its name in the configuration.
@@ -160,6 +197,14 @@ declare_metrics! {
         "semel_requests_total", "Requests by method and by answer or error code; each item of a batch or session counts separately";
     request_seconds: Seconds = Family::new_with_constructor(seconds),
         "semel_request_seconds", "Request latency by method, including time spent waiting";
+    claims: Counter = Counter::default(),
+        "semel_claims_total", "Claims that were served or failed, without rejections and answers of in_progress";
+    claim_failures: Family<OfCause, Counter> = Family::default(),
+        "semel_claim_failures_total", "Claims that were refused or timed out, or whose handler failed";
+    claim_rejections: Family<OfCause, Counter> = Family::default(),
+        "semel_claim_rejections_total", "Claims and connections refused for a cause that a scanner or one stuck client can repeat at will";
+    recent_claims: Family<OfResult, Gauge> = Family::default(),
+        "semel_recent_claims", "The last 100 claims within five minutes, as served or by a cause that persists; read by semel doctor";
     connections: Gauge = Gauge::default(),
         "semel_connections", "Open client connections";
     refused_connections: Family<Why, Counter> = Family::default(),
@@ -424,6 +469,8 @@ mod tests {
         ] {
             family.get_or_create(&acme).set(0);
         }
+        let families = [&metrics.claim_failures, &metrics.claim_rejections];
+        export_failures(&Report::default(), &metrics.claims, families, &metrics.recent_claims);
         let text = metrics.encode();
         for (name, help) in NAMES {
             assert!(text.contains(&format!("# HELP {name} {help}")), "{name}\n{text}");

@@ -1,6 +1,7 @@
 //! From the head of a request to a caller.
 
 use std::{
+    collections::VecDeque,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
@@ -21,6 +22,7 @@ use semel_core::{
 };
 use semel_runtime::{
     clock::Clock,
+    failures::Cause,
     metrics::Metrics,
     net::{Proven, Shown},
     work,
@@ -37,7 +39,7 @@ use super::{
     jwks::KeySetError,
     jwt::{self, JwtCallers, Provider, Rules},
     origin,
-    refused::{Lately, Reason, Refusals, Why},
+    refused::{Denied, Lately, Reason, Refusals, Why},
     remembered::Remembered,
     token::{ID_BYTES, TokenKey, TokenText},
     token_file::{self, TokenFile, TokenFileError},
@@ -45,6 +47,8 @@ use super::{
 
 /// What an unknown token is compared with.
 const NOBODYS_HASH: [u8; 32] = [0; 32];
+/// How many earlier versions of the token file are kept, to tell a deleted token from a guess.
+const FORMER_FILES_MAX: usize = 4;
 
 /// Judges credentials. Shared by every listener of a node.
 pub struct Authenticator {
@@ -97,6 +101,8 @@ struct Tokens {
     path: PathBuf,
     seen: Mutex<Seen>,
     current: ArcSwap<TokenFile>,
+    /// Only for metrics and the log: they admit nobody.
+    former: Mutex<VecDeque<Arc<TokenFile>>>,
     /// Readings of the file that came to nothing.
     failures: AtomicU64,
 }
@@ -185,6 +191,7 @@ impl Authenticator {
             path: path.to_owned(),
             seen: Mutex::new(seen),
             current: ArcSwap::from_pointee(tokens),
+            former: Mutex::default(),
             failures: AtomicU64::new(0),
         };
         Ok(Self::of(Mode::Tokens(tokens)))
@@ -216,23 +223,37 @@ impl Authenticator {
     /// `unauthenticated`, with one text whatever the reason; `rate_limited` where too much of that came from the address. A
     /// good credential always passes; `forbidden` where its tenant is closed; `unavailable` while this node can't verify it.
     pub fn admit(&self, head: &HeaderMap, known: &Extensions) -> Result<Caller, Refusal> {
+        self.admit_or_explain(head, known).map_err(|denied| denied.refusal)
+    }
+
+    /// Like [`Self::admit`], with the cause of a refusal for the node's metrics and log.
+    pub(crate) fn admit_or_explain(&self, head: &HeaderMap, known: &Extensions) -> Result<Caller, Box<Denied>> {
+        let closed = |refusal| Box::new(Denied::other(refusal, Cause::TenantClosed));
         let (remembered, now) = (known.get::<Arc<Remembered>>().zip(bearer(head)), Instant::now());
         let before = remembered.and_then(|(remembered, token)| remembered.caller(token, now));
         // What holds no more is judged in full: that tells the audit why.
         if let Some(caller) = before.and_then(|before| self.judged_again(&before).ok()) {
-            return self.with_tenant(caller);
+            return self.with_tenant(caller).map_err(closed);
         }
         let shown = known.get::<Arc<Shown>>().map(|shown| &**shown);
         let caller = self.judge(head, shown).map_err(|why| {
             self.refused.add(why);
             self.uncounted.fetch_add(1, Ordering::Relaxed);
-            self.failures.told(known.get::<SocketAddr>(), why.0.refusal())
+            let refusal = self.failures.told(known.get::<SocketAddr>(), why.0.refusal());
+            let cause = if self.was_deleted(head) { Cause::TokenRevoked } else { why.0.cause() };
+            Box::new(Denied::credential(refusal, cause, why))
         })?;
         if let Some(proven) = known.get::<Arc<Proven>>() {
             proven.prove();
         }
         remembered.into_iter().for_each(|(remembered, token)| remembered.remember(token, &caller, now));
-        self.with_tenant(caller)
+        self.with_tenant(caller).map_err(closed)
+    }
+
+    /// Whether a refused token was in an earlier version of the token file.
+    fn was_deleted(&self, head: &HeaderMap) -> bool {
+        let (Mode::Tokens(tokens), Some(token)) = (&self.mode, bearer(head)) else { return false };
+        tokens.former.lock().iter().any(|file| file.find(token).is_some())
     }
 
     /// The caller of a request with this head, on a connection that has shown this certificate. An Authorization field
@@ -384,7 +405,9 @@ impl Authenticator {
         // Remembered before the reading: a change in between is then seen as one next time.
         *seen = found;
         let next = TokenFile::read(&tokens.path, tokens.current.load().reading() + 1)?;
-        tokens.current.store(Arc::new(next));
+        let mut former = tokens.former.lock();
+        former.truncate(FORMER_FILES_MAX - 1);
+        former.push_front(tokens.current.swap(Arc::new(next)));
         Ok(true)
     }
 

@@ -27,6 +27,7 @@ pub use grant::GrantError;
 pub use jwks::KeySetError;
 pub use jwt::settings::issuer_files;
 pub use permission::{Method, Permission, Permissions};
+pub(crate) use refused::Denied;
 pub use refused::Refusals;
 pub use remembered::Remembered;
 pub use semel_runtime::settings::RequestRates;

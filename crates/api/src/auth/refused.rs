@@ -1,6 +1,6 @@
 //! Who was turned away lately, and why, for the audit: counted in groups, so that a flood leaves one row and no more.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use semel_core::{
@@ -8,6 +8,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
+use semel_runtime::failures::Cause;
 
 use super::{
     caller::unauthenticated,
@@ -36,6 +37,8 @@ pub(super) enum Reason {
     NoClusterData,
     /// A JSON Web Token that none of the known keys has signed.
     JwtSignature,
+    /// One of an issuer that is not configured, so its signature was not checked.
+    JwtIssuer,
     /// One that says what it may not, or not what it must.
     JwtClaims,
     /// One whose time has not come, or is over.
@@ -55,6 +58,23 @@ impl Reason {
         Refusal::new(Code::Unavailable, detail).retry_after_ms(RETRY_AFTER_MS)
     }
 
+    /// Tells callers who had a real credential from those who may be anybody.
+    pub(super) fn cause(self) -> Cause {
+        match self {
+            Reason::Revoked => Cause::TokenRevoked,
+            Reason::Expired | Reason::JwtTime => Cause::TokenExpired,
+            Reason::JwtClaims => Cause::Forbidden,
+            Reason::Unreadable => Cause::MissingKey,
+            Reason::NoClusterData | Reason::JwtKeysUnavailable => Cause::Unavailable,
+            Reason::Missing
+            | Reason::Malformed
+            | Reason::Unknown
+            | Reason::WrongSecret
+            | Reason::JwtSignature
+            | Reason::JwtIssuer => Cause::UnknownCredential,
+        }
+    }
+
     fn as_str(self) -> &'static str {
         match self {
             Reason::Missing => "missing",
@@ -66,7 +86,7 @@ impl Reason {
             Reason::Unreadable => "unreadable",
             Reason::NoClusterData => "no_cluster_data",
             Reason::JwtSignature => "jwt_signature",
-            Reason::JwtClaims => "jwt_claims",
+            Reason::JwtIssuer | Reason::JwtClaims => "jwt_claims",
             Reason::JwtTime => "jwt_time",
             Reason::JwtKeysUnavailable => "jwt_keys_unavailable",
         }
@@ -75,6 +95,34 @@ impl Reason {
 
 /// A refusal: why, and by which token's id where one was shown.
 pub(super) type Why = (Reason, Option<[u8; ID_BYTES]>);
+
+/// A caller that was not admitted.
+pub(crate) struct Denied {
+    pub refusal: Refusal,
+    pub cause: Cause,
+    why: Option<Why>,
+}
+
+impl Denied {
+    pub(super) fn credential(refusal: Refusal, cause: Cause, why: Why) -> Self {
+        Self { refusal, cause, why: Some(why) }
+    }
+
+    pub(crate) fn other(refusal: Refusal, cause: Cause) -> Self {
+        Self { refusal, cause, why: None }
+    }
+}
+
+/// For the node's log. The caller learns less.
+impl fmt::Display for Denied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.why {
+            Some((reason, Some(id))) => write!(f, "token {} is refused: {}", id_text(&id), reason.as_str()),
+            Some((reason, None)) => write!(f, "the credential is refused: {}", reason.as_str()),
+            None => f.write_str(&self.refusal.detail),
+        }
+    }
+}
 
 /// Refusals in groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -70,6 +70,11 @@ pub(super) async fn answer(
     Ok(Response::builder().header(header::CONTENT_TYPE, CONTENT_TYPE).body(text.into()).expect("the header is valid"))
 }
 
+/// How many of the calls are claims.
+pub(super) fn claims(body: &[u8]) -> usize {
+    lines(body).unwrap_or_default().iter().filter(|line| line.starts_with(b"claim ")).count()
+}
+
 fn lines(body: &[u8]) -> Result<Vec<&[u8]>, Refusal> {
     let lines: Vec<_> = body.split_inclusive(|byte| *byte == b'\n').take(CALLS_MAX + 1).collect();
     if lines.is_empty() || lines.len() > CALLS_MAX {

@@ -17,6 +17,7 @@ use semel_core::{
 };
 use semel_proto::wire;
 use semel_runtime::{
+    failures::{Cause, Failures},
     kept::Account,
     traces,
     unidle::{BoxError, Idle, Unidle},
@@ -35,7 +36,7 @@ use super::{
 };
 use crate::{
     admission::work,
-    auth::{Caller, Method, origin, permission::Needs},
+    auth::{Caller, Denied, Method, origin, permission::Needs},
     rpc::{
         Door, NoForward, OWNER_MAY_ACT_MS, claim, gzip, request::Suspend, server::records_server::RecordsServer,
         status, told,
@@ -90,6 +91,7 @@ pub struct Clients<C> {
     /// How long a body may pause.
     body_idle: Duration,
     uploads: Uploads,
+    failures: Option<Arc<Failures>>,
 }
 
 impl<C: Calls> Clients<C> {
@@ -98,7 +100,13 @@ impl<C: Calls> Clients<C> {
     pub fn new(door: Door<C>, listens_on_loopback: bool) -> Self {
         let guard_origin = door.auth.is_open() && listens_on_loopback;
         let body_idle = Duration::from_millis(limits::BODY_IDLE_MS);
-        Self { grpc: door.routes(), records: door.records(), door, guard_origin, body_idle, uploads: Uploads::new() }
+        let (grpc, records) = (door.routes(), door.records());
+        Self { grpc, records, door, guard_origin, body_idle, uploads: Uploads::new(), failures: None }
+    }
+
+    /// Counts the claims that are refused here, before they reach the service.
+    pub fn with_failures(self, failures: Arc<Failures>) -> Self {
+        Self { failures: Some(failures), ..self }
     }
 
     /// The same, with bodies that may pause for so long.
@@ -150,6 +158,14 @@ impl<C: Calls> Clients<C> {
             && method.is_some_and(|method| served(method) || method == Method::Session)
     }
 
+    /// Counts the refusal if the request may have carried a claim, and returns it.
+    fn deny(&self, method: Option<Method>, denied: Denied) -> Refusal {
+        if let (Some(failures), Some(Method::Claim | Method::Batch | Method::Session)) = (&self.failures, method) {
+            failures.failed(denied.cause, Some(&denied));
+        }
+        denied.refusal
+    }
+
     /// Judges the head: origin, then credential, then permission, then whether this node may answer.
     fn admit(&self, head: &Parts, method: Option<Method>) -> Result<Option<Arc<Caller>>, Refusal> {
         if self.guard_origin {
@@ -158,10 +174,12 @@ impl<C: Calls> Clients<C> {
         if method.is_some_and(|method| method.needs() == Needs::Nothing) {
             return Ok(None);
         }
-        let caller = self.door.auth.admit(&head.headers, &head.extensions)?;
+        let caller = self.door.auth.admit_or_explain(&head.headers, &head.extensions);
+        let caller = caller.map_err(|denied| self.deny(method, *denied))?;
+        let forbidden = |refusal| self.deny(method, Denied::other(refusal, Cause::Forbidden));
         match (method, head.uri.path()) {
             (Some(_), OPEN_KEYS_PATH | OPEN_KEYS_RPC) => caller.permit_open_keys()?,
-            (Some(method), _) => caller.permit(method)?,
+            (Some(method), _) => caller.permit(method).map_err(forbidden)?,
             (None, _) => {}
         }
         if Self::stays_here(head, method) {
@@ -244,9 +262,15 @@ impl<C: Calls> Clients<C> {
             Ok(body) if let Some(name) = added => Box::pin(self.added_call(name, &caller, &body.0, &kept))
                 .await
                 .unwrap_or_else(|refusal| problem::problem(&refusal)),
-            Ok(body) if is_shared => Box::pin(calls::answer(&*self.door.calls, &caller, &body.0, &kept))
-                .await
-                .unwrap_or_else(|refusal| problem::problem(&refusal)),
+            Ok(body) if is_shared => {
+                if let Err(refusal) = caller.permit(Method::Claim) {
+                    for _ in 0..calls::claims(&body.0) {
+                        self.deny(Some(method), Denied::other(refusal.clone(), Cause::Forbidden));
+                    }
+                }
+                let answer = Box::pin(calls::answer(&*self.door.calls, &caller, &body.0, &kept)).await;
+                answer.unwrap_or_else(|refusal| problem::problem(&refusal))
+            }
             Ok(body) => {
                 self.call(method, &caller, body, &kept).await.unwrap_or_else(|refusal| problem::problem(&refusal))
             }

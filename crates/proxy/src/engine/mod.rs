@@ -13,7 +13,7 @@ pub(crate) mod parsers;
 mod received;
 mod redirects;
 pub(crate) mod resends;
-pub(crate) mod throttle;
+pub(crate) mod results;
 pub(crate) mod upstream;
 mod work;
 
@@ -34,6 +34,7 @@ use semel_core::{
     refusal::{Code, Effect},
 };
 use semel_proto::v1;
+use semel_runtime::failures::Cause;
 use tokio::{
     sync::{Semaphore, oneshot, watch},
     time::{Instant, timeout},
@@ -49,7 +50,7 @@ use crate::{
         counts::{Counts, Doings},
         ownership::Ownership,
         parsers::Parsers,
-        throttle::Throttle,
+        results::Results,
         upstream::Upstream,
         work::Work,
     },
@@ -99,6 +100,7 @@ struct Inner {
     parsers: Parsers,
     cors: Cors,
     counts: Counts,
+    results: Results,
     ownership: Option<Arc<Ownership>>,
     resolvers: Option<Box<dyn Resolve>>,
     is_draining: watch::Sender<bool>,
@@ -126,6 +128,7 @@ impl Inner {
             parsers: Parsers::new(),
             cors: Cors::default(),
             counts: Counts::default(),
+            results: Results::default(),
             ownership: None,
             resolvers: None,
             is_draining: watch::Sender::new(false),
@@ -185,6 +188,11 @@ impl Door {
 
     pub(crate) fn counts(&self) -> &Counts {
         &self.0.counts
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn results(&self) -> &Results {
+        &self.0.results
     }
 
     /// The answer that tells a problem.
@@ -283,7 +291,11 @@ impl Door {
     /// Answers a request with a key. Where this future is dropped, what has begun goes on.
     pub async fn answer<U: Upstream>(&self, intent: Intent<'_>, upstream: U) -> Response<Body> {
         let wait = intent.preferred_wait();
-        self.respond(self.find(intent, upstream).await, wait)
+        let pending = self.0.results.keyed.pending(1, intent.wait());
+        let response = self.respond(self.find(intent, upstream).await, wait);
+        pending.answered();
+        self.0.results.count_keyed(&response);
+        response
     }
 
     fn respond(&self, answer: Result<Answer, Problem>, wait: Option<Duration>) -> Response<Body> {
@@ -336,7 +348,11 @@ impl Door {
                 intent.unreplayable(answer::expired(&expired.reason)).map(Answer::Again)
             }
             Claimed::Existing(_, Found::Indeterminate(open)) => {
-                Err(answer::indeterminate(rules, open.held(), open.step(), age(open.since), open.retry_after))
+                let problem = answer::indeterminate(rules, open.held(), open.step(), age(open.since), open.retry_after);
+                Err(match open.reason.as_str() {
+                    "restored" => problem.because(Cause::Quarantine, "keys are held after a restore or rollback"),
+                    _ => problem,
+                })
             }
             Claimed::Existing(_, Found::InProgress(other)) => {
                 Err(answer::in_progress(age(other.since), other.retry_after))
@@ -515,18 +531,9 @@ fn age(since: Option<SystemTime>) -> Duration {
     since.and_then(|since| since.elapsed().ok()).unwrap_or_default()
 }
 
-/// Logs a failed claim unless the request was at fault, and returns the client's error.
+/// The client's error for a failed claim.
 fn unclaimed(error: &Error) -> Problem {
-    static LOG: Throttle = Throttle::new();
-    let problem = answer::unclaimed(error);
-    if error.is_refused_setting() {
-        if LOG.allows() {
-            tracing::error!(%error, "the store refuses the route's claims; requests are not forwarded");
-        }
-    } else if problem.code == Code::StoreUnavailable {
-        tracing::warn!(%error, "could not claim a key; the request was not forwarded");
-    }
-    problem
+    answer::unclaimed(error).because(results::store_cause(error), error)
 }
 
 /// Says how long a caller could have waited, where it asked to.

@@ -3,12 +3,10 @@
 use bytes::Bytes;
 use http::{Request, Response};
 use semel_core::refusal::Code;
+use semel_runtime::failures::Cause;
 use tokio::time::Instant;
 
-use crate::{
-    engine::throttle::Throttle,
-    protocol::{body::Body, problem::Problem},
-};
+use crate::protocol::{body::Body, problem::Problem};
 
 /// Where requests with a key go.
 pub trait Upstream: Send + 'static {
@@ -65,17 +63,14 @@ pub(crate) const NO_HTTP_2: &str = "it does not support HTTP/2";
 /// What a caller is told where the service sent the request away unread.
 pub(crate) const UNTAKEN: &str = "the upstream was closing the connection and did not process the request; retry it";
 
-/// Logs why nothing could be sent. The client learns only the kind of cause, because the details name internal hosts.
+/// Nothing could be sent. The client learns only the kind of cause, because the details name internal hosts.
 pub(crate) fn unreachable(cause: &str) -> Problem {
-    static LOG: Throttle = Throttle::new();
-    if LOG.allows() {
-        tracing::warn!(cause, "could not connect to the upstream");
-    }
     let kinds =
         [NO_HTTP_2, "its certificate is not trusted", "TLS handshake failed", "connection refused", "timed out"];
     let kind = kinds.into_iter().find(|kind| cause.to_ascii_lowercase().contains(&kind.to_ascii_lowercase()));
     let kind = kind.unwrap_or("see the proxy's log");
     Problem::new(Code::UpstreamUnreachable, format!("could not connect to the upstream: {kind}"))
+        .because(Cause::UpstreamUnreachable, format_args!("could not connect to the upstream: {cause}"))
 }
 
 pub(crate) fn lost() -> Problem {

@@ -13,6 +13,7 @@ use semel_core::{
     refusal::{Code, Effect},
 };
 use semel_proto::v1;
+use semel_runtime::failures::Cause;
 use sha2::{Digest, Sha256};
 use tokio::{
     sync::OwnedSemaphorePermit,
@@ -27,7 +28,7 @@ use crate::{
         intent::Intent,
         ownership::Endpoint,
         received::Received,
-        resends,
+        resends, results,
         upstream::{self, Failure, ResponseDue, UNTAKEN, Upstream, Way},
     },
     protocol::{
@@ -143,8 +144,7 @@ impl Work {
         if !claim.may_start()
             && let Err(error) = claim.begin().await
         {
-            tracing::warn!(%error, operation = self.record.operation, "could not begin a request; it was not forwarded");
-            let problem = Problem::of(rules::PROBLEM_STORE_DOWN);
+            let problem = Problem::of(rules::PROBLEM_STORE_DOWN).because(results::store_cause(&error), error);
             return self.unsent(told, claim, "the store did not confirm the begin", &problem).await;
         }
         let is_in_process = upstream.is_in_process();
@@ -402,7 +402,9 @@ impl Work {
             }
             _ => rules::PROBLEM_NOT_RECORDED_YET,
         };
-        caller.refuse(self.door.tell(&Problem::of(problem)));
+        let is_handlers_fault = problem.detail == rules::PROBLEM_UNFINISHED.detail;
+        let cause = if is_handlers_fault { Cause::HandlerFailed } else { Cause::Unavailable };
+        caller.refuse(self.door.tell(&Problem::of(problem).because(cause, problem.detail)));
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the door itself answers: a problem of the one table, as HTTP tells it (RFC 9457).
 
-use std::{borrow::Cow, fmt::Display, time::Duration};
+use std::{borrow::Cow, fmt::Display, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use semel_core::{
@@ -8,6 +8,7 @@ use semel_core::{
     limits, problems,
     refusal::{Code, Effect},
 };
+use semel_runtime::failures::Cause;
 
 use crate::protocol::{
     body::{self, Body},
@@ -39,6 +40,8 @@ pub struct Problem {
     retry_after_ms: Option<u64>,
     needs_operator: bool,
     runs_at_once: bool,
+    /// For metrics and the log. It may name internal hosts, so the client never sees it.
+    pub(crate) cause: Option<(Cause, Arc<str>)>,
 }
 
 impl Problem {
@@ -51,6 +54,7 @@ impl Problem {
             effect: code.effect(),
             needs_operator: false,
             runs_at_once: false,
+            cause: None,
             retry_after_ms: code.retryable().then_some(u64::from(limits::RETRY_AFTER_MS_MIN)),
         }
     }
@@ -103,6 +107,11 @@ impl Problem {
     /// The store lets a retry run now, so only the client's own backoff should delay it.
     pub(crate) fn retry_at_once(self) -> Self {
         Self { retry_after_ms: Some(0), runs_at_once: true, ..self }
+    }
+
+    /// Records the cause for the operator.
+    pub(crate) fn because(self, cause: Cause, detail: impl Display) -> Self {
+        Self { cause: Some((cause, detail.to_string().into())), ..self }
     }
 
     /// Adds what the client should do next.

@@ -12,7 +12,10 @@ use prometheus_client::{
         histogram::{Histogram, exponential_buckets},
     },
 };
-use semel_runtime::{metrics::gauge_value, traces};
+use semel_runtime::{
+    metrics::{OfCause, OfResult, export_failures, gauge_value},
+    traces,
+};
 
 use crate::{
     engine::Door,
@@ -52,6 +55,16 @@ semel_runtime::declare_metrics! {
         "semel_door_requests_total", "Requests by result: first, replayed, passed, upgraded, unauthorized, or an error code";
     request_seconds: Seconds = Family::new_with_constructor(seconds),
         "semel_door_request_seconds", "Time from request headers to response headers, by result";
+    keyed: Counter = Counter::default(),
+        "semel_door_claims_total", "Requests with a key that were served or failed, without rejections and answers of in_progress";
+    failures: Family<OfCause, Counter> = Family::default(),
+        "semel_door_claim_failures_total", "Requests with a key that were refused, timed out or got a server error";
+    rejections: Family<OfCause, Counter> = Family::default(),
+        "semel_door_claim_rejections_total", "Requests with a key refused for a cause that one client can repeat at will";
+    recent: Family<OfResult, Gauge> = Family::default(),
+        "semel_door_recent_claims", "The last 100 requests with a key within five minutes, as served or by a cause that persists; read by semel doctor";
+    tls_expiry: Gauge = Gauge::default(),
+        "semel_door_tls_expiry_timestamp_seconds", "Unix time at which the listener's certificate or CA bundle expires, or 0 without TLS";
     records: Family<Became, Counter> = Family::default(),
         "semel_door_records_total", "First attempts with a key, by the final state of their record: completed, released or indeterminate";
     unkept: Counter = Counter::default(),
@@ -104,6 +117,7 @@ impl DoorMetrics {
     /// Takes over what the engine has counted, and how many tunnels are open.
     pub(crate) fn take(&self, door: &Door, tunnels: usize) {
         let doings = door.doings();
+        export_failures(&door.results().keyed.report(), &self.keyed, [&self.failures, &self.rejections], &self.recent);
         self.guessable_keys.inner().store(door.counts().guessable_keys.load(Ordering::Relaxed), Ordering::Relaxed);
         let records =
             [("completed", doings.completed), ("released", doings.released), ("indeterminate", doings.indeterminate)];

@@ -15,3 +15,4 @@ mod resolvers;
 pub mod serving;
 mod shared;
 mod tcp;
+mod throttle;

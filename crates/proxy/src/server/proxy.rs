@@ -15,7 +15,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use semel_core::{limits, refusal::Code};
-use semel_runtime::traces;
+use semel_runtime::{failures::Cause, traces};
 use tokio::{
     io::copy_bidirectional,
     sync::{Semaphore, watch},
@@ -182,10 +182,12 @@ impl Proxy {
         let waits = head.headers.contains_key(header::EXPECT);
         let identified = self.who.identify(&self.routes.server, selection.rules, &head);
         if let (Some(_), Err(problem)) = (&keyed, &identified) {
+            self.door.results().count_problem(problem);
             return (self.unread(problem, incoming, is_http_1, waits), false);
         }
         // A body that is declared too large is refused without a 100 Continue.
         let waits = waits && incoming.size_hint().lower() > route.body_bytes_max as u64;
+        let has_key = keyed.is_some();
         let read = match call {
             Some(call) => calls::read(&self.door, selection, &head, keyed, &mut incoming, call).await,
             None => self.door.read(selection, &head, keyed, &mut incoming).await,
@@ -194,7 +196,13 @@ impl Proxy {
             (Ok((None, body)), _) => {
                 return (self.without_key(route, head, onward, body::full(body.bytes)).await, false);
             }
-            (Err(problem), _) | (_, Err(problem)) => return (self.unread(&problem, incoming, is_http_1, waits), false),
+            (Err(problem), _) if !has_key && problem.status < 500 => {
+                return (self.unread(&problem, incoming, is_http_1, waits), false);
+            }
+            (Err(problem), _) | (_, Err(problem)) => {
+                self.door.results().count_problem(&problem);
+                return (self.unread(&problem, incoming, is_http_1, waits), false);
+            }
             (Ok((Some(keyed), body)), Ok(identified)) => {
                 let Identified { who, is_known, is_hashed, unhashed_principal, caller_kind, admits_guests } =
                     identified;
@@ -207,6 +215,10 @@ impl Proxy {
             }
         };
         if let Some(refused) = self.clear_for_upstream(&mut onward).await {
+            // That the authorizer turns a caller away is the application's decision.
+            if refused.status().is_server_error() {
+                self.door.results().count_keyed(&refused);
+            }
             return (refused, false);
         }
         let upstream = ServerUpstream::new(Arc::clone(&self.server), &onward.headers);
@@ -215,6 +227,18 @@ impl Proxy {
     }
 
     async fn without_key(
+        &self,
+        route: &Route,
+        head: request::Parts,
+        onward: request::Parts,
+        incoming: Body,
+    ) -> Response<Body> {
+        let response = self.pass(route, head, onward, incoming).await;
+        self.door.results().count_keyless(&response);
+        response
+    }
+
+    async fn pass(
         &self,
         route: &Route,
         mut head: request::Parts,
@@ -269,9 +293,10 @@ impl Proxy {
                 Some(refused)
             }
             Err(why) => {
-                tracing::warn!(why, "could not reach auth_url");
                 let detail = "the authorization service is unavailable, so the request was not forwarded; retry it";
-                Some(self.door.tell(&Problem::new(Code::UpstreamUnreachable, detail)))
+                let problem = Problem::new(Code::UpstreamUnreachable, detail);
+                let why = format!("could not reach auth_url: {why}");
+                Some(self.door.tell(&problem.because(Cause::UpstreamUnreachable, why)))
             }
         }
     }

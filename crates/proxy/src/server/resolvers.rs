@@ -21,9 +21,10 @@ use tokio::{
 };
 
 use crate::{
-    engine::{Resolve, ownership::Ownership, throttle::Throttle},
+    engine::{Resolve, ownership::Ownership},
     protocol::{fingerprint, route::Route, route_rules::Rules, router::Routes},
     server::metrics::DoorMetrics,
+    server::throttle::Throttle,
 };
 
 /// Background loops: one for each resolver, service and tenant. Further tenants are settled when their clients retry.

@@ -9,6 +9,7 @@ use semel_client::Client;
 use semel_core::{limits, problems};
 use semel_runtime::{
     clock::SystemClock,
+    failures::Cause,
     listener::{self, Bounds},
     metrics,
     net::{Listener, Net},
@@ -21,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    engine::{Door, Resolve, Settings},
+    engine::{Door, Resolve, Settings, results::store_cause},
     protocol::{problem::Naming, recovery::Recovery, who::Source},
     server::{
         authorize::Authorizer,
@@ -82,15 +83,38 @@ fn handshakes() -> tls::Bounds {
     }
 }
 
+/// The status and text of `/readyz`. A load balancer acts on the status, so trouble with the store leaves it at 200 where
+/// requests without a key would otherwise be cut off, and shows in the text.
+async fn readiness(proxy: &Proxy) -> (StatusCode, String) {
+    let error = match proxy.door.store().probe(READY_CHECK).await {
+        Ok(None) => {
+            let failing = proxy.door.results().prevailing_cause();
+            let text = failing.map(|cause| format!("most requests with a key fail ({})\n", cause.as_str()));
+            return (StatusCode::OK, text.unwrap_or_else(|| "ok\n".to_owned()));
+        }
+        Ok(Some(error)) => error,
+        Err(refused) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{refused}\n")),
+    };
+    let cause = store_cause(&error);
+    let is_useless =
+        matches!(cause, Cause::Unauthenticated | Cause::Forbidden) && proxy.door.results().keyless.report().served == 0;
+    let status = if is_useless { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    (status, format!("requests with a key fail ({}): {error}\n", cause.as_str()))
+}
+
 /// What the port of metrics answers.
-async fn shown(proxy: &Proxy, request: &Request<Incoming>) -> Response<Body> {
+async fn shown(proxy: &Proxy, certificates: Option<&Certificates>, request: &Request<Incoming>) -> Response<Body> {
     let (status, kind, text) = match (request.method(), request.uri().path()) {
-        (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, metrics::CONTENT_TYPE, proxy.measured()),
+        (&Method::GET | &Method::HEAD, "/metrics") => {
+            let expiry = certificates.into_iter().flat_map(Certificates::expiries).map(|(_, at)| at.0 / 1000).min();
+            proxy.metrics.tls_expiry.set(metrics::gauge_value(expiry.unwrap_or(0)));
+            (StatusCode::OK, metrics::CONTENT_TYPE, proxy.measured())
+        }
         (&Method::GET | &Method::HEAD, "/healthz") => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
-        (&Method::GET | &Method::HEAD, "/readyz") => match proxy.door.store().check_cluster(READY_CHECK).await {
-            Ok(()) => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
-            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{error}\n")),
-        },
+        (&Method::GET | &Method::HEAD, "/readyz") => {
+            let (status, text) = readiness(proxy).await;
+            (status, "text/plain", text)
+        }
         _ => (StatusCode::NOT_FOUND, "text/plain", "not found; try /metrics, /healthz or /readyz\n".to_owned()),
     };
     let mut response = Response::new(Body::from(text));
@@ -177,7 +201,7 @@ impl Serving {
             tunnels: Arc::new(Semaphore::new(limits::DOOR_TUNNELS_MAX)),
             ending: ends,
         });
-        let measured = Arc::clone(&proxy);
+        let (measured, shown_certificates) = (Arc::clone(&proxy), certificates.clone());
         let answer = move |request, from| Arc::clone(&proxy).answer(request, from);
         let count = |most: u64| usize::try_from(most).unwrap_or(usize::MAX);
         let bounds = Bounds {
@@ -196,8 +220,8 @@ impl Serving {
             let address = listener.local_addr()?;
             listener.open()?;
             let show = move |request: Request<Incoming>, _| {
-                let proxy = Arc::clone(&measured);
-                async move { shown(&proxy, &request).await }
+                let (proxy, certificates) = (Arc::clone(&measured), shown_certificates.clone());
+                async move { shown(&proxy, certificates.as_deref(), &request).await }
             };
             let bounds = Bounds { connections_max: limits::DOOR_METRICS_CONNECTIONS_MAX, ..bounds };
             Ok((address, tokio::spawn(listener::serve::<(), _, _>(listener, bounds, None, show, stopped.clone()))))

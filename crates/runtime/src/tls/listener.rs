@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     entropy,
+    failures::{Cause, Failures},
     metrics::Metrics,
     net::{Accepted, CertifiedNode, Listener, Retires, Shown, Stream},
 };
@@ -50,6 +51,7 @@ pub struct TlsListener {
     certificates: Arc<Certificates>,
     bounds: Bounds,
     metrics: Option<Arc<Metrics>>,
+    failures: Option<Arc<Failures>>,
     handshakes: Mutex<Handshakes>,
 }
 
@@ -68,7 +70,13 @@ impl TlsListener {
         bounds: Bounds,
         metrics: Option<Arc<Metrics>>,
     ) -> Self {
-        Self { inner, certificates, bounds, metrics, handshakes: Mutex::default() }
+        Self { inner, certificates, bounds, metrics, failures: None, handshakes: Mutex::default() }
+    }
+
+    /// Also counts the handshakes that TLS itself ends, as over an untrusted certificate.
+    #[doc(hidden)]
+    pub fn with_failures(self, failures: Option<Arc<Failures>>) -> Self {
+        Self { failures, ..self }
     }
 
     fn refused(&self, why: &'static str) {
@@ -105,7 +113,7 @@ impl TlsListener {
                     while handshakes.oldest.front().is_some_and(AbortHandle::is_finished) {
                         handshakes.oldest.pop_front();
                     }
-                    let shaken = handshake(Arc::clone(&self.certificates), self.bounds, stream, from);
+                    let shaken = handshake(Arc::clone(&self.certificates), self.bounds, self.failures.clone(), stream, from);
                     let begun = handshakes.running.spawn(shaken);
                     handshakes.oldest.push_back(begun);
                 }
@@ -132,6 +140,7 @@ impl Listener for TlsListener {
 async fn handshake(
     certificates: Arc<Certificates>,
     bounds: Bounds,
+    failures: Option<Arc<Failures>>,
     stream: Stream,
     from: SocketAddr,
 ) -> Result<Accepted, &'static str> {
@@ -141,6 +150,10 @@ async fn handshake(
     let stream = timeout(bounds.handshake, accepting).await.map_err(|_| "handshake_timeout")?;
     let stream = stream.map_err(|error| {
         tracing::debug!(%from, %error, "a handshake came to nothing");
+        // A load balancer's TCP check ends with another kind of error.
+        if let Some(failures) = failures.filter(|_| error.kind() == io::ErrorKind::InvalidData) {
+            failures.failed(Cause::Tls, Some(&format_args!("the TLS handshake with {from} failed: {error}")));
+        }
         "handshake_failed"
     })?;
     let chain: Vec<CertificateDer<'static>> = {

@@ -54,7 +54,7 @@ impl JwtError {
     fn classes(&self) -> (Reason, &'static str) {
         match self {
             Self::Shape | Self::TooLong(_) | Self::Header(_) => (Reason::Malformed, "malformed"),
-            Self::Issuer(_) => (Reason::JwtClaims, "unknown_issuer"),
+            Self::Issuer(_) => (Reason::JwtIssuer, "unknown_issuer"),
             Self::UnknownKey(_) => (Reason::JwtSignature, "unknown_key"),
             Self::KeysUnavailable => (Reason::JwtKeysUnavailable, "keys_unavailable"),
             Self::Algorithm | Self::Signature => (Reason::JwtSignature, "signature"),
