@@ -363,7 +363,7 @@ fn json_body(body: &Bytes) -> impl Fn(RequestBuilder) -> RequestBuilder {
     |request| request.header(CONTENT_TYPE, "application/json").body(body.clone())
 }
 
-fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(super) fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("could not start the async runtime")?;
     let result = runtime.block_on(work);

@@ -1,8 +1,9 @@
 //! `semel doctor`: checks a cluster and says what to do.
 //!
-//! `survey` collects what every node reports; `membership`, `topology`, `gauges` and `tokens` turn that into findings. Missing data
+//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges` and `tokens` turn that into findings. Missing data
 //! is a finding of its own, and never passes a check.
 
+mod callers;
 mod copies;
 mod finding;
 mod gauges;
@@ -36,6 +37,7 @@ const TIMEOUT_MS_DEFAULT: u32 = 5000;
   semel doctor
   semel doctor --admin-endpoint node-1:7173,node-2:7173,node-3:7173 \\
       --ca clients-ca.pem --token @admin.token
+  semel doctor --proxy proxy-1:9173,proxy-2:9173
   semel doctor --skip backup,tokens --json
 
 Changes nothing, and works without a quorum. Exit status: 0 if every check passed, 1 if one failed or could not be \
@@ -45,6 +47,9 @@ pub(super) struct Doctor {
     /// Checks to leave out, separated by commas.
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     skip: Vec<Check>,
+    /// Also check these proxies: their --metrics-listen addresses, separated by commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    proxy: Vec<String>,
     /// Warn about certificates and tokens that expire within this time.
     #[arg(long, default_value = "14d", value_name = "DURATION", value_parser = duration_s)]
     expiry_warning: u32,
@@ -69,6 +74,8 @@ pub(super) struct Doctor {
 enum Check {
     Quorum,
     Nodes,
+    Callers,
+    Proxy,
     Lag,
     Network,
     Zones,
@@ -92,8 +99,10 @@ struct Row {
 
 impl Doctor {
     pub(super) fn run(self) -> Result<(), Failure> {
+        let proxies = callers::Proxy::all(&self.proxy)?;
         let survey = Survey::take(self.connection.clone().connection_for(TIMEOUT_MS_DEFAULT))?;
-        let rows = |&check| self.findings(check, &survey).into_iter().map(move |finding| Row { check, finding });
+        let rows =
+            |&check| self.findings(check, &survey, &proxies).into_iter().map(move |finding| Row { check, finding });
         let rows: Vec<Row> = Check::value_variants().iter().flat_map(rows).collect();
         let status = rows.iter().map(|row| row.finding.status).fold(Status::Ok, Ord::max);
         let report = match survey.connection.json {
@@ -111,12 +120,14 @@ impl Doctor {
         }
     }
 
-    fn findings(&self, check: Check, survey: &Survey) -> Vec<Finding> {
+    fn findings(&self, check: Check, survey: &Survey, proxies: &[callers::Proxy]) -> Vec<Finding> {
         let now = SystemClock::default().wall();
         match check {
             _ if self.skip.contains(&check) => vec![Finding::skipped()],
             Check::Quorum => vec![membership::quorum(survey)],
             Check::Nodes => membership::nodes(survey),
+            Check::Callers => callers::of_cluster(survey),
+            Check::Proxy => callers::of_proxies(proxies, survey, now, self.expiry_warning.into()),
             Check::Lag => gauges::lag(survey, self.max_lag.into()),
             Check::Network => topology::network(survey),
             Check::Zones => topology::zones(survey),

@@ -28,7 +28,7 @@ const NEEDS_LEADER: &str = "it needs the metrics of a working leader";
 /// The error is the name of a metric that a node lacks.
 type Checked = Result<(), &'static str>;
 
-fn missing_metric(node: &str, metric: &str) -> Finding {
+pub(super) fn missing_metric(node: &str, metric: &str) -> Finding {
     Finding::new(Unknown, format!("not checked: {node} does not report {metric}"), "Upgrade it to this release.")
 }
 
@@ -38,7 +38,7 @@ pub(super) fn is_set(metrics: &Samples, name: &'static str) -> bool {
 }
 
 /// Runs `check` on each node's name and metrics. Passes only if every member could be checked.
-fn on_every_node(
+pub(super) fn on_every_node(
     survey: &Survey,
     passed: &str,
     check: impl Fn(&str, &Samples, &mut Vec<Finding>) -> Checked,

@@ -8,7 +8,7 @@ use super::samples::Samples;
 use crate::cli::{args::Connection, call::Node, client::millis, failure::Failure, show::member};
 
 /// Each address is probed by a thread of its own.
-const ADDRESSES_MAX: usize = 64;
+pub(super) const ADDRESSES_MAX: usize = 64;
 
 /// What one node reported.
 pub(super) struct Probe {

@@ -23,7 +23,8 @@ const PAGE_SIZE: u32 = 1000;
 const PAGES_MAX: usize = 1000;
 /// Further expiring tokens are only counted.
 const NAMED_MAX: usize = 10;
-const RENEW: &str = "Create a replacement with `semel token create`, deploy it, then run `semel token revoke ID`.";
+const RENEW: &str =
+    "Create a replacement with `semel token create`, deploy it, then run `semel token revoke ID --reason TEXT`.";
 
 pub(super) fn check(survey: &Survey, endpoint: Option<&str>, now: Time, warning_s: u32) -> Vec<Finding> {
     let Some(node) = survey.nodes.iter().find(|node| node.ready.is_ok()) else {
