@@ -1,7 +1,84 @@
 # Alerts for a Semel cluster. docs/operations/runbook.md has an entry for each.
 # Scrape every node's admin port in one job per cluster, with a name that starts with `semel`.
 # Scrape proxies (`semel proxy --metrics-listen`) in a job with the same name plus `-door`.
+# Needs Prometheus 2.42 or later, and a scrape_interval of 30s or less.
 groups:
+  # What callers see. These rules hold for a cluster's job and a proxy's job alike.
+  - name: semel-callers
+    interval: 15s
+    rules:
+      - record: job:semel_claims:increase2m
+        expr: sum by (job) (increase(semel_claims_total[2m]) or increase(semel_door_claims_total[2m]))
+
+      # An owner that crashes reports nothing, so it shows as indeterminate records that no counted failure explains.
+      - record: job_cause:semel_claim_failures:increase2m
+        expr: >
+          sum by (job, cause) (increase(semel_claim_failures_total[2m]) or increase(semel_door_claim_failures_total[2m])) > 0
+          or label_replace(
+            min by (job) (delta(semel_indeterminate[2m]))
+            - sum by (job) (increase(semel_claim_failures_total{cause=~"handler_failed|quarantine"}[2m])) > 0,
+            "cause", "lease_lapsed", "", "")
+
+      - record: job:semel_claim_failures:ratio2m
+        expr: sum by (job) (job_cause:semel_claim_failures:increase2m) / (job:semel_claims:increase2m > 0)
+
+      - record: job_cause:semel_claim_rejections:increase2m
+        expr: >
+          sum by (job, cause) (increase(semel_claim_rejections_total[2m]) or increase(semel_door_claim_rejections_total[2m])) > 0
+          or label_replace(
+            sum by (job) (increase(semel_refused_connections_total{reason=~"connections_.*max|handshakes_max"}[2m])) > 0,
+            "cause", "connection_limit", "", "")
+
+      # There is no minimum rate. Instead, requests must fail in two windows that don't overlap, which one election or one
+      # request with all its retries can't do. Rejections, which a scanner can cause, count only while there is nothing else.
+      - alert: SemelRequestsFail
+        expr: >
+          (
+            job_cause:semel_claim_failures:increase2m
+              >= on (job) group_left () max by (job) (job_cause:semel_claim_failures:increase2m) / 2
+            and on (job) job:semel_claim_failures:ratio2m > 0.5
+            and on (job) max_over_time(job:semel_claim_failures:ratio2m[10m] offset 2m) > 0.5
+          ) or (
+            job_cause:semel_claim_rejections:increase2m
+            and max_over_time(job_cause:semel_claim_rejections:increase2m[10m] offset 2m)
+            unless on (job) (increase(semel_claims_total[4m]) or increase(semel_door_claims_total[4m])) > 0
+          )
+        for: 30s
+        keep_firing_for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: most requests with a key fail ({{ $labels.cause }})"
+          runbook: "docs/operations/runbook.md#semelrequestsfail: run semel doctor, and look up the cause."
+
+      # Requests that never arrive can't be counted. Once it fires, it goes on until one does.
+      - alert: SemelRequestsStopped
+        expr: >
+          sum by (job) (increase(semel_claims_total[4m]) or increase(semel_door_claims_total[4m])) == 0
+          and on (job) (
+            (min_over_time(job:semel_claims:increase2m[1h] offset 4m) >= 10 and job:semel_claims:increase2m offset 1h)
+            or ALERTS{alertname="SemelRequestsStopped"}
+          )
+          unless on (job) job_cause:semel_claim_rejections:increase2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: steady traffic has stopped"
+          runbook: "docs/operations/runbook.md#semelrequestsstopped: check the callers, DNS, firewalls and load balancers."
+
+      - alert: SemelProxiesDown
+        expr: max by (job) (max_over_time(up{job=~"semel.*-door"}[1h])) unless max by (job) (up) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: no proxy is responding"
+          runbook: "docs/operations/runbook.md#semelproxiesdown: check their supervisor and last log lines."
+
+      - alert: SemelCertificateExpired
+        expr: (semel_tls_expiry_timestamp_seconds{port!="admin"} or semel_door_tls_expiry_timestamp_seconds > 0) < time()
+        labels: { severity: critical }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} has expired: new connections fail"
+          runbook: "docs/operations/runbook.md#semelcertificateexpired: replace the file; no restart is needed."
+
   - name: semel
     rules:
       - alert: SemelNodeDown
@@ -13,7 +90,7 @@ groups:
           runbook: "docs/operations/runbook.md#semelnodedown: check the supervisor and the last log line."
 
       - alert: SemelNoLeader
-        expr: (sum by (job) (semel_is_leader) or sum by (job) (up{job=~"semel.*", job!~".*door.*"}) * 0) < 1
+        expr: (sum by (job) (semel_is_leader) or sum by (job) (max_over_time(up{job=~"semel.*", job!~".*door.*"}[1h])) * 0) < 1
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -165,7 +242,10 @@ groups:
           runbook: "docs/operations/runbook.md#semelauthenticationfailures: look for an expired or revoked token."
 
       - alert: SemelCertificateExpires
-        expr: semel_tls_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >
+          (semel_tls_expiry_timestamp_seconds
+          or label_replace(label_replace(semel_door_tls_expiry_timestamp_seconds > 0, "port", "proxy", "", ""), "file", "cert", "", ""))
+          - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
           summary: "tls.{{ $labels.port }}.{{ $labels.file }} of {{ $labels.instance }} expires within 14 days"

@@ -152,6 +152,7 @@ tests:
           - { labels: '{alertname="SemelSecondEffect"}', value: 1 }
           - { labels: '{alertname="SemelInternalError"}', value: 1 }
           - { labels: '{alertname="SemelConnectionsRefused"}', value: 1 }
+          - { labels: '{alertname="SemelRequestsFail"}', value: 1 }
           - { labels: '{alertname="SemelAuthenticationFailures"}', value: 1 }
           - { labels: '{alertname="SemelTlsReloadFailed"}', value: 1 }
           - { labels: '{alertname="SemelTokenFileReloadFailed"}', value: 1 }

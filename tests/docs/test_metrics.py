@@ -38,7 +38,7 @@ def page() -> Dict[str, Tuple[str, str, str]]:
 
 def used(expression: str) -> Set[str]:
     """The metrics that an expression names, without the endings of histograms."""
-    names = set(re.findall(r"\bsemel_[a-z_]+", expression))
+    names = set(re.findall(r"(?<![\w:])semel_[a-z_]+", expression))
     return {re.sub(r"_(bucket|sum|count)$", "", name) for name in names}
 
 
@@ -106,7 +106,7 @@ class Alerts(unittest.TestCase):
     def test_promtool(self) -> None:
         for arguments in [
             ["check", "rules", "alerts.yml"],
-            ["test", "rules", "alerts_test.yml", "alerts_days_test.yml"],
+            ["test", "rules", "alerts_test.yml", "alerts_callers_test.yml", "alerts_days_test.yml"],
         ]:
             done = subprocess.run(
                 [str(PROMTOOL), *arguments], cwd=ALERTS.parent, capture_output=True, text=True, timeout=120
