@@ -1,7 +1,7 @@
 //! `semel doctor`: checks a cluster and says what to do.
 //!
-//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges` and `tokens` turn that into findings. Missing data
-//! is a finding of its own, and never passes a check.
+//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges` and `tokens` turn that into findings.
+//! Missing data is a finding of its own, and never passes a check.
 
 mod callers;
 mod copies;

@@ -47,7 +47,7 @@ CASES = {
     "indeterminate-max": Case(Shop.reach_indeterminate_max, "indeterminate_max"),
     "rate": Case(Shop.limit_rate, "rate_limited", traffic=Shop.order_in_bulk),
     "disk": Case(Shop.fill_disk, "disk_full"),
-    "quorum": Case(Shop.lose_quorum, "no_quorum", {"size": 3}),
+    "quorum": Case(Shop.lose_quorum, "SemelNoLeader", {"size": 3}),
     "down": Case(Shop.stop_nodes, "SemelNoLeader"),
     "hung": Case(Shop.hang_nodes, "SemelNoLeader"),
     "key": Case(Shop.lose_key, "SemelNoLeader", {"encrypted": True}),

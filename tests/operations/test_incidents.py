@@ -61,6 +61,12 @@ def test_an_election_and_a_lost_quorum(shop):
     until(lambda: lines(watcher.log, f"a member is not responding.*node={old.id}"))
     other.kill()
     until(lambda: lines(watcher.log, "has no quorum.*cause="))
+    refused = 'semel_claim_failures_total{cause="no_quorum"}'
+    before = watcher.metric(refused)
+    # As an SDK asks for the leader.
+    claim = {"record": {"operation": "pay", "key": "k"}, "request": {}}
+    assert request(f"{watcher.client}/v1/claim", claim, shop.secret, headers={"semel-no-forward": "1"}).status == 503
+    until(lambda: watcher.metric(refused) > before)
     assert not any(shop.order() for _ in range(50))
     ready = request(f"{shop.metrics}/readyz")
     assert ready.status == 200 and "requests with a key fail" in ready.text

@@ -158,9 +158,14 @@ impl<C: Calls> Clients<C> {
             && method.is_some_and(|method| served(method) || method == Method::Session)
     }
 
-    /// Counts the refusal if the request may have carried a claim, and returns it.
+    /// Where a refusal is counted, if the request may have carried a claim.
+    fn failures_of(&self, method: Option<Method>) -> Option<&Failures> {
+        self.failures.as_deref().filter(|_| matches!(method, Some(Method::Claim | Method::Batch | Method::Session)))
+    }
+
+    /// Counts a refusal and returns it.
     fn deny(&self, method: Option<Method>, denied: Denied) -> Refusal {
-        if let (Some(failures), Some(Method::Claim | Method::Batch | Method::Session)) = (&self.failures, method) {
+        if let Some(failures) = self.failures_of(method) {
             failures.failed(denied.cause, Some(&denied));
         }
         denied.refusal
@@ -182,8 +187,14 @@ impl<C: Calls> Clients<C> {
             (Some(method), _) => caller.permit(method).map_err(forbidden)?,
             (None, _) => {}
         }
-        if Self::stays_here(head, method) {
-            self.door.calls.leading()?;
+        if Self::stays_here(head, method)
+            && let Err(refusal) = self.door.calls.leading()
+        {
+            // To be sent on to the leader is no failure.
+            if let (Some(failures), None) = (self.failures_of(method), &refusal.leader) {
+                failures.failed(Cause::NoQuorum, None);
+            }
+            return Err(refusal);
         }
         Ok(Some(Arc::new(caller)))
     }
