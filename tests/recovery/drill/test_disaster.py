@@ -1,6 +1,6 @@
 """The checkout example through an upgrade, an outage, a restore and the old cluster's return.
 
-docs/operations/restore-drill.md has the method and the figures, which `pytest -s` prints.
+README.md has the method and the figures, which `pytest -s` prints.
 """
 
 import asyncio
