@@ -22,6 +22,7 @@ use copies::{Copies, HISTORY};
 use directory::Directory;
 use hosts::Hosts;
 use kubernetes::{Release, ReleaseFlags};
+use semel_api::auth::TokenFile;
 use semel_core::id::Tenant;
 use semel_storage::seal::key_file;
 use serde::{Deserialize, Serialize};
@@ -215,6 +216,13 @@ impl Setup {
 pub(super) fn directory_of(ca: &str) -> Option<PathBuf> {
     let ca = std::path::absolute(ca).ok().filter(|ca| ca.ends_with("ca/clients-ca.pem"))?;
     Some(ca.parent()?.parent()?.to_owned()).filter(|directory| directory.join(PLAN).is_file())
+}
+
+/// The token file of that directory and its digest. Without a history, the file may never have been the one source.
+pub(super) fn current_tokens(ca: &str) -> Option<(PathBuf, String)> {
+    let path = directory_of(ca).filter(|directory| directory.join(HISTORY).exists())?.join(TOKENS);
+    let digest = TokenFile::read(&path, 1).ok()?.summary().to_owned();
+    Some((path, digest))
 }
 
 pub(super) fn renew_advice(directory: &Path) -> String {

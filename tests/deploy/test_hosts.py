@@ -15,6 +15,8 @@ from shell import manual, until
 
 UNIT = dict(re.findall(r"^(\w+)=-?(.*)", (ROOT / "deploy/systemd/semel.service").read_text(), re.M))
 ADMIN = "source semel-cluster/admin.env; "
+# The three hosts share a machine that may be busy.
+STEADY = "\n[raft]\nheartbeat_ms = 500\nelection_ms_min = 5000\nelection_ms_max = 8000\n"
 STAND_INS = {
     "scp": 'cp -r "$2" "$SITE/${3%:}/home"',
     "ssh": 'exec env -i PATH="$PATH" sh "$SITE/$2/enter" "$3"',
@@ -89,6 +91,8 @@ class Site:
         self.dir, self.sh = self.laptop.dir / "home/semel-cluster", self.laptop.sh
         write, self.install, self.init, self.check = manual("cluster", "Set it up")
         self.sh(write, **self.s3)
+        for path in self.dir.glob("node-*/semel.toml"):
+            path.write_text(path.read_text() + STEADY)
         self.sh(self.install)
         for host in self.hosts:
             host.start()
@@ -105,10 +109,10 @@ class Site:
             self.sh(step)
 
     def clean_report(self):
-        return until(lambda: self.sh(self.check), "a clean report", tolerate=AssertionError, wait_s=120).stdout
+        return until(lambda: self.sh(self.check), "a clean report", tolerate=AssertionError).stdout
 
     def doctor_finds(self, pattern):
-        until(lambda: re.search(pattern, self.sh(ADMIN + "semel doctor", status=None).stdout), pattern, wait_s=120)
+        until(lambda: re.search(pattern, self.sh(ADMIN + "semel doctor", status=None).stdout), pattern)
 
     def accepts(self, host, name):
         token = (self.dir / f"app/{name}.token").read_text().strip()
@@ -196,9 +200,12 @@ def test_a_year_with_the_manual(site):
     for host in site.hosts:
         host.erase()
     site.run(site.renew())
+    second.sh("cp ../../laptop/home/june/tokens.toml /etc/semel")
     for host in site.hosts:
         host.start()
-    assert "--ignore-backup" in site.sh(site.init, status=1).stderr
+    assert "node 2 has other static tokens" in site.follow("Run the restore", page="restore", status=1).stderr
+    second.sh(f"sh {site.dir}/node-2/install --force")
+    until(lambda: "--ignore-backup" in site.sh(site.init, status=1).stderr, "the reload")
     site.follow("Run the restore", page="restore")
     site.sh(ADMIN + "semel cluster end-doubt")
     assert site.clean_report().splitlines()[0] == outcome

@@ -16,6 +16,7 @@ use crate::cli::{
     failure::Failure,
     progress,
     secrets::{KeyId, Secrets, items, key_id},
+    setup,
     show::member,
 };
 
@@ -162,7 +163,8 @@ impl Joining {
 }
 
 /// Refuses to form a cluster while one of its listed, empty nodes lacks a key. `required` has the keys' ids; without
-/// any, the newest key that one of the nodes has is required.
+/// any, the newest key that one of the nodes has is required. With no member to compare with, the nodes' static tokens
+/// must be those of the setup directory that is in use, if any.
 pub(in crate::cli) fn check_founders(
     nodes: &[Member],
     required: &BTreeSet<u32>,
@@ -170,13 +172,23 @@ pub(in crate::cli) fn check_founders(
 ) -> Result<(), Failure> {
     let once = |endpoint| Connection { endpoint, timeout: 0, ..connection.clone() };
     let statuses = connection.urls().filter_map(|url| Some(endpoints::status(&once(url)).ok()?.json));
-    let mut founders = Vec::new();
+    let (mut founders, expected) = (Vec::new(), connection.ca.as_deref().and_then(setup::current_tokens));
     for status in statuses {
         let Some(node) = nodes.iter().find(|node| node.id.to_string() == member(&status, "node_id")) else { continue };
         if member(&status, "role") != "unformed" {
             return Ok(());
         }
-        founders.extend(Secrets::of(&status).map(|secrets| (node.id, secrets.keys)));
+        let Some(secrets) = Secrets::of(&status) else { continue };
+        if let Some((path, _)) = expected.as_ref().filter(|(_, digest)| *digest != secrets.tokens_digest) {
+            return Err(anyhow!(
+                "node {} has other static tokens than {}, so it could accept a deleted one\nMake that file right. \
+                 {INSTALL}.\nNothing was changed.",
+                node.id,
+                path.display()
+            )
+            .into());
+        }
+        founders.push((node.id, secrets.keys));
     }
     let all: BTreeSet<&KeyId> = founders.iter().flat_map(|(_, keys)| keys).collect();
     let newest = all.last().map(|(id, _)| *id).filter(|_| required.is_empty());
