@@ -20,6 +20,7 @@ import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.CollectionUtils;
+import org.springframework.util.ErrorHandler;
 
 /**
  * Keeps a message that has to wait from reaching a quorum queue's delivery limit. A short wait happens in the consumer.
@@ -67,13 +68,21 @@ final class RabbitAdvice implements MethodInterceptor {
         Stream.of(messages).forEach(RabbitCopies::restoreRoute);
         boolean isAtRisk = Stream.of(messages).anyMatch(this::isAtRisk);
         boolean copies = isAtRisk && messages.length == 1 && mayCopy(messages[0]);
-        // In the other modes, an exception requeues nothing.
+        // In the other modes, the listener may drop a message for which it gets an exception.
         boolean requeues = container.getAcknowledgeMode() == AcknowledgeMode.AUTO;
         long start = System.nanoTime();
-        Delivery delivery = copies && !copyFailed ? Delivery.NO_WAITING : new Delivery(
-                isAtRisk ? Redelivery::isWaiting : Redelivery::isTransient,
+        boolean handsBack = copies && !copyFailed;
+        Delivery delivery = handsBack && requeues ? Delivery.NO_WAITING : new Delivery(
+                isAtRisk && !handsBack ? Redelivery::isWaiting : Redelivery::isTransient,
                 () -> container.isActive()
                         && (!requeues || channel.isOpen() && System.nanoTime() - start < MAX_WAIT.toNanos()));
+        if (container.getAcknowledgeMode().isManual() && !isTransacted()) {
+            ErrorHandler handler = (ErrorHandler) new DirectFieldAccessor(container).getPropertyValue("errorHandler");
+            return new RabbitManualAcks(channel, messages, (failure, isAlone) -> {
+                pause(failure);
+                return copies && replace(messages[0], channel, failure, isAlone);
+            }).during(call, delivery, handler);
+        }
         try {
             Object result = delivery.during(call);
             if (((ProxyMethodInvocation) call).getUserAttribute(WAITING) instanceof RuntimeException swallowed) {
@@ -81,15 +90,9 @@ final class RabbitAdvice implements MethodInterceptor {
             }
             return result;
         } catch (RuntimeException e) {
-            if (Redelivery.isUnfinished(e) && container.isActive()) {
-                Delivery.sleep(REQUEUE_PAUSE_MILLIS);
-            }
-            if (copies && Redelivery.isWaiting(e)) {
-                boolean copied = RabbitCopies.publish(messages[0], channel);
-                copyFailed = !copied;
-                if (copied) {
-                    return null;
-                }
+            pause(e);
+            if (copies && replace(messages[0], channel, e, true)) {
+                return null;
             }
             if (!Redelivery.isTransient(e)) {
                 throw e;
@@ -98,6 +101,27 @@ final class RabbitAdvice implements MethodInterceptor {
             throw new ListenerExecutionFailedException("The message waits for Semel",
                     new ImmediateRequeueAmqpException(e), messages);
         }
+    }
+
+    private void pause(Throwable failure) {
+        if (Redelivery.isUnfinished(failure) && container.isActive()) {
+            Delivery.sleep(REQUEUE_PAUSE_MILLIS);
+        }
+    }
+
+    /** Whether a copy has replaced a waiting message. If none can, its next delivery waits in the consumer. */
+    private boolean replace(Message message, Channel channel, Throwable failure, boolean isAlone)
+            throws InterruptedException {
+        if (!Redelivery.isWaiting(failure)) {
+            return false;
+        }
+        boolean copied = isAlone && RabbitCopies.publish(message, channel);
+        copyFailed = !copied;
+        return copied;
+    }
+
+    private boolean isTransacted() {
+        return container.isChannelTransacted() || TransactionSynchronizationManager.isActualTransactionActive();
     }
 
     /** AMQP cannot ask whether a queue has a dead-letter exchange, so only the application's declarations show it. */
@@ -112,11 +136,10 @@ final class RabbitAdvice implements MethodInterceptor {
                         && queue.getArguments().containsKey("x-dead-letter-exchange"));
     }
 
-    /** Returning must acknowledge the message and commit nothing, and its copy must reach the listener unchanged. */
+    /** Acknowledging the message must commit nothing, and its copy must reach the listener unchanged. */
     private boolean mayCopy(Message message) {
         DirectFieldAccessor fields = new DirectFieldAccessor(container);
-        return container.getAcknowledgeMode() == AcknowledgeMode.AUTO && !container.isChannelTransacted()
-                && !TransactionSynchronizationManager.isActualTransactionActive()
+        return container.getAcknowledgeMode() != AcknowledgeMode.NONE && !isTransacted()
                 && CollectionUtils.isEmpty((Collection<?>) fields.getPropertyValue("afterReceivePostProcessors"))
                 && message.getMessageProperties().getReceivedUserId() == null;
     }

@@ -9,6 +9,7 @@ import java.util.Collections;
 import java.util.Objects;
 import java.util.Set;
 import java.util.WeakHashMap;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -24,6 +25,7 @@ final class Redelivery {
     private static final Log LOG = LogFactory.getLog(Redelivery.class);
     private static final Set<Throwable> UNFINISHED =
             Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
+    private static final ThreadLocal<Consumer<Throwable>> WATCHER = new ThreadLocal<>();
 
     private Redelivery() {
     }
@@ -31,6 +33,14 @@ final class Redelivery {
     /** Notes that an {@link Idempotent} method ended without a known effect. The exception stays as it is. */
     static void markUnfinished(Throwable error) {
         UNFINISHED.add(error);
+        if (WATCHER.get() != null) {
+            WATCHER.get().accept(error);
+        }
+    }
+
+    /** Reports this thread's unfinished methods, even if a listener catches their exceptions. Null ends that. */
+    static void watch(Consumer<Throwable> watcher) {
+        WATCHER.set(watcher);
     }
 
     /** Whether only the moment was wrong, so that no error handler may count this against the message. */

@@ -3,7 +3,9 @@ package dev.semel.integration;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 
+import com.rabbitmq.client.Channel;
 import dev.semel.Claim;
+import dev.semel.exception.IndeterminateException;
 import dev.semel.spring.Idempotent;
 import java.io.IOException;
 import java.nio.file.Path;
@@ -17,6 +19,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.amqp.AmqpRejectAndDontRequeueException;
+import org.springframework.amqp.core.AcknowledgeMode;
 import org.springframework.amqp.core.Message;
 import org.springframework.amqp.core.MessageBuilder;
 import org.springframework.amqp.core.Queue;
@@ -39,6 +42,7 @@ class RabbitWaitingTest extends MessagesFixture {
             List.of("plain", "logging", "rejecting", "recovering", "direct", "transacted", "container");
     private static final Map<String, Object> DEAD_LETTERING =
             Map.of("x-dead-letter-exchange", "", "x-dead-letter-routing-key", "dead");
+    private static final List<String> MANUAL = List.of("throwing", "swallowing", "nacking");
     private static RabbitBroker rabbit;
 
     @BeforeAll
@@ -46,6 +50,7 @@ class RabbitWaitingTest extends MessagesFixture {
         rabbit = new RabbitBroker(directory);
         Stream.concat(KINDS.stream(), Stream.of("routed", "uncopied", "dead"))
                 .forEach(name -> rabbit.declare(name, Map.of()));
+        MANUAL.forEach(name -> rabbit.declare(name, Map.of()));
         rabbit.declare("dead-lettering", DEAD_LETTERING);
         rabbit.declare("full", Map.of("x-max-length", 1, "x-overflow", "reject-publish"));
         rabbit.template.execute(channel -> channel.queueBind("routed", "amq.topic", "order.*"));
@@ -122,6 +127,23 @@ class RabbitWaitingTest extends MessagesFixture {
         });
     }
 
+    @Test
+    void withManualAcknowledgmentAHeldMessageIsNeitherLostNorInTheWay() {
+        with(Manual.class).run(context -> {
+            MANUAL.forEach(queue -> hold(queue, "held"));
+            MANUAL.forEach(queue -> send("", queue, "held"));
+            awaitClaims(24, MANUAL);
+            MANUAL.forEach(queue -> send("", queue, "next"));
+            awaitEffects(MANUAL.stream().map(queue -> queue + " next").toList());
+            for (String queue : MANUAL) {
+                resolveAsNoEffect(queue, "held");
+            }
+            awaitEffects(MANUAL.stream().flatMap(queue -> Stream.of(queue + " next", queue + " held")).toList());
+            context.getBean(RabbitListenerEndpointRegistry.class).stop();
+            assertThat(MANUAL).allMatch(queue -> rabbit.ready(queue) == 0);
+        });
+    }
+
     @AutoConfigured("Rabbit")
     static class Containers {
         @Autowired
@@ -166,6 +188,14 @@ class RabbitWaitingTest extends MessagesFixture {
         @Bean
         SimpleRabbitListenerContainerFactory oneByOne() {
             return simple(factory -> factory.setPrefetchCount(1));
+        }
+
+        @Bean
+        SimpleRabbitListenerContainerFactory manual() {
+            return simple(factory -> {
+                factory.setAcknowledgeMode(AcknowledgeMode.MANUAL);
+                factory.setPrefetchCount(1);
+            });
         }
 
         @Bean
@@ -231,6 +261,58 @@ class RabbitWaitingTest extends MessagesFixture {
             container.setMessageListener(message ->
                     mailer.send(new String(message.getBody(), UTF_8), message.getMessageProperties().getRedelivered()));
             return container;
+        }
+    }
+
+    static class Effects {
+        @Idempotent(operation = "throwing", key = "#text")
+        public void throwing(String text) {
+            EFFECTS.add("throwing " + text);
+        }
+
+        @Idempotent(operation = "swallowing", key = "#text")
+        public void swallowing(String text) {
+            EFFECTS.add("swallowing " + text);
+        }
+
+        @Idempotent(operation = "nacking", key = "#text")
+        public void nacking(String text) {
+            EFFECTS.add("nacking " + text);
+        }
+    }
+
+    @Import(Effects.class)
+    static class Manual {
+        private static final String TAG = "amqp_deliveryTag";
+
+        @Autowired
+        private Effects effects;
+
+        @RabbitListener(queues = "throwing", containerFactory = "manual")
+        public void throwing(String text, Channel channel, @Header(TAG) long tag) throws IOException {
+            effects.throwing(text);
+            channel.basicAck(tag, false);
+        }
+
+        @RabbitListener(queues = "swallowing", containerFactory = "manual")
+        public void swallowing(String text, Channel channel, @Header(TAG) long tag) throws IOException {
+            try {
+                effects.swallowing(text);
+            } catch (IndeterminateException e) {
+                return;
+            }
+            channel.basicAck(tag, false);
+        }
+
+        @RabbitListener(queues = "nacking", containerFactory = "manual")
+        public void nacking(String text, Channel channel, @Header(TAG) long tag) throws IOException {
+            try {
+                effects.nacking(text);
+            } catch (IndeterminateException e) {
+                channel.basicNack(tag, false, true);
+                throw e;
+            }
+            channel.basicAck(tag, false);
         }
     }
 
