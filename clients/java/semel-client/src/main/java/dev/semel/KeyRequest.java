@@ -4,6 +4,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.List;
 import java.util.UUID;
 import java.util.function.Function;
+import java.util.stream.Stream;
 
 /**
  * Names a key for {@link SemelClient#status} and {@link SemelClient#cancel}. Operation and key are required. Give the
@@ -60,6 +61,10 @@ public final class KeyRequest {
     public KeyRequest reason(String reason) {
         this.reason = reason;
         return this;
+    }
+
+    List<String> operations() {
+        return Stream.concat(Stream.of(operation), formerly.stream()).toList();
     }
 
     /** {@code userIds} gives the id of a user object, or null if it has no rule for it. */

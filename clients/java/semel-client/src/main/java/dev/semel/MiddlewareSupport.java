@@ -11,6 +11,7 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
@@ -158,6 +159,11 @@ public final class MiddlewareSupport {
     /** Lets {@link KeyRequest#principal} take user objects. The function returns null for one that it cannot name. */
     public static void useUserIds(SemelClient client, Function<Object, String> ids) {
         client.useUserIds(ids);
+    }
+
+    /** The check gets the operation and the former names of each status and cancel, and throws to refuse it. */
+    public static void useOperationCheck(SemelClient client, Consumer<List<String>> check) {
+        client.useOperationCheck(check);
     }
 
     /** Whether the claim has found that a cancel took its key before any effect. */

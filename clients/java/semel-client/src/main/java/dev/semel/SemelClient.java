@@ -46,6 +46,7 @@ public final class SemelClient implements AutoCloseable {
     private volatile boolean closed;
     private volatile Supplier<List<?>> transactionManagers = List::of;
     private volatile Function<Object, String> userIds = user -> null;
+    private volatile Consumer<List<String>> operationCheck = operations -> { };
 
     SemelClient(ClusterPin pin, Api api, ReportQueue reports, ValueCodec codec, String tenant, String service,
             boolean failureDetails) {
@@ -120,8 +121,10 @@ public final class SemelClient implements AutoCloseable {
     private KeyStatus askAbout(String verb, Consumer<KeyRequest> key) {
         KeyRequest request = new KeyRequest();
         key.accept(request);
+        ObjectNode body = request.toJson(tenant, userIds, verb.equals("cancel"));
+        operationCheck.accept(request.operations());
         try {
-            return KeyStatus.fromAnswer(api.call(verb, request.toJson(tenant, userIds, verb.equals("cancel"))));
+            return KeyStatus.fromAnswer(api.call(verb, body));
         } catch (SemelException e) {
             // An unknown key is an answer, so it is the route that was not found.
             throw e.code().equals("not_found") ? Wire.unsupported(verb) : e;
@@ -292,6 +295,10 @@ public final class SemelClient implements AutoCloseable {
 
     void useTransactionManagers(Supplier<List<?>> managers) {
         transactionManagers = managers;
+    }
+
+    void useOperationCheck(Consumer<List<String>> check) {
+        operationCheck = check;
     }
 
     void useUserIds(Function<Object, String> ids) {

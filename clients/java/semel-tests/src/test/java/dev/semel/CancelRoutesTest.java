@@ -108,6 +108,15 @@ class CancelRoutesTest {
         assertThat(EFFECTS).hasValue(0);
     }
 
+    @ParameterizedTest
+    @CsvSource({
+        "POST /shop/named, order", "POST /named, order", "POST /orders/7/Pay?x=1, POST /shop/orders/7/Pay"})
+    void aPathThatAHandlersRecordsDoNotHaveIsRefused(String given, String actual) {
+        Consumer<KeyRequest> name = r -> r.operation(given).key("k").principal("ann");
+        assertThatThrownBy(() -> client.cancel(name)).hasMessageContaining("the operation '" + actual + "'");
+        assertThat(client.cancel(name.andThen(r -> r.formerly(actual))).isCancelled()).isTrue();
+    }
+
     @Test
     void aRouteIsFoundByItsLabel() throws Exception {
         new Caller(port, "k").post("/shop/steps", "", "X-User", "ann");

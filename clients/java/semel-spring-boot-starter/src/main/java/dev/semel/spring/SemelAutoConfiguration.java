@@ -7,6 +7,7 @@ import dev.semel.SemelClientBuilder;
 import dev.semel.servlet.IdempotencyFilter;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
+import jakarta.servlet.ServletContext;
 import javax.sql.DataSource;
 import org.springframework.amqp.rabbit.config.BaseRabbitListenerContainerFactory;
 import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistry;
@@ -37,6 +38,7 @@ import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Role;
 import org.springframework.context.event.ContextClosedEvent;
 import org.springframework.core.Ordered;
+import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.kafka.config.KafkaListenerEndpointRegistry;
@@ -206,6 +208,17 @@ public class SemelAutoConfiguration {
                 // A dispatcher that overlooked the claiming adapter would run handlers unprotected.
                 dispatchers.forEach(dispatcher -> dispatcher.setDetectAllHandlerAdapters(true));
                 filter.createFilters();
+            };
+        }
+
+        @Bean
+        SmartInitializingSingleton semelRouteNames(ObjectProvider<SemelClient> clients, Environment environment,
+                ObjectProvider<RequestMappingHandlerMapping> mappings, ObjectProvider<ServletContext> container) {
+            return () -> {
+                String prefix = container.stream().findFirst().map(ServletContext::getContextPath).orElse("")
+                        + environment.getProperty("spring.mvc.servlet.path", "").replaceFirst("/$", "");
+                RouteNames names = new RouteNames(mappings.orderedStream().toList(), prefix);
+                clients.forEach(client -> MiddlewareSupport.useOperationCheck(client, names));
             };
         }
 
