@@ -41,6 +41,7 @@ import dev.semel.junit.*;
 import dev.semel.servlet.*;
 import dev.semel.spring.*;
 import jakarta.servlet.http.*;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.*;
 import org.junit.jupiter.api.Test;
@@ -56,10 +57,12 @@ class Fragments {
     interface Message { void ack(); void nakWithDelay(Duration delay); void term(); }
     interface Repository { Order save(Order order); }
     Repository repository;
+    Provider provider;
+    JdbcReceipts receipts;
     %s
 
     void all(SemelClient semel, jakarta.servlet.ServletContext servletContext, javax.sql.DataSource dataSource,
-            Order order, List<Order> orders, Provider provider, Message message) throws Exception {
+            Order order, List<Order> orders, Message message, String key, Object user) throws Exception {
         %s
     }
 }"""
@@ -87,7 +90,8 @@ def project(directory: Path, pom: str, sources: dict[str, str]) -> list[str]:
 
 def main(root: Path) -> None:
     (dependency,) = blocks("xml")
-    quickstart, shop, *fragments = blocks("java")
+    shop, quickstart = (text for text in blocks("java") if "public class" in text)
+    fragments = [text for text in blocks("java") if "public class" not in text]
     starter = dependency.replace("semel-client", "semel-spring-boot-starter")
     maven(HERE, "install", "--projects", "!semel-tests")
     plain = project(root / "plain", POM % ("", dependency), {"Quickstart.java": quickstart})
@@ -99,7 +103,7 @@ def main(root: Path) -> None:
 
     with Sandbox(root) as box:
         os.environ["SEMEL_ENDPOINT"] = start_dev(box).url
-        printed = [subprocess.check_output([*plain, "example.Quickstart"], text=True) for _ in range(2)]
+        printed = [subprocess.check_output([*plain, "Quickstart"], text=True) for _ in range(2)]
         assert printed == ["ch_1 replayed=false\n", "ch_1 replayed=true\n"], printed
 
         os.environ["MANAGEMENT_ENDPOINT_HEALTH_SHOWDETAILS"] = "always"

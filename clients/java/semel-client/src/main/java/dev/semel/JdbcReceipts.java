@@ -28,6 +28,19 @@ import javax.sql.DataSource;
  * Spring transaction on the same data source is joined.
  *
  * <p>The transaction must be the operation's whole effect. Put anything else, such as mail, in an outbox row.
+ *
+ * <p>Write only through the handler's connection or Spring's transaction. JPA needs the starter or an open transaction.
+ * {@code REQUIRES_NEW} and {@code NOT_SUPPORTED} are refused. Writes through another connection, entity manager or
+ * thread are outside the transaction, so a retry repeats them.
+ *
+ * <p>Unless it has joined a transaction or runs under open-in-view, the handler is called up to five times after a
+ * serialization failure, a deadlock, MariaDB's error 1020, a lost commit that left no receipt, or a caught error that
+ * ended its transaction.
+ *
+ * <p>A failure with a joined receipt rolls the whole transaction back, even if you catch the exception. If that
+ * transaction rolls back later, the enclosing run fails unless it repeats the call, and an enclosing handler's status
+ * below 400 becomes 502. After a caught SQL error on PostgreSQL, the commit throws. The key stays in progress until the
+ * transaction ends, and its lease is renewed for about 10 minutes after the handler returns.
  */
 public final class JdbcReceipts implements Resolver {
     private static final int MAX_ATTEMPTS = 5;

@@ -26,7 +26,12 @@ public final class MessageConsumer {
         ACK,
         /** Deliver the message again after the delay. */
         RETRY_LATER,
-        /** No redelivery can succeed. */
+        /**
+         * No redelivery can succeed.
+         *
+         * <p>The cause is a conflict, an invalid key, or a message that is older than the evidence window or too large
+         * to keep.
+         */
         DEAD_LETTER
     }
 

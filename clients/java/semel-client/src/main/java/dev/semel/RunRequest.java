@@ -217,6 +217,11 @@ public final class RunRequest {
         /**
          * The request's content, and JSON pointers to parts that do not count. Only its digest is sent, unless
          * {@link #keepRequest} is set.
+         *
+         * <p>Masked, write-only and getterless fields count, and so do all digits of a {@code BigDecimal} and the case
+         * of a sealed type. A class with a custom serializer, {@code @JsonValue} or {@code @JsonFormat} counts as it is
+         * written. In a {@code Map}, null and absent differ. A payload that cannot be written is rejected before the
+         * handler runs.
          */
         public Builder payload(Object payload, String... ignore) {
             this.fingerprint = codec -> codec.fingerprints(payload, ignore);

@@ -97,7 +97,11 @@ public final class SemelClientBuilder {
         return this;
     }
 
-    /** A PEM certificate chain and PKCS #8 key for mutual TLS. */
+    /**
+     * A PEM certificate chain and PKCS #8 key for mutual TLS.
+     *
+     * <p>The files are read again when they change.
+     */
     public SemelClientBuilder clientCertificate(Path certificate, Path key) {
         this.certificate = certificate;
         this.key = key;
@@ -122,7 +126,11 @@ public final class SemelClientBuilder {
         return this;
     }
 
-    /** The time limit of a call, retries included. Default: 15 seconds. */
+    /**
+     * The time limit of a call, retries included. Default: 15 seconds.
+     *
+     * <p>A longer one also replaces the 4 s of failures after which Semel counts as down.
+     */
     public SemelClientBuilder apiCallTimeout(Duration timeout) {
         this.apiCallTimeout = RunRequest.duration("apiCallTimeout", timeout, 1);
         return this;
@@ -140,13 +148,22 @@ public final class SemelClientBuilder {
         return this;
     }
 
-    /** How long {@code close} and the JVM's exit wait for handlers and queued reports. Default: 30 seconds. */
+    /**
+     * How long {@code close} and the JVM's exit wait for handlers and queued reports. Default: 30 seconds.
+     *
+     * <p>After SIGTERM, waiting requests and Spring's {@code close} share one such wait, and take about 2 s more to
+     * end.
+     */
     public SemelClientBuilder drainTimeout(Duration timeout) {
         this.drainTimeout = RunRequest.duration("drainTimeout", timeout, 0);
         return this;
     }
 
-    /** The number of queued reports at which new claims fail as unavailable. Default: 10,000. */
+    /**
+     * The number of queued reports at which new claims fail as unavailable. Default: 10,000.
+     *
+     * <p>They also fail once the reports take 64 MiB.
+     */
     public SemelClientBuilder reportsMax(int reportsMax) {
         if (reportsMax < 1) {
             throw new IllegalArgumentException("reportsMax must be at least 1");
@@ -161,7 +178,11 @@ public final class SemelClientBuilder {
         return this;
     }
 
-    /** Whether concurrent calls may share one HTTP request, for which a call waits up to 2 ms. Default: true. */
+    /**
+     * Whether concurrent calls may share one HTTP request, for which a call waits up to 2 ms. Default: true.
+     *
+     * <p>A shared request carries no {@code tracestate}. Turn this off if a gateway or an agent must see each call.
+     */
     public SemelClientBuilder shareRequests(boolean share) {
         this.shareRequests = share;
         return this;

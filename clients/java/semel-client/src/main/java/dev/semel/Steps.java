@@ -70,6 +70,9 @@ public final class Steps {
      * Finishes the requests of this operation that stopped between their steps over a minute ago, and returns how many.
      * Call it now and then, from any number of processes. A failure of the function is logged. The requests need
      * {@code keepRequest}, and the token needs the permissions {@code reconcile} and {@code read_outcomes}.
+     *
+     * <p>Give a route with path variables a fixed operation. The result is recorded as JSON with status 200, written by
+     * the client's object mapper and not by Spring's. For another status, return {@link AbandonedRequest#response}.
      */
     public static int finish(SemelClient client, String operation, Finisher function) {
         return finish(client, operation, ABANDONED_AFTER, function);
@@ -102,6 +105,10 @@ public final class Steps {
     /**
      * Calls the function in a new transaction that also stores its result, and commits that before it returns. An
      * exception rolls back and leaves nothing behind, so throw a refusal as usual.
+     *
+     * <p>With the starter, {@code dataSource.getConnection()} returns the step's connection, on which {@code commit} is
+     * refused. For that it wraps the {@code DataSource} beans in proxies, if any bean has a method with steps. Under
+     * open-in-view, whose entities a rollback detaches, a deadlock fails the step, and the request's retry runs it.
      */
     public <T> T transaction(String name, JdbcReceipts receipts, Class<T> type,
             JdbcReceipts.TransactionHandler<T> function) throws SQLException {

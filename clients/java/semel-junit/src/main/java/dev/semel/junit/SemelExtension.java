@@ -21,6 +21,10 @@ import org.junit.jupiter.api.function.Executable;
  * to it by itself. All tests of a JVM share one node and one endpoint, so those with this extension run one at a time.
  *
  * <pre>{@code @RegisterExtension static SemelExtension semel = new SemelExtension();}</pre>
+ *
+ * <p>With MockMvc, use {@code @SpringBootTest} and {@code @AutoConfigureMockMvc}. Under {@code @WebMvcTest} or
+ * {@code standaloneSetup} the starter is not loaded, so routes run unprotected. On H2, its own {@code LOCK_TIMEOUT}
+ * replaces that of the receipts.
  */
 public final class SemelExtension implements BeforeEachCallback, AfterEachCallback {
     private static final ReentrantLock TURN = new ReentrantLock();
@@ -83,12 +87,21 @@ public final class SemelExtension implements BeforeEachCallback, AfterEachCallba
         relay.state().lostAnswers.add(call);
     }
 
-    /** The next handler runs, but its outcome never reaches the store. Its caller gets the "unrecorded" error. */
+    /**
+     * The next handler runs, but its outcome never reaches the store. Its caller gets the "unrecorded" error.
+     *
+     * <p>Nor does that of an attempt that began earlier, such as an enclosing route. A retry need not wait for the
+     * lease.
+     */
     public void crashAfterEffect() {
         relay.state().crash.set(true);
     }
 
-    /** Runs the code while every call to the store fails at once. */
+    /**
+     * Runs the code while every call to the store fails at once.
+     *
+     * <p>A client with a time-out above 60 seconds retries instead.
+     */
     public void storeDown(Executable code) {
         AtomicInteger outages = relay.state().outages;
         outages.incrementAndGet();

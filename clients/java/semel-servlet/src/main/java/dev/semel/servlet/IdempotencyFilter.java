@@ -33,6 +33,26 @@ import java.util.stream.Stream;
  * Runs a request with an {@code Idempotency-Key} header at most once, and replays its response to retries.
  *
  * <p>Place it after authentication and CORS filters, because a replay does not reach anything behind it.
+ *
+ * <p>Requests. A form or upload that the container has parsed is encoded again; any other body that an earlier filter
+ * has consumed is an error. Gzip and deflate are decoded, and other codings are compared and replayed as they are.
+ * Asynchronous servlets work, but {@code ReadListener} and {@code WriteListener} do not.
+ *
+ * <p>Responses. {@code sendError} is replayed as {@code sendError}. An exception after the whole response is only
+ * logged, unless it is a database error or a denial. A response is whole once it has the length given to
+ * {@code setContentLength}, or once the starter has written a handler's result. Inside a transaction of an earlier
+ * filter, a status below 400 is sent at once and recorded after the commit.
+ *
+ * <p>Failures. The key is indeterminate after an asynchronous time-out, a stream that ends with an exception, or a
+ * Spring Security denial that no {@code @ExceptionHandler} answers. The response of an {@code @ExceptionHandler} frees
+ * the key for a {@code NoEffectException}, and with 401, 403 or a {@code releaseOn} status. Another status can free it
+ * only for an {@code ErrorResponse}, an exception with {@code @ResponseStatus}, an unreadable body or argument, or a
+ * denial other than by {@code @PostAuthorize}. With another framework's error handler the status decides, unless it
+ * sets the attribute {@code RequestDispatcher.ERROR_EXCEPTION}.
+ *
+ * <p>If a caller leaves, the handler finishes and its whole stream is recorded. For an asynchronous handler, a
+ * container thread waits up to 60 s or the asynchronous time-out. After that, or if Tomcat drops the request, the key
+ * is indeterminate.
  */
 public final class IdempotencyFilter implements Filter {
     /** The request attribute that holds the {@link Claim}, with its fence and downstream key. */

@@ -2,7 +2,12 @@ package dev.semel.spring;
 
 import dev.semel.servlet.IdempotencyFilter;
 
-/** A bean that adjusts how all {@link Idempotent} handlers are protected, for example to set a principal. */
+/**
+ * A bean that adjusts how all {@link Idempotent} handlers are protected, for example to set a principal.
+ *
+ * <p>It can set functions for the principal, the tenant and the operation, and any other option except {@code methods},
+ * {@code keyRequired} and {@code steps}.
+ */
 @FunctionalInterface
 public interface IdempotencyFilterCustomizer {
     void customize(IdempotencyFilter.Builder builder);

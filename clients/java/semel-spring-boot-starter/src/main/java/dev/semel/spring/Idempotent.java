@@ -14,6 +14,31 @@ import java.lang.annotation.Target;
  * <p>On a Spring MVC handler, the key is the {@code Idempotency-Key} header and the HTTP response is replayed.
  * With {@link #key}, on any bean, the key comes from the arguments and the return value is replayed. As with
  * {@code @Transactional}, a call from within the same object is not intercepted.
+ *
+ * <p>Handlers. POST, PUT, PATCH and DELETE are protected. Records are named by the request's path, so a deploy may
+ * change the mappings. A key that ran at one mapping gets 422 at another with the same path variables, unless the
+ * fingerprint is NONE. A request that a filter, an interceptor or {@code @PreAuthorize} denies leaves no record, and a
+ * {@code @PostAuthorize} denial is a failure after the effect. Guests, and principal objects that have only a
+ * {@code toString}, are told apart by their credentials.
+ *
+ * <p>Listeners. Of a {@code ConsumerRecord} or {@code Message}, only the body is the payload. A waiting message asks
+ * Semel again after 0.25 to 5 s, until its container stops. This also holds for a bean that the listener calls, which
+ * is how to protect each message of a batch.
+ *
+ * <p>Kafka. A consumer group seeks back; with a transaction manager, that replaces the {@code AfterRollbackProcessor}.
+ * An {@code Acknowledgment} takes effect after the commit and is sent for a replay; throw {@code NoEffectException} in
+ * place of {@code nack}. A share group needs Spring Kafka 4.2 and {@code ShareAckMode.EXPLICIT}, and by default gives
+ * up after five failed deliveries. Turn on {@code shareAutoRenewLocks} yourself if its listener only calls an annotated
+ * bean.
+ *
+ * <p>RabbitMQ. A message waits in the consumer for up to 25 minutes of each delivery, and that of a held key is
+ * requeued after 1 s. After 10 deliveries, a copy through the default exchange replaces it. The listener still sees the
+ * first exchange and routing key, but the broker dead-letters a copy under the queue's name unless you set
+ * {@code dead-letter-routing-key}. No copy is made for a {@code Queue} bean with {@code x-dead-letter-exchange}. If a
+ * policy sets the exchange, set {@code default-requeue-rejected=false} to dead-letter the messages of held keys. The
+ * message waits in the consumer instead if the broker refuses the copy, if it has a {@code user-id}, if the listener
+ * requeues it with {@code multiple}, or if the container uses transactions, batches or post-processors. In the AUTO
+ * mode, the delivery limit then lasts about four hours.
  */
 @Documented
 @Target(ElementType.METHOD)
@@ -34,13 +59,24 @@ public @interface Idempotent {
     /** With {@link #key}: SpEL for what must be the same in a retry. Default: the argument, or the list of them. */
     String payload() default "";
 
-    /** With {@link #key}: SpEL for the user or account that the key belongs to. */
+    /**
+     * With {@link #key}: SpEL for the user or account that the key belongs to.
+     *
+     * <p>Without it and {@code shared}, a handler whose key comes from a {@code @RequestHeader} gives each user their
+     * own keys. A handler with another key, and a bean whose key is the request's {@code Idempotency-Key}, give another
+     * user a conflict; guests differ by {@code Authorization} or session id. Any other bean gives all users the same
+     * result.
+     */
     String principal() default "";
 
     /** Whether a caller who knows the key and the request may get another caller's result. */
     boolean shared() default false;
 
-    /** With {@link #key}: SpEL for when the sender created the key, as an Instant, a Date or epoch milliseconds. */
+    /**
+     * With {@link #key}: SpEL for when the sender created the key, as an Instant, a Date or epoch milliseconds.
+     *
+     * <p>Take it from the payload, because a republished message gets a new timestamp.
+     */
     String createdAt() default "";
 
     /** With {@link #key}: how long to wait for a concurrent call's result, such as {@code 10s}. */
@@ -68,6 +104,16 @@ public @interface Idempotent {
     /**
      * What a retry does after a failure: one value. Default: what the policy says. RECEIPT runs the method in a
      * transaction with a receipt, and promises that this transaction is its whole effect.
+     *
+     * <p>A handler with RECEIPT commits its response with its writes. An exception, or a status that is not recorded,
+     * rolls back; the response of an {@code @ExceptionHandler} then counts by its status. Views, asynchronous results
+     * and an enclosing transaction are refused. Without RECEIPT, the result of a method that returns is recorded even
+     * if its own transaction rolled back, as after a caught SQL error on PostgreSQL.
+     *
+     * <p>If this is not set, {@code @Retryable} repeats a handler after {@code NoEffectException},
+     * {@code ConnectException}, {@code ConcurrencyFailureException} and {@code DataIntegrityViolationException}, and
+     * after any exception once it has read its downstream key. That repeats any earlier effect, so startup logs a
+     * warning, as it does for retry advice that is ordered inside Semel's.
      */
     OnFailure[] onFailure() default {};
 
