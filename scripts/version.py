@@ -29,6 +29,7 @@ PLACES = [
     ("clients/java/pom.xml", MAVEN),
     ("clients/java/*/pom.xml", MAVEN),
     ("clients/java/README.md", MAVEN),
+    ("docs/start/java.md", MAVEN),
     ("examples/apps/java/pom.xml", r"<semel.version>"),
     ("deploy/helm/semel/Chart.yaml", r'^version: |^appVersion: "'),
     ("deploy/Dockerfile", IMAGE),
