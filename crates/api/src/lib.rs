@@ -10,3 +10,4 @@ pub mod console;
 pub mod http;
 pub mod rpc;
 pub mod service;
+pub mod settle;

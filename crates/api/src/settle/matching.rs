@@ -1,0 +1,321 @@
+//! Finds each row's record, and every reason to doubt that a record is really absent from the file (S1).
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use semel_core::id::Uuid;
+
+use super::{
+    Error, Held, Source,
+    cell::{self, quoted},
+    fail,
+    source::{Claim, Field},
+    table::Row,
+};
+
+/// Problems that are kept with their text.
+const PROBLEMS_MAX: usize = 100;
+/// The shortest text that is taken for a key or a downstream key when it turns up in an unexpected place.
+const DISTINCTIVE_BYTES: usize = 8;
+/// The shortest limit that a provider is taken to put on a reference.
+const REFERENCE_BYTES_MIN: usize = 15;
+/// The lengths of a downstream key and of its UUID.
+const DOWNSTREAM_BYTES: [usize; 2] = [44, 36];
+
+/// Rows that can't be used.
+#[derive(Default)]
+pub(super) struct Problems {
+    pub first: Vec<(usize, String)>,
+    pub count: usize,
+}
+
+impl Problems {
+    pub(super) fn add(&mut self, line: usize, problem: Error) {
+        self.count += 1;
+        if self.first.len() < PROBLEMS_MAX {
+            self.first.push((line, problem.0));
+        }
+    }
+}
+
+/// What the file says about one record.
+#[derive(Clone, Default)]
+pub(super) struct Finding {
+    /// Its rows, by their index in the table.
+    pub rows: Vec<(usize, Claim)>,
+    /// Whether a row fits it and others too.
+    pub is_ambiguous: bool,
+    /// The line and text of a cell that may mean this record, but does not match it.
+    pub resembles: Option<(usize, String)>,
+}
+
+#[derive(Default)]
+pub(super) struct Matches {
+    /// One for each record.
+    pub findings: Vec<Finding>,
+    pub problems: Problems,
+    /// Rows that name no held record.
+    pub unmatched: usize,
+}
+
+impl Source {
+    /// The texts that name a record in the matched column.
+    pub(super) fn names(&self, record: &Held) -> Vec<String> {
+        match &self.field {
+            Field::Key => vec![record.id.key.as_str().to_owned()],
+            Field::DownstreamKey => downstream_names(record).into(),
+            Field::Label(name) => {
+                record.labels.get(name).filter(|value| !value.is_empty()).cloned().into_iter().collect()
+            }
+        }
+    }
+
+    /// The ways to read a row's matched cell, the most literal first.
+    pub(super) fn readings(&self, row: &Row) -> [String; 2] {
+        let (raw, value) = (row.raw(self.column), row.value(Some(self.column)));
+        [raw.to_owned(), if self.field == Field::DownstreamKey { value.to_ascii_lowercase() } else { value.to_owned() }]
+    }
+}
+
+fn downstream_names(record: &Held) -> [String; 3] {
+    let uuid = record.downstream_uuid();
+    [record.downstream_key.clone(), uuid.replace('-', ""), uuid]
+}
+
+struct Matcher<'a> {
+    source: &'a Source,
+    records: &'a [Held],
+    /// By name, operation and principal. The last two are empty unless the file has their columns.
+    exact: HashMap<(String, &'a str, &'a str), Vec<usize>>,
+    /// The following maps lose an entry when it is used, so that the work stays linear.
+    by_name: BTreeMap<String, Vec<usize>>,
+    by_downstream_name: HashMap<String, Vec<usize>>,
+    /// By the skeletons of name and principal.
+    by_skeleton: HashMap<(String, String), Vec<usize>>,
+    /// Empty if the column has a long number that was not rounded.
+    by_long_number: HashMap<(usize, String), Vec<usize>>,
+    /// The length of the longest value in the matched column.
+    longest: usize,
+    matches: Matches,
+}
+
+pub(super) fn find(source: &Source, records: &[Held]) -> Result<Matches, Error> {
+    let mut matcher = Matcher::new(source, records);
+    let (table, is_export) = (&source.table, source.verdicts.is_none());
+    if is_export {
+        matcher.check_column()?;
+    }
+    for (at, row) in table.rows.iter().enumerate() {
+        if let Err(problem) = matcher.take(at, row) {
+            matcher.matches.problems.add(row.line, problem);
+        }
+    }
+    if is_export {
+        table.title.iter().chain(&table.rows).for_each(|row| matcher.find_mentions(row));
+        for row in &table.title {
+            let found = matcher.by_name.remove(row.value(Some(source.column)));
+            matcher.suspect(found, row, source.column);
+        }
+    }
+    Ok(matcher.matches)
+}
+
+impl<'a> Matcher<'a> {
+    fn new(source: &'a Source, records: &'a [Held]) -> Self {
+        let mut this = Self {
+            source,
+            records,
+            exact: HashMap::new(),
+            by_name: BTreeMap::new(),
+            by_downstream_name: HashMap::new(),
+            by_skeleton: HashMap::new(),
+            by_long_number: HashMap::new(),
+            longest: source.table.rows.iter().map(|row| row.value(Some(source.column)).len()).max().unwrap_or(0),
+            matches: Matches { findings: vec![Finding::default(); records.len()], ..Matches::default() },
+        };
+        let mut values = source.table.rows.iter().map(|row| row.value(Some(source.column)));
+        let may_be_rounded = !values.any(|value| cell::long_number(value).is_some() && !value.ends_with('0'));
+        for (at, record) in records.iter().enumerate() {
+            let operation = source.operation.map_or("", |_| record.id.operation.as_str());
+            let principal = source.principal.map_or("", |_| record.id.principal.as_str());
+            for name in downstream_names(record) {
+                this.by_downstream_name.entry(name).or_default().push(at);
+            }
+            for name in source.names(record) {
+                if !principal.is_empty() {
+                    this.by_skeleton.entry((cell::skeleton(&name), cell::skeleton(principal))).or_default().push(at);
+                }
+                this.by_skeleton.entry((cell::skeleton(&name), String::new())).or_default().push(at);
+                if let Some((length, start)) = cell::long_number(&name).filter(|_| may_be_rounded) {
+                    this.by_long_number.entry((length, start.to_owned())).or_default().push(at);
+                }
+                this.by_name.entry(name.clone()).or_default().push(at);
+                this.exact.entry((name, operation, principal)).or_default().push(at);
+            }
+        }
+        this
+    }
+
+    /// Amounts and row numbers match numeric keys by chance, so the chosen column has to be the best one.
+    fn check_column(&self) -> Result<(), Error> {
+        let (table, chosen) = (&self.source.table, self.source.column);
+        let hits = |column| {
+            let values = table.rows.iter().map(|row| row.value(Some(column)));
+            let is_name = |value: &&str| {
+                self.by_name.contains_key(*value) || self.by_name.contains_key(&value.to_ascii_lowercase())
+            };
+            values.filter(is_name).collect::<HashSet<_>>().len()
+        };
+        let own = hits(chosen);
+        match (0..table.headings.cells.len()).map(|column| (hits(column), column)).max() {
+            Some((most, best)) if most > own => fail(format!(
+                "column {} names {own} held records, but column {} names {most}; match that column, or delete it if \
+                 this is a coincidence",
+                table.heading(chosen),
+                table.heading(best)
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn take(&mut self, at: usize, row: &'a Row) -> Result<(), Error> {
+        let (source, value) = (self.source, row.value(Some(self.source.column)));
+        let claim = source.claim(row)?;
+        let is_export = source.verdicts.is_none();
+        let is_idle = !is_export && claim == Claim::Open;
+        let (operation, principal) = (row.value(source.operation), row.value(source.principal));
+        let found = source.readings(row).into_iter().find_map(|name| self.exact.get(&(name, operation, principal)));
+        let found: Vec<usize> = match found {
+            // Marked once, however many rows share the name.
+            Some(found) if found.len() > 1 && self.matches.findings[found[0]].is_ambiguous => found[..2].to_vec(),
+            found => found.cloned().unwrap_or_default(),
+        };
+        if is_idle {
+            self.matches.unmatched += usize::from(found.is_empty());
+            return Ok(());
+        }
+        if is_export || found.is_empty() {
+            self.find_lookalikes(row, found.is_empty());
+        }
+        match found[..] {
+            [] if value.is_empty() => fail(format!(
+                "column {} is empty, so the row could be about any request; fill it in or delete the row",
+                source.table.heading(source.column)
+            )),
+            [] => {
+                if let Some(damage) = cell::damage(value) {
+                    return fail(format!("{} {damage}", quoted(value)));
+                }
+                self.matches.unmatched += 1;
+                Ok(())
+            }
+            [only] => {
+                let checked = self.check_identity(row, &self.records[only]);
+                let finding = &mut self.matches.findings[only];
+                finding.is_ambiguous |= checked.is_err();
+                finding.rows.push((at, claim));
+                checked
+            }
+            [one, other, ..] => {
+                found.iter().for_each(|at| self.matches.findings[*at].is_ambiguous = true);
+                let (one, other) = (self.records[one].name(), self.records[other].name());
+                fail(format!(
+                    "{} fits both {one} and {other}; match by downstream key, or resolve these one by one",
+                    quoted(value)
+                ))
+            }
+        }
+    }
+
+    /// A single match among the held records may still be another request.
+    fn check_identity(&self, row: &Row, record: &Held) -> Result<(), Error> {
+        let (source, key) = (self.source, record.id.key.as_str());
+        let knows_principal = source.principal.is_some() || source.options.has_principal;
+        if source.field == Field::Key
+            && !knows_principal
+            && !record.id.principal.as_str().is_empty()
+            && Uuid::parse_hyphenated(&key.to_ascii_lowercase()).is_none()
+        {
+            return fail(format!(
+                "the row fits {}, but other principals may use the same key; add a column `principal`, or match by \
+                 downstream key",
+                record.name()
+            ));
+        }
+        // Sorting only some columns of a spreadsheet moves a verdict to another record's row.
+        let shown = row.value(source.verdicts.as_ref().and_then(|verdicts| verdicts.key));
+        if !shown.is_empty() && cell::word(shown) != cell::word(key) {
+            return fail(format!(
+                "the row has the key {}, but names {}; export it again",
+                quoted(shown),
+                record.name()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Records whose name may have been turned into this row's value.
+    fn find_lookalikes(&mut self, row: &Row, is_unmatched: bool) {
+        let source = self.source;
+        let [_, value] = source.readings(row);
+        if value.is_empty() {
+            return;
+        }
+        let alike = self.by_skeleton.remove(&(cell::skeleton(&value), cell::skeleton(row.value(source.principal))));
+        self.suspect(alike, row, source.column);
+        if let Some((length, start)) = cell::long_number(&value) {
+            let rounded = self.by_long_number.remove(&(length, start.to_owned()));
+            self.suspect(rounded, row, source.column);
+        }
+        let is_last = source.table.rows.last().is_some_and(|last| last.line == row.line);
+        let ends_file = is_last && source.table.ends_abruptly && source.column + 1 == row.cells.len();
+        // Providers shorten long references.
+        let is_long = value.len() >= DISTINCTIVE_BYTES
+            && (source.field == Field::DownstreamKey
+                || value.len() == self.longest && self.longest >= REFERENCE_BYTES_MIN);
+        if ends_file || is_unmatched && is_long {
+            let note = if ends_file { " (the file ends there without a line break, so it may be cut off)" } else { "" };
+            let longer = self.by_name.range(value.clone()..).map(|(name, _)| name);
+            for name in longer.take_while(|name| name.starts_with(&value)).cloned().collect::<Vec<_>>() {
+                for at in self.by_name.remove(&name).into_iter().flatten() {
+                    self.matches.findings[at].resembles.get_or_insert_with(|| (row.line, quoted(&value) + note));
+                }
+            }
+        }
+        if is_unmatched && source.principal.is_none() {
+            for word in words(&value) {
+                let decorated = self.by_name.remove(word);
+                self.suspect(decorated, row, source.column);
+            }
+        }
+    }
+
+    /// Records that are named anywhere in a row, such as within a description.
+    fn find_mentions(&mut self, row: &Row) {
+        for (column, text) in row.cells.iter().enumerate() {
+            for word in words(text).filter(|word| word.len() >= DISTINCTIVE_BYTES) {
+                let lower = word.to_ascii_lowercase();
+                let ends = DOWNSTREAM_BYTES.into_iter().filter(|length| *length < lower.len());
+                let ends = ends.flat_map(|length| [&lower[..length], &lower[lower.len() - length..]]);
+                for part in ends.chain([lower.as_str()]) {
+                    let mentioned = self.by_downstream_name.remove(part);
+                    self.suspect(mentioned, row, column);
+                }
+                if column != self.source.column && word.contains(|c: char| c.is_ascii_alphabetic()) {
+                    let mentioned = self.by_name.remove(word);
+                    self.suspect(mentioned, row, column);
+                }
+            }
+        }
+    }
+
+    fn suspect(&mut self, records: Option<Vec<usize>>, row: &Row, column: usize) {
+        for at in records.into_iter().flatten() {
+            self.matches.findings[at].resembles.get_or_insert_with(|| (row.line, quoted(row.raw(column))));
+        }
+    }
+}
+
+/// The runs of characters that ids are usually made of. They are ASCII.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_').filter(|word| !word.is_empty())
+}

@@ -1,0 +1,52 @@
+//! Settling held keys from a file: the rules that the CLI and the console share. Nothing here does I/O or reads a clock.
+//!
+//! A caller lists the [`Held`] records, reads the file into a [`Source`], and makes a [`Draft`], which may ask for
+//! completed records. The resulting [`Plan`] is shown, and later applied as ordinary `Resolve` calls.
+//!
+//! A wrong "did not happen" runs a request twice, so whatever is in doubt stays held:
+//!
+//! - S1 a row that is unreadable or ambiguous, or that resembles a record without matching it, stops every `no_effect`
+//! - S2 `no_effect` needs evidence that is younger than the last moment at which the request could have taken effect
+//! - S3 absence from a file counts only if the file has as many rows as the provider says, and lists another request of
+//!   the same operation, service and provider
+//! - S4 absence never settles a request with steps, one that may have run under another name, or one that lacks the label
+//! - S5 a completed record replays only an outcome that the user gave
+//! - S6 a verdict names the version that was planned, so it fails if the record has changed since
+
+mod cell;
+mod export;
+mod held;
+mod matching;
+mod outcome;
+mod plan;
+mod source;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use export::export;
+pub use held::{Group, Held, Selection, parse_time};
+pub use outcome::Outcome;
+pub use plan::{Draft, Entry, Left, Plan};
+pub use source::{Matching, Options, Source};
+
+/// Largest file, bytes.
+pub const FILE_BYTES_MAX: usize = 64 << 20;
+/// Most records that are exported or planned at once.
+pub const RECORDS_MAX: usize = 100_000;
+
+/// Why nothing can be planned. The text says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(String);
+
+impl Error {
+    /// The error for a selection of more than [`RECORDS_MAX`] records.
+    pub fn too_many_records() -> Self {
+        Self(format!("more than {RECORDS_MAX} records are selected; choose one operation or service at a time"))
+    }
+}
+
+fn fail<T>(text: impl Into<String>) -> Result<T, Error> {
+    Err(Error(text.into()))
+}

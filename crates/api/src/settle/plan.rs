@@ -1,0 +1,404 @@
+//! Decides each selected record's verdict, or why it stays held.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use semel_core::{
+    id::{Operation, Position, RecordId, Time},
+    limits,
+};
+
+use super::{
+    Error, Group, Held, Outcome, Source, fail,
+    matching::{self, Finding, Matches},
+    source::{Claim, Field},
+};
+
+/// Pages of completed records that are searched for a row of the file, for one operation and in all.
+const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
+/// The bodies of all outcomes of a plan, bytes.
+const OUTCOMES_BYTES_MAX: usize = 64 << 20;
+
+/// One verdict.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The record.
+    pub id: RecordId,
+    /// Its version in the dry run (S6).
+    pub version: Position,
+    /// The outcome if it completed. None is `no_effect`.
+    pub outcome: Option<Outcome>,
+    /// The justification.
+    pub evidence: String,
+}
+
+/// Why a selected record stays held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Left {
+    /// Its row is unusable.
+    Problem,
+    /// Another row is unusable.
+    Stopped,
+    /// The file does not speak of it.
+    NoVerdict,
+    /// Its rows have another status than success.
+    Status,
+    /// It has changed since its row was exported.
+    Changed,
+    /// The evidence is too old.
+    TooEarly,
+    /// Nothing shows that the file covers its group.
+    OtherProvider,
+    /// It lacks the matched label.
+    NoLabel,
+    /// It is a request with steps.
+    Steps,
+    /// It may have run under another name.
+    OtherName,
+}
+
+impl Left {
+    /// The reason, and what to do.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Problem => "its row has a problem",
+            Self::Stopped => "no key is freed while a row has a problem",
+            Self::NoVerdict => "the file has no verdict for it",
+            Self::Status => "the file lists it, but not as a success; check it, and give it a verdict",
+            Self::Changed => "it has changed since the export; export it again",
+            Self::TooEarly => "it may have taken effect after the file was made; get a newer file",
+            Self::OtherProvider => "the file lists no request of its operation, service and provider",
+            Self::NoLabel => "it lacks the label, so the file can't list it",
+            Self::Steps => "it is a request with steps; settle its steps, and let a retry finish it",
+            Self::OtherName => "it may have run under another key before a restore; check it by its content",
+        }
+    }
+}
+
+/// The result of a dry run.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// The verdicts.
+    pub entries: Vec<Entry>,
+    /// The selected records that stay held.
+    pub left: BTreeMap<Left, Vec<RecordId>>,
+    /// For each group: how many complete, had no effect, and stay held.
+    pub groups: BTreeMap<Group, [usize; 3]>,
+    /// The first unusable rows, by line.
+    pub problems: Vec<(usize, String)>,
+    /// How many problems there are in all.
+    pub problem_count: usize,
+    /// The rows of the file.
+    pub rows: usize,
+    /// The rows that name no held record.
+    pub unmatched: usize,
+    /// From when on a file would be late enough for every record that is [`Left::TooEarly`].
+    pub conclusive_at: Option<Time>,
+}
+
+impl Plan {
+    /// How many complete, had no effect, and stay held.
+    pub fn totals(&self) -> [usize; 3] {
+        std::array::from_fn(|at| self.groups.values().map(|counts| counts[at]).sum())
+    }
+}
+
+/// A file that has been matched with the held records.
+pub struct Draft {
+    source: Source,
+    records: Vec<Held>,
+    matches: Matches,
+    /// The groups of which the file lists a request (S3).
+    covered: BTreeSet<Group>,
+    /// The selected groups that are not covered, and have not been searched yet.
+    unproven: BTreeSet<Group>,
+    /// Each row's name and operation, if there is something to search for.
+    values: HashSet<(String, String)>,
+    cursor: Option<String>,
+    pages: [usize; 2],
+}
+
+enum Decision {
+    Verdict(Entry),
+    Left(Left),
+}
+
+impl Draft {
+    /// `records` are all held records of the chosen operation, service and principal, also those outside the selection:
+    /// a row that fits one of them is not another's.
+    ///
+    /// # Errors
+    /// If another column fits better than the matched one.
+    pub fn new(source: Source, records: Vec<Held>) -> Result<Self, Error> {
+        let matches = matching::find(&source, &records)?;
+        let selection = &source.options.selection;
+        let listed =
+            records.iter().zip(&matches.findings).filter(|(_, found)| !found.rows.is_empty() || found.is_ambiguous);
+        let covered: BTreeSet<Group> =
+            listed.filter(|(record, _)| selection.has_labels(record)).map(|(record, _)| record.group()).collect();
+        let (mut unproven, mut values) = (BTreeSet::new(), HashSet::new());
+        if source.options.frees_rest {
+            let groups = records.iter().filter(|record| selection.includes(record)).map(Held::group);
+            unproven.extend(groups.filter(|group| !covered.contains(group)));
+        }
+        if !unproven.is_empty() {
+            for row in &source.table.rows {
+                values.extend(source.readings(row).map(|name| (name, row.value(source.operation).to_owned())));
+            }
+        }
+        Ok(Self { source, records, matches, covered, unproven, values, cursor: None, pages: [0; 2] })
+    }
+
+    /// The operation and cursor of a page of completed records to pass to [`Draft::take_completed`].
+    ///
+    /// If no held request ran, or an earlier run has completed those that did, only a completed record shows that the
+    /// file and its column are the right ones.
+    pub fn wanted_page(&self) -> Option<(Operation, Option<String>)> {
+        let group = self.unproven.first().filter(|_| self.pages[1] < PROOF_PAGES_MAX[1])?;
+        Some((group.operation.clone(), self.cursor.clone()))
+    }
+
+    /// Takes the page that [`Draft::wanted_page`] asked for.
+    pub fn take_completed(&mut self, records: &[Held], cursor: Option<String>) {
+        let Some((operation, _)) = self.wanted_page() else { return };
+        for record in records.iter().filter(|record| self.source.options.selection.has_labels(record)) {
+            let operation = self.source.operation.map_or("", |_| record.id.operation.as_str());
+            if self.source.names(record).into_iter().any(|name| self.values.contains(&(name, operation.to_owned()))) {
+                self.unproven.remove(&record.group());
+                self.covered.insert(record.group());
+            }
+        }
+        self.pages = self.pages.map(|pages| pages + 1);
+        if cursor.is_none() || self.pages[0] == PROOF_PAGES_MAX[0] {
+            self.unproven.retain(|group| group.operation != operation);
+        }
+        self.cursor = cursor;
+        if self.unproven.first().is_none_or(|next| next.operation != operation) {
+            (self.cursor, self.pages[0]) = (None, 0);
+        }
+    }
+
+    /// The operations whose `effect_ms_max` [`Draft::plan`] may need.
+    pub fn operations(&self) -> BTreeSet<Operation> {
+        let selected = self.records.iter().filter(|record| self.source.options.selection.includes(record));
+        selected.map(|record| record.id.operation.clone()).collect()
+    }
+
+    /// `effect_ms` has `effect_ms_max` for each operation whose policy could be read.
+    ///
+    /// # Errors
+    /// If nothing matches, or something is missing that verdicts depend on.
+    pub fn plan(mut self, effect_ms: &BTreeMap<Operation, u64>) -> Result<Plan, Error> {
+        let mut problems = std::mem::take(&mut self.matches.problems);
+        let mut planner = Planner::new(&self, effect_ms);
+        let mut decisions = Vec::new();
+        for (record, finding) in self.records.iter().zip(&self.matches.findings) {
+            if self.source.options.selection.includes(record) {
+                let decision = planner.decide(record, finding).unwrap_or_else(|(line, problem)| {
+                    problems.add(line, problem);
+                    Decision::Left(Left::Problem)
+                });
+                planner.check()?;
+                decisions.push((record, decision));
+            }
+        }
+        let (rows, unmatched) = (self.source.table.rows.len(), self.matches.unmatched);
+        if unmatched == rows && self.covered.is_empty() && !decisions.is_empty() && problems.count == 0 {
+            return fail(format!(
+                "none of the {rows} rows names a selected record in column {}; check the file, the column and the \
+                 filters. If none of these requests ran, export them and fill in their verdicts",
+                self.source.table.heading(self.source.column)
+            ));
+        }
+        problems.first.sort();
+        let mut plan = Plan {
+            problems: problems.first,
+            problem_count: problems.count,
+            rows,
+            unmatched,
+            conclusive_at: planner.conclusive_at,
+            ..Plan::default()
+        };
+        for (record, decision) in decisions {
+            let counts = plan.groups.entry(record.group()).or_default();
+            let why = match decision {
+                Decision::Verdict(entry) if entry.outcome.is_some() || plan.problem_count == 0 => {
+                    counts[usize::from(entry.outcome.is_none())] += 1;
+                    plan.entries.push(entry);
+                    continue;
+                }
+                Decision::Verdict(_) => Left::Stopped,
+                Decision::Left(why) => why,
+            };
+            counts[2] += 1;
+            plan.left.entry(why).or_default().push(record.id.clone());
+        }
+        Ok(plan)
+    }
+}
+
+struct Planner<'a> {
+    draft: &'a Draft,
+    effect_ms: &'a BTreeMap<Operation, u64>,
+    /// For each operation, when the leases of the cluster that a restore has replaced ended.
+    lost_leases: BTreeMap<&'a Operation, Time>,
+    conclusive_at: Option<Time>,
+    /// The operations that replay the user's template.
+    templated: BTreeSet<&'a Operation>,
+    outcome_bytes: usize,
+    lacks_outcome: bool,
+    lacks_policy: bool,
+}
+
+impl<'a> Planner<'a> {
+    fn new(draft: &'a Draft, effect_ms: &'a BTreeMap<Operation, u64>) -> Self {
+        let mut lost_leases = BTreeMap::new();
+        for record in draft.records.iter().filter(|record| record.attempt == 0 && record.restored_at.is_none()) {
+            if let Some(deadline) = record.lease_deadline {
+                let latest = lost_leases.entry(&record.id.operation).or_insert(deadline);
+                *latest = deadline.max(*latest);
+            }
+        }
+        Self {
+            draft,
+            effect_ms,
+            lost_leases,
+            conclusive_at: None,
+            templated: BTreeSet::new(),
+            outcome_bytes: 0,
+            lacks_outcome: false,
+            lacks_policy: false,
+        }
+    }
+
+    /// Fails for what no change to a row can correct.
+    fn check(&self) -> Result<(), Error> {
+        if self.lacks_outcome {
+            return fail(
+                "the file lists held requests, and their retries need an answer; give the outcome to replay (--completed)",
+            );
+        }
+        if self.lacks_policy {
+            return fail(
+                "this token can't read the policy, so say how long a request can take to have its effect \
+                 (--effect-max): the operation's effect_ms_max, which is 60s by default",
+            );
+        }
+        if let (Some(one), Some(other)) = (self.templated.first(), self.templated.iter().nth(1)) {
+            return fail(format!(
+                "requests of {one} and of {other} completed, and one outcome can't answer both; settle one operation \
+                 at a time (--operation)"
+            ));
+        }
+        if self.outcome_bytes > OUTCOMES_BYTES_MAX {
+            return fail(format!("the outcomes exceed {} MiB; select fewer records", OUTCOMES_BYTES_MAX >> 20));
+        }
+        Ok(())
+    }
+
+    /// An error names the line of an unusable row.
+    fn decide(&mut self, record: &'a Held, finding: &Finding) -> Result<Decision, (usize, Error)> {
+        let source = &self.draft.source;
+        let is_export = source.verdicts.is_none();
+        if finding.is_ambiguous {
+            return Ok(Decision::Left(Left::Problem));
+        }
+        if is_export && record.has_steps {
+            return Ok(Decision::Left(Left::Steps));
+        }
+        if finding.rows.is_empty() {
+            if let Some((line, cell)) = &finding.resembles {
+                let text = format!(
+                    "{cell} may mean {}, but does not match it; correct the row, or resolve that record by itself",
+                    record.name()
+                );
+                return Err((*line, Error(text)));
+            }
+            return self.decide_absent(record).map_err(|error| (source.table.headings.line, error));
+        }
+        let mut first: Option<(usize, Decision)> = None;
+        for (at, claim) in finding.rows.iter().filter(|(_, claim)| *claim != Claim::Open) {
+            let line = source.table.rows[*at].line;
+            let decision = self.decide_row(record, *at, *claim).map_err(|error| (line, error))?;
+            match (&first, &decision) {
+                (None, _) => first = Some((line, decision)),
+                (Some((_, Decision::Verdict(one))), Decision::Verdict(other)) if one.outcome == other.outcome => {}
+                (Some((_, Decision::Left(_))), Decision::Left(_)) => {}
+                (Some((other, _)), _) => {
+                    let text = format!("line {other} gives {} another verdict or outcome; delete one", record.name());
+                    return Err((line, Error(text)));
+                }
+            }
+        }
+        Ok(first.map_or(Decision::Left(Left::Status), |(_, decision)| decision))
+    }
+
+    fn decide_row(&mut self, record: &'a Held, at: usize, claim: Claim) -> Result<Decision, Error> {
+        let source = &self.draft.source;
+        let (row, is_export) = (&source.table.rows[at], source.verdicts.is_none());
+        if source.version(row)?.is_some_and(|version| version != record.version) {
+            return Ok(Decision::Left(Left::Changed));
+        }
+        let evidence = source.evidence(Some(row))?;
+        if claim == Claim::NoEffect {
+            return Ok(self.free(record, source.as_of(row)?, evidence));
+        }
+        // The row may be about an earlier request with the same key or label.
+        if is_export && source.options.as_of.is_some_and(|as_of| record.since > as_of) {
+            self.conclusive_at = self.conclusive_at.max(Some(record.since));
+            return Ok(Decision::Left(Left::TooEarly));
+        }
+        self.lacks_outcome |= is_export && source.options.outcome.is_none();
+        let (outcome, is_templated) = source.outcome(row)?;
+        self.templated.extend(is_templated.then_some(&record.id.operation));
+        self.outcome_bytes += outcome.body.len();
+        Ok(Decision::Verdict(Entry {
+            id: record.id.clone(),
+            version: record.version,
+            outcome: Some(outcome),
+            evidence,
+        }))
+    }
+
+    /// S3 and S4.
+    fn decide_absent(&mut self, record: &Held) -> Result<Decision, Error> {
+        let source = &self.draft.source;
+        let Some(as_of) = source.options.as_of.filter(|_| source.options.frees_rest) else {
+            return Ok(Decision::Left(Left::NoVerdict));
+        };
+        Ok(if record.reason == "other_name" {
+            Decision::Left(Left::OtherName)
+        } else if matches!(source.field, Field::Label(_)) && source.names(record).is_empty() {
+            Decision::Left(Left::NoLabel)
+        } else if !self.draft.covered.contains(&record.group()) {
+            Decision::Left(Left::OtherProvider)
+        } else {
+            self.free(record, as_of, source.evidence(None)?)
+        })
+    }
+
+    /// S2. The store checks that the owner is done when the verdict arrives, but can't know when the evidence was made.
+    fn free(&mut self, record: &Held, as_of: Time, evidence: String) -> Decision {
+        let effect_ms = self.effect_ms.get(&record.id.operation).copied().max(self.draft.source.options.effect_ms);
+        self.lacks_policy |= effect_ms.is_none();
+        let conclusive_at = self.last_sent(record).plus_ms(effect_ms.unwrap_or_default());
+        if as_of < conclusive_at {
+            self.conclusive_at = self.conclusive_at.max(Some(conclusive_at));
+            return Decision::Left(Left::TooEarly);
+        }
+        Decision::Verdict(Entry { id: record.id.clone(), version: record.version, outcome: None, evidence })
+    }
+
+    /// An upper bound on when the request was last sent, from what a listed record shows.
+    fn last_sent(&self, record: &Held) -> Time {
+        // Otherwise the lease ended when the record became held, or its owner gave it up.
+        let outlives_hold = record.attempt == 0 || matches!(record.reason.as_str(), "restored" | "other_name");
+        let lease = record.lease_deadline.filter(|_| outlives_hold);
+        // The lost cluster may have run it again. Its lease isn't listed, but those of lost attempts like it are.
+        let lost = record.restored_at.map(|at| match self.lost_leases.get(&record.id.operation) {
+            Some(end) => at.max(*end),
+            None => at.plus_ms(limits::LEASE_MS_MAX_DEFAULT.into()),
+        });
+        // A resolver may resend the request until its window closes.
+        [lease, lost, record.resend_until].into_iter().flatten().fold(record.since, Time::max)
+    }
+}

@@ -1,0 +1,309 @@
+//! A file and what its user says about it: which column names a request, and what each row claims.
+
+use std::{collections::BTreeSet, str::FromStr};
+
+use semel_core::id::{Position, Time, hex};
+use sha2::{Digest, Sha256};
+
+use super::{
+    Error, Outcome, Selection, cell, fail, parse_time,
+    table::{Row, Table, listed},
+};
+
+/// Longest justification, and longest `evidence` cell, bytes. Together with the file's name they fit one verdict's.
+const EVIDENCE_BYTES_MAX: usize = 256;
+/// How far the time of the evidence may be ahead of the file's, ms. Clocks and file systems round.
+const AHEAD_MS_MAX: u64 = 2000;
+/// Values that show a column to be a status, whatever its heading.
+const NOT_SUCCESS: [&str; 14] = [
+    "failed",
+    "failure",
+    "pending",
+    "processing",
+    "declined",
+    "denied",
+    "rejected",
+    "refused",
+    "canceled",
+    "cancelled",
+    "error",
+    "expired",
+    "incomplete",
+    "voided",
+];
+
+/// What of a record a column holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Field {
+    Key,
+    /// Or its UUID.
+    DownstreamKey,
+    Label(String),
+}
+
+/// Which column names the requests: `key`, `downstream_key` or `label.NAME`, then `=COLUMN` if the heading differs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Matching {
+    field: Field,
+    column: String,
+}
+
+impl FromStr for Matching {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let (name, column) = text.split_once('=').unwrap_or((text, text));
+        let field = match (name, name.strip_prefix("label.")) {
+            ("key", _) => Field::Key,
+            ("downstream_key" | "downstream_uuid", _) => Field::DownstreamKey,
+            (_, Some(label)) if !label.is_empty() => Field::Label(label.to_owned()),
+            _ => return fail("expected key=COLUMN, downstream_key=COLUMN or label.NAME=COLUMN"),
+        };
+        if cell::word(column).is_empty() {
+            return fail("name the column by its heading");
+        }
+        Ok(Self { field, column: column.trim().to_owned() })
+    }
+}
+
+/// What the user says about a file.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The file's name, for the audit log.
+    pub file_name: String,
+    /// The latest time at which the file can have been made.
+    pub written_at: Time,
+    /// The justification of every verdict.
+    pub evidence: String,
+    /// Required unless the file has a `verdict` column.
+    pub matching: Option<Matching>,
+    /// The status column, and its values that mean success, separated by commas.
+    pub ran: Option<(String, String)>,
+    /// Whether selected records that the file lacks did not happen.
+    pub frees_rest: bool,
+    /// How many rows the provider says that the file has.
+    pub rows: Option<usize>,
+    /// The time up to which the file is complete.
+    pub as_of: Option<Time>,
+    /// A lower bound on `effect_ms_max`, and its value where the policy can't be read.
+    pub effect_ms: Option<u64>,
+    /// What completed records replay, unless their row says.
+    pub outcome: Option<Outcome>,
+    /// Which of the listed records may be settled.
+    pub selection: Selection,
+    /// Whether only one operation's records were listed.
+    pub has_operation: bool,
+    /// Whether only one principal's records were listed.
+    pub has_principal: bool,
+}
+
+/// What a row says about its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Claim {
+    Completed,
+    NoEffect,
+    /// No verdict, or a status other than success.
+    Open,
+}
+
+/// The columns of a file of verdicts.
+pub(super) struct Verdicts {
+    verdict: usize,
+    pub key: Option<usize>,
+    version: Option<usize>,
+    exported_at: Option<usize>,
+    evidence: Option<usize>,
+    outcome: [Option<usize>; 3],
+}
+
+/// A file that has been read.
+pub struct Source {
+    pub(super) options: Options,
+    pub(super) table: Table,
+    pub(super) field: Field,
+    /// The column that is matched.
+    pub(super) column: usize,
+    pub(super) operation: Option<usize>,
+    pub(super) principal: Option<usize>,
+    /// None for a provider's export.
+    pub(super) verdicts: Option<Verdicts>,
+    status: Option<(usize, BTreeSet<String>)>,
+    digest: String,
+}
+
+impl Source {
+    /// Reads a file of verdicts or a provider's export.
+    ///
+    /// # Errors
+    /// If the file as a whole is unusable, or the options leave something unsaid that a verdict depends on.
+    pub fn read(bytes: &[u8], options: Options) -> Result<Self, Error> {
+        options.check()?;
+        let table = Table::read(bytes, options.matching.as_ref().map_or("verdict", |matching| &matching.column))?;
+        let (field, column) = match (&options.matching, table.column("downstream_key")?) {
+            (Some(matching), _) => (matching.field.clone(), table.required_column(&matching.column)?),
+            (None, Some(column)) => (Field::DownstreamKey, column),
+            (None, None) => (Field::Key, table.required_column("key")?),
+        };
+        let verdicts = table.column("verdict")?.map(|verdict| Verdicts::find(&table, verdict)).transpose()?;
+        if verdicts.is_some() && (options.frees_rest || options.ran.is_some()) {
+            return fail(
+                "the file has a `verdict` column, so it settles only the rows that have one; \
+                 --rest-no-effect and --ran are for a provider's export",
+            );
+        }
+        if let Some(rows) = options.rows.filter(|rows| *rows != table.rows.len()) {
+            return fail(format!(
+                "the file has {} rows below its headings, not {rows}. It may be cut off, have a row of totals, \
+                 or be one page of several; export it again",
+                table.rows.len()
+            ));
+        }
+        if let Some(outcome) = &options.outcome {
+            outcome.check_columns(&table)?;
+        }
+        let status = match &options.ran {
+            Some((name, values)) => Some((table.required_column(name)?, values.split(',').map(cell::word).collect())),
+            None if verdicts.is_some() => None,
+            None => refuse_unnamed_status(&table, column).map(|()| None)?,
+        };
+        // A downstream key names one record by itself.
+        let narrowing = |name| if field == Field::DownstreamKey { Ok(None) } else { table.column(name) };
+        let (operation, principal) = (narrowing("operation")?, narrowing("principal")?);
+        if field != Field::DownstreamKey && operation.is_none() && !options.has_operation {
+            return fail(
+                "other operations may use the same keys and labels; choose the operation that the file is about \
+                 (--operation), or add a column `operation`",
+            );
+        }
+        let digest = hex(&Sha256::digest(bytes)[..8]);
+        Ok(Self { options, table, field, column, operation, principal, verdicts, status, digest })
+    }
+
+    pub(super) fn claim(&self, row: &Row) -> Result<Claim, Error> {
+        if let Some(defect) = self.table.defect(row, self.verdicts.is_some()) {
+            return Err(Error(defect));
+        }
+        let Some(verdicts) = &self.verdicts else {
+            let has_run = |(column, values): &(usize, BTreeSet<String>)| values.contains(&cell::word(row.raw(*column)));
+            return Ok(if self.status.as_ref().is_none_or(has_run) { Claim::Completed } else { Claim::Open });
+        };
+        let verdict = row.value(Some(verdicts.verdict));
+        match verdict.to_lowercase().replace(|c: char| c == '-' || c.is_whitespace(), "_").as_str() {
+            "completed" => Ok(Claim::Completed),
+            "no_effect" => Ok(Claim::NoEffect),
+            "" | "unknown" => Ok(Claim::Open),
+            _ => fail(format!("{} is not a verdict; write completed or no_effect, or nothing", cell::quoted(verdict))),
+        }
+    }
+
+    /// The version of the record when the row was exported.
+    pub(super) fn version(&self, row: &Row) -> Result<Option<Position>, Error> {
+        let Some(column) = self.verdicts.as_ref().and_then(|verdicts| verdicts.version) else { return Ok(None) };
+        let text = row.value(Some(column));
+        let damaged = |_| Error(format!("{} is not a version; copy the cell from the export", cell::quoted(text)));
+        text.parse().map(|version| Some(Position(version))).map_err(damaged)
+    }
+
+    /// The time of a row's evidence. Whoever filled in an export looked after it was made.
+    pub(super) fn as_of(&self, row: &Row) -> Result<Time, Error> {
+        let exported = || parse_time(row.value(self.verdicts.as_ref()?.exported_at)).ok();
+        let missing = || Error("no_effect needs the time at which you started to check (--as-of)".to_owned());
+        self.options
+            .as_of
+            .or_else(|| exported().map(|at| at.min(self.options.written_at.plus_ms(AHEAD_MS_MAX))))
+            .ok_or_else(missing)
+    }
+
+    /// The row's outcome, and whether it comes from the template.
+    pub(super) fn outcome(&self, row: &Row) -> Result<(Outcome, bool), Error> {
+        let columns = self.verdicts.as_ref().map_or([None; 3], |verdicts| verdicts.outcome);
+        let [status, content_type, _] = columns.map(|column| row.value(column));
+        let body = columns[2].map_or("", |column| row.raw(column).trim_start_matches(' '));
+        if status.is_empty() && content_type.is_empty() && body.trim().is_empty() {
+            let missing = || Error("fill in outcome_status and outcome_body, or give an outcome (--completed)".into());
+            return Ok((self.options.outcome.as_ref().ok_or_else(missing)?.filled(&self.table, row)?, true));
+        }
+        // Data frames write the numbers of a column with gaps as 201.0.
+        let Ok(status) = status.trim_end_matches(".0").parse() else {
+            return fail(format!("outcome_status must be a whole number such as 201, not {}", cell::quoted(status)));
+        };
+        if body.contains('\u{fffd}') {
+            return fail("outcome_body is not valid UTF-8; save the file as CSV UTF-8");
+        }
+        let content_type = Some(content_type.to_owned()).filter(|kind| !kind.is_empty());
+        Ok((Outcome { status, content_type, body: body.into(), ..Outcome::default() }.checked()?, false))
+    }
+
+    /// The justification of a verdict, which leads an auditor to the row, or to the file that lacks one.
+    pub(super) fn evidence(&self, row: Option<&Row>) -> Result<String, Error> {
+        let Options { evidence, file_name, as_of, .. } = &self.options;
+        let note = row.zip(self.verdicts.as_ref()).map_or("", |(row, verdicts)| row.value(verdicts.evidence));
+        if note.len() > EVIDENCE_BYTES_MAX {
+            return fail(format!("the evidence is longer than {EVIDENCE_BYTES_MAX} bytes; shorten it"));
+        }
+        let note = if note.is_empty() { String::new() } else { format!(": {note}") };
+        let place = row.map_or("not in".to_owned(), |row| format!("line {} of", row.line));
+        let name = &file_name[..file_name.floor_char_boundary(64)];
+        let as_of = as_of.map(|at| format!(", as of {}", at.text())).unwrap_or_default();
+        Ok(format!("{}{note} [{place} {name}, SHA-256 {}{as_of}]", evidence.trim(), self.digest))
+    }
+}
+
+impl Options {
+    fn check(&self) -> Result<(), Error> {
+        if !(1..=EVIDENCE_BYTES_MAX).contains(&self.evidence.trim().len()) {
+            return fail(format!("say where the file comes from (--evidence), in at most {EVIDENCE_BYTES_MAX} bytes"));
+        }
+        if self.as_of.is_some_and(|as_of| as_of > self.written_at.plus_ms(AHEAD_MS_MAX)) {
+            return fail(format!(
+                "the file existed at {}, so it can't be complete up to a later time; correct --as-of, and check its zone",
+                self.written_at.text()
+            ));
+        }
+        if self.ran.as_ref().is_some_and(|(_, values)| values.split(',').any(|value| cell::word(value).is_empty())) {
+            return fail("name the values that mean success, as in --ran status=paid,settled");
+        }
+        let needed = [
+            (self.selection.since.is_none(), "from when on it covers held keys (--since)"),
+            (self.as_of.is_none(), "up to when it is complete (--as-of)"),
+            (self.rows.is_none(), "how many rows the provider says that it has (--rows)"),
+        ];
+        let missing: Vec<&str> = needed.iter().filter(|(is_missing, _)| *is_missing).map(|(_, what)| *what).collect();
+        if self.frees_rest && !missing.is_empty() {
+            return fail(format!("only a complete file shows what did not happen; say {}", missing.join(", and ")));
+        }
+        Ok(())
+    }
+}
+
+impl Verdicts {
+    fn find(table: &Table, verdict: usize) -> Result<Self, Error> {
+        let column = |name| table.column(name);
+        Ok(Self {
+            verdict,
+            key: column("key")?,
+            version: column("version")?,
+            exported_at: column("exported_at")?,
+            evidence: column("evidence")?,
+            outcome: [column("outcome_status")?, column("outcome_content_type")?, column("outcome_body")?],
+        })
+    }
+}
+
+/// A row of a failed payment must not complete its record.
+fn refuse_unnamed_status(table: &Table, matched: usize) -> Result<(), Error> {
+    for column in (0..table.headings.cells.len()).filter(|column| *column != matched) {
+        let values = || table.rows.iter().map(|row| row.value(Some(column)));
+        let heading = cell::word(table.headings.raw(column));
+        let is_status = heading.ends_with("status") || matches!(heading.as_str(), "result" | "outcome" | "success");
+        if is_status || values().any(|value| NOT_SUCCESS.iter().any(|word| word.eq_ignore_ascii_case(value))) {
+            return fail(format!(
+                "column {} looks like a status, with the values {}; say which mean that the request took effect \
+                 (--ran COLUMN=VALUE,VALUE)",
+                table.heading(column),
+                listed(values().collect::<BTreeSet<_>>().into_iter())
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! Reads CSV as spreadsheets and providers save it: in UTF-8 or UTF-16, with any usual separator, below a title.
+
+use csv::StringRecord;
+
+use super::{Error, FILE_BYTES_MAX, cell, fail};
+
+const ROWS_MAX: usize = 1_000_000;
+const CELLS_MAX: usize = 20_000_000;
+/// The headings must be among the first rows.
+const TITLE_ROWS_MAX: usize = 50;
+/// Names in a list within a message.
+const LISTED_MAX: usize = 30;
+
+pub(super) struct Row {
+    /// Where it starts, from 1.
+    pub line: usize,
+    pub cells: StringRecord,
+    /// Whether a quote is never closed, so that the row has swallowed the lines after it.
+    has_open_quote: bool,
+}
+
+impl Row {
+    pub(super) fn raw(&self, column: usize) -> &str {
+        self.cells.get(column).unwrap_or_default()
+    }
+
+    /// The value in a column, or nothing if the file lacks the column.
+    pub(super) fn value(&self, column: Option<usize>) -> &str {
+        column.map_or("", |column| cell::value(self.raw(column)))
+    }
+
+    /// The number of cells, without empty ones at the end.
+    fn width(&self) -> usize {
+        self.cells.len() - self.cells.iter().rev().take_while(|cell| cell.trim().is_empty()).count()
+    }
+}
+
+pub(super) struct Table {
+    /// The rows above the headings.
+    pub title: Vec<Row>,
+    pub headings: Row,
+    /// Without empty rows and repeated headings.
+    pub rows: Vec<Row>,
+    /// Whether the last row has no line break, as in a file that was cut off.
+    pub ends_abruptly: bool,
+}
+
+impl Table {
+    /// `wanted` is a column that identifies the row of headings.
+    pub(super) fn read(bytes: &[u8], wanted: &str) -> Result<Self, Error> {
+        let text = decode(bytes)?;
+        let (separator, line) = find_headings(&text, wanted)?;
+        let (mut title, mut data, mut cells) = (Vec::new(), Vec::new(), 0);
+        for row in rows(&text, separator) {
+            cells += row.cells.len();
+            if cells > CELLS_MAX || data.len() > ROWS_MAX {
+                return fail(format!("the file has more than {ROWS_MAX} rows or {CELLS_MAX} cells; export fewer"));
+            }
+            if row.line <= line { title.push(row) } else { data.push(row) }
+        }
+        let headings = title.pop().expect("the headings were found in the same text");
+        data.retain(|row| !row.cells.iter().map(cell::value).eq(headings.cells.iter().map(cell::value)));
+        Ok(Self { title, headings, rows: data, ends_abruptly: !text.ends_with('\n') })
+    }
+
+    /// The column with this heading, whatever its case and punctuation.
+    pub(super) fn column(&self, name: &str) -> Result<Option<usize>, Error> {
+        let word = cell::word(name);
+        let alike = self.headings.cells.iter().enumerate().filter(|(_, heading)| cell::word(heading) == word);
+        let alike: Vec<_> = alike.collect();
+        let exact: Vec<_> = alike.iter().filter(|(_, heading)| heading.trim() == name).collect();
+        match (&alike[..], &exact[..]) {
+            ([], _) => Ok(None),
+            ([(column, _)], _) | (_, [(column, _)]) => Ok(Some(*column)),
+            _ => fail(format!(
+                "line {}: several columns are named {}; rename one",
+                self.headings.line,
+                cell::quoted(name)
+            )),
+        }
+    }
+
+    pub(super) fn required_column(&self, name: &str) -> Result<usize, Error> {
+        self.column(name)?.ok_or_else(|| no_column(name, &self.headings))
+    }
+
+    pub(super) fn heading(&self, column: usize) -> String {
+        cell::quoted(self.headings.value(Some(column)))
+    }
+
+    /// Why a row's cells can't be trusted to be under their headings. Spreadsheets may omit empty cells at the end.
+    pub(super) fn defect(&self, row: &Row, may_be_short: bool) -> Option<String> {
+        let (found, wanted) = (row.cells.len(), self.headings.width());
+        if row.has_open_quote {
+            Some("a quote is never closed; correct the row".to_owned())
+        } else if row.width() > wanted || found < wanted && !may_be_short {
+            Some(format!("the row has {found} cells under {wanted} headings; correct it, or delete it if it is a note"))
+        } else {
+            None
+        }
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<String, Error> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2).map(|pair| <[u8; 2]>::try_from(pair).map_or(0xfffd, unit));
+        char::decode_utf16(units).map(|c| c.unwrap_or('\u{fffd}')).collect::<String>()
+    };
+    let text = match bytes {
+        _ if bytes.len() > FILE_BYTES_MAX => {
+            return fail(format!("the file is larger than {} MiB; export fewer columns", FILE_BYTES_MAX >> 20));
+        }
+        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] | [b'%', b'P', b'D', b'F', ..] => {
+            return fail("the file is a workbook, an archive or a PDF; save or export it as CSV");
+        }
+        [0xff, 0xfe, ..] | [(1..), 0, (1..), 0, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, (1..), 0, (1..), ..] => utf16(u16::from_be_bytes),
+        // A legacy encoding is not guessed. It does no harm unless a cell that matters depends on it.
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    if let Some(at) = text.find('\0') {
+        let line = text[..at].matches('\n').count() + 1;
+        return fail(format!("line {line}: the file has NUL bytes, so it is damaged or not CSV; export it again"));
+    }
+    Ok(text.trim_end_matches('\u{1a}').replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// The rows that are not empty.
+fn rows(text: &str, separator: u8) -> impl Iterator<Item = Row> {
+    let bytes = text.as_bytes();
+    let mut reader =
+        csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(bytes);
+    let (mut start, mut next_line, mut cells) = (0, 1, StringRecord::new());
+    let all = std::iter::from_fn(move || {
+        if !reader.read_record(&mut cells).expect("UTF-8 in memory is readable, and rows may differ in length") {
+            return None;
+        }
+        let end = usize::try_from(reader.position().byte()).expect("an offset in memory");
+        let span = &text[std::mem::replace(&mut start, end)..end];
+        let line = next_line + span.bytes().take_while(|byte| *byte == b'\n').count();
+        next_line += span.matches('\n').count();
+        let is_quoted_to_the_end = span.trim_matches('\n').contains('\n') || !span.ends_with('\n');
+        let has_open_quote = is_quoted_to_the_end && span.matches('"').count() % 2 == 1;
+        Some(Row { line, cells: cells.clone(), has_open_quote })
+    });
+    all.filter(|row| row.width() > 0)
+}
+
+/// The separator, and the line of the headings: the widest of the first rows that has the wanted column.
+fn find_headings(text: &str, wanted: &str) -> Result<(u8, usize), Error> {
+    let word = cell::word(wanted);
+    let first_rows = || {
+        // `max_by_key` takes the last of equals.
+        b"|\t;,"
+            .iter()
+            .flat_map(|&separator| rows(text, separator).take(TITLE_ROWS_MAX).map(move |row| (separator, row)))
+    };
+    let widest = |(_, row): &(u8, Row)| (row.width(), std::cmp::Reverse(row.line));
+    let named = first_rows().filter(|(_, row)| row.cells.iter().any(|heading| cell::word(heading) == word));
+    match named.max_by_key(widest) {
+        Some((separator, row)) => Ok((separator, row.line)),
+        None => match first_rows().max_by_key(widest) {
+            Some((_, row)) => Err(no_column(wanted, &row)),
+            None => fail("the file is empty; export it again"),
+        },
+    }
+}
+
+fn no_column(name: &str, headings: &Row) -> Error {
+    let advice = match name {
+        "verdict" => "Add that column, or for a provider's export say which column to match (--match)",
+        _ => "Name one of those, or add a row of headings",
+    };
+    let (name, found) = (cell::quoted(name), listed(headings.cells.iter()));
+    Error(format!("the file has no column {name}; line {} has {found}. {advice}", headings.line))
+}
+
+/// Cells in a message.
+pub(super) fn listed<'a>(cells: impl Iterator<Item = &'a str>) -> String {
+    cells.take(LISTED_MAX).map(cell::quoted).collect::<Vec<_>>().join(", ")
+}

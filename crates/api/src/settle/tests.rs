@@ -1,0 +1,162 @@
+//! Properties of the reader and the planner. `tests/cli/test_settle.py` has the cases, against a node.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use semel_core::{
+    id::{Key, Operation, Position, Principal, RecordId, Tenant, Time},
+    json::Json,
+};
+
+use super::*;
+
+fn held(number: usize, key: &str) -> Held {
+    Held {
+        id: RecordId {
+            tenant: Tenant::parse("acme").expect("a tenant"),
+            principal: Principal::parse("").expect("a principal"),
+            operation: Operation::parse("pay").expect("an operation"),
+            key: Key::parse(key).expect("a key"),
+        },
+        version: Position(7),
+        state: "indeterminate".to_owned(),
+        since: Time(1000),
+        reason: "in_flight".to_owned(),
+        service: String::new(),
+        downstream_key: format!("sml_{number:a>40}"),
+        labels: BTreeMap::new(),
+        has_steps: false,
+        attempt: 1,
+        lease_deadline: Some(Time(900_000)),
+        resend_until: None,
+        restored_at: None,
+    }
+}
+
+fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> {
+    let options =
+        Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), effect_ms: Some(60), ..options };
+    Draft::new(Source::read(file, options)?, records.to_vec())?.plan(&BTreeMap::new())
+}
+
+fn rest(matching: &str, rows: usize, as_of: u64) -> Options {
+    Options {
+        matching: matching.parse().ok(),
+        frees_rest: true,
+        rows: Some(rows),
+        as_of: Some(Time(as_of)),
+        outcome: Some(Outcome::default()),
+        selection: Selection { since: Some(Time(0)), ..Selection::default() },
+        has_operation: true,
+        ..Options::default()
+    }
+}
+
+fn freed(plan: &Plan) -> Vec<&str> {
+    plan.entries.iter().filter(|entry| entry.outcome.is_none()).map(|entry| entry.id.key.as_str()).collect()
+}
+
+#[test]
+fn evidence_counts_from_the_last_moment_of_a_possible_effect() {
+    let record = || held(1, "b");
+    for (record, conclusive_at) in [
+        (record(), 1060),
+        (Held { attempt: 0, ..record() }, 900_060),
+        (Held { reason: "restored".to_owned(), ..record() }, 900_060),
+        (Held { resend_until: Some(Time(5000)), ..record() }, 5060),
+        (Held { restored_at: Some(Time(2000)), ..record() }, 86_402_060),
+    ] {
+        let records = [held(0, "a"), record];
+        let at = |as_of| plan(b"key\na\n", rest("key", 1, as_of), &records).unwrap();
+        assert_eq!(freed(&at(conclusive_at)), ["b"]);
+        let early = at(conclusive_at - 1);
+        assert_eq!((freed(&early), early.conclusive_at), (vec![], Some(Time(conclusive_at))));
+    }
+}
+
+#[test]
+fn a_request_that_may_have_had_another_name_stays_held() {
+    let records = [held(0, "a"), Held { reason: "other_name".to_owned(), ..held(1, "b") }];
+    let plan = plan(b"key\na\n", rest("key", 1, 1_000_000), &records).unwrap();
+    assert_eq!(plan.left.into_keys().collect::<Vec<_>>(), [Left::OtherName]);
+}
+
+#[test]
+fn downstream_uuids_match_the_shared_vectors() {
+    let file = Json::parse(include_bytes!("../../../../tests/vectors/downstream-uuid.json")).unwrap();
+    let Json::Array(vectors) = &file else { panic!("{file}") };
+    let text = |vector: &Json, name| vector.member(name).and_then(Json::as_str).unwrap_or_default().to_owned();
+    let whole: Vec<_> = vectors.iter().filter(|vector| text(vector, "step").is_empty()).collect();
+    assert!(!whole.is_empty());
+    for vector in whole {
+        assert_eq!(
+            Held { downstream_key: text(vector, "downstream_key"), ..held(0, "a") }.downstream_uuid(),
+            text(vector, "uuid")
+        );
+    }
+}
+
+proptest! {
+    #[test]
+    fn any_export_is_inert_and_comes_back_as_verdicts(key in "[ -~]{1,12}", label in "[;=@\"\t\n a-c]{0,6}\\PC{0,4}") {
+        let record = Held { labels: [(label.clone(), label)].into(), ..held(0, &key) };
+        let file = String::from_utf8(export(std::slice::from_ref(&record), Time(2000))).unwrap();
+        for separator in [b',', b';'] {
+            let mut reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(file.as_bytes());
+            for row in reader.records() {
+                let is_formula = |cell: &str| cell.starts_with(['=', '+', '-', '@']);
+                prop_assert!(!row.unwrap().iter().any(is_formula), "{file}");
+            }
+        }
+        let filled = file.replacen("Z,,", "Z,no_effect,", 1);
+        let plan = plan(filled.as_bytes(), Options::default(), &[record]).unwrap();
+        prop_assert_eq!(freed(&plan), [key.as_str()], "{:?}", plan.problems);
+    }
+
+    #[test]
+    fn a_file_that_is_cut_anywhere_frees_nothing_that_ran(cut in 0..40_usize) {
+        let records: Vec<Held> = ["1", "12", "123", "9"].iter().enumerate().map(|(at, key)| held(at, key)).collect();
+        let file = b"note,key\nfirst,1\n\"a\nb\",12\nlast one,123\n";
+        if let Ok(plan) = plan(&file[..cut.min(file.len())], rest("key", 3, 2000), &records) {
+            prop_assert!(freed(&plan).iter().all(|key| *key == "9"), "{plan:?}");
+        }
+    }
+}
+
+#[test]
+fn fuzz_settle_file() {
+    let records = [held(0, "order-0001"), held(1, "123456789012345678"), held(2, "007")];
+    let provider = format!("Title\r\nid;key\r\n\"a\nb\";order-0001\r\n{};x\r\n", held(9, "a").downstream_key);
+    let verdicts = String::from_utf8(export(&records, Time(2000))).unwrap().replace("Z,,", "Z,no_effect,");
+    let target = semel_fuzz::Target {
+        name: "settle_file",
+        good: vec![provider.into_bytes(), verdicts.into_bytes()],
+        words: &[
+            "\"",
+            "\r\n",
+            "\t",
+            "\u{feff}",
+            "key",
+            "verdict",
+            "completed",
+            "1.2E+17",
+            "=\"007\"",
+            "'",
+            "é",
+            "sml_",
+        ],
+        cases: 2000,
+    };
+    target.run(
+        |_| {},
+        |file| {
+            let plans = [Options::default(), rest("key", 2, 2000), rest("downstream_key=id", 2, 2000)]
+                .map(|options| plan(file, options, &records));
+            for plan in plans.iter().flatten() {
+                assert!(plan.problem_count == 0 || freed(plan).is_empty(), "S1");
+                assert_eq!(plan.totals().iter().sum::<usize>(), records.len());
+            }
+            plans.iter().any(Result::is_ok)
+        },
+    );
+}
