@@ -4,6 +4,7 @@
 //! or the node answered `effect: none`. After any other failure its outcome is unknown.
 
 mod endpoint;
+mod many;
 
 use std::{
     sync::{

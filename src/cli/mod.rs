@@ -30,6 +30,7 @@ mod node;
 mod policy;
 mod progress;
 mod proxy;
+mod queue;
 mod reconcile;
 mod records;
 mod recovery;
@@ -113,14 +114,14 @@ enum Command {
     Cancel(support::Cancel),
     /// Read a record without claiming it.
     Get(records::Get),
-    /// List records.
+    /// List, count or export records.
     List(records::List),
     /// Show the history of a record, oldest first.
     History(records::History),
     /// Reserve an indeterminate record, so that nobody else resolves it meanwhile.
     Investigate(reconcile::Investigate),
-    /// Settle one indeterminate record by hand.
-    Resolve(reconcile::Resolve),
+    /// Settle one indeterminate record by hand, or many from a file.
+    Resolve(Box<reconcile::Resolve>),
     /// Erase a stored outcome early. The key still can't run again within its evidence window.
     Forget(reconcile::Forget),
     /// Show or change the limits and defaults of a tenant or operation.

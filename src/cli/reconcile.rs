@@ -1,9 +1,11 @@
 //! Commands that settle records: `investigate`, `resolve` and `forget` by hand, and `reconcile` automatically.
 
 mod automatic;
+mod dry_run;
 mod exec;
 mod metrics;
 mod mysql;
+mod plan_file;
 mod postgres;
 
 use clap::{ArgGroup, Args};
@@ -62,17 +64,42 @@ impl Investigate {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("verdict").required(true), after_help = "Examples:
+#[command(group = ArgGroup::new("verdict"),
+    group = ArgGroup::new("file_options").args(dry_run::NEED_FILE).multiple(true).requires("file")
+        .conflicts_with_all(["operation", "apply"]),
+    override_usage = "semel resolve [OPTIONS] --evidence <TEXT> <--completed <FILE|->|--no-effect|--unknown> <OP> <KEY>
+       semel resolve [OPTIONS] --evidence <TEXT> --file <CSV>
+       semel resolve [OPTIONS] --apply <PLAN>",
+    after_help = "Examples:
   semel resolve charge order-7 --completed receipt.json --status 201 \\
       --evidence 'provider ledger, line 7'
   semel resolve charge order-7 --no-effect \\
       --evidence 'the provider has no such charge'
   semel resolve charge order-7 --unknown \\
-      --check-again-at 2030-01-31T12:00:00Z --evidence 'provider is down'")]
+      --check-again-at 2030-01-31T12:00:00Z --evidence 'provider is down'
+
+  # an export from `semel list --csv`, with its verdicts filled in
+  semel resolve --file held.csv --evidence 'checked in the ledger'
+  # the provider's export: these completed, and the rest did not happen
+  semel resolve --file ran.csv --match downstream_key=reference \\
+      --completed body.json --status 201 --rest-no-effect --rows 5 \\
+      --since 2030-01-31T09:00Z --as-of 2030-01-31T12:00Z --evidence 'bank export'
+  semel resolve --apply ran.csv.plan")]
 pub(super) struct Resolve {
-    #[command(flatten)]
-    record: RecordName,
-    /// The effect happened. Takes the outcome's body from a file, or from standard input with -.
+    /// The operation, e.g. "POST /v1/charges".
+    #[arg(value_name = "OP", required_unless_present_any = ["file", "apply"])]
+    operation: Option<String>,
+    /// The idempotency key.
+    #[arg(value_name = "KEY", required_unless_present_any = ["file", "apply"], requires = "verdict")]
+    key: Option<String>,
+    /// Tenant. Default: the token's tenant, or `default` without authentication.
+    #[arg(long, env = "SEMEL_TENANT")]
+    tenant: Option<String>,
+    /// The end user or account that the key belongs to.
+    #[arg(long)]
+    principal: Option<String>,
+    /// The effect happened. Takes the outcome's body from a file, or from standard input with -. With --file,
+    /// {{COLUMN}} in the body or a header stands for the row's value.
     #[arg(long, value_name = "FILE|-", group = "verdict")]
     completed: Option<String>,
     /// The effect did not happen and can't any more. Frees the key.
@@ -88,12 +115,12 @@ pub(super) struct Resolve {
     /// without a wait; adopted_receipt also frees one that declared no method, after the usual wait.
     #[arg(long, value_parser = ["receipt", "adopted_receipt"], conflicts_with_all = ["completed", "unknown"])]
     basis: Option<String>,
-    /// Fail unless the record belongs to this service, named as in `semel list`. Can be repeated.
+    /// Settle only a record of this service, named as in `semel list`. Can be repeated.
     #[arg(long, value_name = "NAME")]
     service: Vec<String>,
     /// How you know. Stored in the record's history.
-    #[arg(long, value_name = "TEXT")]
-    evidence: String,
+    #[arg(long, value_name = "TEXT", required_unless_present = "apply")]
+    evidence: Option<String>,
     /// Fail unless the record has this version. Default: its current version.
     #[arg(long, value_name = "N", value_parser = decimal)]
     version: Option<u64>,
@@ -101,14 +128,21 @@ pub(super) struct Resolve {
     #[arg(long)]
     actor: Option<String>,
     #[command(flatten)]
+    many: dry_run::FromFile,
+    #[command(flatten)]
     outcome: OutcomeDetails,
     #[command(flatten)]
     connection: Connection,
 }
 
 impl Resolve {
+    fn record(&self) -> RecordName {
+        let [operation, key] = [&self.operation, &self.key].map(|part| part.clone().unwrap_or_default());
+        RecordName { operation, key, tenant: self.tenant.clone(), principal: self.principal.clone() }
+    }
+
     fn body(&self, version: &str) -> Result<Json, Failure> {
-        let mut members = Members::of(&self.record);
+        let mut members = Members::of(&self.record());
         members.text("version", version);
         match &self.completed {
             Some(path) => {
@@ -124,7 +158,7 @@ impl Resolve {
         };
         members.opt_text("check_again_at", again.as_deref());
         members.text("actor", &self.actor.clone().unwrap_or_else(local_actor));
-        members.text("evidence", &self.evidence);
+        members.opt_text("evidence", self.evidence.as_deref());
         members.opt_text("basis", self.basis.as_deref());
         members.texts("services", &self.service);
         // Asked again after a break, it gets the first answer.
@@ -133,10 +167,16 @@ impl Resolve {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
+        if let Some(path) = &self.many.file {
+            return dry_run::run(&self, path);
+        }
+        if let Some(path) = &self.many.apply {
+            return plan_file::apply(path, self.actor, &self.connection);
+        }
         let node = Node::of(&self.connection)?;
         let version = match self.version {
             Some(version) => version.to_string(),
-            None => show::member(&node.post("/v1/get", &Members::of(&self.record).json(), 0)?.json, "version"),
+            None => show::member(&node.post("/v1/get", &Members::of(&self.record()).json(), 0)?.json, "version"),
         };
         let answer = node.post("/v1/resolve", &self.body(&version)?, 0)?;
         print(&self.connection, &answer);

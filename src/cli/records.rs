@@ -1,11 +1,18 @@
 //! The commands of a record: what they are asked with, what they send, what they show.
 
+use std::io::{self, Write};
+
+use anyhow::Context;
 use clap::Args;
+use semel_api::settle::{self, Selection};
 use semel_core::{
     id::Uuid,
     json::{Json, Number},
 };
-use semel_runtime::entropy;
+use semel_runtime::{
+    clock::{Clock, SystemClock},
+    entropy,
+};
 
 use super::{
     args::{
@@ -14,6 +21,7 @@ use super::{
     },
     call::{Answer, Node},
     failure::Failure,
+    queue::{self, Filters},
     recovery::{self, Recovery},
     show,
 };
@@ -318,7 +326,9 @@ const STATES: [&str; 4] = ["in_progress", "indeterminate", "completed", "expired
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   semel list --state indeterminate --older 10m   # records to resolve
-  semel list --operation 'POST /v1/charges' --all --json")]
+  semel list --operation 'POST /v1/charges' --all --json
+  semel list --count                             # what is held, and why
+  semel list --reason restored --csv > held.csv  # for `semel resolve --file`")]
 pub(super) struct List {
     /// Tenant. Default: the token's tenant, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]
@@ -338,6 +348,14 @@ pub(super) struct List {
     /// Only records that have been in their state for longer than this.
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     older: Option<u32>,
+    #[command(flatten)]
+    filters: Filters,
+    /// Count the records of all pages by operation, service and reason. The default state is then indeterminate.
+    #[arg(long, conflicts_with_all = ["csv", "cursor"])]
+    count: bool,
+    /// Write all pages as CSV, with a column for verdicts. The default state is then indeterminate.
+    #[arg(long, conflicts_with_all = ["json", "cursor"])]
+    csv: bool,
     /// Records per page, at most 1000.
     #[arg(long, default_value_t = 100)]
     page_size: u32,
@@ -352,14 +370,19 @@ pub(super) struct List {
 }
 
 impl List {
-    fn body(&self, cursor: Option<&str>) -> Json {
+    fn query(&self) -> Members {
         let mut members = Members::default();
         members.opt_text("tenant", self.tenant.as_deref());
         members.opt_text("principal", self.principal.as_deref());
-        members.opt_text("state", self.state.as_deref());
+        members.opt_text("state", self.state.as_deref().or((self.count || self.csv).then_some("indeterminate")));
         members.opt_text("operation", self.operation.as_deref());
         members.texts("services", &self.service);
         members.opt_number("older_than_ms", self.older);
+        members
+    }
+
+    fn body(&self, cursor: Option<&str>) -> Json {
+        let mut members = self.query();
         members.number("page_size", self.page_size);
         members.opt_text("cursor", cursor);
         members.json()
@@ -367,10 +390,25 @@ impl List {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let node = Node::of(&self.connection)?;
+        let selection = self.filters.selection();
+        if self.count {
+            return queue::count(&node, || self.query(), &selection, self.connection.json);
+        }
+        if self.csv {
+            let listed_at = SystemClock::default().wall();
+            let csv = settle::export(&queue::all(&node, || self.query(), &selection)?, listed_at);
+            return match io::stdout().write_all(&csv).and_then(|()| io::stdout().flush()) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                written => Ok(written.context("could not write the export")?),
+            };
+        }
         let mut cursor = self.cursor.clone();
         let mut rows = Vec::new();
         loop {
-            let answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
+            let mut answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
+            if selection != Selection::default() {
+                narrow(&mut answer, &selection)?;
+            }
             let next = answer.json.member("cursor").and_then(Json::as_str).map(str::to_owned);
             let found = records_of(&answer.json);
             let empty = found.is_empty();
@@ -409,7 +447,22 @@ impl List {
     }
 }
 
-fn records_of(answer: &Json) -> &[Json] {
+/// Removes the records that are not selected from a page.
+fn narrow(page: &mut Answer, selection: &Selection) -> Result<(), Failure> {
+    let mut selected = Vec::new();
+    for record in records_of(&page.json) {
+        selected.extend(selection.includes(&queue::held(record)?).then(|| record.clone()));
+    }
+    if let Json::Object(members) = &mut page.json
+        && let Some((_, records)) = members.iter_mut().find(|(name, _)| name == "records")
+    {
+        *records = Json::Array(selected);
+    }
+    page.text = page.json.to_text().into();
+    Ok(())
+}
+
+pub(super) fn records_of(answer: &Json) -> &[Json] {
     match answer.member("records") {
         Some(Json::Array(records)) => records,
         _ => &[],

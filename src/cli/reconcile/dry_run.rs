@@ -1,0 +1,235 @@
+//! `semel resolve --file`: asks the node what the rules in [`semel_api::settle`] need, and shows their plan.
+
+use std::{collections::BTreeMap, fs::File, io::Read, path::Path, time::UNIX_EPOCH};
+
+use clap::Args;
+use semel_api::settle::{self, Draft, Matching, Options, Outcome, Plan, Selection, Source, parse_time};
+use semel_core::{
+    id::{Operation, Time},
+    json::Json,
+};
+use semel_runtime::clock::{Clock, SystemClock};
+
+use super::{Resolve, plan_file};
+use crate::cli::{
+    args::{Members, duration_ms, pair, read_input},
+    call::Node,
+    failure::Failure,
+    queue::{self, Filters},
+    show::{self, printable},
+};
+
+/// Keys that are shown for each reason to stay held.
+const EXAMPLES_MAX: usize = 3;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Many records")]
+pub(super) struct FromFile {
+    /// CSV file of verdicts, or a provider's export of what ran. Shows a dry run and writes a plan, but changes nothing.
+    #[arg(long, value_name = "CSV", conflicts_with_all = ["operation", "key", "apply", "no_effect", "unknown",
+        "check_again_at", "basis", "version", "valid_until", "actor"])]
+    pub(super) file: Option<String>,
+    /// Apply the plan of a dry run. Repeat the command to resume.
+    #[arg(long, value_name = "PLAN", conflicts_with_all = ["operation", "key", "verdict", "check_again_at", "basis",
+        "version", "evidence", "service", "principal", "status", "content_type", "header", "valid_until"])]
+    pub(super) apply: Option<String>,
+    /// Where to write the plan. Default: the file's name with .plan added.
+    #[arg(long, value_name = "PLAN")]
+    plan: Option<String>,
+    /// The column that names each request: key=COLUMN, downstream_key=COLUMN (also as a UUID) or label.NAME=COLUMN.
+    #[arg(long = "match", value_name = "FIELD=COLUMN")]
+    matching: Option<Matching>,
+    /// The status column, and its values that mean success, e.g. status=paid,settled. Other rows' records stay held.
+    #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
+    ran: Option<(String, String)>,
+    /// Free the selected records that the provider's export lacks. Needs --since, --as-of and --rows.
+    #[arg(long)]
+    rest_no_effect: bool,
+    /// The time up to which the file is complete: when it was made, less the provider's reporting delay.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    as_of: Option<Time>,
+    /// The number of rows according to the provider. Detects a file that was cut off.
+    #[arg(long, value_name = "N")]
+    rows: Option<usize>,
+    /// How long a request can take to have its effect. Default and minimum: the policy's effect_ms_max, which only a
+    /// token with `administer` can read.
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    effect_max: Option<u32>,
+    /// Only records of this operation.
+    #[arg(long = "operation", value_name = "OP")]
+    only_operation: Option<String>,
+    #[command(flatten)]
+    filters: Filters,
+}
+
+/// The arguments that would be ignored without `--file`.
+pub(super) const NEED_FILE: [&str; 12] = [
+    "plan",
+    "matching",
+    "ran",
+    "rest_no_effect",
+    "as_of",
+    "rows",
+    "effect_max",
+    "only_operation",
+    "reason",
+    "label",
+    "since",
+    "until",
+];
+
+pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
+    let plan_path = command.many.plan.clone().unwrap_or_else(|| format!("{path}.plan"));
+    // If this dry run fails, an earlier plan must not pass for its result.
+    plan_file::remove(&plan_path)?;
+    let in_file = |error: settle::Error| Failure::Usage(format!("{path}: {error}"));
+    let (bytes, written_at) = read(path).map_err(|error| Failure::Usage(format!("{path}: {error}")))?;
+    let source = Source::read(&bytes, options(command, path, written_at)?).map_err(in_file)?;
+
+    let node = Node::of(&command.connection)?.stateless();
+    let cluster_id = node.cluster_id();
+    let query = |state: &str, operation: Option<&str>| {
+        let mut query = Members::default();
+        query.opt_text("tenant", command.tenant.as_deref());
+        query.opt_text("principal", command.principal.as_deref());
+        query.text("state", state);
+        query.opt_text("operation", operation);
+        query.texts("services", &command.service);
+        query
+    };
+    let held = || query("indeterminate", command.many.only_operation.as_deref());
+    let mut draft = Draft::new(source, queue::all(&node, held, &Selection::default())?).map_err(in_file)?;
+    while let Some((operation, cursor)) = draft.wanted_page() {
+        let (records, cursor) = queue::page(&node, query("completed", Some(operation.as_str())), cursor.as_deref())?;
+        draft.take_completed(&records, cursor);
+    }
+    let mut effect_ms = BTreeMap::new();
+    for operation in draft.operations() {
+        effect_ms.extend(effect_ms_max(&node, command.tenant.as_deref(), &operation)?.map(|ms| (operation, ms)));
+    }
+    let plan = draft.plan(&effect_ms).map_err(in_file)?;
+
+    let plan_path = (!plan.entries.is_empty()).then_some(plan_path);
+    if let Some(plan_path) = &plan_path {
+        let unknown = || Failure::Unreachable("the node did not say which cluster it is in; try again".to_owned());
+        plan_file::write(plan_path, &cluster_id.ok_or_else(unknown)?, &plan)?;
+    }
+    if command.connection.json {
+        println!("{}", show::json(&as_json(&plan, plan_path).to_text()));
+    } else {
+        print!("{}", as_text(&plan, path, plan_path));
+    }
+    if plan.problem_count > 0 { Err(Failure::Differ) } else { Ok(()) }
+}
+
+/// Enough of the file to tell that it is too large, and when it was last written.
+fn read(path: &str) -> std::io::Result<(Vec<u8>, Time)> {
+    let (file, mut bytes) = (File::open(path)?, Vec::new());
+    (&file).take(settle::FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    let metadata = file.metadata()?;
+    let modified = metadata.modified()?.duration_since(UNIX_EPOCH).ok().filter(|_| metadata.is_file());
+    let modified = modified.and_then(|since| u64::try_from(since.as_millis()).ok()).map(Time);
+    let now = SystemClock::default().wall();
+    Ok((bytes, modified.map_or(now, |modified| modified.min(now))))
+}
+
+fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, Failure> {
+    let (many, details) = (&command.many, &command.outcome);
+    // This refuses a header that is given twice.
+    details.json(None)?;
+    let outcome = command.completed.as_deref().map(read_input).transpose()?.map(|body| Outcome {
+        status: details.status,
+        content_type: details.content_type.clone(),
+        headers: details.header.iter().cloned().collect(),
+        body,
+    });
+    Ok(Options {
+        file_name: Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        written_at,
+        evidence: command.evidence.clone().unwrap_or_default(),
+        matching: many.matching.clone(),
+        ran: many.ran.clone(),
+        frees_rest: many.rest_no_effect,
+        rows: many.rows,
+        as_of: many.as_of,
+        effect_ms: many.effect_max.map(u64::from),
+        outcome,
+        selection: many.filters.selection(),
+        has_operation: many.only_operation.is_some(),
+        has_principal: command.principal.is_some(),
+    })
+}
+
+/// None if the token may not read the policy.
+fn effect_ms_max(node: &Node, tenant: Option<&str>, operation: &Operation) -> Result<Option<u64>, Failure> {
+    let mut request = Members::default();
+    request.opt_text("tenant", tenant);
+    request.text("operation", operation.as_str());
+    match node.post("/v1/policy/get", &request.json(), 0) {
+        Ok(answer) => Ok(show::member(&answer.json, "policy.effect_ms_max").parse().ok()),
+        Err(Failure::Refused { problem, .. }) if show::member(&problem, "code") == "forbidden" => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
+    let mut text = format!("Rows: {}, of which {} match no held record.\n\n", plan.rows, plan.unmatched);
+    let rows = plan
+        .groups
+        .iter()
+        .map(|(group, counts)| counts.iter().map(usize::to_string).chain([group.to_string()]).collect::<Vec<_>>());
+    text += &show::table(&["COMPLETED", "NO EFFECT", "STAY HELD", "OPERATION"], &rows.collect::<Vec<_>>());
+    let mut lines = Vec::new();
+    if let Some((entry, outcome)) = plan.entries.iter().find_map(|entry| Some((entry, entry.outcome.as_ref()?))) {
+        let body: String = String::from_utf8_lossy(&outcome.body).trim_end().chars().take(200).collect();
+        let body = if body.is_empty() { "an empty body" } else { &body };
+        lines.push(format!("For example, {} will replay status {} with {body}", entry.id.key, outcome.status));
+    }
+    for (why, records) in &plan.left {
+        let keys: Vec<&str> = records.iter().take(EXAMPLES_MAX).map(|id| id.key.as_str()).collect();
+        let more = if records.len() > EXAMPLES_MAX { ", …" } else { "" };
+        lines.push(format!("Held ({}): {}: {}{more}", records.len(), why.text(), keys.join(", ")));
+    }
+    lines.extend(
+        plan.conclusive_at.map(|at| format!("A file that is complete up to {} would be new enough.", at.text())),
+    );
+    lines.extend(plan.problems.iter().map(|(line, problem)| format!("{path}, line {line}: {problem}")));
+    if plan.problem_count > plan.problems.len() {
+        lines.push(format!("There are {} more problems.", plan.problem_count - plan.problems.len()));
+    }
+    lines.push(match plan_path {
+        Some(plan_path) => {
+            format!(
+                "Nothing has changed yet. To apply this plan: semel resolve --apply {}",
+                plan_file::quoted(&plan_path)
+            )
+        }
+        None => "There is nothing to apply.".to_owned(),
+    });
+    lines.iter().fold(text + "\n", |text, line| text + &printable(line) + "\n")
+}
+
+fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
+    let number = |count: usize| Json::from(u32::try_from(count).unwrap_or(u32::MAX));
+    let [completed, no_effect, held] = plan.totals().map(number);
+    let left = plan.left.iter().map(|(why, records)| {
+        let records = records.iter().map(plan_file::record).collect();
+        Json::object([("why", why.text().into()), ("records", Json::Array(records))])
+    });
+    let problems = plan
+        .problems
+        .iter()
+        .map(|(line, problem)| Json::object([("line", number(*line)), ("problem", problem.as_str().into())]));
+    Json::object([
+        ("rows", number(plan.rows)),
+        ("unmatched", number(plan.unmatched)),
+        ("completed", completed),
+        ("no_effect", no_effect),
+        ("held", held),
+        ("left", Json::Array(left.collect())),
+        ("problem_count", number(plan.problem_count)),
+        ("problems", Json::Array(problems.collect())),
+        ("conclusive_at", plan.conclusive_at.map_or(Json::Null, |at| Json::String(at.text()))),
+        ("plan", plan_path.map_or(Json::Null, Json::String)),
+    ])
+}
