@@ -2,7 +2,7 @@
 """The console in a real browser: Chromium, driven by chromedriver over the WebDriver protocol (W3C), with nothing but the
 standard library. A node of its own; the records' keys, labels and reasons are markup that must stay text.
 
-    python3 tests/api/browser/console.py [SEMEL] [SCREENSHOTS]
+    python3 tests/api/browser/console.py [SEMEL] [SCREENSHOTS] [HELD KEYS]
 
 Where Chromium or chromedriver is missing it says so and does nothing.
 """
@@ -19,8 +19,10 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
+from pathlib import Path
 
 import records
+import settling
 
 NASTY = '<img src=x onerror="document.title=1">'
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
@@ -128,12 +130,19 @@ def indeterminate(node, key):
 
 
 def check(node, console, browser, shots):
+    browser.go(f"{console}/console")
+    assert "Overview" in browser.script("return document.querySelector('[aria-current]').textContent")
+    assert "No keys are held" in browser.text() and "No requests yet" in browser.text(), browser.text()
+    browser.shot(f"{shots}/overview-empty.png")
+
     for key in ("order-1", NASTY):
         indeterminate(node, key)
     blocked = ask(f"{node}/v1/claim", {"record": {"operation": "charge", "key": "order-1"}, "request": {"n": 1}})
     assert blocked["answer"] == "indeterminate", blocked
 
     browser.go(f"{console}/console")
+    assert NASTY in browser.text("#by-reason") and browser.script("return document.images.length") == 0
+    browser.go(f"{console}/console/queue")
     text = browser.text()
     assert NASTY in text and "order-1" in text, text
     assert browser.script("return document.images.length") == 0, "a key became markup"
@@ -222,7 +231,7 @@ def check_signed_in(node, console, browser, shots, directory):
     until("refusal", lambda: "unauthenticated" in browser.text())
     browser.type("#token", clerk["token"])
     browser.click("form.card button")
-    until("queue", lambda: "order-1" in browser.text())
+    until("overview", lambda: "1 key is held" in browser.text())
     browser.shot(f"{shots}/signed-in.png")
     [cookie] = browser.do("/cookie", method="GET")
     kept = (cookie["name"], cookie["secure"], cookie["httpOnly"], cookie["sameSite"], cookie["path"])
@@ -296,6 +305,8 @@ def main():
                         check(*addresses(name)[:2], browser, shots)
                         tenant = lambda tenant: records.Tenant(tenant, *addresses("open")[:2], browser, ask, until)
                         records.check(tenant, semel, shots, FAINT)
+                        count = int(sys.argv[3]) if len(sys.argv) > 3 else 200
+                        settling.check(tenant("bank"), count, Path(directory), shots, FAINT)
                     else:
                         check_signed_in(*addresses(name)[:2], browser, shots, directory)
                 finally:

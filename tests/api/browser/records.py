@@ -159,14 +159,15 @@ def check_bulk(shop, shots):
     assert shop.texts() == ["order-7", "sub-381", "order-9", "order-11"], browser.text()
     browser.shot(f"{shots}/review.png")
     shop.call("investigate", "order-11")
-    browser.click("input[value=no_effect]")
-    browser.type("#evidence", "the provider was down")
+    assert not shop.texts("input[value=no_effect]") and shop.texts("form.card a[href^='/console/settle']")
+    browser.click("input[value=completed]")
+    browser.type("#evidence", "the provider lists them all")
     shop.follow("form.card button")
     browser.shot(f"{shots}/results.png")
-    assert shop.texts(".state") == ["free", "free", "error", "error"], browser.text()
-    assert shop.texts(".prose a") == ["owner_may_act", "version_changed"], browser.text()
-    assert shop.claim("order-7")["answer"] == "new"
-    assert shop.search(state="indeterminate") == ["order-11", "order-9", "unselected"]
+    assert shop.texts(".state") == ["completed", "completed", "completed", "error"], browser.text()
+    assert shop.texts(".prose a") == ["version_changed"], browser.text()
+    assert shop.claim("order-7")["answer"] == "completed"
+    assert shop.search(state="indeterminate") == ["order-11", "unselected"]
 
     shop.open("record", operation="send_receipt", key="order-5")
     browser.click("input[value=completed]")

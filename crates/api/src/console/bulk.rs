@@ -1,4 +1,6 @@
 //! Resolves many records at once: select in a list, review, then apply one verdict to each record separately.
+//!
+//! It frees no keys. That needs evidence about each one, which `upload` takes from a file.
 
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -15,7 +17,7 @@ use super::{
     html::{badge, hidden, key_link, operation, state, table},
     page::{Page, error},
     pending::Pending,
-    resolve::{Decision, proposal, verdict_fields},
+    resolve::{Decision, proposal, verdict_fields_with},
     session::Session,
 };
 use crate::{
@@ -75,6 +77,11 @@ impl<C: Calls, O: Observed> Console<C, O> {
     /// Applies the verdict, and shows the result for each record.
     pub(super) async fn settle_many(&self, session: &Session, form: &Form) -> Answer {
         let selection = Self::selection(session, form)?;
+        if form.text("verdict") == "no_effect" && selection.len() > 1 {
+            let detail = "keys are not freed in bulk without evidence for each; use Settle with the provider's export \
+                          or a file of verdicts, or resolve them one by one";
+            return Err(Refusal::invalid(detail));
+        }
         let decision = Decision::parse(form, self.node.time())?;
         let calls: Vec<_> =
             selection.iter().map(|(id, version)| self.apply(&session.caller, id, *version, decision.clone())).collect();
@@ -120,7 +127,12 @@ fn review(session: &Session, form: &Form, selection: &[Selected], pending: Optio
                 button name="verdict" value="confirm" { "Confirm proposed verdicts (" (confirmable.len()) ")" }
             }))
         }
-        (submit(&all, verdict_fields(pending.is_some())))
+        (submit(&all, verdict_fields_with(pending.is_some(), html! {
+            p.hint {
+                "To free keys, " a href=(form.link("/console/settle", &["tenant"], &[])) { "settle them from a file" }
+                " or open each record. If just one of them did run, its retry would run it again."
+            }
+        })))
     }
 }
 

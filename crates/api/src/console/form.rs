@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::extract::Request;
+use bytes::Bytes;
 use http::{Uri, header};
 use semel_core::{
     id::{Key, Operation, Position, Principal, RecordId, Tenant},
@@ -10,11 +11,16 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use crate::service::request::RecordName;
+use crate::{service::request::RecordName, settle::FILE_BYTES_MAX};
+
+/// How long the upload of a file may take.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(300);
+/// Fields of a form with a file.
+const UPLOAD_FIELDS_MAX: usize = 64;
 
 /// Fields by name. Of two with one name neither counts: two readers would read two forms.
 #[derive(Debug, Default)]
-pub(super) struct Form(BTreeMap<String, Option<String>>);
+pub(super) struct Form(BTreeMap<String, Option<String>>, Option<(String, Bytes)>);
 
 impl Form {
     fn parse(bytes: &[u8]) -> Self {
@@ -23,7 +29,7 @@ impl Form {
             let value = Some(value.into_owned());
             fields.entry(name.into_owned()).and_modify(|known| *known = None).or_insert(value);
         }
-        Self(fields)
+        Self(fields, None)
     }
 
     /// The fields of an address.
@@ -46,6 +52,43 @@ impl Form {
         let whole = axum::body::to_bytes(request.into_body(), limits::CONSOLE_FORM_BYTES_MAX);
         let body = tokio::time::timeout(Duration::from_millis(limits::BODY_IDLE_MS), whole).await;
         Ok(Self::parse(&body.map_err(|_| too_large())?.map_err(|_| too_large())?))
+    }
+
+    /// The fields of a `multipart/form-data` form, of which `file` is a file.
+    pub(crate) async fn read_with_file(request: Request) -> Result<Self, Refusal> {
+        let kind = request.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+        let boundary =
+            multer::parse_boundary(kind.unwrap_or_default()).map_err(|_| crate::auth::caller::forbidden())?;
+        let (file_max, form_max) = (FILE_BYTES_MAX as u64, limits::CONSOLE_FORM_BYTES_MAX as u64);
+        let sizes =
+            multer::SizeLimit::new().whole_stream(file_max + form_max).per_field(form_max).for_field("file", file_max);
+        let constraints = multer::Constraints::new().size_limit(sizes);
+        let mut parts =
+            multer::Multipart::with_constraints(request.into_body().into_data_stream(), boundary, constraints);
+        let read = async {
+            let mut form = Self::default();
+            for _ in 0..UPLOAD_FIELDS_MAX {
+                let Some(part) = parts.next_field().await.ok()? else { return Some(form) };
+                let (name, file_name) = (part.name()?.to_owned(), part.file_name().unwrap_or_default().to_owned());
+                let bytes = part.bytes().await.ok()?;
+                if name == "file" {
+                    form.1 = Some((file_name.chars().take(100).collect(), bytes));
+                } else {
+                    let value = Some(String::from_utf8_lossy(&bytes).into_owned());
+                    form.0.entry(name).and_modify(|known| *known = None).or_insert(value);
+                }
+            }
+            None
+        };
+        tokio::time::timeout(UPLOAD_TIME_MAX, read).await.ok().flatten().ok_or_else(|| {
+            let detail = format!("the file is larger than {} MiB, or its upload was interrupted", FILE_BYTES_MAX >> 20);
+            Refusal::new(Code::RequestTooLarge, detail)
+        })
+    }
+
+    /// The name and content of the uploaded file.
+    pub(crate) fn file(&self) -> Option<&(String, Bytes)> {
+        self.1.as_ref()
     }
 
     /// A field; empty where there is none.

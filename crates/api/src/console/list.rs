@@ -7,6 +7,7 @@ use semel_core::{
     limits,
     records::record::StateWord,
     refusal::Refusal,
+    services::selects,
 };
 
 use super::{
@@ -15,6 +16,7 @@ use super::{
     history,
     html::{hidden, key_link, labels, operation, reason, relative, state, state_of, table},
     page::Page,
+    queue,
     recovery::next_step,
     resolve::{is_abandoned, is_resolvable},
     search::{Results, STATES, Search},
@@ -25,10 +27,12 @@ use crate::{
     auth::{Caller, Method, Scope},
     http::admin::Observed,
     service::{Calls, answer::Record, request::HistoryRequest},
+    settle::Held,
 };
 
 /// The query parameters that the link to the next page keeps.
-const FILTERS: [&str; 6] = ["tenant", "q", "state", "operation", "principal", "older_than_ms"];
+const FILTERS: [&str; 11] =
+    ["tenant", "q", "state", "operation", "principal", "older_than_ms", "service", "reason", "label", "since", "until"];
 /// The choices of the age filter, in ms.
 const AGES: [u64; 5] = [60_000, 600_000, 3_600_000, 86_400_000, 604_800_000];
 
@@ -54,7 +58,18 @@ impl<C: Calls, O: Observed> Console<C, O> {
             View::Queue => ("Reconciliation queue", "/console/queue", "indeterminate"),
             View::Records => ("Records", "/console/records", form.text("state")),
         };
-        let results = Search::parse(form, tenant.clone(), state)?.run(&*self.calls, caller, self.node.time()).await?;
+        let (results, counted) = if view == View::Queue && form.given("q").or(form.given("cursor")).is_none() {
+            let (results, count, is_whole) = self.queue_page_of(session, form).await?;
+            (results, Some((count, is_whole)))
+        } else {
+            let (search, selection) = (Search::parse(form, tenant.clone(), state)?, queue::selection(form)?);
+            let services = Self::held_request(session, form)?.services;
+            let mut results = search.run(&*self.calls, caller, self.node.time()).await?;
+            results.records.retain(|record| {
+                selection.includes(&Held::from(record)) && selects(&services, record.recovery.service.as_deref())
+            });
+            (results, None)
+        };
         let details: Vec<_> = results.records.iter().map(|record| self.details(caller, record)).collect();
         let details = join_all(details).await;
 
@@ -64,6 +79,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
             page.push(introduction(caller, form, tenant.as_ref().map_or(0, |of| self.guessable_claims(caller, of))));
         }
         page.push(filters(view, form, (*caller.scope() == Scope::Open).then(|| self.node.tenants())));
+        if let Some((count, is_whole)) = counted.filter(|(count, is_whole)| *count > 0 || !is_whole) {
+            page.push(selected(caller, form, &queue::total(count, is_whole)));
+        }
         if results.records.is_empty() && results.free.is_empty() {
             page.push(html! { p.card.empty { (no_results(view, form, &results)) } });
         } else {
@@ -73,6 +91,11 @@ impl<C: Calls, O: Observed> Console<C, O> {
             let is_full = results.records.len() >= limits::CONSOLE_PAGE_ROWS as usize;
             let text = if is_full { "Next page" } else { "Search the remaining records" };
             page.push(html! { p { a rel="next" href=(form.link(path, &FILTERS, &[("cursor", cursor)])) { (text) } } });
+        }
+        let shown = form.number::<usize>("skip")?.unwrap_or(0).saturating_add(results.records.len());
+        if counted.is_some_and(|(count, _)| shown < count) {
+            let next = form.link(path, &FILTERS, &[("skip", &shown.to_string())]);
+            page.push(html! { p { a rel="next" href=(next) { "Next page" } } });
         }
         Ok(())
     }
@@ -131,6 +154,19 @@ fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
     }
 }
 
+/// How many held records pass the filters, and what can be done with all of them.
+fn selected(caller: &Caller, form: &Form, total: &str) -> Markup {
+    html! {
+        div.card.headline {
+            p { strong id="total" { (total) " held" } }
+            a.button.quiet href=(form.link("/console/export", &FILTERS, &[])) { "Export as CSV" }
+            @if caller.permit(Method::Resolve).is_ok() {
+                a.button href=(form.link("/console/settle", &queue::FILTERS, &[])) { "Settle from a file" }
+            }
+        }
+    }
+}
+
 /// The filter form. `tenants` is given if the user may choose the tenant.
 fn filters(view: View, form: &Form, tenants: Option<Vec<String>>) -> Markup {
     let option = |field: &str, value: &str, text: String| {
@@ -150,11 +186,14 @@ fn filters(view: View, form: &Form, tenants: Option<Vec<String>>) -> Markup {
             }
             label { "Operation" input name="operation" value=(form.text("operation")) placeholder="any"; }
             label { "Principal" input name="principal" value=(form.text("principal")) placeholder="any"; }
-            label {
-                "Older than"
-                select name="older_than_ms" {
-                    option value="" { "any age" }
-                    @for ms in AGES { (option("older_than_ms", &ms.to_string(), units::duration(ms))) }
+            @if view == View::Queue { (queue::filter_fields(form)) }
+            @if view == View::Records || form.given("older_than_ms").is_some() {
+                label {
+                    "Older than"
+                    select name="older_than_ms" {
+                        option value="" { "any age" }
+                        @for ms in AGES { (option("older_than_ms", &ms.to_string(), units::duration(ms))) }
+                    }
                 }
             }
             @if let Some(tenants) = tenants {

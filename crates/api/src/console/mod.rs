@@ -7,7 +7,8 @@
 //! - Rendering: `page` (layout), `html` (shared markup), `units`.
 //! - Records: `search` and `list`; `record`, `recovery` and `history`; `resolve`, `bulk` and `pending` (two-person
 //!   approval).
-//! - Other pages: `events`, `live`, `nodes`, `tenants`.
+//! - Many held records: `queue` (count and export), `upload` (dry run) and `plans`.
+//! - Other pages: `overview` with `traffic`, `events`, `live`, `nodes`, `tenants`.
 
 mod bulk;
 mod cancel;
@@ -19,8 +20,11 @@ mod html;
 mod list;
 mod live;
 mod nodes;
+mod overview;
 mod page;
 mod pending;
+mod plans;
+mod queue;
 mod record;
 mod recovery;
 mod resolve;
@@ -30,7 +34,9 @@ mod steps;
 mod tenants;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod units;
+mod upload;
 
 use std::sync::Arc;
 
@@ -78,6 +84,9 @@ pub struct Console<C, O> {
     sessions: Sessions,
     pending: Pending,
     samples: live::Samples,
+    traffic: traffic::Traffic,
+    plans: plans::Plans,
+    large_jobs: tokio::sync::Semaphore,
     two_person: bool,
 }
 
@@ -104,20 +113,28 @@ impl<C: Calls, O: Observed> Console<C, O> {
             sessions: Sessions::new(is_encrypted),
             pending: Pending::default(),
             samples: live::Samples::default(),
+            traffic: traffic::Traffic::default(),
+            plans: plans::Plans::default(),
+            large_jobs: tokio::sync::Semaphore::new(queue::LARGE_JOBS_MAX),
             two_person,
         })
     }
 
     /// Its routes, all under `/console`.
     pub fn routes(self: Arc<Self>) -> Router {
+        self.watch_traffic();
         Router::new()
-            .route("/console", get(async || to("/console/queue")))
+            .route("/console", get(async || to("/console/overview")))
             .route("/console/style.css", get(async || file("text/css; charset=utf-8", include_str!("style.css"))))
             .route("/console/script.js", get(async || file("text/javascript", include_str!("script.js"))))
             .route("/console/sign-in", get(Self::sign_in_page))
             .route("/console/session", post(Self::sign_in).delete(Self::sign_out))
             .route("/console/sign-out", post(Self::sign_out))
+            .route("/console/overview", get(Self::overview_page))
             .route("/console/queue", get(Self::queue_page))
+            .route("/console/export", get(Self::export_file))
+            .route("/console/settle", get(Self::settle_page).post(Self::upload))
+            .route("/console/plan", get(Self::plan_page).post(Self::start_plan))
             .route("/console/record", get(Self::record_page))
             .route("/console/resolve", post(Self::resolve))
             .route("/console/records", get(Self::records_page))
@@ -192,12 +209,21 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Err(refusal) if refusal.code == Code::Unauthenticated => return to("/console/sign-in"),
             Err(refusal) => return refused(None, &refusal),
         };
-        // What is no form carries no word of a page of ours.
-        if !Form::is_sent(&request) {
-            return refused(Some(&session), &crate::auth::caller::forbidden());
-        }
-        let form = match Form::read(request).await {
-            Ok(form) => form,
+        let read = async {
+            if request.uri().path() == "/console/settle" {
+                // A file is large, so it is read only for those who may use it, and only a few at a time.
+                session.caller.permit(Method::Resolve)?;
+                let turn = self.large_job()?;
+                Ok((Form::read_with_file(request).await?, Some(turn)))
+            } else if Form::is_sent(&request) {
+                Ok((Form::read(request).await?, None))
+            } else {
+                // Anything but a form lacks the CSRF token.
+                Err(crate::auth::caller::forbidden())
+            }
+        };
+        let (form, _turn) = match read.await {
+            Ok(read) => read,
             Err(refusal) => return refused(Some(&session), &refusal),
         };
         if !session.is_own(form.text("csrf")) {
@@ -211,7 +237,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             return refused(None, &refusal);
         }
         if this.admit(&request).is_ok() {
-            return to("/console/queue");
+            return to("/console/overview");
         }
         session::sign_in_page(None).response(StatusCode::OK)
     }
@@ -254,6 +280,37 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Ok(response)
         };
         this.done(request, ended).await
+    }
+
+    async fn overview_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.shown(request, async |this, session, form, page| this.overview(session, form, page).await).await
+    }
+
+    async fn export_file(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        let (admitted, form) = (this.admit(&request), Form::of_query(request.uri()));
+        match admitted {
+            Ok(session) => {
+                this.export(&session, &form).await.unwrap_or_else(|refusal| refused(Some(&session), &refusal))
+            }
+            Err(refusal) if refusal.code == Code::Unauthenticated => to("/console/sign-in"),
+            Err(refusal) => refused(None, &refusal),
+        }
+    }
+
+    async fn settle_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.shown(request, async |this, session, form, page| this.settle_form(session, form, page)).await
+    }
+
+    async fn upload(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.done(request, async |this, session, form| this.dry_run(session, form).await).await
+    }
+
+    async fn plan_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.shown(request, async |this, session, form, page| this.show_plan(session, form, page)).await
+    }
+
+    async fn start_plan(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.done(request, async |this, session, form| this.apply_plan(session, form)).await
     }
 
     async fn queue_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
@@ -323,7 +380,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
 /// Where a caller begins.
 fn home(caller: &Caller) -> &'static str {
-    if caller.permit(Method::List).is_ok() { "/console/queue" } else { "/console/live" }
+    if caller.permit(Method::List).is_ok() { "/console/overview" } else { "/console/live" }
 }
 
 fn refused(session: Option<&Session>, refusal: &Refusal) -> Response<Body> {

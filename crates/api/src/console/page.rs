@@ -14,8 +14,10 @@ use super::{
 use crate::auth::Method;
 
 /// The navigation: path, name and required permission.
-const PAGES: [(&str, &str, Method); 7] = [
+const PAGES: [(&str, &str, Method); 9] = [
+    ("/console/overview", "Overview", Method::List),
     ("/console/queue", "Queue", Method::List),
+    ("/console/settle", "Settle", Method::Resolve),
     ("/console/records", "Records", Method::List),
     ("/console/key", "Cancel", Method::History),
     ("/console/events", "Events", Method::Audit),

@@ -26,6 +26,7 @@ use crate::{
         answer::Record,
         request::{GetRequest, Headers, InvestigateRequest, Outcome, Payload, ResolveRequest, Statement, Verdict},
     },
+    settle::Entry,
 };
 
 /// Whether the owner's lease expired on a record that stays in progress. No other record in progress has a reason.
@@ -96,15 +97,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 ResolveRequest { evidence, ..request }
             }
             Decision::New { verdict, evidence, request_id } => {
-                let request = ResolveRequest {
-                    record: id.clone().into(),
-                    version,
-                    verdict,
-                    actor: None,
-                    evidence,
-                    request_id,
-                    resolver: Default::default(),
-                };
+                let request = request(id, version, verdict, evidence, request_id);
                 if self.two_person {
                     // Only records that exist take up room among the pending verdicts.
                     self.calls.get(caller, GetRequest { record: id.clone().into(), with_outcome: false }).await?;
@@ -146,16 +139,40 @@ fn outcome(form: &Form) -> Result<Outcome, Refusal> {
         let limit = units::size(limits::OUTCOME_BYTES_MAX.into());
         return Err(Refusal::invalid(format!("the body is too large; the limit is {limit}")));
     }
-    Ok(Outcome {
-        status: form.number("status")?.unwrap_or(200),
-        headers: Headers::default(),
-        content_type: form.given("content_type").map(str::to_owned),
-        body: Payload(body.into()),
-        valid_until: None,
-    })
+    Ok(plain_outcome(form.number("status")?.unwrap_or(200), form.given("content_type").map(str::to_owned), body))
 }
 
-fn statement(text: String) -> Result<Statement, Refusal> {
+fn plain_outcome(status: i32, content_type: Option<String>, body: Vec<u8>) -> Outcome {
+    Outcome { status, headers: Headers::default(), content_type, body: Payload(body.into()), valid_until: None }
+}
+
+/// The call for one verdict of a plan.
+pub(super) fn planned(entry: &Entry, evidence: Statement, request_id: Uuid) -> ResolveRequest {
+    let verdict = entry.outcome.clone().map_or(Verdict::NoEffect, |outcome| {
+        Verdict::Completed(plain_outcome(outcome.status, outcome.content_type, outcome.body))
+    });
+    request(&entry.id, entry.version, verdict, evidence, Some(request_id))
+}
+
+fn request(
+    id: &RecordId,
+    version: Position,
+    verdict: Verdict,
+    evidence: Statement,
+    request_id: Option<Uuid>,
+) -> ResolveRequest {
+    ResolveRequest {
+        record: id.clone().into(),
+        version,
+        verdict,
+        actor: None,
+        evidence,
+        request_id,
+        resolver: Default::default(),
+    }
+}
+
+pub(super) fn statement(text: String) -> Result<Statement, Refusal> {
     Statement::parse("evidence", text)
 }
 
@@ -172,6 +189,12 @@ pub(super) fn proposal(waiting: &Waiting) -> Markup {
 
 /// The fields that [`Decision::parse`] reads, and the submit button.
 pub(super) fn verdict_fields(two_person: bool) -> Markup {
+    let no_effect = html! { label { input type="radio" name="verdict" value="no_effect"; " No, and it never will. A retry may run." } };
+    verdict_fields_with(two_person, no_effect)
+}
+
+/// The same, with something else in the place of the choice that frees the key.
+pub(super) fn verdict_fields_with(two_person: bool, no_effect: Markup) -> Markup {
     html! {
         // Submitting the same form twice returns the first result.
         (hidden("request_id", &Uuid(entropy::bytes()).hyphenated()))
@@ -184,7 +207,7 @@ pub(super) fn verdict_fields(two_person: bool) -> Markup {
                 label { "Body " textarea name="body" rows="3" {} }
                 label { input type="checkbox" name="body_is_base64" value="1"; " The body is base64" }
             }
-            label { input type="radio" name="verdict" value="no_effect"; " No, and it never will. A retry may run." }
+            (no_effect)
             label {
                 input type="radio" name="verdict" value="unknown"; " Still unknown. Check again in "
                 input name="minutes" inputmode="numeric" value="15" size="4" aria-label="Minutes"; " minutes."

@@ -274,7 +274,11 @@ const OWN: &str = "http://127.0.0.1:7173";
 async fn whoever_has_not_signed_in_sees_nothing() {
     let browser = Browser::new(false);
     for path in [
+        "/console/overview",
         "/console/queue",
+        "/console/export",
+        "/console/settle",
+        "/console/plan?id=a",
         "/console/records?q=a",
         "/console/record?key=a",
         "/console/events",
@@ -444,7 +448,7 @@ async fn selection(browser: &Browser, cookie: &str, count: usize, rest: &str) ->
 async fn a_bad_bulk_request_changes_nothing() {
     let browser = Browser::new(false);
     let (cookie, reader) = (browser.sign_in(TOKEN).await, browser.sign_in(READER).await);
-    let verdict = "verdict=no_effect&evidence=checked";
+    let verdict = "verdict=completed&evidence=checked";
     let good = selection(&browser, &cookie, 2, verdict).await;
     for path in ["/console/review", "/console/resolve-many"] {
         for (cookie, origin, form, status) in [
@@ -460,6 +464,7 @@ async fn a_bad_bulk_request_changes_nothing() {
     }
     let send = async |form: &str| browser.post("/console/resolve-many", &cookie, OWN, form).await.0;
     assert_eq!(send(&good.replace("=checked", "=")).await, StatusCode::BAD_REQUEST);
+    assert_eq!(send(&good.replace("=completed", "=no_effect")).await, StatusCode::BAD_REQUEST);
     assert!(browser.calls.settled.lock().is_empty());
     assert_eq!(send(&good).await, StatusCode::OK);
     assert_eq!(browser.calls.settled.lock().len(), 2);
@@ -472,7 +477,7 @@ async fn bulk_verdicts_need_a_second_person_too() {
     let send = async |path: &str, cookie: &str, count, rest: &str| {
         browser.post(path, cookie, OWN, &selection(&browser, cookie, count, rest).await).await.2
     };
-    let page = send("/console/resolve-many", &one, 2, "verdict=no_effect&evidence=checked").await;
+    let page = send("/console/resolve-many", &one, 2, "verdict=completed&evidence=checked").await;
     assert!(page.contains("Waiting for a second person: 2."), "{page}");
     assert!(send("/console/resolve-many", &one, 2, "verdict=confirm").await.contains("Errors: 2."));
     assert!(browser.calls.settled.lock().is_empty());

@@ -1,0 +1,149 @@
+//! The first page: what is held, by reason, operation and age, and what this node has answered lately.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use semel_core::{id::Time, refusal::Refusal};
+
+use super::{Console, form::Form, html::relative, page::Page, queue, session::Session, units};
+use crate::{
+    auth::Method,
+    http::admin::Observed,
+    service::{Calls, answer::Record},
+};
+
+/// The age groups: their names, and the age in ms at which each starts.
+const AGES: [(&str, u64); 5] = [
+    ("Under 10 minutes", 0),
+    ("10 minutes to 1 hour", 600_000),
+    ("1 hour to 1 day", 3_600_000),
+    ("1 to 7 days", 86_400_000),
+    ("Over 7 days", 604_800_000),
+];
+/// Distinct names that are counted. Owners word their own reasons, so each record may have another.
+const NAMES_MAX: usize = 1000;
+/// Rows of a breakdown, besides "Others".
+const ROWS_MAX: usize = 6;
+
+#[derive(Default)]
+struct Tally {
+    total: usize,
+    oldest: Option<Time>,
+    reasons: BTreeMap<String, usize>,
+    operations: BTreeMap<String, usize>,
+    ages: [usize; AGES.len()],
+}
+
+impl Tally {
+    fn add(&mut self, record: &Record, now: Time) {
+        self.total += 1;
+        self.oldest = Some(self.oldest.map_or(record.since, |oldest| oldest.min(record.since)));
+        self.ages[AGES.iter().rposition(|(_, from)| now.since_ms(record.since) >= *from).unwrap_or(0)] += 1;
+        let reason = record.reason.as_ref().map_or("", |reason| &reason.0);
+        for (counts, name) in [(&mut self.reasons, reason), (&mut self.operations, record.id.operation.as_str())] {
+            if counts.len() < NAMES_MAX || counts.contains_key(name) {
+                *counts.entry(name.to_owned()).or_default() += 1;
+            }
+        }
+    }
+}
+
+impl<C: Calls, O: Observed> Console<C, O> {
+    pub(super) async fn overview(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
+        page.heading("Overview");
+        if session.caller.permit(Method::List).is_ok() {
+            page.push(super::nodes::quarantine(&self.node.status().await));
+            let tenants =
+                if *session.caller.scope() == crate::auth::Scope::Open { self.node.tenants() } else { Vec::new() };
+            page.push(tenant_choice(form, &tenants));
+            let (mut tally, now) = (Tally::default(), self.node.time());
+            let take = |record: Record| {
+                tally.add(&record, now);
+                true
+            };
+            // The chart matters most when the cluster can't answer.
+            match self.scan(&session.caller, Self::held_request(session, form)?, queue::COUNT_TIME_MAX, take).await {
+                Ok(is_whole) => page.push(held(session, form, &tally, is_whole, now)),
+                Err(refusal) => page.refusal(&refusal),
+            }
+        }
+        page.push(self.traffic_chart());
+        Ok(())
+    }
+}
+
+/// On an open node the page shows one tenant of several, so an empty queue must not pass for the whole store's.
+fn tenant_choice(form: &Form, tenants: &[String]) -> Markup {
+    let current = form.given("tenant").unwrap_or(crate::auth::caller::OPEN_TENANT);
+    html! {
+        @if tenants.iter().any(|name| name != current) {
+            form.inline {
+                label { "Tenant " input name="tenant" value=(current) list="tenants"; }
+                datalist id="tenants" { @for name in tenants { option value=(name) {} } }
+                button.quiet { "Show" }
+            }
+        }
+    }
+}
+
+fn held(session: &Session, form: &Form, tally: &Tally, is_whole: bool, now: Time) -> Markup {
+    if tally.total == 0 && is_whole {
+        return html! {
+            div.card.headline {
+                p { strong { "No keys are held" } span.hint { "A key is held when nobody knows whether its request took effect." } }
+            }
+        };
+    }
+    let link = |path: &str, filters: &[(&str, &str)]| form.link(path, &["tenant"], filters);
+    let largest = |field: &str, counts: &BTreeMap<String, usize>| {
+        let mut counts: Vec<_> = counts.iter().collect();
+        counts.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        let row =
+            |(name, count): &(&String, &usize)| (name.to_string(), link("/console/queue", &[(field, name)]), **count);
+        let mut rows: Vec<_> = counts.iter().take(ROWS_MAX).map(row).collect();
+        let others = tally.total - rows.iter().map(|(_, _, count)| count).sum::<usize>();
+        rows.extend((others > 0).then(|| ("Others".to_owned(), link("/console/queue", &[]), others)));
+        rows
+    };
+    let ago = |ms: u64| Time(now.0.saturating_sub(ms)).text()[..19].to_owned();
+    let ages = AGES.iter().enumerate().map(|(at, (name, from))| {
+        let since = AGES.get(at + 1).map(|(_, to)| ago(*to)).unwrap_or_default();
+        let until = if at == 0 { String::new() } else { ago(*from) };
+        (name.to_string(), link("/console/queue", &[("since", &since), ("until", &until)]), tally.ages[at])
+    });
+    html! {
+        div.card.headline {
+            p {
+                strong id="held" { (queue::total(tally.total, is_whole)) @if tally.total == 1 { " key is held" } @else { " keys are held" } }
+                @if let Some(oldest) = tally.oldest { span.hint { "The oldest became held " (relative(oldest, now)) "." } }
+            }
+            a.button.quiet href=(link("/console/queue", &[])) { "Open the queue" }
+            @if session.caller.permit(Method::Resolve).is_ok() {
+                a.button href=(link("/console/settle", &[])) { "Settle from a file" }
+            }
+        }
+        div.plots {
+            (breakdown("reason", largest("reason", &tally.reasons), tally.total))
+            (breakdown("operation", largest("operation", &tally.operations), tally.total))
+            (breakdown("age", ages.collect(), tally.total))
+        }
+    }
+}
+
+/// Each row has a name, a link and a count.
+fn breakdown(by: &str, rows: Vec<(String, String, usize)>, total: usize) -> Markup {
+    html! {
+        section.card.breakdown id={ "by-" (by) } {
+            h2 { "By " (by) }
+            ul {
+                @for (name, link, count) in rows {
+                    li {
+                        @if count > 0 { a href=(link) title=(name) { (name) } } @else { span.hint { (name) } }
+                        span.count { (units::count(count as u64)) }
+                        progress value=(count) max=(total) aria-hidden="true" {}
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The form that takes a file of verdicts or a provider's export, and its dry run. The rules are in [`crate::settle`].
+
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use maud::{Markup, html};
+use semel_core::{
+    records::record::StateWord,
+    refusal::{Code, Refusal},
+};
+
+use super::{
+    Answer, Console,
+    form::Form,
+    html::hidden,
+    page::Page,
+    queue::{self, off_thread},
+    session::Session,
+    to,
+};
+use crate::{
+    auth::Method,
+    http::admin::Observed,
+    service::{
+        Calls,
+        request::{GetPolicyRequest, ListRequest},
+    },
+    settle::{Draft, Held, Options, Outcome, Plan, Selection, Source},
+};
+
+impl<C: Calls, O: Observed> Console<C, O> {
+    pub(super) fn settle_form(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
+        session.caller.permit(Method::Resolve)?;
+        page.heading("Settle from a file");
+        page.push(self.plan_list(session, form)?);
+        page.push(fields(session, form));
+        Ok(())
+    }
+
+    /// Leads to the plan, or shows the form again with what was typed.
+    pub(super) async fn dry_run(&self, session: &Session, form: &Form) -> Answer {
+        session.caller.permit(Method::Resolve)?;
+        match self.plan(session, form).await.and_then(|plan| self.keep_plan(session, form, plan)) {
+            Ok(address) => Ok(to(&address)),
+            Err(refusal) => {
+                let mut page = Page::new(session, "/console/settle", form);
+                page.heading("Settle from a file");
+                page.refusal(&refusal);
+                page.push(fields(session, form));
+                Ok(page.response(StatusCode::from_u16(refusal.code.http()).unwrap_or(StatusCode::BAD_REQUEST)))
+            }
+        }
+    }
+
+    async fn plan(&self, session: &Session, form: &Form) -> Result<Plan, Refusal> {
+        let (caller, request) = (&*session.caller, Self::held_request(session, form)?);
+        let (name, bytes) = form.file().cloned().ok_or_else(|| Refusal::invalid("choose a file"))?;
+        let options = Options { file_name: name, written_at: self.node.time(), ..options(form)? };
+        let source = off_thread(move || Source::read(&bytes, options)).await??;
+        let held = self.all_held(caller, request.clone(), &Selection::default()).await?;
+        let mut draft = off_thread(move || Draft::new(source, held)).await??;
+        while let Some((operation, cursor)) = draft.wanted_page() {
+            let (state, operation) = (Some(StateWord::Completed), Some(operation));
+            let page = self.calls.list(caller, ListRequest { state, operation, cursor, ..request.clone() }).await?;
+            draft.take_completed(&page.records.iter().map(Held::from).collect::<Vec<_>>(), page.cursor);
+        }
+        let mut effect_ms = BTreeMap::new();
+        for operation in draft.operations() {
+            let request = GetPolicyRequest { tenant: request.tenant.clone(), operation: Some(operation.clone()) };
+            match self.calls.get_policy(caller, request).await {
+                Ok(answer) => effect_ms.extend([(operation, u64::from(answer.policy.effect_ms_max))]),
+                Err(refusal) if refusal.code == Code::Forbidden => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        Ok(off_thread(move || draft.plan(&effect_ms)).await??)
+    }
+}
+
+fn options(form: &Form) -> Result<Options, Refusal> {
+    let field = match form.text("field") {
+        "label" => format!("label.{}", form.text("label_name").trim()),
+        field => field.to_owned(),
+    };
+    let ran = form.given("ran").map(|text| {
+        let pair = text.split_once('=').map(|(column, values)| (column.trim().to_owned(), values.to_owned()));
+        pair.ok_or_else(|| Refusal::invalid("write the successful rows as COLUMN=VALUE, such as status=paid,settled"))
+    });
+    let outcome = form.number("status")?.map(|status| Outcome {
+        status,
+        content_type: form.given("content_type").map(str::to_owned),
+        // A browser sends every line break as CR LF.
+        body: form.text("body").replace("\r\n", "\n").into_bytes(),
+        ..Outcome::default()
+    });
+    Ok(Options {
+        evidence: form.text("evidence").to_owned(),
+        matching: form.given("column").map(|column| format!("{field}={column}").parse()).transpose()?,
+        ran: ran.transpose()?,
+        frees_rest: form.given("rest").is_some(),
+        rows: form.number("rows")?,
+        as_of: queue::time(form, "as_of")?,
+        effect_ms: form.number::<u32>("effect_s")?.map(|seconds| u64::from(seconds) * 1000),
+        outcome,
+        selection: queue::selection(form)?,
+        has_operation: form.given("operation").is_some(),
+        has_principal: form.given("principal").is_some(),
+        ..Options::default()
+    })
+}
+
+/// Errors name the CLI's flags, so the labels show them too.
+fn fields(session: &Session, form: &Form) -> Markup {
+    let input = |name: &str, text: &str, flag: &str, example: &str| {
+        html! { label.long { span { (text) " " code { (flag) } } input name=(name) value=(form.text(name)) placeholder=(example); } }
+    };
+    let kinds = [("downstream_key", "downstream key or its UUID"), ("key", "key"), ("label", "label")];
+    html! {
+        form.card.settle method="post" action="/console/settle" enctype="multipart/form-data" {
+            (hidden("csrf", &session.csrf))
+            (hidden("tenant", form.text("tenant")))
+            fieldset {
+                legend { "1. The file" }
+                p.hint {
+                    "A provider's CSV export of what did run, or an "
+                    a href=(form.link("/console/export", &queue::FILTERS, &[])) { "export of the queue" }
+                    " with its verdicts filled in. The latter needs only this step."
+                }
+                div.filter {
+                    label.long { "CSV file" input type="file" name="file" required; }
+                    label.wide {
+                        span { "Where it comes from " code { "--evidence" } }
+                        input name="evidence" value=(form.text("evidence")) required placeholder="Goes into the audit log";
+                    }
+                }
+            }
+            fieldset {
+                legend { "2. The held keys that it is about" }
+                div.filter {
+                    @for (name, text) in [("operation", "Operation"), ("principal", "Principal")] {
+                        label { (text) input name=(name) value=(form.text(name)) placeholder="any"; }
+                    }
+                    (queue::filter_fields(form))
+                }
+            }
+            fieldset {
+                legend { "3. The requests that it lists have completed" }
+                div.filter {
+                    (input("column", "The column", "--match", "reference"))
+                    label.long {
+                        "holds the request's"
+                        select name="field" {
+                            @for (value, text) in kinds { option value=(value) selected[form.text("field") == value] { (text) } }
+                        }
+                    }
+                    label { "Label name" input name="label_name" value=(form.text("label_name")) placeholder="for a label"; }
+                    (input("ran", "Successful rows", "--ran", "status=paid,settled"))
+                }
+                div.filter {
+                    (input("status", "Status to replay", "--completed", "201"))
+                    (input("content_type", "Content type", "", "application/json"))
+                    label.wide {
+                        span { "Body, in which " code { "{{column}}" } " is the row's value" }
+                        textarea name="body" rows="1" placeholder=r#"{"id":"{{id}}"}"# { (form.text("body")) }
+                    }
+                }
+            }
+            fieldset {
+                legend { "4. The rest" }
+                label {
+                    input type="checkbox" name="rest" value="1" checked[form.given("rest").is_some()];
+                    " The selected keys that the file lacks did not happen. Their retries will run. " code { "--rest-no-effect" }
+                }
+                p.hint {
+                    "This needs “Held since” " code { "--since" } " above, and a file that starts before the first of those requests was sent."
+                }
+                div.filter {
+                    label.long {
+                        span { "Complete up to (UTC) " code { "--as-of" } }
+                        input type="datetime-local" step="1" name="as_of" value=(form.text("as_of"));
+                    }
+                    (input("rows", "Provider's row count", "--rows", ""))
+                    @if session.caller.permit(Method::GetPolicy).is_err() {
+                        (input("effect_s", "Seconds to take effect", "--effect-max", "the policy's effect_ms_max"))
+                    }
+                }
+            }
+            button { "Dry run" } " " span.hint { "Nothing changes until you apply its plan." }
+        }
+    }
+}

@@ -1,0 +1,484 @@
+"""Counting, exporting and settling held keys from a file, in the CLI and through the console's forms."""
+
+import base64
+import csv
+import hashlib
+import io
+import json
+import os
+import re
+import time
+import uuid
+from datetime import UTC, datetime
+
+import pytest
+from kit import SEMEL, Node, form, request, start_cluster, token, until, write_tokens
+
+BODY = ["--completed=body.json", "--status=201"]
+LONG_AGO = "2020-01-01T00:00Z"
+
+
+def now():
+    return datetime.now(UTC).isoformat()
+
+
+def uuid_of(key):
+    return str(uuid.UUID(bytes=hashlib.sha256(key.encode()).digest()[:16], version=4))
+
+
+class Queue:
+    """The held keys of a tenant that belongs to one test."""
+
+    def __init__(self, box, node, tenant, effect_ms=0):
+        self.box, self.node, self.tenant = box, node, tenant
+        box.env |= {"SEMEL_ENDPOINT": node.url, "SEMEL_TENANT": tenant}
+        if node.token(tenant):
+            box.env["SEMEL_TOKEN"] = node.token(tenant)
+        box.run("policy", "set", f"effect_ms_max={effect_ms}")
+        box.file("body.json", '{"paid":true}')
+
+    def name(self, key, operation="pay", principal=""):
+        return {"tenant": self.tenant, "operation": operation, "principal": principal, "key": key}
+
+    def call(self, verb, *name, **fields):
+        return self.node.api(verb, {"record": self.name(*name), **fields})
+
+    def hold(self, *name, reason="timeout", **fields):
+        """Returns the downstream key."""
+        claim = self.call("claim", *name, request={}, **fields)
+        self.call("suspend", *name, fence=claim["fence"], reason=reason, in_flight=True)
+        return claim["downstream_key"]
+
+    def hold_many(self, count):
+        keys = []
+        for start in range(0, count, 250):
+            names = [self.name(f"order-{n}") for n in range(start, min(count, start + 250))]
+            claims = [{"claim": {"record": name, "request": {}, "lease_ms": 600_000}} for name in names]
+            claims = [item["claim"] for item in self.node.api("batch", {"items": claims})["items"]]
+            ends = [{"suspend": {"record": name, "fence": claim["fence"]}} for name, claim in zip(names, claims)]
+            self.node.api("batch", {"items": ends})
+            keys += [claim["downstream_key"] for claim in claims]
+        return keys
+
+    def held(self):
+        return sorted(row["key"].removeprefix("'") for row in self.export())
+
+    def export(self, *flags):
+        return list(csv.DictReader(io.StringIO(self.box.run("list", "--csv", *flags).stdout.removeprefix("\ufeff"))))
+
+    def save(self, rows, encoding="utf-8", **dialect):
+        with (self.box.dir / "f.csv").open("w", encoding=encoding, newline="") as file:
+            writer = csv.DictWriter(file, rows[0], **dialect)
+            writer.writeheader()
+            writer.writerows(rows)
+
+    def dry_run(self, *flags, status=0):
+        """The plan as JSON, or the error's text."""
+        done = self.box.run("resolve", "--file=f.csv", "--evidence=the bank", "--json", *flags, status=status)
+        return json.loads(done.stdout) if done.stdout else done.stderr
+
+    def rest(self, text, match, *flags, rows=None, as_of=None, status=0):
+        """A dry run of a provider's export that frees the rest."""
+        as_of = as_of or now()
+        (self.box.dir / "f.csv").write_bytes(text if isinstance(text, bytes) else text.encode())
+        rows = len(text.splitlines()) - 1 if rows is None else rows
+        scope = [] if match.startswith("downstream") else ["--operation=pay"]
+        period = [f"--since={LONG_AGO}", f"--as-of={as_of}", f"--rows={rows}"]
+        return self.dry_run(f"--match={match}", "--rest-no-effect", *period, *scope, *BODY, *flags, status=status)
+
+    def apply(self, **options):
+        return self.box.json("resolve", "--apply=f.csv.plan", **options)
+
+    def replay(self, *name):
+        outcome = self.call("claim", *name, request={})["outcome"]
+        return outcome["status"], base64.b64decode(outcome["body"]).decode()
+
+
+def totals(plan):
+    return plan["completed"], plan["no_effect"], plan["held"]
+
+
+def left(plan, why):
+    return sorted(record["key"] for group in plan["left"] if why in group["why"] for record in group["records"])
+
+
+def lines(plan):
+    return [problem["line"] for problem in plan["problems"]]
+
+
+@pytest.fixture
+def queue(box, node):
+    return Queue(box, node, f"t-{uuid.uuid4()}")
+
+
+def test_the_queue_is_counted_and_filtered(queue):
+    queue.hold("a", service="shop", labels={"provider": "x"})
+    queue.hold("b", reason="reset by peer")
+    middle = queue.call("get", "b")["since"]
+    queue.hold("c", "refund")
+    queue.call("claim", "running", request={})
+    count = queue.box.json("list", "--count")
+    assert count["total"] == 3
+    assert {"operation": "pay", "service": "shop", "reason": "timeout", "count": 1} in count["groups"]
+    for flags, keys in [
+        (["--reason=reset*"], "b"),
+        (["--reason=timeout", "--operation=pay"], "a"),
+        (["--service="], "bc"),
+        (["--label=provider=x"], "a"),
+        ([f"--since={middle}"], "bc"),
+        ([f"--until={middle}"], "a"),
+    ]:
+        assert "".join(row["key"] for row in queue.export(*flags)) == keys
+        page = queue.box.json("list", "--state=indeterminate", *flags)
+        assert "".join(record["record"]["key"] for record in page["records"]) == keys
+    assert "zone" in queue.box.run("list", "--since=2030-01-01 10:00", status=2).stderr
+
+
+@pytest.mark.parametrize(("encoding", "delimiter"), [("utf-8-sig", ","), ("cp1252", ";"), ("utf-16", "\t")])
+def test_an_export_stays_text_and_comes_back_as_verdicts(queue, encoding, delimiter):
+    keys = ["=1+1", "+1", "-1", "@a", "007", "123456789012345678", "1E5", "MAR-1", "true", "'a", " a", "a;=1", 'a,"b']
+    for key in keys:
+        queue.hold(key, reason="=cmd()\n\x1b[2J", labels={"note": "größe"})
+    rows = queue.export()
+    assert [row["key"] for row in rows] == [*(f"'{key}" for key in keys[:-2]), "'a;'=1", 'a,"b']
+    assert {row["reason"] for row in rows} == {"'=cmd()  [2J"}
+    for row in rows[2:]:
+        row["verdict"] = "No effect "
+    rows[0] |= {"verdict": "completed", "outcome_status": "402", "outcome_body": '{"a":"b"}', "evidence": "ticket 7"}
+    queue.save(rows, encoding, delimiter=delimiter)
+    assert totals(queue.dry_run()) == (1, len(keys) - 2, 1)
+    assert len(queue.held()) == len(keys)
+    queue.apply()
+    assert queue.held() == ["+1"]
+    assert queue.replay("=1+1") == (402, '{"a":"b"}')
+    assert "the bank: ticket 7 [line 2 of f.csv, SHA-256 " in json.dumps(queue.call("history", "=1+1"))
+
+
+def test_a_verdict_counts_only_for_the_row_that_was_exported(queue):
+    for key in "abcd":
+        queue.hold(key)
+    rows = [row | {"verdict": "no_effect"} for row in queue.export()]
+    queue.call("resolve", "a", version=queue.call("get", "a")["version"], verdict="no_effect", evidence="by hand")
+    queue.hold("a")
+    queue.save(rows)
+    plan = queue.dry_run()
+    assert (totals(plan), left(plan, "has changed")) == ((0, 3, 1), ["a"])
+    for change in [
+        {"key": "c"},
+        {"verdict": "yes"},
+        {"version": "1.2E+18"},
+        {"verdict": "completed"},
+        {"verdict": "completed", "outcome_status": "200", "outcome_body": '{"cut'},
+    ]:
+        queue.save([rows[0], rows[1] | change, *rows[2:]])
+        plan = queue.dry_run(status=1)
+        assert (totals(plan), lines(plan)) == ((0, 0, 4), [3]), change
+    queue.save([*rows, rows[1] | {"verdict": "completed"}])
+    assert "line 3 gives key b" in queue.dry_run(*BODY, status=1)["problems"][0]["problem"]
+    queue.save([{"key": "b", "operation": "pay", "verdict": "no_effect"}])
+    assert "--as-of" in queue.dry_run(status=1)["problems"][0]["problem"]
+    assert not (queue.box.dir / "f.csv.plan").exists()
+
+
+@pytest.mark.parametrize("match", ["key", "downstream_key", "uuid", "label.order"])
+def test_what_the_provider_lists_completed_and_the_rest_did_not_happen(queue, match):
+    names = []
+    for n in range(5):
+        downstream = queue.hold(f"k{n}", labels={"order": f"0{n}"})
+        names.append(
+            {"key": f"k{n}", "downstream_key": downstream, "uuid": uuid_of(downstream).upper()}.get(match, f"0{n}")
+        )
+    queue.box.file("body.json", '{"id":"{{ID}}"}')
+    rows = [f'"po ""1""";{names[0]};Paid', f"po_2;{names[1]};pending", f"po_3;{names[2]};failed", "po_4;other;paid"]
+    text = "\r\n".join(["Payouts", "", "id;Reference;Status", *rows, f"po_5;{names[0]};failed", ";;", ""])
+    match = match.replace("uuid", "downstream_key") + "=reference"
+    assert "`Paid`, `failed`, `paid`, `pending`" in queue.rest(text, match, rows=5, status=2)
+    plan = queue.rest(text, match, "--ran=status=paid", "--header=location=/{{status}}", rows=5)
+    assert (totals(plan), plan["rows"], plan["unmatched"]) == ((1, 2, 2), 5, 1)
+    assert queue.apply() == {"completed": 1, "no_effect": 2, "refused": []}
+    assert queue.held() == ["k1", "k2"]
+    assert queue.replay("k0") == (201, '{"id":"po \\"1\\""}')
+    assert queue.call("claim", "k0", request={})["outcome"]["headers"] == {"location": "/Paid"}
+    assert queue.call("claim", "k3", request={})["answer"] == "new"
+    audit = queue.box.run("audit", "export", f"--tenant={queue.tenant}").stdout
+    assert audit.count("resolved") == 3
+
+
+@pytest.mark.parametrize(
+    ("key", "row"),
+    [
+        ("123456789012345678", "1.23457E+17,1"),
+        ("123456789012345678", '"1,23457E+17",1'),
+        ("123456789012345678", "123456789012345000,1"),
+        ("00123", "123,1"),
+        ("12345", '"12,345.00",1'),
+        ("12345", "\uff11\uff12\uff13\uff14\uff15,1"),
+        ("3-12", "12-Mar,1"),
+        ("2030-01-02", "1/2/2030,1"),
+        ("Order-7", "ORDER\u20137,1"),
+        ("order-7", "Payout for order-7,1"),
+        ("order-77", "x,see order-77"),
+        ("a-reference-that-is-too-long", "a-reference-that-is,1"),
+        ("k", ",1"),
+        ("k", "NULL,1"),
+        ("k", "#REF!,1"),
+        ("k", "k"),
+        ("k", "x,k,1"),
+        ("k", 'x,"1\nk,1'),
+    ],
+)
+def test_a_doubtful_row_stops_the_rest_and_is_named(queue, key, row):
+    for held in (key, "ran", "did-not-run"):
+        queue.hold(held)
+    plan = queue.rest(f"key,amount\nran,1\n\n{row}\n", "key", rows=2, status=1)
+    assert (totals(plan), set(lines(plan))) == ((1, 0, 2), {4})
+    queue.apply()
+    assert queue.held() == sorted([key, "did-not-run"])
+
+
+def test_a_value_that_fits_one_record_may_have_been_anothers(queue):
+    for key in ("7", "007", "8"):
+        queue.hold(key)
+    assert lines(queue.rest("key\n7\n", "key", status=1)) == [2]
+    assert totals(queue.rest('key\n7\n="007"\n', "key")) == (2, 1, 0)
+
+
+def test_a_changed_downstream_key_is_noticed(queue):
+    one, two, _ = (queue.hold(key) for key in "abc")
+    for row in (f"{two[:30]},", f"{two}/capture,", f"po_1,retry of {uuid_of(two)}", f"{two}_1,"):
+        plan = queue.rest(f"ref,note\n{one},\n{row}\n", "downstream_key=ref", status=1)
+        assert (totals(plan), lines(plan)) == ((1, 0, 2), [3]), row
+
+
+def test_a_wrong_or_incomplete_file_frees_nothing(queue):
+    for key in ("1", "2", "3", "31"):
+        queue.hold(key)
+    for text, options, error in [
+        ("key\nx\ny\n", {}, "none of the 2 rows"),
+        ("key\n", {}, "none of the 0 rows"),
+        ("", {"rows": 0}, "empty"),
+        ("key,order\n1,2\n9,3\n", {}, "column `order` names 2"),
+        ("id,ref\n1,2\n", {}, "no column `key`; line 1 has `id`, `ref`"),
+        ("key,key\n1,2\n", {}, "several columns"),
+        ("key\n1\n", {"rows": 2}, "has 1 rows"),
+        ("key\n1\n", {"as_of": "2999-01-01T00:00Z"}, "correct --as-of"),
+        ("key,verdict\n1,\n", {}, "has a `verdict` column"),
+        (b"PK\x03\x04", {}, "as CSV"),
+        (b"key\n1\n\0\0\0", {}, "line 3"),
+    ]:
+        assert error in queue.rest(text, "key", status=2, **options), text
+    assert "cut off" in queue.rest("key\n1\n3", "key", status=1)["problems"][0]["problem"]
+    assert lines(queue.rest("2\nkey\n1\n", "key", rows=1, status=1)) == [1]
+    assert "(--since), and up to" in queue.dry_run("--match=key", "--rest-no-effect", status=2)
+    assert "--operation" in queue.dry_run("--match=key", status=2)
+    assert "--completed" in queue.dry_run("--match=key", "--operation=pay", status=2)
+    assert "is not a plan" in queue.dry_run("--plan=body.json", status=2)
+    assert len(queue.held()) == 4
+
+
+def test_a_shared_key_or_label_is_ambiguous(queue):
+    queue.hold("cart", "pay", "ann", labels={"order": "1"})
+    queue.hold("cart", "pay", "bob", labels={"order": "1"}, reason="other")
+    queue.hold("only", "pay", "ann")
+    for text, match in [("key\ncart\n", "key"), ("order\n1\n", "label.order=order"), ("key\nonly\n", "key")]:
+        plan = queue.rest(text, match, "--reason=timeout", status=1)
+        assert (totals(plan), lines(plan)) == ((0, 0, 2), [2]), text
+    assert totals(queue.rest("key,principal\ncart,bob\n", "key")) == (1, 2, 0)
+    queue.apply()
+    assert queue.call("get", "cart", "pay", "bob")["state"] == "completed"
+
+
+def test_a_file_says_nothing_about_what_came_after_it(queue):
+    queue.hold("ran")
+    queue.hold("old")
+    queue.hold("resent", on_failure="resend", resend_for_s=3600)
+    as_of = queue.call("get", "resent")["since"]
+    queue.hold("late")
+    queue.hold("late-and-listed")
+    plan = queue.rest("key\nran\nlate-and-listed\n", "key", as_of=as_of)
+    assert (totals(plan), left(plan, "after the file")) == ((1, 1, 3), ["late", "late-and-listed", "resent"])
+    # The store would accept these verdicts by now, but the file is older than the end of the wait.
+    queue.box.run("policy", "set", "effect_ms_max=1000")
+    until(lambda: queue.call("investigate", "late")["owner_may_act_ms"] == 0, "the owner's time to end")
+    as_of = queue.call("get", "late")["since"]
+    assert "late" in left(queue.rest("key\nran\n", "key", as_of=as_of), "after the file")
+
+
+def test_the_rest_is_only_what_the_file_could_have_listed(queue):
+    queue.hold("ran", labels={"order": "1"})
+    queue.hold("lost", labels={"order": "2"})
+    queue.hold("unlabelled")
+    queue.hold("other-service", service="mail", labels={"order": "3"})
+    queue.hold("other-provider", labels={"order": "4", "provider": "b"})
+    claim = queue.call("claim", "steps", request={}, steps=True, labels={"order": "5"})
+    step_of = {"record": queue.name("steps"), "fence": claim["fence"]}
+    step = queue.call("claim", claim["downstream_key"], "card", request={}, on_failure="hold", step_of=step_of)
+    queue.call("suspend", claim["downstream_key"], "card", fence=step["fence"])
+    queue.call("suspend", "steps", fence=claim["fence"])
+    plan = queue.rest("order\n1\n5\n", "label.order=order")
+    assert totals(plan) == (1, 1, 4)
+    assert left(plan, "lists no request") == ["other-provider", "other-service"]
+    assert (left(plan, "lacks the label"), left(plan, "with steps")) == (["unlabelled"], ["steps"])
+    both = f"ref\n{step['downstream_key']}\n{queue.call('get', 'ran')['downstream_key']}\n"
+    assert "one operation at a time" in queue.rest(both, "downstream_key=ref", status=2)
+
+
+def test_a_key_of_one_operation_proves_nothing_about_another(queue):
+    queue.hold("1", "charge")
+    queue.hold("2", "mail")
+    queue.call(
+        "complete", "1", "mail", fence=queue.call("claim", "1", "mail", request={})["fence"], outcome={"status": 200}
+    )
+    flags = ["--match=key", "--rest-no-effect", f"--since={LONG_AGO}", f"--as-of={now()}", "--rows=1", *BODY]
+    queue.save([{"key": "1", "operation": "charge"}])
+    assert left(queue.dry_run(*flags), "lists no request") == ["2"]
+
+
+def test_only_what_was_shown_is_applied_and_a_run_can_be_repeated(queue):
+    for key in ("ran", "free", "changed"):
+        queue.hold(key)
+    assert totals(queue.rest("key\nran\n", "key")) == (1, 2, 0)
+    queue.hold("new")
+    queue.call("investigate", "changed", lease_ms=100)
+    whole = (queue.box.dir / "f.csv.plan").read_text()
+    queue.box.file("f.csv.plan", whole[:-20])
+    assert "line 4: the plan is damaged" in queue.box.run("resolve", "--apply=f.csv.plan", status=2).stderr
+    queue.box.file("f.csv.plan", whole)
+    first = queue.apply(status=1)
+    assert (first["completed"], first["no_effect"], len(first["refused"])) == (1, 1, 1)
+    # The retry runs and times out again. The old verdict must not free it.
+    queue.hold("free")
+    queue.apply(status=1)
+    assert queue.held() == ["changed", "free", "new"]
+    # No held record is in the file any more, but the completed one shows that it is the right file.
+    plan = queue.rest("key\nran\n", "key")
+    assert (totals(plan), plan["unmatched"]) == ((0, 3, 0), 1)
+
+
+def test_flags_of_one_form_are_refused_in_another(box):
+    for flags in (
+        ["pay", "k", "--no-effect", "--evidence=e", "--reason=x"],
+        ["pay", "k", "--file=f", "--evidence=e"],
+        ["--file=f", "--no-effect", "--evidence=e"],
+        ["--apply=p", "--operation=pay"],
+        ["--apply=p", "--status=201"],
+        ["pay", "k", "--evidence=e"],
+        ["--file=f"],
+    ):
+        assert "Usage:" in box.run("resolve", *flags, status=2).stderr, flags
+
+
+def test_after_a_restore_a_file_must_be_newer_than_the_lost_cluster(box):
+    write_tokens(box, "acme")
+    [old] = form([Node(box, name="old").start()])
+    queue = Queue(box, old, "acme")
+    ran = queue.hold("ran")
+    queue.hold("from-backup")
+    queue.rest(f"ref\n{ran}\n", "downstream_key=ref")
+    box.run("backup", "--out=copy", *old.admin_flags())
+    before = now()
+    old.stop()
+    box.run("restore", "copy", "--data-dir=new")
+    queue = Queue(box, Node(box, name="new").start().wait_ready(), "acme")
+    assert "before a restore" in box.run("resolve", "--apply=f.csv.plan", status=2).stderr
+    for as_of in (before, now()):
+        assert left(queue.rest(f"ref\n{ran}\n", "downstream_key=ref", as_of=as_of), "after the file") == ["from-backup"]
+    assert queue.call("claim", "unknown", request={}, lease_ms=1000)["reason"] == "restored"
+    until(lambda: totals(queue.rest(f"ref\n{ran}\n", "downstream_key=ref")) == (1, 2, 0), "the lost leases to end")
+
+
+class Console:
+    """One person's session."""
+
+    def __init__(self, node, secret):
+        self.url = f"http://{node.admin}"
+        self.headers = {"origin": self.url, "content-type": "application/x-www-form-urlencoded"}
+        self.headers["cookie"] = self.post("/console/session", f"token={secret}").headers["set-cookie"].split(";")[0]
+        self.csrf = re.search(r'name="csrf" value="([^"]+)', self.get("/console/live").text)[1]
+
+    def get(self, path):
+        return request(self.url + path, headers=self.headers)
+
+    def post(self, path, body, **headers):
+        return request(self.url + path, body.encode(), headers=self.headers | headers)
+
+    def upload(self, **fields):
+        part = '--B\r\nContent-Disposition: form-data; name="{}"; filename="f.csv"\r\n\r\n{}\r\n'
+        body = "".join(part.format(*field) for field in ({"csrf": self.csrf} | fields).items()) + "--B--\r\n"
+        return self.post("/console/settle", body, **{"content-type": "multipart/form-data; boundary=B"})
+
+
+def test_in_the_console_a_plan_needs_a_second_person(box):
+    write_tokens(box, "acme", "other")
+    with (box.dir / "tokens.toml").open("a") as file:
+        for name, operation, permission in [
+            ("clerk", "pay", "reconcile"),
+            ("mail", "mail", "reconcile"),
+            ("app", "*", "claim"),
+        ]:
+            grant = f'tenant = "acme"\noperations = ["{operation}"]\npermissions = ["{permission}"]'
+            file.write(f'[[token]]\ntoken = "{token(name)}"\n{grant}\n')
+    [node] = form([Node(box, config="console.two_person = true").start()])
+    queue = Queue(box, node, "acme")
+    ran = queue.hold("ran")
+    queue.hold("lost")
+    clerk, boss, other, mail, app = (Console(node, token(name)) for name in ("clerk", "acme", "other", "mail", "app"))
+    fields = {
+        "file": f"ref\n{ran}\n",
+        "evidence": "the bank",
+        "field": "downstream_key",
+        "column": "ref",
+        "status": 201,
+    }
+    fields |= {"rest": 1, "rows": 1, "since": "2020-01-01T00:00", "as_of": now()}
+    assert (
+        clerk.upload(**fields, csrf="wrong").status
+        == app.upload(**fields).status
+        == app.get("/console/export").status
+        == 403
+    )
+    # This token can't read the policy, and the wait is not guessed.
+    assert "--effect-max" in clerk.upload(**fields).text.split("</div>")[0]
+    page = clerk.upload(**fields, effect_s=0).headers["location"]
+
+    def apply(person):
+        return person.post("/console/plan", f"csrf={person.csrf}&id={page.rpartition('=')[2]}").status
+
+    assert [apply(person) for person in (clerk, other, mail, app)] == [409, 404, 404, 404]
+    assert other.get(page).status == 404
+    assert "the bank" in boss.get("/console/settle").text
+    assert queue.held() == ["lost", "ran"]
+    assert apply(boss) == 303
+    until(lambda: "Applied 2 of 2" in clerk.get(page).text, "the plan to be applied")
+    assert queue.held() == []
+    assert re.search(r"found by \S+\) \(confirmed by ", json.dumps(queue.call("history", "lost")))
+
+
+@pytest.mark.slow
+def test_ten_thousand_keys_take_two_commands(box):
+    nodes = start_cluster(box)
+    queue = Queue(box, nodes[0], "acme")
+    text = "\n".join(["ref", *queue.hold_many(10_000)[::2000], *(str(uuid.uuid4()) for _ in range(20_000)), ""])
+    started = time.monotonic()
+    assert totals(queue.rest(text, "downstream_key=ref")) == (5, 9995, 0)
+    planned = time.monotonic()
+    assert queue.apply() == {"completed": 5, "no_effect": 9995, "refused": []}
+    print(f"dry run {planned - started:.1f} s, apply {time.monotonic() - planned:.1f} s, load {os.getloadavg()[0]:.1f}")
+    assert queue.held() == []
+
+
+@pytest.mark.slow
+def test_a_run_resumes_after_the_cluster_was_lost_midway(box):
+    [node] = start_cluster(box, 1)
+    queue = Queue(box, node, "acme")
+    queue.rest(f"ref\n{queue.hold_many(3000)[-1]}\n", "downstream_key=ref")
+    run = box.spawn("apply", SEMEL, "resolve", "--apply=f.csv.plan", "--timeout=1s")
+    until(lambda: "state" not in queue.call("get", "order-0"), "the first verdict")
+    node.kill()
+    assert run.wait() == 3
+    assert "repeat this command to resume" in run.log.read_text()
+    node.start().wait_ready()
+    assert queue.held()
+    assert queue.apply() == {"completed": 1, "no_effect": 2999, "refused": []}
+    assert queue.held() == []
+    assert box.run("audit", "export").stdout.count("resolved") == 3000
