@@ -95,7 +95,7 @@ fn is_url(text: &str) -> bool {
 }
 
 /// The UUID form of a downstream key. `tests/vectors/downstream-uuid.json` pins it.
-fn downstream_uuid(key: &str) -> String {
+pub(crate) fn downstream_uuid(key: &str) -> String {
     let mut bytes: [u8; 16] = *Sha256::digest(key).first_chunk().expect("16 of 32 bytes");
     bytes[6] = (bytes[6] & 0x0f) | 0x40;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;

@@ -3,15 +3,14 @@
 use std::{collections::BTreeMap, fmt};
 
 use semel_core::{
-    id::{Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
+    id::{Key, Operation, Position, Principal, RecordId, Tenant, Time},
     json::Json,
     services::selects,
 };
-use sha2::{Digest, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{Error, fail};
-use crate::service::answer::Record;
+use crate::service::{answer::Record, search::downstream_uuid};
 
 /// A restore moves the log position to its Unix time in ms, shifted left by this many bits.
 const RESTORE_SHIFT: u32 = 20;
@@ -109,11 +108,7 @@ impl Held {
     }
 
     pub(super) fn downstream_uuid(&self) -> String {
-        let digest = Sha256::digest(&self.downstream_key);
-        let mut bytes: [u8; 16] = std::array::from_fn(|at| digest[at]);
-        bytes[6] = (bytes[6] & 0x0f) | 0x40;
-        bytes[8] = (bytes[8] & 0x3f) | 0x80;
-        Uuid(bytes).hyphenated()
+        downstream_uuid(&self.downstream_key)
     }
 
     /// The record in a message.

@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use semel_core::{
-    id::{Key, Operation, Position, Principal, RecordId, Tenant, Time},
-    json::Json,
-};
+use semel_core::id::{Key, Operation, Position, Principal, RecordId, Tenant, Time};
 
 use super::*;
 
@@ -79,21 +76,6 @@ fn a_request_that_may_have_had_another_name_stays_held() {
     let records = [held(0, "a"), Held { reason: "other_name".to_owned(), ..held(1, "b") }];
     let plan = plan(b"key\na\n", rest("key", 1, 1_000_000), &records).unwrap();
     assert_eq!(plan.left.into_keys().collect::<Vec<_>>(), [Left::OtherName]);
-}
-
-#[test]
-fn downstream_uuids_match_the_shared_vectors() {
-    let file = Json::parse(include_bytes!("../../../../tests/vectors/downstream-uuid.json")).unwrap();
-    let Json::Array(vectors) = &file else { panic!("{file}") };
-    let text = |vector: &Json, name| vector.member(name).and_then(Json::as_str).unwrap_or_default().to_owned();
-    let whole: Vec<_> = vectors.iter().filter(|vector| text(vector, "step").is_empty()).collect();
-    assert!(!whole.is_empty());
-    for vector in whole {
-        assert_eq!(
-            Held { downstream_key: text(vector, "downstream_key"), ..held(0, "a") }.downstream_uuid(),
-            text(vector, "uuid")
-        );
-    }
 }
 
 proptest! {
