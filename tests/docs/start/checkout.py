@@ -8,6 +8,7 @@ To add a language, add its page with the headings of `OUTLINE`. These blocks cou
 - A `console` block must succeed and print what the page says, where a line `…` stands for any lines.
 
 The shell starts in a stand-in for the repository. Free ports replace those of `PORTS` in commands and files.
+A page that asks for `DATABASE_URL` gets an empty PostgreSQL database there.
 A page with the comment `<!-- quick test -->` must also work with the tests' own Python packages instead of its
 installation, and scripts/test then runs it without the crash test.
 """

@@ -4,7 +4,7 @@ import re
 
 import pytest
 from checkout import OUTLINE, PAGES, QUICK, Reader, blocks
-from kit import ROOT
+from kit import ROOT, start_postgres
 
 
 def each(pages):
@@ -30,6 +30,8 @@ def test_a_retry_is_replayed(box, page):
 @each(PAGES)
 def test_from_installing_to_a_passing_crash_test(box, page):
     reader = Reader(box)
+    if "`DATABASE_URL`" in page.read_text():
+        reader.run(f"export DATABASE_URL={start_postgres(box)}")
     for block in blocks(page):
         reader.follow(block)
 
