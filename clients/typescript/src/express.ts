@@ -27,7 +27,16 @@ declare global {
 export type IdempotencyOptions = StaticOptions<Request>;
 
 /**
- * Idempotency-Key middleware for Express. Mount it after authentication.
+ * Idempotency-Key middleware for Express. Mount it after authentication. To see errors, it wraps the router's `Layer`.
+ *
+ * After a body parser it uses `req.rawBody`, or rebuilds the body from `req.body`. If that respells it, as with an
+ * integer from 2^53 on, a repeated member or `a[]=1&a[]=2`, a retry through the proxy or another SDK gets 422 and no
+ * `duplicateWindowSeconds` matches there. It decompresses gzip, deflate and br, but not zstd.
+ *
+ * If the caller leaves, a file is read to its end and recorded. So is a stream without Content-Length, unless it may
+ * have ended early, which leaves the key indeterminate. That is assumed over HTTP/2; if the handler listens for `close`
+ * or reads `res.destroyed`, as `pipeline()`, a later `compression` and NestJS's `@Sse()` do; and if a piped stream
+ * starts after the caller has left, is then silent for 10 s, or outgrows `maxResponseBytes`.
  *
  * @example
  * app.use(idempotency(new Semel(), { principal: (req) => req.user.id }));

@@ -33,6 +33,7 @@ const HOOKED = Symbol('semel.hooked');
 
 /**
  * Idempotency-Key plugin for Fastify. Await it before declaring routes, so that it runs after their own hooks.
+ * A stream whose caller has left is treated as in `semel/express`.
  *
  * @example
  * await app.register(idempotency(new Semel(), { principal: (request) => request.user.id }));

@@ -116,7 +116,8 @@ async function run(c: Context, next: Next, recorder: Recorder): Promise<void> {
 }
 
 /**
- * Idempotency-Key middleware for Hono. Mount it after authentication.
+ * Idempotency-Key middleware for Hono. Mount it after authentication. If the caller leaves, a stream is read to its end
+ * and recorded, and `c.req.raw.signal` aborts only afterwards.
  *
  * @example
  * app.use(idempotency(new Semel(), { principal: (c) => c.get('jwtPayload').sub }));

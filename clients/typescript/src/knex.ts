@@ -37,7 +37,12 @@ interface Joined {
   settled: Promise<unknown>;
 }
 
-/** Exactly one effect for operations whose whole effect is one transaction in PostgreSQL, MySQL or MariaDB. */
+/**
+ * Exactly one effect for operations whose whole effect is one transaction in PostgreSQL, MySQL or MariaDB.
+ *
+ * A handler's write through the Knex instance instead of `tx` is rejected, as is DDL in MariaDB. Writes through another
+ * instance, or in a function that a SELECT calls, are not seen. For a nested transaction, use `tx.transaction()`.
+ */
 export class Receipts extends BaseReceipts<Knex.Transaction> {
   readonly #knex: Knex;
   readonly #joinTimeoutMs: number;
@@ -53,7 +58,13 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
 
   /**
    * Runs handlers in a savepoint of your transaction, and never repeats them. A key completes once the outermost
-   * transaction has committed. After a rollback, a retry runs.
+   * transaction has committed. After a rollback, a retry runs. After `joinTimeoutMs`, a retry reads the receipt.
+   *
+   * `knex.transaction()` rejects if the database rolled it back because of an error that you caught. With a manual
+   * `trx.commit()`, await `trx.executionPromise` too, because Knex reports a failed commit only there.
+   *
+   * A protected route's success is sent only once every joined run has committed. After a rollback or 5 s, the caller gets
+   * a 502 and `onFailure` applies, so don't commit in the response's `finish` event.
    *
    * @example
    * await knex.transaction((trx) => receipts.transacting(trx).run(params, (tx) => tx('orders').insert(order)));

@@ -232,6 +232,10 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
 /**
  * Protects a route, or every route of a controller. The key is claimed after the guards, and the response is recorded
  * after interceptors and exception filters. A route's options override its controller's and those of `SemelModule`.
+ *
+ * The handler runs at most once for a request: an interceptor that retries gets the first error again. On a replay or a
+ * rejection, outer interceptors see `IdempotencyResponse`. The OpenAPI document of `@nestjs/swagger` lists the key's header.
+ * A default principal such as `0` or `guest` counts as no user.
  */
 export function Idempotent<Request = NestRequest>(
   options: IdempotencyOptions<Request> = {},

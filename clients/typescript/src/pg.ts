@@ -74,7 +74,14 @@ class PgDatabase implements Database<PoolClient> {
   }
 }
 
-/** Exactly one effect for operations whose whole effect is one PostgreSQL transaction. */
+/**
+ * Exactly one effect for operations whose whole effect is one PostgreSQL transaction.
+ *
+ * `BEGIN`, `COMMIT` and `ROLLBACK` on `tx` are rejected, as is any query after the handler has failed. To replay a business
+ * refusal, return it, after rolling back to a savepoint of your own. A write on another connection is refused in a step,
+ * and otherwise logged once, if it goes to the same database through the same copy of `pg`. To see it, the SDK wraps
+ * `Client.query` and `Pool.connect`.
+ */
 export class Receipts extends BaseReceipts<PoolClient> {
   constructor(semel: Semel, pool: Pool, options: ReceiptsOptions = {}) {
     super(semel, new PgDatabase(pool, postgresSettings(options)), options);

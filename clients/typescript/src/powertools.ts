@@ -49,7 +49,11 @@ export interface SemelPersistenceOptions extends RecoveryOptions, RenameOptions 
   labels?(event: unknown): Record<string, string | number | undefined>;
 }
 
-/** Unlike the DynamoDB layer, this one runs a handler again after it threw or timed out only if `onFailure` allows it. */
+/**
+ * Unlike the DynamoDB layer, this one runs a handler again after it threw or timed out only if `onFailure` allows it, and
+ * a key past `expiresAfterSeconds` does not run again within the evidence window. Semel's errors are the `cause` of an
+ * `IdempotencyPersistenceLayerError`. A kept HTTP event loses `requestContext`, `cookies`, `rawQueryString` and credentials.
+ */
 export class SemelPersistenceLayer extends BasePersistenceLayer {
   readonly #semel: Semel;
   readonly #options: SemelPersistenceOptions;
@@ -199,7 +203,8 @@ export class SemelPersistenceLayer extends BasePersistenceLayer {
 
 /**
  * Powertools' `makeIdempotent`, plus what a persistence layer cannot do alone: `NoEffectError` frees the key,
- * `onFailure: 'retry'` need not wait after an error, and a durable function is rejected before it runs.
+ * `onFailure: 'retry'` need not wait after an error, and a durable function is rejected before it runs. With
+ * Powertools' own, a durable function's replay enters the handler if its key has completed.
  */
 export const makeIdempotent: typeof makePowertoolsIdempotent = (handler, options) => {
   async function observed(this: unknown, ...args: unknown[]): Promise<unknown> {

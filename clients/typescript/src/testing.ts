@@ -18,7 +18,11 @@ export interface TestKit {
   reset(): void;
   /** The next such call is applied, but its answer is lost. Defaults to `complete`. */
   loseAnswer(call?: (typeof CALLS)[number]): void;
-  /** The next outcome never reaches the store. Its caller gets an error, and its key is left as after a crash. */
+  /**
+   * The next outcome never reaches the store. Its caller gets an error, and its key is left as after a crash, except that
+   * `onLapse: 'retake'` does not apply. A crash of a step, or of a run whose key contains a route's `downstreamKey`, also
+   * ends its request's attempt.
+   */
   crashAfterEffect(): void;
   /** Every call fails at once as unavailable while `during` runs. */
   storeDown<T>(during: () => T | PromiseLike<T>): Promise<T>;

@@ -9,6 +9,14 @@ export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
  * Exactly one effect for operations whose whole effect is one transaction in PostgreSQL, MySQL or MariaDB. While a handler
  * runs, every repository, manager and query builder that it uses from this `DataSource` works in that transaction.
  *
+ * A transaction inside the handler becomes a savepoint, which subscribers don't see. These are refused: another isolation
+ * level than the `DataSource`'s; a rollback that would undo another manager's write; a write through a query runner or
+ * transaction from before the run; and a return while a query runs or a new query runner is unreleased.
+ *
+ * A refusal is a `ConfigurationError`, and rolls back even if the handler catches it. `run` cannot be nested, and joins no
+ * transaction around it. Work that outlives a failed handler can no longer write; after a successful one, it writes outside
+ * the transaction. The ORM's `schema` option does not apply to the receipts, so set `table: 'schema.name'`.
+ *
  * @example
  * const receipts: Receipts<DataSource> = new Receipts(semel, dataSource);
  * await receipts.run(params, () => orders.save({ item }));

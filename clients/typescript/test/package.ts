@@ -16,6 +16,8 @@ const pages = read('clients/typescript/README.md') + read('docs/guides/queues.md
 const examples = [...pages.matchAll(/```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/gs)].map(
   ([, code = '', output = '']) => ({ code, output }),
 );
+/** The example that runs before any framework is installed. */
+const first = examples.find(({ code }) => code.startsWith("import { Semel } from 'semel';\n\n")) ?? assert.fail();
 
 const node = await startNode();
 const env: NodeJS.ProcessEnv = {
@@ -41,7 +43,7 @@ const install = (...packages: string[]) =>
 test('the tarball alone works from ESM and CommonJS', async () => {
   write('package.json', '{ "private": true }');
   await install(tarball);
-  assert.equal(await run('node', write('first.mjs', String(examples[0]?.code))), examples[0]?.output);
+  assert.equal(await run('node', write('first.mjs', first.code)), first.output);
   const code = "new (require('semel').Semel)().run({ operation: 'a', key: 'b', request: null }, () => 7)";
   assert.equal(await run('node', write('first.cjs', `${code}.then(({ value }) => console.log(value))`)), '7\n');
 });
@@ -73,7 +75,7 @@ test('the examples type-check, and every entry point loads in CommonJS', async (
   assert.equal(await run('node', '--print', "Object.keys(require('./all.cjs')).length"), `${entries.length}\n`);
 });
 
-for (const [index, { code, output }] of [...examples.entries()].slice(1)) {
+for (const [index, { code, output }] of [...examples.entries()].filter(([, example]) => example !== first)) {
   const usesPostgres = code.includes('DATABASE_URL');
   test(`example ${index + 1} prints what the page says`, { skip: usesPostgres && skipWithoutPostgres }, async (t) => {
     if (usesPostgres) {

@@ -60,7 +60,10 @@ export interface Windows {
 export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOptions, CallOptions {
   /**
    * The data that tells a retry from a different request, or `null` if the key alone counts. Without `keepRequest`, only
-   * its digest is sent.
+   * its digest is sent. Data that JSON would lose, such as private fields, is refused unless `toJSON()` covers it.
+   *
+   * A class may gain a field whose declared default is `null`, `false`, `0`, `''`, `[]` or `{}`, and retries still match
+   * across a rolling deploy. In a plain object, every member counts unless it is `undefined`.
    */
   request?: unknown;
   /** JSON pointers to parts of `request` that may differ between retries. */
@@ -94,7 +97,11 @@ export interface ClaimParams extends Omit<RunParams, 'onFailure'> {
 }
 
 export interface RunResult<T> {
-  /** The handler's result, read back from JSON so that the first call and every replay are alike. */
+  /**
+   * The handler's result, read back from JSON so that the first call and every replay are alike. A `Date` or `bigint`
+   * becomes a string, a `Buffer` base64, a `Map` an object and a `Set` an array. A result that is too large or that JSON
+   * would lose, such as a `Blob` or `NaN`, is returned as it is, and retries get `NotStoredError`.
+   */
   readonly value: Jsonified<T>;
   readonly outcome: Outcome;
   /** Whether the result is that of an earlier run. */
@@ -243,7 +250,8 @@ export class Semel {
    * Call it now and then, from any number of processes.
    *
    * `handler` runs the same steps as the request's own, and returns what a retry should get. The requests need
-   * `keepRequest`, and the token needs the permissions `reconcile` and `read_outcomes`.
+   * `keepRequest`, and the token needs the permissions `reconcile` and `read_outcomes`. A route with path parameters
+   * needs a fixed `operation`. The result is recorded with status 200, unless it is `Outcome.json(value, { status })`.
    */
   async finish(operation: string, handler: Finisher, options: FinishOptions = {}): Promise<number> {
     checkHandler(handler);
@@ -335,7 +343,8 @@ export class Semel {
 
   /**
    * Waits up to `drainTimeoutMs` until every running handler has ended and its outcome is recorded. Logs and drops what is
-   * left. Call it after you stop taking work, and before you close the database or call `process.exit()`.
+   * left. Call it after you stop taking work, and before you close the database or call `process.exit()`. A process that
+   * runs out of work waits for the outcomes by itself, as does `app.close()` in Fastify and NestJS.
    */
   async close(): Promise<void> {
     await this.transport.reports.close();

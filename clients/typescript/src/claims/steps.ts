@@ -54,6 +54,9 @@ type Result<T, Optional extends boolean> = Jsonified<T> | (Optional extends true
  *
  * A step that has finished does not run again: a retry gets its stored result. So return a definite refusal, such as a
  * declined card, as a result. Steps may run side by side, as in `Promise.all`.
+ *
+ * Return plain data. A `Response`, `Error`, `Blob` or stream does not compile, and an instance of a class with
+ * `@Exclude()` is refused, because a replay would lose that.
  */
 export class Steps {
   /** @internal */

@@ -45,7 +45,10 @@ export interface ImportParams<Row>
   batchSize?: number;
   /** Batches handled at once. Defaults to 1. */
   concurrency?: number;
-  /** How long a batch waits for rows that another run owns, such as a killed one. Defaults to two leases. */
+  /**
+   * How long a batch waits for rows that another run owns, such as a killed one. Defaults to two leases.
+   * With `onFailure: 'retry'`, set it above the lease plus `effect_ms_max`, 90 s by default.
+   */
   waitMs?: number;
   /** Called after each batch. */
   onProgress?: (report: Readonly<ImportReport<Row>>) => void;

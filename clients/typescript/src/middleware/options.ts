@@ -84,7 +84,10 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   maxBufferedBytes?: number;
   /** A larger response is sent but not replayed. Defaults to 1 MiB. */
   maxResponseBytes?: number;
-  /** How long to try Semel before answering 503. Defaults to 5 seconds. */
+  /**
+   * How long to try Semel before answering 503. Defaults to 5 seconds. If Semel grants the claim, goes down
+   * before it answers, and stays down past the lease, the key can become indeterminate although the route did not run.
+   */
   storeTimeoutMs?: number;
   /** How long a handler may go on after its connection closed before the key is indeterminate. Defaults to 5 minutes. */
   abandonAfterMs?: number;

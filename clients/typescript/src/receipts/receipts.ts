@@ -117,7 +117,11 @@ export class BaseReceipts<Tx> {
   /**
    * Like `Semel.run`, inside a transaction. An error rolls it back, and a retry after an error or a crash replays the
    * receipt or runs. The handler must act only through `tx` and must not end the transaction. It is called again after a
-   * deadlock, a serialization failure or a lost COMMIT that did not commit.
+   * deadlock, a serialization failure or a lost COMMIT that did not commit, up to three times, even if it caught the error.
+   * Once MySQL or MariaDB has rolled back by itself, every later statement fails instead of committing alone.
+   *
+   * After the commit it tries for at most 2 s to record the result, and leaves the rest to the background. So does a route
+   * with `onFailure` whose handler has committed a receipt. A step always waits.
    */
   run<T>(params: Params, handler: Handler<Tx, T>): Promise<RunResult<T>> {
     return this.prepare(params, handler, async (prepared, observed) => {

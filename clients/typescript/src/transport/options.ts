@@ -14,7 +14,7 @@ export interface SemelOptions {
   tenant?: string;
   /** Whose resolver may settle this client's keys. Defaults to `SEMEL_SERVICE`. */
   service?: string;
-  /** CA bundle, as a path or PEM text. Defaults to `SEMEL_CA`, then to the roots that Node.js trusts. */
+  /** CA bundle, as a path or PEM text. Defaults to `SEMEL_CA`, then to the roots that Node.js trusts. A changed file is read again. */
   ca?: string;
   /** Client certificate, as a path or PEM text. Defaults to `SEMEL_CERT`. */
   cert?: string;
@@ -52,7 +52,10 @@ export interface SemelOptions {
   fetch?: typeof fetch;
   /**
    * Sends concurrent calls in one HTTP request. Defaults to `SEMEL_SHARE_REQUESTS`, then to true unless the application
-   * supplies its own `fetch` or dispatcher, which may add each caller's credentials.
+   * supplies its own `fetch` or dispatcher, which may add each caller's credentials, or the runtime is not Node.js.
+   *
+   * A lone call goes at once, and others wait for the end of the event loop's turn. A shared request runs in no caller's
+   * context and has no `tracestate`. If a gateway rejects `POST /v1/calls`, calls go singly for a minute.
    */
   shareRequests?: boolean;
   /** Receives failures that cannot be thrown to a caller. Defaults to `console`. */
