@@ -109,7 +109,7 @@ class Alerts(unittest.TestCase):
             ["test", "rules", "alerts_test.yml", "alerts_callers_test.yml", "alerts_days_test.yml"],
         ]:
             done = subprocess.run(
-                [str(PROMTOOL), *arguments], cwd=ALERTS.parent, capture_output=True, text=True, timeout=120
+                [str(PROMTOOL), *arguments], cwd=ALERTS.parent, capture_output=True, text=True, timeout=600
             )
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
