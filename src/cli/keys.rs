@@ -26,7 +26,7 @@ pub(super) enum KeysCommand {
     /// Generate a key-encryption key and add it to a key file.
     Generate(Generate),
     /// Check that a key file has every key that a data directory needs. The `install` script of `semel setup` runs this.
-    #[command(hide = true)]
+    #[command(hide = true, after_help = "Example: semel keys check seal.keys --data-dir /var/lib/semel")]
     Check {
         /// The key file.
         file: PathBuf,
