@@ -8,6 +8,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
+// Run the benchmarks here and in semeltest with a release build in SEMEL_BIN: go test -run "^$" -bench . . ./semeltest
 func BenchmarkImport(b *testing.B) {
 	const rows = 4096
 	for _, concurrency := range []int{1, 4} {

@@ -20,7 +20,7 @@ const (
 	// ActionAck means that the message has taken effect, now or earlier, or that its key was cancelled.
 	ActionAck Action = "ack"
 	// ActionRetry means that the message should be handled again after [Decision.Delay]. Unless its handler has failed, keep
-	// the delivery and call again, as the README shows. A broker counts each redelivery, and at its limit may drop the message.
+	// the delivery and call again, as the example of [Consume] shows. A broker counts each redelivery, and at its limit may drop the message.
 	ActionRetry Action = "retry"
 	// ActionDeadLetter means that no redelivery can succeed.
 	ActionDeadLetter Action = "dead_letter"

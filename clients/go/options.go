@@ -69,7 +69,11 @@ func (t *toggle) read(getenv func(string) string, name string) error {
 func (t toggle) or(fallback bool) bool { return t.on || !t.isSet && fallback }
 
 // WithShareRequests says whether concurrent calls may share an HTTP request. The default is SEMEL_SHARE_REQUESTS, and then
-// true, except with [Config.WrapTransport]: a shared request has no caller's context.
+// true, except with [Config.WrapTransport]: a shared request has no caller's context, so it carries no tracestate and runs
+// no httptrace hooks. Each call keeps its own deadline, cancellation, retries, errors and traceparent.
+//
+// While two requests are in flight, a call waits up to 1 ms for others to join it. Waiting claims and bodies above 16 KiB
+// go alone. If a gateway refuses POST /v1/calls, all calls go alone, and the client tries again after 60 s.
 func WithShareRequests(share bool) Option {
 	return func(s *settings) { s.shareRequests = toggle{on: share, isSet: true} }
 }

@@ -44,7 +44,8 @@ func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 }
 
 // Run is [semelsql.Join] if db is in a transaction, and otherwise [semelsql.Run]. The handler must write through the
-// *gorm.DB that it gets, on which Transaction makes a savepoint.
+// *gorm.DB that it gets, on which Transaction makes a savepoint. A write outside that transaction is refused if it has
+// the context of the handler or of its protected request, and is unprotected otherwise.
 func Run[T any](
 	ctx context.Context, receipts *semelsql.Receipts, db *gorm.DB, params semel.Params,
 	handler func(context.Context, *gorm.DB) (T, error),

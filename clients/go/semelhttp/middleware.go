@@ -1,5 +1,3 @@
-// Package semelhttp is net/http middleware for the Idempotency-Key header. It answers as semel proxy does, by the rules
-// in docs/reference/http-contract.md.
 package semelhttp
 
 import (

@@ -20,7 +20,13 @@ const stepWait = 10 * time.Second
 // Step panics if ctx is not a protected handler's, since a retry would then repeat the step. It also panics if the attempt
 // has asked for this step before, since the second would be skipped as a replay. To retry a step, reuse its parameters.
 //
-// New routes should use [WithSteps], whose steps find the records that were made with the same name and ids.
+// If every effect of the route has such a receipt, give the route a client with [semel.OnFailureResend] and a ResendFor of
+// a day, and the receipts the plain client. If the receipt is in your own transaction, a status below 400 counts only once
+// that has committed, and otherwise becomes a 502. To undo the writes and still succeed, return semelsql.ErrDeclined.
+//
+// New routes should use [WithSteps], whose steps find the records that were made with the same name and ids. To move a
+// route, replace Run with Transaction, and remove OnFailure from its client. A request that had failed before stays held,
+// so let retries finish those first.
 func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 	work := call.WorkFrom(ctx)
 	if work == nil {

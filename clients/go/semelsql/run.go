@@ -25,7 +25,11 @@ type Tx interface {
 // declares [semel.OnFailureReceipt], so a retry after a crash takes the key over, and replays the receipt or runs.
 //
 // An error from the handler rolls back and has [semel.CodeNoEffect]. After a serialization failure, a deadlock or a lost
-// COMMIT, the handler is called again in a new transaction.
+// COMMIT, the handler is called again in a new transaction, as it is after a lock timeout with innodb_rollback_on_timeout.
+// That holds even if the handler ignored the error: in MySQL, autocommit is off until the transaction ends.
+//
+// A handler's COMMIT or ROLLBACK is refused. If it commits in another way, as DDL does in MySQL, retries get
+// [semel.CodeNotStored].
 func Run[T any](
 	ctx context.Context, receipts *Receipts, params semel.Params, handler func(context.Context, Tx) (T, error),
 ) (semel.Result[T], error) {
@@ -49,6 +53,10 @@ func Transaction[T any](
 // only if the transaction has committed by then.
 //
 // The handler is called at most once. Its error undoes its own writes, or else rolls back the whole transaction.
+//
+// The transaction may last 10 minutes, and the key is settled through another connection of the pool. If MySQL rolls the
+// transaction back, the handler's later statements are refused. Prepared statements bypass that check, so return their
+// errors: after an ignored deadlock, they commit without a receipt.
 func Join[T any](
 	ctx context.Context, receipts *Receipts, tx Tx, params semel.Params, handler func(context.Context, Tx) (T, error),
 ) (none semel.Result[T], err error) {

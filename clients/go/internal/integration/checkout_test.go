@@ -1,6 +1,6 @@
 package integration
 
-// The program in docs/steps.md.
+// The program that the README's steps are taken from.
 
 import (
 	"context"

@@ -16,25 +16,23 @@ import (
 
 // snippetHeader completes the README's examples that are not whole programs.
 const snippetHeader = `package main
-import ("context"; "database/sql"; "encoding/json"; "errors"; "fmt"; "iter"; "net/http"; "testing"; "time")
+import ("context"; "iter"; "net/http"; "testing")
 import semel "github.com/semel-db/semel/clients/go"
 import "github.com/semel-db/semel/clients/go/semelhttp"
-import "github.com/semel-db/semel/clients/go/semelsql"
+import _ "github.com/semel-db/semel/clients/go/semelsql"
 import "github.com/semel-db/semel/clients/go/semeltest"
 `
 
 // optionalHeader completes those that need the optional modules.
 const optionalHeader = `package shop
-import ("context"; "net/http"; "github.com/gin-gonic/gin"; "github.com/labstack/echo/v4"; "go.opentelemetry.io/otel"; "gorm.io/gorm")
+import ("github.com/gin-gonic/gin"; "github.com/labstack/echo/v4")
 import semel "github.com/semel-db/semel/clients/go"
 import "github.com/semel-db/semel/clients/go/semelecho"
 import "github.com/semel-db/semel/clients/go/semelgin"
-import "github.com/semel-db/semel/clients/go/semelgorm"
+import _ "github.com/semel-db/semel/clients/go/semelgorm"
 import "github.com/semel-db/semel/clients/go/semelhttp"
-import "github.com/semel-db/semel/clients/go/semelotel"
-import "github.com/semel-db/semel/clients/go/semelpgx"
-import ("github.com/jackc/pgx/v5"; "github.com/jackc/pgx/v5/pgxpool")
-import "github.com/semel-db/semel/clients/go/semelsql"
+import _ "github.com/semel-db/semel/clients/go/semelotel"
+import _ "github.com/semel-db/semel/clients/go/semelpgx"
 `
 
 func TestPackage(t *testing.T) {
@@ -49,8 +47,13 @@ func TestPackage(t *testing.T) {
 	}
 	blocks := map[string][]string{}
 	for _, match := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(read("README.md"), -1) {
-		if match[1] == "go" && regexp.MustCompile(`semel(gin|echo|gorm|otel|pgx)`).MatchString(match[2]) {
+		switch {
+		case strings.HasPrefix(match[2], "package main"):
+			match[1] = "program"
+		case strings.Contains(match[2], "semelgin.New"):
 			match[1] = "optional"
+		case strings.Contains(match[2], "*Checkout"): // It is compiled and run in this package.
+			continue
 		}
 		blocks[match[1]] = append(blocks[match[1]], match[2])
 	}
@@ -72,8 +75,8 @@ func TestPackage(t *testing.T) {
 		"checkout": strings.ReplaceAll(blocks["sh"][0], "/path/to/semel", `"$CHECKOUT"`),
 	} {
 		project := t.TempDir()
-		write(filepath.Join(project, "main.go"), blocks["go"][0])
-		write(filepath.Join(project, "snippets.go"), snippetHeader+strings.Join(blocks["go"][1:], "\n"))
+		write(filepath.Join(project, "main.go"), blocks["program"][0])
+		write(filepath.Join(project, "snippets.go"), snippetHeader+strings.Join(blocks["go"], "\n"))
 		shell := exec.Command("sh", "-ec", "go mod init shop\n"+install+"\ngo run .")
 		shell.Dir, shell.Stderr = project, t.Output()
 		shell.Env = append(shell.Environ(), "GOPROXY=file://"+proxy, "GOSUMDB=off", "GOFLAGS=-modcacherw",
@@ -85,7 +88,7 @@ func TestPackage(t *testing.T) {
 
 	project, install := t.TempDir(), blocks["sh"][0]
 	for _, name := range []string{"semelgin", "semelecho", "semelgorm", "semelotel", "semelpgx"} {
-		install += strings.ReplaceAll(blocks["sh"][1], "semelgin", name)
+		install += strings.ReplaceAll(blocks["sh"][0], "clients/go", "clients/go/"+name)
 	}
 	write(filepath.Join(project, "snippets.go"), optionalHeader+strings.Join(blocks["optional"], "\n"))
 	install = strings.ReplaceAll(install, "/path/to/semel", `"$CHECKOUT"`)

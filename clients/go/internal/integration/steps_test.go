@@ -102,9 +102,11 @@ func firstTime(at string, fail func() error) func(string) error {
 	}
 }
 
-func TestStepsPageHasTheTestedProgram(t *testing.T) {
-	_, program, _ := strings.Cut(string(test.Must(os.ReadFile("checkout_test.go"))), ")\n\n")
-	test.Equal(t, strings.Contains(string(test.Must(os.ReadFile("../../docs/steps.md"))), "```go\n"+program+"```"), true)
+func TestReadmeHasTheTestedSteps(t *testing.T) {
+	const start = "func (c *Checkout) place"
+	_, rest, found := strings.Cut(string(test.Must(os.ReadFile("checkout_test.go"))), start)
+	function, _, _ := strings.Cut(rest, "\n}\n")
+	test.Equal(t, found && strings.Contains(string(test.Must(os.ReadFile("../../README.md"))), "```go\n"+start+function+"\n}\n```"), true)
 }
 
 func TestCheckoutFinishesAfterAFailureAtEachPoint(t *testing.T) {

@@ -1,0 +1,34 @@
+// Package semel is the Go client of Semel, a replicated idempotency store. It makes retries safe: a request takes
+// effect at most once, and every retry gets the first result.
+//
+// [Run] protects a function, [Consume] a message handler and [Import] a bulk load. [RunSteps] is for a function with
+// several effects. [Client.WithRecovery] says what a retry does after a failure, and [NewResolverHandler] settles keys
+// whose outcome is unknown. Package semelhttp has net/http middleware, and package semelsql runs a database transaction
+// exactly once.
+//
+// # Values
+//
+// [Params.Request] counts as its JSON, and a result is stored as JSON, which every other Semel client can replay.
+//
+//   - A request is refused before the claim if JSON would drop some of its data: an unexported or shadowed field that is
+//     set, a field beside an embedded time.Time, a string that is masked or not UTF-8, or a big.Int that is not behind a
+//     pointer. A request's own MarshalJSON must cover all that matters.
+//   - A result that would lose data goes to the first caller, and retries get [CodeNotStored]. So does a type that cannot
+//     read what its own MarshalJSON or MarshalText writes. A big.Int that is not behind a pointer replays, except in a map.
+//   - In an any, numbers, times, and slices and maps of them replay with the same types. A type of your own counts as its
+//     JSON, and replays as a json.RawMessage.
+//   - A mutex and a field tagged `json:"-"` are left out. A step refuses a result type with such an exported field.
+//   - A replayed time has the same instant and offset. An empty slice or map under omitempty comes back as nil.
+//   - A deploy may add a field to a request's struct: while it has its zero value, retries match in both directions. In a
+//     map, nil and absent differ. FORMAT.md has the details.
+//
+// # Outages
+//
+// A claim rides out an election. Once the store has failed for 4 s, claims fail at once with [CodeUnavailable], while
+// one at a time checks whether it is back. An outcome that the store does not take within [Config.RecordTimeout] waits
+// in memory, and its caller gets [CodeUnrecorded]. Over HTTP both are a 503.
+//
+// A committed receipt does not wait: after one try of at most 1 s its outcome is queued, and the caller gets the value
+// without an error. The same goes for a route's status below 400, if the request has such a receipt and its [OnFailure]
+// lets a retry run. Steps and their responses always wait.
+package semel
