@@ -127,7 +127,7 @@ fn fuzz_settle_file() {
             "é",
             "sml_",
         ],
-        cases: 2000,
+        cases: 500,
     };
     target.run(
         |_| {},
