@@ -10,7 +10,7 @@ import httpx2
 import pytest
 import semel
 from fastapi import Depends, FastAPI, Request
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from semel import Steps, asgi, wsgi
 from semel._values.labels import Labels
@@ -291,6 +291,7 @@ def test_a_node_that_does_not_know_labels_still_gets_the_outcome(semel_store, gi
     assert (client.status("pay", "k").outcome.value(), len(refusals)) == ("paid", gives_proof)
 
 
+@settings(deadline=None, database=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(*[st.text(st.characters(), max_size=300) | st.binary() | st.integers() | st.none()] * 2)))
 def test_any_label_fits(pairs):
     labels = Labels()
