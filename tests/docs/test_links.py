@@ -13,7 +13,8 @@ PAGES = [
     *ROOT.glob("clients/*/README.md"),
     *ROOT.glob("clients/*/docs/*.md"),
     *ROOT.glob("examples/*/README.md"),
-    ROOT / "conformance" / "http" / "NAMES.md",
+    *ROOT.glob("conformance/http/*.md"),
+    ROOT / "benches" / "README.md",
     ROOT / "simulation" / "README.md",
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
