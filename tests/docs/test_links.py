@@ -9,7 +9,8 @@ from typing import Set
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [
-    *(ROOT / name for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "src/ARCHITECTURE.md")),
+    *(ROOT / name for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md")),
+    *ROOT.glob("src/*.md"),
     *ROOT.glob("clients/*/README.md"),
     *ROOT.glob("clients/*/docs/*.md"),
     *ROOT.glob("examples/*/README.md"),
