@@ -15,6 +15,7 @@ PAGES = [
     *ROOT.glob("clients/*/docs/*.md"),
     *ROOT.glob("examples/*/README.md"),
     *ROOT.glob("conformance/http/*.md"),
+    ROOT / "conformance" / "CASES.md",
     ROOT / "benches" / "README.md",
     ROOT / "simulation" / "README.md",
     *sorted((ROOT / "docs").rglob("*.md")),
