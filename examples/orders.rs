@@ -1,4 +1,4 @@
-//! A service whose orders are made once for each Idempotency-Key: an axum router behind the door's layer.
+//! A service whose orders are made once for each Idempotency-Key: an axum router behind the idempotency layer.
 //!
 //! ```text
 //! semel dev                              in one terminal
@@ -22,8 +22,8 @@ use axum::{
 };
 use semel::{
     Client,
-    door::{
-        Door, IdempotencyLayer, Settings, engine,
+    proxy::{
+        IdempotencyLayer,
         route::{KeyRule, Pattern, Route, Routes},
     },
 };
@@ -41,21 +41,20 @@ async fn make_order(headers: HeaderMap, what: String) -> impl IntoResponse {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let variable = |name: &str, default: &str| env::var(name).unwrap_or_else(|_| default.to_owned());
-    let mut store = engine::patience(Client::builder().endpoint(variable("SEMEL_ENDPOINT", "http://127.0.0.1:7171")));
+    let mut store = Client::builder().endpoint(variable("SEMEL_ENDPOINT", "http://127.0.0.1:7171"));
     if let Ok(token) = env::var("SEMEL_TOKEN") {
         store = store.token(token);
     }
-    let door = Door::new(store.connect_lazy()?, Settings::default());
     // Orders without a key are refused here; elsewhere a key is looked at where there is one.
     let orders = Route { pattern: Some(Pattern::parse("POST /orders")?), key: KeyRule::Required, ..Route::default() };
-    let layer = IdempotencyLayer::new(door.clone()).routes(Routes::new(vec![orders], Route::default()));
-    let app = Router::new().route("/orders", post(make_order)).layer(layer);
+    let layer = IdempotencyLayer::connect(store)?.routes(Routes::new(vec![orders], Route::default()));
+    let app = Router::new().route("/orders", post(make_order)).layer(layer.clone());
 
     let listener = tokio::net::TcpListener::bind(variable("LISTEN", "127.0.0.1:3000")).await?;
     println!("listening on http://{}", listener.local_addr()?);
     let ended = async { drop(tokio::signal::ctrl_c().await) };
     axum::serve(listener, app).with_graceful_shutdown(ended).await?;
     // Orders whose callers have left are finished too.
-    door.drain(std::time::Duration::from_secs(30)).await;
+    layer.drain(std::time::Duration::from_secs(30)).await;
     Ok(())
 }

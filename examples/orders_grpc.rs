@@ -17,10 +17,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use semel::{
-    Client,
-    door::{Door, IdempotencyLayer, Settings, engine},
-};
+use semel::{Client, proxy::IdempotencyLayer};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{
     Request, Response, Status,
@@ -80,18 +77,18 @@ impl Service<http::Request<Body>> for Orders {
 
 async fn serve(listen: &str) -> Result<(), Box<dyn std::error::Error>> {
     let node = env::var("SEMEL_ENDPOINT").unwrap_or_else(|_| "http://127.0.0.1:7171".to_owned());
-    let mut store = engine::patience(Client::builder().endpoint(node));
+    let mut store = Client::builder().endpoint(node);
     if let Ok(token) = env::var("SEMEL_TOKEN") {
         store = store.token(token);
     }
-    let door = Door::new(store.connect_lazy()?, Settings::default());
+    let layer = IdempotencyLayer::connect(store)?;
     let listener = tokio::net::TcpListener::bind(listen).await?;
     println!("listening on http://{}", listener.local_addr()?);
     let ended = async { drop(tokio::signal::ctrl_c().await) };
-    let server = Server::builder().layer(IdempotencyLayer::new(door.clone())).add_service(Orders);
+    let server = Server::builder().layer(layer.clone()).add_service(Orders);
     server.serve_with_incoming_shutdown(TcpListenerStream::new(listener), ended).await?;
     // Orders whose callers have left are finished too.
-    door.drain(std::time::Duration::from_secs(30)).await;
+    layer.drain(std::time::Duration::from_secs(30)).await;
     Ok(())
 }
 

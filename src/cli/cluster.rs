@@ -124,8 +124,8 @@ Start the nodes at their new addresses first. If a majority has moved, name them
     /// End the quarantine after a restore or a disk rollback: unknown keys can be claimed again.
     ///
     /// Do this only when no request that the old cluster handled after the backup can still be retried.
-    #[command(after_help = "Example: semel cluster end-doubt")]
-    EndDoubt {
+    #[command(after_help = "Example: semel cluster end-quarantine", visible_alias = "end-doubt")]
+    EndQuarantine {
         #[command(flatten)]
         connection: AdminConnection,
     },
@@ -265,7 +265,7 @@ impl ClusterCommand {
             ClusterCommand::Transfer { id, connection } => {
                 change(&connection.connection(), "transfer", id_member(id), limits::CLUSTER_CHANGE_MS)
             }
-            ClusterCommand::EndDoubt { connection } => {
+            ClusterCommand::EndQuarantine { connection } => {
                 change(&connection.connection(), "end_doubt", Members::default(), 0)
             }
             ClusterCommand::Snapshot { id, connection } => snapshot(id, &connection.connection()),

@@ -20,6 +20,7 @@ mod endpoints;
 mod failure;
 mod fingerprint;
 mod health;
+mod help;
 mod inspect;
 mod jobs;
 mod keys;
@@ -53,7 +54,7 @@ mod verify;
 
 use std::{io, process::ExitCode};
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use failure::Failure;
 
 /// Make retries safe: a replicated idempotency store.
@@ -169,7 +170,7 @@ pub fn run() -> ExitCode {
     if let Some(status) = run::supervisor::run_if_requested() {
         return status;
     }
-    let cli = Cli::parse();
+    let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
     match cli.command.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),

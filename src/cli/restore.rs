@@ -73,7 +73,7 @@ use super::{
 
 The new cluster has a new id and rejects all older fences. It does not know what happened after the backup, so it \
 starts in quarantine: an unknown key runs only if its on_failure allows a repeat, or if its request shows that it \
-is new. `semel cluster end-doubt` ends the quarantine. See docs/operations/restore.md.")]
+is new. `semel cluster end-quarantine` ends the quarantine. See docs/operations/restore.md.")]
 pub(super) struct Restore {
     /// A full or continuous backup: a directory, or s3://BUCKET/PREFIX.
     #[arg(value_name = "DIR|URL")]
@@ -186,7 +186,7 @@ impl Restore {
         }
         eprintln!(
             "semel: next, repeat any `token revoke` and `forget` that the backup missed, and run `semel doctor`: it \
-             says when to run `semel cluster end-doubt`"
+             says when to run `semel cluster end-quarantine`"
         );
     }
 

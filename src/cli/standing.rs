@@ -103,7 +103,7 @@ impl Standing {
             text += "\nA disk was rolled back and acknowledged writes are missing. See docs/operations/restore.md\n";
         }
         if best.member("in_doubt") == Some(&Json::Bool(true)) {
-            text += "\nThe cluster is in doubt (in quarantine) until `semel cluster end-doubt`.\n";
+            text += "\nThe cluster is in quarantine until `semel cluster end-quarantine`.\n";
         }
         if let Some(quarantine @ Json::Object(_)) = best.member("quarantine") {
             text += &format!("{}\n{}\n", show::member(quarantine, "summary"), show::member(quarantine, "advice"));

@@ -62,7 +62,7 @@ async fn what_was_completed_before_the_backup_replays_after_the_restore() {
         let doubtful = caller.post(node, "/v1/claim", &claim(key, 1), WITHIN).await.unwrap();
         assert_eq!(doubtful.word(), "indeterminate", "{key}: {doubtful:?}");
     }
-    let ended = restored.operate(1, &["end-doubt"]).await;
+    let ended = restored.operate(1, &["end-quarantine"]).await;
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     let fresh = caller.post(node, "/v1/claim", &claim("fresh", 1), WITHIN).await.unwrap();
     assert_eq!(fresh.word(), "new", "{fresh:?}");

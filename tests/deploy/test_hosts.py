@@ -207,7 +207,7 @@ def test_a_year_with_the_manual(site):
     second.sh(f"sh {site.dir}/node-2/install --force")
     until(lambda: "--ignore-backup" in site.sh(site.init, status=1).stderr, "the reload")
     site.follow("Run the restore", page="restore")
-    site.sh(ADMIN + "semel cluster end-doubt")
+    site.sh(ADMIN + "semel cluster end-quarantine")
     assert site.clean_report().splitlines()[0] == outcome
     assert not any(site.accepts(host, "proxy") for host in site.hosts)
 
@@ -258,7 +258,7 @@ def test_mistakes_are_named_and_lose_nothing(site):
         host.sh("rm -r /var/lib/semel/*")
         host.start()
     [advice] = re.findall("`(semel restore .*)`", site.sh(site.init, status=1).stderr)
-    site.sh(f"{ADMIN}{advice}; semel cluster end-doubt", **site.s3)
+    site.sh(f"{ADMIN}{advice}; semel cluster end-quarantine", **site.s3)
     assert site.clean_report().splitlines()[0] == outcome
 
     # An admin port that only its own host can reach is named as the cause.

@@ -258,7 +258,7 @@ def restore(site):
     site.replay_all()
     assert "indeterminate" in site.order("unknown")[1]
     assert "unknown" not in site.orders
-    site.sh("kubectl -n semel exec semel-1 -- semel cluster end-doubt")
+    site.sh("kubectl -n semel exec semel-1 -- semel cluster end-quarantine")
     assert site.order("later") == (200, "receipt for later")
 
 

@@ -47,11 +47,12 @@ def table(*columns: str) -> str:
 def commands(*path: str) -> Iterator[tuple[str, str]]:
     """Yields the name and help of each command below `path` that has no subcommands."""
     text = re.sub(r" +$", "", semel(*path, "--help"), flags=re.M).strip()
-    listed = re.search(r"^Commands:\n((?:  .*\n)+)", text, re.M)
-    if listed is None:
+    heading = "Commands" if path else "(?!Options).+"
+    listed = "".join(re.findall(rf"^{heading}:\n((?:  .*\n)+)", text, re.M))
+    if not listed:
         yield " ".join(("semel", *path)), text
         return
-    for name in re.findall(r"^  (\S+)", listed[1], re.M):
+    for name in re.findall(r"^  (\S+)", listed, re.M):
         if name != "help":
             yield from commands(*path, name)
 

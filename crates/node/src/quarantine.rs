@@ -34,7 +34,7 @@ fn summary(gap: Gap) -> String {
 
 fn advice(gap: Gap) -> String {
     format!(
-        "Run `semel cluster end-doubt` once no caller or queue still retries a request from before {}, or once you \
+        "Run `semel cluster end-quarantine` once no caller or queue still retries a request from before {}, or once you \
          have recorded every lost request. Until then, resolve the held keys; see docs/operations/restore.md.",
         gap.end.text()
     )

@@ -1,7 +1,7 @@
 //! The proxy as middleware: a layer for axum, tonic and any other tower service of HTTP requests.
 //!
 //! ```no_run
-//! # mod semel { pub use {semel_client::Client, semel_proxy as door}; }
+//! # mod semel { pub use {semel_client as client, semel_proxy as proxy}; }
 //! # #[cfg(feature = "server")]
 //! async fn make_order() -> &'static str {
 //!     "made once for each Idempotency-Key"
@@ -10,13 +10,10 @@
 //! # #[cfg(feature = "server")]
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use axum::{Router, routing::post};
-//! use semel::door::{Door, IdempotencyLayer, Settings, engine};
+//! use semel::{client::Builder, proxy::IdempotencyLayer};
 //!
-//! let store = engine::patience(semel::Client::builder().endpoint("http://127.0.0.1:7171")).connect_lazy()?;
-//! let door = Door::new(store, Settings::default());
-//! let app: Router = Router::new()
-//!     .route("/orders", post(make_order))
-//!     .layer(IdempotencyLayer::new(door));
+//! let layer = IdempotencyLayer::connect(Builder::from_env()?)?;
+//! let app: Router = Router::new().route("/orders", post(make_order)).layer(layer);
 //! # Ok(()) }
 //! ```
 //!
@@ -35,6 +32,7 @@ use std::{
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use axum::{
@@ -46,7 +44,7 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri, request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
-use semel_client::{Error, OnFailure, with_traceparent};
+use semel_client::{Builder, Client, Error, OnFailure, with_traceparent};
 use tower::{Layer, Service};
 
 pub use crate::protocol::{
@@ -58,8 +56,9 @@ pub use crate::protocol::{
 };
 use crate::{
     engine::{
-        Door, Intent, Who,
+        Door, Intent, Settings, Who,
         cors::CrossOrigin,
+        patience,
         upstream::{Failure, Upstream, Way},
     },
     protocol::{
@@ -78,7 +77,7 @@ use crate::{
 type Asked = dyn Fn(&request::Parts) -> Result<Who, Problem> + Send + Sync;
 type Named = dyn Fn(&request::Parts) -> Option<String> + Send + Sync;
 
-/// Puts a door in front of services.
+/// Middleware that runs each request once for its `Idempotency-Key`. Clones share their client and their limits.
 #[derive(Clone)]
 pub struct IdempotencyLayer {
     door: Door,
@@ -93,7 +92,27 @@ pub struct IdempotencyLayer {
 }
 
 impl IdempotencyLayer {
-    /// This door: a key is looked at in POST and PATCH where there is one.
+    /// A layer that protects each POST and PATCH that has a key. It connects at the first request, and replaces the
+    /// builder's deadlines with ones that suit a server: a claim fails soon, and an outcome is reported for long.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if a setting of the builder is invalid.
+    pub fn connect(store: Builder) -> Result<Self, Error> {
+        Ok(Self::new(Door::new(patience(store).connect_lazy()?, Settings::default())))
+    }
+
+    /// The layer's client, for calls of your own.
+    pub fn client(&self) -> &Client {
+        self.door.store()
+    }
+
+    /// Waits at shutdown, for at most `timeout`, until running handlers have ended and their outcomes are recorded.
+    /// Returns whether they have.
+    pub async fn drain(&self, timeout: Duration) -> bool {
+        self.door.drain(timeout).await
+    }
+
+    /// Like [`connect`](Self::connect), for a [`Door`] with other [`Settings`].
     pub fn new(door: Door) -> Self {
         Self {
             door,
@@ -128,12 +147,12 @@ impl IdempotencyLayer {
     ///
     /// ```
     /// # mod semel { pub use semel_proxy as proxy; }
-    /// # use {semel_proxy::{Door, IdempotencyLayer}, std::time::Duration};
-    /// # fn example(door: Door) -> Result<(), semel_client::Error> {
+    /// # use {semel_proxy::IdempotencyLayer, std::time::Duration};
+    /// # fn example(store: semel_client::Builder) -> Result<(), semel_client::Error> {
     /// use semel::proxy::layer::Options;
     ///
     /// let options = Options::default().ignore_cookies(["_ga*"]).duplicate_window(Duration::from_secs(10));
-    /// let layer = IdempotencyLayer::new(door).options(options)?;
+    /// let layer = IdempotencyLayer::connect(store)?.options(options)?;
     /// # Ok(()) }
     /// ```
     ///
@@ -141,12 +160,12 @@ impl IdempotencyLayer {
     ///
     /// ```
     /// # use axum::{Extension, Router, routing::post};
-    /// # use {semel_client::Steps, semel_proxy::{Door, IdempotencyLayer, engine::Who, layer::Options}};
+    /// # use {semel_client::Steps, semel_proxy::{IdempotencyLayer, engine::Who, layer::Options}};
     /// # struct User(i64);
-    /// # fn example(door: Door) -> Result<(), semel_client::Error> {
+    /// # fn example(store: semel_client::Builder) -> Result<(), semel_client::Error> {
     /// async fn checkout(Extension(steps): Extension<Steps>, cart: String) { /* as above */ }
     ///
-    /// let layer = IdempotencyLayer::new(door)
+    /// let layer = IdempotencyLayer::connect(store)?
     ///     .who(|head| Ok(Who { tenant: None, principal: head.extensions.get().map(|User(id)| id.to_string()) }))
     ///     .options(Options::default().steps(["POST /checkout"]))?;
     /// let app: Router = Router::new().route("/checkout", post(checkout)).layer(layer);
@@ -177,12 +196,12 @@ impl IdempotencyLayer {
     ///
     /// ```
     /// # mod semel { pub use {semel_client as client, semel_proxy as proxy}; }
-    /// # use {semel_proxy::{Door, IdempotencyLayer}, std::time::Duration};
-    /// # fn example(door: Door) -> Result<(), semel_client::Error> {
+    /// # use {semel_proxy::IdempotencyLayer, std::time::Duration};
+    /// # fn example(store: semel_client::Builder) -> Result<(), semel_client::Error> {
     /// use semel::{client::OnFailure, proxy::layer::Recovery};
     ///
     /// let resend = Recovery::default().on_failure(OnFailure::Resend).resend_for(Duration::from_hours(23));
-    /// let layer = IdempotencyLayer::new(door).recovery(resend)?;
+    /// let layer = IdempotencyLayer::connect(store)?.recovery(resend)?;
     /// # Ok(()) }
     /// ```
     ///

@@ -104,7 +104,7 @@ fn quarantine(survey: &Survey) -> Finding {
     let what = "the cluster is in doubt after a restore or rollback";
     let mut shown = survey.nodes.iter().filter_map(|node| node.status.as_ref().ok()?.member("quarantine"));
     let Some(details) = shown.find(|details| **details != Json::Null) else {
-        let advice = "Reconcile the writes that may be missing (docs/operations/restore.md), then run `semel cluster end-doubt`.";
+        let advice = "Reconcile the writes that may be missing (docs/operations/restore.md), then run `semel cluster end-quarantine`.";
         return Finding::new(Warning, what, advice);
     };
     let metrics = survey.nodes.iter().filter_map(|node| node.metrics.as_ref().ok());

@@ -127,7 +127,7 @@ fn a_cluster_comes_back_from_its_backup_in_doubt_of_what_it_can_not_know() {
         restored.stop();
     }
     let restored = Running::start(&new, Forming::ByItself);
-    assert_eq!(run(&format!("cluster end-doubt --admin-endpoint {}", restored.admin())), 0);
+    assert_eq!(run(&format!("cluster end-quarantine --admin-endpoint {}", restored.admin())), 0);
     let new = restored.claim("newer", 1);
     assert_eq!(text(&new, "answer"), "new");
     assert!(text(&new, "fence").parse::<u64>().unwrap() > 1 << 60);

@@ -135,7 +135,7 @@ class Drill:
 
     async def end_quarantine(self):
         await self.each(Workload.finish)
-        await to_thread(self.site.box.run, "cluster", "end-doubt", *self.site.active[0].admin_flags())
+        await to_thread(self.site.box.run, "cluster", "end-quarantine", *self.site.active[0].admin_flags())
         await self.each(lambda shop: shop.order([shop.new_checkout()]))
 
         def none_open(**filters):

@@ -148,6 +148,6 @@ pub(super) fn keep_indeterminate(state: &mut impl State, doubt: Doubt, now: Time
         return Ok(());
     }
     let detail = "the backup has more records in progress than one call can mark as indeterminate; \
-                  repeat `semel cluster end-doubt` until it succeeds";
+                  repeat `semel cluster end-quarantine` until it succeeds";
     Err(Refusal::new(Code::Unavailable, detail))
 }

@@ -186,6 +186,10 @@ impl Door {
         }
     }
 
+    pub(crate) fn store(&self) -> &Client {
+        &self.0.store
+    }
+
     pub(crate) fn counts(&self) -> &Counts {
         &self.0.counts
     }

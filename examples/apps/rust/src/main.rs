@@ -14,8 +14,8 @@ use semel::{
     Client,
     client::{Builder, receipts::Receipts},
     proxy::{
-        Door, IdempotencyLayer, Settings,
-        engine::{self, Who},
+        IdempotencyLayer,
+        engine::Who,
         layer::{Options, Recovery},
     },
 };
@@ -34,8 +34,8 @@ struct Shop {
     mailer: mail::Mailer,
 }
 
-fn router(shop: Shop, door: Door) -> anyhow::Result<Router> {
-    let idempotent = IdempotencyLayer::new(door)
+fn router(shop: Shop, layer: IdempotencyLayer) -> anyhow::Result<Router> {
+    let idempotent = layer
         .who(|head| Ok(Who { tenant: None, principal: head.extensions.get().map(|auth::User(id)| id.to_string()) }))
         .options(Options::default().steps(["POST /api/orders"]))?
         .recovery(Recovery::default().keep_request(true))?;
@@ -52,8 +52,9 @@ fn router(shop: Shop, door: Door) -> anyhow::Result<Router> {
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt::init();
     let database = env::var("DATABASE_URL").context("set DATABASE_URL")?.parse()?;
+    let layer = IdempotencyLayer::connect(Builder::from_env()?.service("shop"))?;
     let shop = Shop {
-        semel: engine::patience(Builder::from_env()?).service("shop").connect_lazy()?,
+        semel: layer.client().clone(),
         pool: Pool::builder(Manager::new(database, tokio_postgres::NoTls)).build()?,
         http: reqwest::Client::builder().timeout(Duration::from_secs(10)).build()?,
         provider: env::var("PROVIDER_URL").unwrap_or_else(|_| "http://127.0.0.1:8090".into()),
@@ -63,11 +64,10 @@ async fn main() -> anyhow::Result<()> {
     Receipts::default().create_table(&**shop.pool.get().await?).await?;
     tokio::spawn(checkout::finish_abandoned(shop.clone()));
 
-    let door = Door::new(shop.semel.clone(), Settings::default());
     let mut terminate = signal(SignalKind::terminate())?;
     let listener = TcpListener::bind(env::var("LISTEN").as_deref().unwrap_or("127.0.0.1:3000")).await?;
     let stop = async move { terminate.recv().await.unwrap_or_default() };
-    axum::serve(listener, router(shop, door.clone())?).with_graceful_shutdown(stop).await?;
-    door.drain(Duration::from_secs(30)).await;
+    axum::serve(listener, router(shop, layer.clone())?).with_graceful_shutdown(stop).await?;
+    layer.drain(Duration::from_secs(30)).await;
     Ok(())
 }
