@@ -244,7 +244,8 @@ def commands(path=()):
     for section in re.findall(
         r"^(?!Example|Options|Arguments|Usage|Connection)[A-Z][^\n]*:\n((?:  .*\n)+)", text, re.M
     ):
-        for sub in re.findall(r"^  ([a-z][a-z-]*)(?:  |$)", section, re.M):
+        aliases = re.findall(r"\[alias(?:es)?:\s+([a-z-]+)\]", section)
+        for sub in re.findall(r"^  ([a-z][a-z-]*)(?:  |$)", section, re.M) + aliases:
             if sub != "help":
                 found |= commands((*path, sub))
     return found

@@ -100,6 +100,16 @@ def test_a_cancelled_key_of_a_route_never_runs(box):
     assert "pattern" in node.api("cancel", {"record": pattern})["detail"]
 
 
+def test_a_principal_does_not_hide_the_keys_of_an_operation_that_has_none(node):
+    def cancel(key):
+        return node.api("cancel", {"record": {"operation": "pay", "key": key, "principal": "ann"}})
+
+    node.complete("done")
+    assert "leave the principal out" in cancel("done")["detail"]
+    assert cancel("late")["state"] == cancel("later")["state"] == "cancelled"
+    assert node.claim("late")["reason"] == node.claim("later")["reason"] == "cancelled"
+
+
 def test_of_a_cancellation_and_a_claim_exactly_one_wins(node):
     def race(key):
         claim, cancel = pool.submit(node.claim, key), pool.submit(node.call, "cancel", key)

@@ -86,7 +86,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
 fn question(form: &Form) -> Markup {
     html! {
-        form.filters method="get" action=(PATH) {
+        form.filter method="get" action=(PATH) {
             @if let Some(tenant) = form.given("tenant") { (hidden("tenant", tenant)) }
             label { "Operation" input name="operation" value=(form.text("operation")) placeholder="POST /orders" required; }
             label { "Key" input name="key" value=(form.text("key")) required; }

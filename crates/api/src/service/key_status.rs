@@ -3,13 +3,15 @@
 //! The caller names the key as its application knows it. The proxy and the middleware store a folded path and a hashed
 //! principal, so those spellings are derived here and count too.
 
+use std::collections::BTreeMap;
+
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, Operation, Position, Principal, RecordId, Tenant},
     records::{
-        cancel::{Cancellation, Fate},
+        cancel::{Cancellation, Fate, is_cancelled},
         command::Command,
-        former::{Identity, Reservation},
+        former::Identity,
         late_report::PROOF_LEVEL,
         record::StateWord,
         state::State,
@@ -38,7 +40,7 @@ pub const CANCELLED: &str = "cancelled";
 /// How often a call starts again because the key's record has changed under it.
 const TRIES_MAX: u32 = 8;
 /// Records of an operation that show whether its keys have principals.
-const SAMPLE_RECORDS: usize = 32;
+const SAMPLE_RECORDS: usize = 128;
 /// No request has this digest, which a cancelled record stores as its fingerprint.
 const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
 
@@ -119,6 +121,28 @@ impl KeyRequest {
     }
 }
 
+/// What some records of a key's operations look like.
+#[derive(Clone, Copy, Default)]
+struct Sample {
+    sampled: usize,
+    with_principal: usize,
+}
+
+impl Sample {
+    fn of(replica: &Replica<impl Log>, names: &[Target]) -> Result<Self, Refusal> {
+        let operations: BTreeMap<_, _> = names.iter().map(|one| (one.record.operation, one)).collect();
+        let mut sample = Self::default();
+        for (operation, Target { names, record, .. }) in operations {
+            let heads = replica.records.read().heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
+            for (other, head) in heads.iter().filter(|(_, head)| head.grant().is_some_and(|it| !is_cancelled(it))) {
+                sample.sampled += 1;
+                sample.with_principal += usize::from(!names.opened_id(other, &head.id)?.principal.as_str().is_empty());
+            }
+        }
+        Ok(sample)
+    }
+}
+
 /// A key under all of its names.
 struct Named<'a, L> {
     replica: &'a Replica<L>,
@@ -127,6 +151,7 @@ struct Named<'a, L> {
     names: Vec<Target>,
     /// The claim that carries the names.
     claim: ClaimRequest,
+    sample: Sample,
 }
 
 impl<'a, L: Log> Named<'a, L> {
@@ -155,6 +180,18 @@ impl<'a, L: Log> Named<'a, L> {
                 caller.authorize(method, request.tenant.as_ref(), &target.id.operation)?;
             }
         }
+        let sample = Sample::of(replica, &names)?;
+        if sample.sampled > 0 && sample.with_principal == 0 {
+            // The route may have no principals at all, so a late request could come without this one.
+            let principal = Principal::parse("").expect("a principal may be empty");
+            for id in
+                names.iter().map(|one| RecordId { principal: principal.clone(), ..one.id.clone() }).collect::<Vec<_>>()
+            {
+                if names.iter().all(|known| known.id != id) {
+                    names.push(Target::under(keys.clone(), id));
+                }
+            }
+        }
         let claim = ClaimRequest {
             record: names[0].id.clone().into(),
             fingerprints: vec![Fingerprint::new(1, NO_REQUEST)],
@@ -170,7 +207,7 @@ impl<'a, L: Log> Named<'a, L> {
             ttl_ms: None,
             recovery: ClaimRecovery::default(),
         };
-        Ok(Some(Self { replica, caller, names, claim }))
+        Ok(Some(Self { replica, caller, names, claim, sample }))
     }
 
     async fn draft(&self) -> Result<Draft<'_>, Refusal> {
@@ -206,6 +243,9 @@ impl<'a, L: Log> Named<'a, L> {
         };
         let keys = &self.names[0].names;
         let target = Target::under(keys.clone(), keys.opened_id(holder, &head.id)?);
+        if target.id.principal.as_str().is_empty() && !self.names[0].id.principal.as_str().is_empty() {
+            return Err(Refusal::invalid("this key's record has no principal; leave the principal out"));
+        }
         let with_outcome = self.caller.permit(Method::GetOutcome).is_ok();
         let record = match read::record(replica, self.caller, &target, with_outcome).await {
             Err(refusal) if refusal.code == Code::NotFound => return Ok(None),
@@ -230,15 +270,7 @@ impl<'a, L: Log> Named<'a, L> {
 
     /// Refuses to say that nothing has happened under a name that no request would have had.
     fn check_plausible(&self, request: &KeyRequest) -> Result<(), Refusal> {
-        let state = self.replica.records.read();
-        let (mut sampled, mut with_principal) = (0, 0);
-        for Target { names, record, .. } in &self.names {
-            let heads = state.heads(&record.tenant, Some(record.operation), None, SAMPLE_RECORDS).found;
-            for (other, head) in heads.iter().filter(|(_, head)| Reservation::of(head).is_none()) {
-                sampled += 1;
-                with_principal += usize::from(!names.opened_id(other, &head.id)?.principal.as_str().is_empty());
-            }
-        }
+        let Sample { sampled, with_principal } = self.sample;
         if request.principal.is_none() && sampled > 0 && with_principal == sampled {
             return Err(Refusal::invalid(
                 "the keys of this operation belong to users; give the user's id as principal, or an empty one for a guest",

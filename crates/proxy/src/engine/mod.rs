@@ -186,10 +186,6 @@ impl Door {
         }
     }
 
-    pub(crate) fn store(&self) -> &Client {
-        &self.0.store
-    }
-
     pub(crate) fn counts(&self) -> &Counts {
         &self.0.counts
     }
@@ -236,7 +232,6 @@ impl Door {
         &self.0.parsers
     }
 
-    #[cfg(feature = "server")]
     pub(crate) fn store(&self) -> &Client {
         &self.0.store
     }
