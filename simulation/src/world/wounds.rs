@@ -102,6 +102,10 @@ impl Wounds {
         // What was never written is read by nobody.
         let written = (0..LOOKS).map(|_| rng.random_range(0..bytes.len())).find(|at| bytes[*at] != 0);
         let Some(offset) = written else { return false };
+        // If the node dies before it writes again, its log can't tell this from a torn write. It then comes back without its
+        // last entries, like an old disk, and the rejoin check must catch that.
+        let last = proven_frames(disk.inner(), format!("/{}/wal", name(slot.id)).as_ref());
+        slot.is_old.set(last.is_some_and(|(segment, _, proven)| segment == path && offset >= proven));
         self.turn(slot, path, offset, bytes[offset], rng);
         true
     }
@@ -110,7 +114,7 @@ impl Wounds {
     /// the very last one nothing on this disk can tell that it was ever whole. False where there is too little.
     pub fn rot(&mut self, slot: &Slot, rng: &mut SmallRng) -> bool {
         let disk = slot.disk.borrow().inner().clone();
-        let Some((path, frames)) = proven_frames(&disk, format!("/{}/wal", name(slot.id)).as_ref()) else {
+        let Some((path, frames, _)) = proven_frames(&disk, format!("/{}/wal", name(slot.id)).as_ref()) else {
             return false;
         };
         let Some(offset) = frames.choose(rng).copied() else { return false };
@@ -172,6 +176,7 @@ impl Wounds {
                 let is_there = contents.is_some_and(|bytes| bytes.get(offset) == Some(&is));
                 if !is_there && is_healed(slots, node) {
                     self.wound = None;
+                    slot(slots, node).is_old.set(false);
                 }
                 None
             }
@@ -179,8 +184,9 @@ impl Wounds {
     }
 }
 
-/// The segment of a log that was written last, and where its frames begin of which later ones say that they were synced.
-fn proven_frames(disk: &FaultDisk, dir: &Path) -> Option<(PathBuf, Vec<usize>)> {
+/// The segment of a log that was written last, and where its frames begin of which later ones say that they were synced,
+/// and up to where they say so.
+fn proven_frames(disk: &FaultDisk, dir: &Path) -> Option<(PathBuf, Vec<usize>, usize)> {
     // Of each segment its frames, and up to where they were synced. One that was made ready and not begun has none.
     let mut segments: Vec<(PathBuf, Vec<usize>, usize)> = Vec::new();
     let looked = inspect(disk, dir, &|_, _| String::new(), &mut |line| {
@@ -197,7 +203,7 @@ fn proven_frames(disk: &FaultDisk, dir: &Path) -> Option<(PathBuf, Vec<usize>)> 
     });
     let (path, mut frames, proven) = segments.into_iter().rfind(|(_, frames, _)| !frames.is_empty())?;
     frames.retain(|at| *at < proven);
-    looked.ok().map(|()| (path, frames))
+    looked.ok().map(|()| (path, frames, proven))
 }
 
 fn slot(slots: &[Rc<Slot>], node: u64) -> &Slot {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 const TOO_OLD: Said = Said::Expired { reason: ExpiredReason::TooOld, at: None, until: None };
-const OVER_QUOTA: Said = Said::Refused(Code::QuotaExceeded);
+pub(super) const OVER_QUOTA: Said = Said::Refused(Code::QuotaExceeded);
 const EARLIER_FENCES_MAX: usize = 64;
 
 impl Model {
@@ -133,7 +133,7 @@ impl Model {
             (Word::Expired { .. }, State::Done(done)) => {
                 let reason =
                     if done.forgotten.is_some() { ExpiredReason::Forgotten } else { ExpiredReason::ReplayOver };
-                Said::Expired { reason, at: Some(done.at), until: Some(done.evidence_until) }
+                Said::Expired { reason, at: (!grant.is_cancelled).then_some(done.at), until: Some(done.evidence_until) }
             }
             _ => Said::Done,
         }
@@ -161,7 +161,17 @@ impl Model {
         actual: &Said,
     ) -> Result<Said, Said> {
         let cleared = self.records.get(&claim.record).map_or(0, |old| old.cleared);
-        let may_be_lost = self.doubt.is_some_and(|doubt| {
+        let may_be_lost = self.may_be_lost(claim, options, cleared);
+        if !options.step_of.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some()) {
+            return Ok(self.grant(claim, options, declared, Start::First));
+        }
+        let held = self.grant(claim, options, declared, Start::Lost);
+        if declared.is_some() { self.answer(claim, options, Found::Same, actual) } else { Ok(held) }
+    }
+
+    /// Whether the quarantine may hide an attempt at a key that was last cleared at this position.
+    pub(super) fn may_be_lost(&self, claim: &Claim, options: &ClaimOptions, cleared: u64) -> bool {
+        self.doubt.is_some_and(|doubt| {
             let created = claim.first_sent_at.into_iter().chain(options.created_at).min();
             let is_new = created.zip(doubt.gap_end.or(self.gap_end())).is_some_and(|(created, gap_end)| {
                 let skew_ms = u64::from(self.limits.gap_skew_ms) + at_least_zero(self.leads_since(doubt.since).most_ms);
@@ -172,12 +182,7 @@ impl Model {
                     && created.0 <= self.now + ahead_ms
             });
             cleared < doubt.first && !is_new
-        });
-        if !options.step_of.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some()) {
-            return Ok(self.grant(claim, options, declared, Start::First));
-        }
-        let held = self.grant(claim, options, declared, Start::Lost);
-        if declared.is_some() { self.answer(claim, options, Found::Same, actual) } else { Ok(held) }
+        })
     }
 
     /// R25: the outcome of an attempt that a restore has lost.
@@ -250,7 +255,7 @@ impl Model {
         said
     }
 
-    fn first_grant(&self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>) -> Grant {
+    pub(super) fn first_grant(&self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>) -> Grant {
         let (of, names) = (&claim.record, names(claim, options));
         let policy = self.policy(of);
         let lease_ms = declared.map_or(self.lease_ms(&policy, claim.lease_ms), |(_, lease_ms)| lease_ms);
@@ -281,6 +286,7 @@ impl Model {
             earlier: Vec::new(),
             steps: options.has_steps.then(Default::default),
             step_of: options.step_of.map(|step_of| step_of.request.within(&of.tenant)),
+            is_cancelled: false,
         }
     }
 

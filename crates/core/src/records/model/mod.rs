@@ -2,8 +2,9 @@
 //! or a sweep. It shares the core's types but none of its decisions, so a bug in one shows as a difference.
 //!
 //! The core's tests compare every answer with it, and so does the simulation's witness. It leaves open only what it
-//! does not count: bytes, tokens, encryption keys, and quotas while the sweep may be behind. There it follows the core.
+//! does not count: bytes, labels, tokens, encryption keys, and quotas while the sweep may be behind. There it follows the core.
 
+mod cancel;
 mod claim;
 mod names;
 mod owner;
@@ -130,8 +131,13 @@ impl Model {
     fn run(&mut self, command: &Command, extension: Option<&Extension>, actual: &Said) -> Said {
         let (no_options, person) = (ClaimOptions::default(), ResolverOptions::default());
         let options = if let Some(Extension::Claim(options)) = extension { options } else { &no_options };
-        let resolver = if let Some(Extension::Resolver(resolver)) = extension { resolver } else { &person };
+        let resolver = match extension {
+            Some(Extension::Resolver(resolver)) => resolver,
+            Some(Extension::Labelled(labelled)) => &labelled.resolver,
+            _ => &person,
+        };
         match command {
+            Command::Claim(claim) if options.cancellation.is_some() => return self.cancel(claim, options, actual),
             Command::Claim(claim) => return self.claim(claim, options, actual),
             Command::Owner(owner) => return self.owner(owner, extension == Some(&Extension::Ended(())), actual),
             Command::Investigate(investigate) => return self.investigate(investigate, resolver),

@@ -75,6 +75,8 @@ impl Model {
                     Found::Enclosing
                 } else if !is_same && name.window_s.is_some() {
                     continue;
+                } else if record.grant.is_cancelled && name.window_s.is_none() {
+                    Found::Same
                 } else if !is_same {
                     Found::Conflict
                 } else if self.may_start_afresh(&to) {
@@ -96,6 +98,11 @@ impl Model {
             let Some((_, record)) = self.read(&link.to) else { return false };
             link.request.as_ref().is_none_or(|request| request.iter().any(|one| record.grant.prints.contains(one)))
         })
+    }
+
+    /// The records that a name points to.
+    pub(super) fn linked(&self, of: &RecordRef) -> impl Iterator<Item = RecordRef> {
+        self.links(of).map(|link| link.to.clone())
     }
 
     fn is_in_window(&self, name: &Identity, record: &Record) -> bool {

@@ -39,6 +39,7 @@ pub struct Grant {
     pub earlier: Vec<u64>,
     pub steps: Option<Steps>,
     pub step_of: Option<RecordRef>,
+    pub is_cancelled: bool,
 }
 
 impl Grant {
@@ -220,6 +221,7 @@ impl Record {
         let grant = &self.grant;
         let done = match &self.state {
             State::Gone { .. } => return Vec::new(),
+            _ if grant.is_cancelled => return Vec::new(),
             State::Done(done) => Some(done),
             _ => None,
         };

@@ -160,10 +160,6 @@ impl World {
         {
             self.model = None;
         }
-        // The model knows neither cancellation, which the simulation checks by its effects, nor the index.
-        if lines.iter().any(|line| line.flag("cancel") || line.value("terms").is_some()) {
-            self.model = None;
-        }
         self.sweep_eagerly(at);
         lines.iter().for_each(|line| self.open(line));
         if !is_command(&lines[0]) {
