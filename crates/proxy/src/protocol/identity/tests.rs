@@ -3,6 +3,9 @@
 use proptest::prelude::*;
 use semel_core::limits;
 
+use semel_core::id::hex;
+use sha2::{Digest, Sha256};
+
 use super::*;
 
 fn fields(lines: &[(&str, &str)]) -> HeaderMap {
