@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 use semel_core::limits;
 
-use semel_core::id::hex;
 use sha2::{Digest, Sha256};
 
 use super::*;
