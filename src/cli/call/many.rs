@@ -34,7 +34,7 @@ impl Node {
                 decided(result).ok()
             };
             run(async {
-                let mut answers = stream::iter(&requests[done..]).map(|request| send(request)).buffered(CALLS_MAX);
+                let mut answers = stream::iter(&requests[done..]).map(&send).buffered(CALLS_MAX);
                 while let Some(Some(answer)) = answers.next().await {
                     take(&requests[done], answer);
                     done += 1;
