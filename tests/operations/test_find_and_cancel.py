@@ -100,6 +100,25 @@ def test_a_cancelled_key_of_a_route_never_runs(box):
     assert "pattern" in node.api("cancel", {"record": pattern})["detail"]
 
 
+def test_a_mistake_in_the_name_is_not_reported_as_a_cancellation(node):
+    def cancel(operation, key, **more):
+        answer = node.api("cancel", {"record": {"operation": operation, "key": key, **more}})
+        return answer.get("state") or answer["detail"]
+
+    key = str(uuid.uuid4())
+    for operation, own in [("POST /shop/orders", key), ("checkout", "named")]:
+        node.api("claim", {"record": {"operation": operation, "key": own, "principal": "ann"}, "request": 1})
+    assert cancel("POST /shop/orders", key.upper(), principal="ann") == "in_progress"
+    assert "`POST /shop/orders`" in cancel("POST /orders", key, principal="ann")
+    assert "`checkout`" in cancel("POST /checkout", "named", principal="ann")
+    for operation in ["/shop/orders", "https://shop.example/shop/orders", "POST https://shop.example/shop/orders"]:
+        assert "method and path" in cancel(operation, key, principal="ann")
+    assert "space" in cancel("POST /shop/orders", f"{key} ", principal="ann")
+    assert "space" in cancel("POST /shop/orders", key, principal="ann ")
+    assert "belong to users" in cancel("POST /invoices/77/pay", key)
+    assert cancel("POST /invoices/77/pay", key, principal="ann") == "cancelled"
+
+
 def test_a_principal_does_not_hide_the_keys_of_an_operation_that_has_none(node):
     def cancel(key):
         return node.api("cancel", {"record": {"operation": "pay", "key": key, "principal": "ann"}})

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use semel_core::{
     fingerprint::Fingerprint,
-    id::{Key, Operation, Position, Principal, RecordId, Tenant},
+    id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
     records::{
         cancel::{Cancellation, Fate, is_cancelled},
         command::Command,
-        former::Identity,
+        former::{Identity, Reservation},
         late_report::PROOF_LEVEL,
         record::StateWord,
         state::State,
@@ -25,13 +25,16 @@ use super::{
     Log,
     answer::Record,
     draft::Draft,
-    read,
+    lookup, read,
     recovery::ClaimRecovery,
     replica::{Passed, Replica, Target},
     request::{ClaimRequest, Labels, Statement},
     users::hash,
 };
-use crate::auth::{Caller, Method};
+use crate::{
+    admission::work,
+    auth::{Caller, Method},
+};
 
 /// The most former operations of one request.
 pub const FORMERLY_MAX: usize = 4;
@@ -41,6 +44,8 @@ pub const CANCELLED: &str = "cancelled";
 const TRIES_MAX: u32 = 8;
 /// Records of an operation that show whether its keys have principals.
 const SAMPLE_RECORDS: usize = 128;
+/// Other routes that stand in for one without records.
+const SAMPLE_ROUTES: usize = 4;
 /// No request has this digest, which a cancelled record stores as its fingerprint.
 const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
 
@@ -107,8 +112,11 @@ impl KeyRequest {
         let principals: Vec<_> = principals.iter().flatten().filter_map(|text| Principal::parse(text).ok()).collect();
         // An Idempotency-Key header may have quotes, which are not part of the key.
         let bare = self.key.as_str().strip_prefix('"').and_then(|rest| Key::parse(rest.strip_suffix('"')?).ok());
+        // Some tools show a UUID in upper case.
+        let lower = self.key.as_str().to_ascii_lowercase();
+        let lower = Uuid::parse_hyphenated(&lower).and_then(|_| Key::parse(&lower).ok());
         let mut names = Vec::new();
-        for key in std::iter::once(&self.key).chain(&bare) {
+        for key in std::iter::once(&self.key).chain(&bare).chain(&lower) {
             for (operation, principal) in operations.iter().flat_map(|op| principals.iter().map(move |one| (op, one))) {
                 let (tenant, operation, principal) = (tenant.clone(), operation.clone(), principal.clone());
                 let name = RecordId { tenant, principal, operation, key: key.clone() };
@@ -269,21 +277,55 @@ impl<'a, L: Log> Named<'a, L> {
     }
 
     /// Refuses to say that nothing has happened under a name that no request would have had.
-    fn check_plausible(&self, request: &KeyRequest) -> Result<(), Refusal> {
-        let Sample { sampled, with_principal } = self.sample;
-        if request.principal.is_none() && sampled > 0 && with_principal == sampled {
-            return Err(Refusal::invalid(
-                "the keys of this operation belong to users; give the user's id as principal, or an empty one for a guest",
-            ));
+    async fn check_plausible(&self, request: &KeyRequest) -> Result<(), Refusal> {
+        let given = request.operations[0].as_str();
+        let texts = [given, request.key.as_str(), request.principal.as_deref().unwrap_or_default()];
+        if texts.iter().any(|text| text.trim() != *text) {
+            return Err(Refusal::invalid("the operation, key or principal starts or ends with a space; remove it"));
         }
-        let is_pattern = |path: &str| path.contains(['{', '<']) || path.contains("/:");
-        if sampled == 0 && route(&request.operations[0]).is_some_and(|(_, path)| is_pattern(path)) {
+        let sample = if self.sample.sampled == 0 { self.check_unused(given).await? } else { self.sample };
+        if request.principal.is_none() && sample.sampled > 0 && sample.with_principal == sample.sampled {
             return Err(Refusal::invalid(
-                "no record has this operation; give the path that the request has, such as `POST /orders/7/pay`, \
-                 and not its route's pattern",
+                "keys like this one belong to users; give the user's id as principal, or an empty one for a guest",
             ));
         }
         Ok(())
+    }
+
+    /// Checks an operation that has no records. A path with an id is new for each id, so this returns a sample of the
+    /// other routes.
+    async fn check_unused(&self, given: &str) -> Result<Sample, Refusal> {
+        let is_pattern = |path: &str| path.contains(['{', '<']) || path.contains("/:");
+        let (replica, own) = (self.replica, &self.names[0]);
+        let path = route(given).map(|(_, path)| routes::fold(path.as_bytes()));
+        if route(given).map_or(given.starts_with('/') || given.contains("://"), |(_, path)| is_pattern(path)) {
+            return Err(Refusal::invalid(
+                "no record has this operation; give the request's method and path, such as `POST /orders/7/pay`, and \
+                 not a URL or its route's pattern",
+            ));
+        }
+        let Some(path) = path else { return Ok(Sample::default()) };
+        let mut other_routes = Vec::new();
+        let operations = lookup::operations(replica, &own.id.tenant, &own.names).await?;
+        for operation in operations.into_iter().filter(|operation| self.caller.allows(operation)) {
+            let _turn = work::exclusive().await;
+            let under = |name: &Target| {
+                Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
+            };
+            // The route may have an `operation` of its own, or be mounted under a prefix.
+            let other_path = route(operation.as_str()).map(|(_, other)| other);
+            let may_be_meant = other_path.is_none_or(|other| is_pattern(other) || other.ends_with(&path));
+            if may_be_meant && self.names.iter().any(|name| has_run(replica, &under(name))) {
+                return Err(Refusal::invalid(format!(
+                    "no record has this operation, but the key has one under `{}`; give that as the operation",
+                    operation.as_str()
+                )));
+            }
+            if other_path.is_some() && other_routes.len() < SAMPLE_ROUTES {
+                other_routes.push(under(own));
+            }
+        }
+        Sample::of(replica, &other_routes)
     }
 
     async fn propose(&self, reason: Option<&Statement>) -> Result<(), Refusal> {
@@ -297,6 +339,15 @@ impl<'a, L: Log> Named<'a, L> {
         let claim = draft.sealed(caller, own, false);
         self.replica.propose_by(caller, Command::Claim(claim)).await?.answer.map(drop)
     }
+}
+
+/// Whether a name has or points to a record that is not a cancellation.
+fn has_run(replica: &Replica<impl Log>, name: &Target) -> bool {
+    let state = replica.records.read();
+    let Some(head) = state.head(&name.record) else { return false };
+    let holders = Reservation::of(&head).unwrap_or_default().holders(&*state, &name.record, state.globals().time);
+    let mut heads = holders.into_iter().map(|(_, head)| head).chain([head]);
+    heads.any(|head| head.grant().is_some_and(|grant| !is_cancelled(grant)))
 }
 
 fn unsteady() -> Refusal {
@@ -316,7 +367,7 @@ pub(super) async fn key_status(
     for _ in 0..TRIES_MAX {
         if let Some((answer, _)) = named.read().await? {
             if answer.state == KeyState::NotStarted && answer.record.is_none() {
-                named.check_plausible(&request)?;
+                named.check_plausible(&request).await?;
             }
             return Ok(answer);
         }
@@ -339,7 +390,7 @@ pub(super) async fn cancel(
             Some((answer, false)) => return Ok(answer),
             Some((answer, true)) => {
                 if answer.record.is_none() {
-                    named.check_plausible(&request)?;
+                    named.check_plausible(&request).await?;
                 }
                 named.propose(request.reason.as_ref()).await?;
             }

@@ -74,7 +74,11 @@ pub(super) async fn find_key(
     Ok(found)
 }
 
-async fn operations(replica: &Replica<impl Log>, tenant: &Tenant, names: &Names) -> Result<Vec<Operation>, Refusal> {
+pub(super) async fn operations(
+    replica: &Replica<impl Log>,
+    tenant: &Tenant,
+    names: &Names,
+) -> Result<Vec<Operation>, Refusal> {
     let (mut operations, mut after) = (Vec::new(), None);
     let started = Instant::now();
     for _ in (0..SEEKS_MAX).take_while(|_| started.elapsed() < SEEK_TIME_MAX) {
