@@ -14,9 +14,10 @@ use super::{
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  semel find 1234              # a label's value, or an id in the response's Location
-  semel find ch_3MqTl2         # a provider's id that the handler gave as a label
-  semel find sml_mq5kxcd5…     # a downstream key, or its UUID
+  # a label's value, or an id in the response's Location
+  semel find 1234
+  # the idempotency key of a user's request
+  semel find 5d0c7a9e-41f3 --principal 42
 
 Exits with 1 if nothing is found.")]
 pub(super) struct Find {
@@ -138,7 +139,8 @@ impl Status {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example: semel cancel 'POST /orders' 5d0c7a9e-41f3 --principal 42 --reason 'paid by invoice'
+#[command(after_help = "Example:
+  semel cancel 'POST /orders' 5d0c7a9e --principal 42 --reason 'paid in cash'
 
 Exits with 0 only if the key is cancelled. Otherwise it prints what has already happened. For a route, give the
 request's method and path, and the user's id as your application knows it.")]

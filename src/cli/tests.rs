@@ -23,12 +23,7 @@ fn node(answers: &'static [(u16, &'static str)]) -> (String, thread::JoinHandle<
         let mut requests = Vec::new();
         for (status, body) in answers {
             let (mut stream, _) = listener.accept().unwrap();
-            let mut request = Vec::new();
-            let mut chunk = [0; 4096];
-            while !complete(&request) {
-                let read = stream.read(&mut chunk).unwrap();
-                request.extend_from_slice(&chunk[..read]);
-            }
+            let request = read_request(&mut stream);
             let retry = match (*status, body.contains(r#""retry_after_ms":60000"#)) {
                 (503, true) => "retry-after: 60\r\n",
                 (503, false) => "retry-after: 1\r\n",
@@ -36,11 +31,40 @@ fn node(answers: &'static [(u16, &'static str)]) -> (String, thread::JoinHandle<
             };
             let head = format!("HTTP/1.1 {status} X\r\n{retry}content-length: {}\r\n\r\n{body}", body.len());
             stream.write_all(head.as_bytes()).unwrap();
-            requests.push(String::from_utf8(request).unwrap());
+            requests.push(request);
         }
         requests
     });
     (endpoint, served)
+}
+
+/// Node 4, which shows its status and readiness to whoever asks. It gives each POST this answer, and passes it on.
+fn ready_node(answer: &'static str) -> (String, std::sync::mpsc::Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, posts) = std::sync::mpsc::channel();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let request = read_request(&mut stream);
+            let is_post = request.starts_with("POST ");
+            let body = if is_post { answer } else { r#"{"node_id":4,"cluster_id":"00","role":"leader","members":[]}"# };
+            if is_post {
+                sender.send(request).unwrap();
+            }
+            write!(stream, "HTTP/1.1 200 X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+                .unwrap();
+        }
+    });
+    (endpoint, posts)
+}
+
+fn read_request(stream: &mut impl Read) -> String {
+    let (mut request, mut chunk) = (Vec::new(), [0; 4096]);
+    while !complete(&request) {
+        let read = stream.read(&mut chunk).unwrap();
+        request.extend_from_slice(&chunk[..read]);
+    }
+    String::from_utf8(request).unwrap()
 }
 
 fn complete(request: &[u8]) -> bool {
@@ -339,10 +363,10 @@ fn two_requests_differ_with_exit_status_1() {
 
 #[test]
 fn init_names_the_nodes_by_their_ids() {
-    let (endpoint, served) = node(&[(200, r#"{"cluster_id":"00","created":true}"#)]);
+    let (endpoint, posts) = ready_node(r#"{"cluster_id":"00","created":true}"#);
     let line = ["cluster", "init", "--admin-endpoint", &endpoint, "--node", "1=127.0.0.1:7172,127.0.0.1:7171"];
     assert_eq!(status(&line), 0);
-    let requests = served.join().unwrap();
+    let requests: Vec<_> = posts.try_iter().collect();
     let expected = r#"{"nodes":{"1":{"peer":"127.0.0.1:7172","client":"127.0.0.1:7171"}}}"#;
     assert!(requests[0].starts_with("POST /v1/admin/init ") && requests[0].ends_with(expected), "{}", requests[0]);
     assert_eq!(status(&["cluster", "init", "--node", "1=a:1,b:2", "--node", "1=c:1,d:2"]), 2);
@@ -350,7 +374,6 @@ fn init_names_the_nodes_by_their_ids() {
 
 #[test]
 fn every_change_of_a_cluster_says_what_it_wants() {
-    const DONE: (u16, &str) = (200, r#"{"id":4,"role":"learner"}"#);
     for (line, path, body) in [
         (&["add", "4=d:2,d:1"][..], "add", r#"{"id":4,"peer":"d:2","client":"d:1"}"#),
         (&["promote", "4"], "promote", r#"{"id":4}"#),
@@ -363,12 +386,13 @@ fn every_change_of_a_cluster_says_what_it_wants() {
             r#"{"id":4,"force":true,"node":{"id":4,"peer":"e:2","client":"e:1"}}"#,
         ),
         (&["transfer", "4"], "transfer", r#"{"id":4}"#),
+        (&["end-quarantine"], "end_doubt", "{}"),
         (&["end-doubt"], "end_doubt", "{}"),
         (&["snapshot"], "snapshot", "{}"),
     ] {
-        let (endpoint, served) = node(&[DONE]);
+        let (endpoint, posts) = ready_node(r#"{"id":4,"role":"learner"}"#);
         assert_eq!(status(&[&["cluster"], line, &["--admin-endpoint", &endpoint]].concat()), 0, "{line:?}");
-        let requests = served.join().unwrap();
+        let requests: Vec<_> = posts.try_iter().collect();
         let is_this = requests[0].starts_with(&format!("POST /v1/admin/{path} ")) && requests[0].ends_with(body);
         assert!(is_this, "{line:?}: {}", requests[0]);
     }
@@ -419,12 +443,10 @@ fn init_of_a_formed_cluster_leaves_no_token_behind() {
         // One that was there before may be that of the cluster.
         ("new", r#"{"cluster_id":"00","created":false}"#, true),
     ] {
-        let answers: &'static [(u16, &'static str)] = Box::leak(Box::new([(200, answer)]));
-        let (endpoint, served) = node(answers);
+        let (endpoint, _posts) = ready_node(answer);
         let file = of(name);
         let line = ["cluster", "init", "--admin-endpoint", &endpoint, "--admin-token-file", &file];
         let code = status(&[&line[..], &["--node", "1=127.0.0.1:7172,127.0.0.1:7171"]].concat());
-        served.join().unwrap();
         assert_eq!((code == 0, std::path::Path::new(&file).exists()), (kept, kept), "{name} {answer}");
     }
 }
