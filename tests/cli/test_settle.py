@@ -77,13 +77,13 @@ class Queue:
         done = self.box.run("resolve", "--file=f.csv", "--evidence=the bank", "--json", *flags, status=status)
         return json.loads(done.stdout) if done.stdout else done.stderr
 
-    def rest(self, text, match, *flags, rows=None, as_of=None, status=0):
+    def rest(self, text, match, *flags, rows=None, since=LONG_AGO, as_of=None, status=0):
         """A dry run of a provider's export that frees the rest."""
         as_of = as_of or now()
         (self.box.dir / "f.csv").write_bytes(text if isinstance(text, bytes) else text.encode())
         rows = len(text.splitlines()) - 1 if rows is None else rows
         scope = [] if match.startswith("downstream") else ["--operation=pay"]
-        period = [f"--since={LONG_AGO}", f"--as-of={as_of}", f"--rows={rows}"]
+        period = [f"--since={since}", f"--as-of={as_of}", f"--rows={rows}"]
         return self.dry_run(f"--match={match}", "--rest-no-effect", *period, *scope, *BODY, *flags, status=status)
 
     def apply(self, **options):
@@ -385,6 +385,73 @@ def test_after_a_restore_a_file_must_be_newer_than_the_lost_cluster(box):
         assert left(queue.rest(f"ref\n{ran}\n", "downstream_key=ref", as_of=as_of), "after the file") == ["from-backup"]
     assert queue.call("claim", "unknown", request={}, lease_ms=1000)["reason"] == "restored"
     until(lambda: totals(queue.rest(f"ref\n{ran}\n", "downstream_key=ref")) == (1, 2, 0), "the lost leases to end")
+
+
+def test_after_a_restore_a_file_must_start_with_the_gap(box):
+    write_tokens(box, "acme")
+    [old] = form([Node(box, name="old").start()])
+    queue = Queue(box, old, "acme")
+    box.run("backup", "--out=copy", *old.admin_flags())
+    paid_at = now()
+    for key in ("paid", "paid-too"):
+        queue.call("complete", key, fence=queue.call("claim", key, request={})["fence"], outcome={"status": 201})
+    old.kill()
+    box.run("restore", "copy", "--data-dir=new")
+    new = Node(box, name="new").start().wait_ready()
+    queue = Queue(box, new, "acme")
+    gap_start = new.status()["quarantine"]["gap_start"]
+    assert datetime.fromisoformat(gap_start) <= datetime.fromisoformat(paid_at)
+    for key, method in [("paid", {}), ("paid-too", {"on_failure": "hold"}), ("listed", {})]:
+        assert queue.call("claim", key, request={}, lease_ms=1000, **method)["reason"] == "restored"
+    retried_at, text = queue.call("get", "paid")["since"], "key\nlisted\nnot-retried\n"
+    until(lambda: totals(queue.rest(text, "key")) == (1, 2, 0), "the lost leases to end")
+    for is_in_quarantine in (True, False):
+        plan = queue.rest(text, "key", since=retried_at)
+        assert (totals(plan), left(plan, "before the file starts")) == ((1, 0, 2), ["paid", "paid-too"])
+        assert (plan["start_by"], plan["may_be_lost"]) == (gap_start, is_in_quarantine)
+        flags = ["--match=key", "--operation=pay", "--rest-no-effect", "--rows=2", "--evidence=e", *BODY]
+        shown = box.run("resolve", "--file=f.csv", f"--since={retried_at}", f"--as-of={plan['start_by']}", *flags)
+        assert f"no later than {gap_start}" in shown.stdout
+        assert ("nobody has retried yet" in shown.stdout) == is_in_quarantine
+        assert totals(queue.rest(text, "key", since=gap_start)) == (1, 2, 0)
+        box.run("cluster", "end-quarantine", *new.admin_flags())
+
+
+@pytest.mark.parametrize("method", [{"on_lapse": "retake"}, {"on_failure": "retry"}])
+def test_a_file_must_start_before_the_first_attempt(queue, method):
+    queue.call("claim", "twice", request={}, lease_ms=100, **method)
+    first = queue.call("history", "twice")["events"][0]["at"]
+
+    def retry():
+        claim = queue.call("claim", "twice", request={}, **method)
+        return claim if claim["answer"] == "new" else None
+
+    fence = until(retry, "the second attempt")["fence"]
+    second = queue.call("get", "twice")["since"]
+    queue.call("suspend", "twice", fence=fence)
+    queue.hold("ran")
+    plan = queue.rest("key\nran\n", "key", since=second)
+    assert (totals(plan), left(plan, "before the file starts")) == ((1, 0, 1), ["twice"])
+    assert datetime.fromisoformat(plan["start_by"]) == datetime.fromisoformat(first)
+    assert totals(queue.rest("key\nran\n", "key", since=first)) == (1, 1, 0)
+
+
+def test_a_step_that_nothing_would_run_again_stays_held(queue):
+    fences, steps = {}, {}
+    for key in ("finished", "open"):
+        claim = queue.call("claim", key, request={}, steps=True)
+        fences[key], steps[key] = claim["fence"], claim["downstream_key"]
+        step_of = {"record": queue.name(key), "fence": fences[key], "optional": True}
+        queue.hold(steps[key], "mail", on_failure="hold", step_of=step_of)
+    queue.call("complete", "finished", fence=fences["finished"], outcome={"status": 200})
+    queue.call("suspend", "open", fence=fences["open"])
+    ran = queue.hold("ran", "mail")
+    plan = queue.rest(f"ref\n{ran}\n", "downstream_key=ref")
+    assert (totals(plan), left(plan, "gone on without")) == ((1, 1, 2), [steps["finished"]])
+    queue.save([row | {"verdict": "no_effect"} for row in queue.export()])
+    plan = queue.dry_run()
+    assert (left(plan, "gone on without"), left(plan, "with steps")) == ([steps["finished"]], ["open"])
+    assert queue.apply() == {"completed": 0, "no_effect": 2, "refused": []}
 
 
 class Console:

@@ -42,7 +42,7 @@ pub(super) struct FromFile {
     /// The status column, and its values that mean success, e.g. status=paid,settled. Other rows' records stay held.
     #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
     ran: Option<(String, String)>,
-    /// Free the selected records that the provider's export lacks. Needs --since, --as-of and --rows.
+    /// Free the selected records that the provider's export lacks. Needs --since (its start), --as-of and --rows.
     #[arg(long)]
     rest_no_effect: bool,
     /// The time up to which the file is complete: when it was made, less the provider's reporting delay.
@@ -107,7 +107,7 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
     for operation in draft.operations() {
         effect_ms.extend(effect_ms_max(&node, command.tenant.as_deref(), &operation)?.map(|ms| (operation, ms)));
     }
-    let plan = draft.plan(&effect_ms).map_err(in_file)?;
+    let plan = draft.plan(&effect_ms, queue::is_in_quarantine(&node, held())?).map_err(in_file)?;
 
     let plan_path = (!plan.entries.is_empty()).then_some(plan_path);
     if let Some(plan_path) = &plan_path {
@@ -190,9 +190,7 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
         let more = if records.len() > EXAMPLES_MAX { ", …" } else { "" };
         lines.push(format!("Held ({}): {}: {}{more}", records.len(), why.text(), keys.join(", ")));
     }
-    lines.extend(
-        plan.conclusive_at.map(|at| format!("A file that is complete up to {} would be new enough.", at.text())),
-    );
+    lines.extend(plan.notes());
     lines.extend(plan.problems.iter().map(|(line, problem)| format!("{path}, line {line}: {problem}")));
     if plan.problem_count > plan.problems.len() {
         lines.push(format!("There are {} more problems.", plan.problem_count - plan.problems.len()));
@@ -230,6 +228,8 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
         ("problem_count", number(plan.problem_count)),
         ("problems", Json::Array(problems.collect())),
         ("conclusive_at", plan.conclusive_at.map_or(Json::Null, |at| Json::String(at.text()))),
+        ("start_by", plan.start_by.map_or(Json::Null, |at| Json::String(at.text()))),
+        ("may_be_lost", Json::Bool(plan.may_be_lost)),
         ("plan", plan_path.map_or(Json::Null, Json::String)),
     ])
 }

@@ -282,6 +282,7 @@ fn summary(plan: &Plan) -> Markup {
             }
         }
         p id="rows" { "Rows: " strong { (count(plan.rows)) } ", of which " strong { (count(plan.unmatched)) } " match no held record." }
+        @for note in plan.notes() { p { (note) } }
         div id="totals" { (table(["Operation", "Completed", "No effect", "Stay held"], groups)) }
     }
 }
@@ -313,7 +314,6 @@ fn details(plan: &Plan) -> Markup {
                 @for id in records.iter().take(SHOWN_MAX) { (key_link(id)) }
             }
         }
-        @if let Some(at) = plan.conclusive_at { p { "A file that is complete up to " (at.text()) " would be new enough." } }
         @if let Some(entries) = shown.get(&false) {
             h2 { "Completed" (of(completed)) }
             (table(["Key", "Status", "Body that retries get"], entries.iter().map(replay)))

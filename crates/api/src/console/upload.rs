@@ -73,7 +73,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 Err(refusal) => return Err(refusal),
             }
         }
-        Ok(off_thread(move || draft.plan(&effect_ms)).await??)
+        let is_in_quarantine = self.calls.is_in_quarantine();
+        Ok(off_thread(move || draft.plan(&effect_ms, is_in_quarantine)).await??)
     }
 }
 
@@ -172,7 +173,7 @@ fn fields(session: &Session, form: &Form) -> Markup {
                     " The selected keys that the file lacks did not happen. Their retries will run. " code { "--rest-no-effect" }
                 }
                 p.hint {
-                    "This needs “Held since” " code { "--since" } " above, and a file that starts before the first of those requests was sent."
+                    "This needs “Held since” " code { "--since" } " above, set to the start of the file. The dry run says how early that must be."
                 }
                 div.filter {
                     label.long {

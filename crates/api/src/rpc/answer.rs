@@ -177,6 +177,7 @@ impl From<Record> for wire::Record {
             has_steps,
             steps,
             step_of,
+            freeing: _,
         } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
         wire::Record {

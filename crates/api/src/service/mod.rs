@@ -15,6 +15,7 @@ mod cursor;
 mod draft;
 mod events;
 pub(crate) mod former;
+pub(crate) mod freeing;
 mod guessable;
 pub mod key_status;
 mod late_reports;
@@ -250,6 +251,10 @@ pub trait Calls: Send + Sync + 'static {
     }
     /// The cluster that answers; none while it isn't formed.
     fn cluster_id(&self) -> Option<ClusterId>;
+    /// Whether a restore or a disk rollback has started a quarantine that is still on.
+    fn is_in_quarantine(&self) -> bool {
+        false
+    }
     /// Its lineage, and the fence floor, which every restore raises.
     fn lineage(&self) -> Option<(LineageId, Position)> {
         None

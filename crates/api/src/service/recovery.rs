@@ -7,6 +7,7 @@ use semel_core::{
 
 use super::{
     former::Former,
+    freeing::Freeing,
     request::{ClaimRequest, Payload},
     steps::{RequestOfStep, Step},
 };
@@ -115,6 +116,7 @@ pub struct RecordRecovery {
     pub steps: Vec<Step>,
     /// The request that it is a step of, where the call shows it.
     pub step_of: Option<RecordId>,
+    pub(crate) freeing: Freeing,
 }
 
 /// Most downstream keys in one request.

@@ -22,6 +22,7 @@ use semel_storage::seal::Field;
 
 use super::{
     answer::{Investigation, Outcome, Reason, Record},
+    freeing::Freeing,
     key_status::CANCELLED,
     names::{self, Names, OutcomeMeta},
     recovery::RecordRecovery,
@@ -34,6 +35,7 @@ pub(super) struct Loaded {
     outlook: Option<Outlook>,
     has_other_name: bool,
     reason: Option<ReasonTag>,
+    freeing: Freeing,
 }
 
 impl Loaded {
@@ -44,6 +46,7 @@ impl Loaded {
             outlook: recovery::outlook(state, record, &head, now),
             has_other_name,
             reason: shown_reason(state, &head, now),
+            freeing: Freeing::of(state, record, &head, now),
             head,
         }
     }
@@ -97,7 +100,7 @@ pub(super) fn outcome(
 pub(super) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook, has_other_name, reason: shown_tag }: &Loaded,
+    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
@@ -173,7 +176,7 @@ pub(super) fn record(
         check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),
         index,
-        recovery: recovery_of((names, of), terms, *outlook, with_outcome)?,
+        recovery: RecordRecovery { freeing: *freeing, ..recovery_of((names, of), terms, *outlook, with_outcome)? },
     }))
 }
 

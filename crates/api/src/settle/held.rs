@@ -10,7 +10,7 @@ use semel_core::{
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{Error, fail};
-use crate::service::{answer::Record, search::downstream_uuid};
+use crate::service::{answer::Record, freeing::Freeing, search::downstream_uuid};
 
 /// A restore moves the log position to its Unix time in ms, shifted left by this many bits.
 const RESTORE_SHIFT: u32 = 20;
@@ -33,6 +33,7 @@ pub struct Held {
     pub(crate) resend_until: Option<Time>,
     /// The time of the latest restore, if the record comes from its backup.
     pub(crate) restored_at: Option<Time>,
+    pub(crate) freeing: Freeing,
 }
 
 fn restored_at(fence: u64, index: u64) -> Option<Time> {
@@ -55,16 +56,18 @@ impl From<&Record> for Held {
             lease_deadline: record.lease_deadline,
             resend_until: record.recovery.outlook.and_then(|outlook| outlook.resend_until),
             restored_at: restored_at(record.fence.0, record.index.0),
+            freeing: record.recovery.freeing,
         }
     }
 }
 
 impl Held {
-    /// Reads a record of the HTTP API. None if a field is missing or malformed.
+    /// Reads a record of the HTTP API, or of [`super::LIST_PATH`]. None if a field is missing or malformed.
     pub fn from_json(record: &Json) -> Option<Self> {
         let text = |name: &str| record.member(name).and_then(Json::as_str);
         let number = |name: &str| text(name)?.parse::<u64>().ok();
         let time = |name: &str| text(name).map(parse_time).transpose().ok();
+        let flag = |name: &str| record.member(name) == Some(&Json::Bool(true));
         let part = |name: &str| record.member("record")?.member(name)?.as_str();
         let labels = match record.member("labels") {
             Some(Json::Object(pairs)) => pairs.as_slice(),
@@ -85,11 +88,16 @@ impl Held {
             service: text("service").unwrap_or_default().to_owned(),
             downstream_key: text("downstream_key")?.to_owned(),
             labels: labels.collect::<Option<_>>()?,
-            has_steps: record.member("has_steps") == Some(&Json::Bool(true)),
+            has_steps: flag("has_steps"),
             attempt: record.member("attempt")?.to_text().parse().ok()?,
             lease_deadline: time("lease_deadline")?,
             resend_until: time("resend_until")?,
             restored_at: restored_at(number("fence")?, number("index")?),
+            freeing: Freeing {
+                first_sent: time("first_sent")?,
+                is_passed_over: flag("is_passed_over"),
+                has_started_steps: flag("has_started_steps"),
+            },
         })
     }
 

@@ -18,6 +18,10 @@ const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
 /// The bodies of all outcomes of a plan, bytes.
 const OUTCOMES_BYTES_MAX: usize = 64 << 20;
 
+/// What a row without a held record may mean after a restore.
+const MAY_BE_LOST: &str = "The cluster is in quarantine, so rows that match no held record may be lost requests that \
+                           nobody has retried yet. Ending the quarantine lets such a retry run again.";
+
 /// One verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -46,6 +50,12 @@ pub enum Left {
     Changed,
     /// The evidence is too old.
     TooEarly,
+    /// The file starts too late.
+    StartsLate,
+    /// No start of a file is known to be early enough.
+    UnknownStart,
+    /// It is an optional step that nothing would run again.
+    PassedOver,
     /// Nothing shows that the file covers its group.
     OtherProvider,
     /// It lacks the matched label.
@@ -66,6 +76,14 @@ impl Left {
             Self::Status => "the file lists it, but not as a success; check it, and give it a verdict",
             Self::Changed => "it has changed since the export; export it again",
             Self::TooEarly => "it may have taken effect after the file was made; get a newer file",
+            Self::StartsLate => "it may have been sent before the file starts; get a file that starts earlier",
+            Self::UnknownStart => {
+                "the time of its first attempt is unknown; look it up at the provider, and give it a verdict"
+            }
+            Self::PassedOver => {
+                "its request has gone on without this step, so nothing would run it again; perform it yourself if it \
+                 is still wanted, and resolve it as completed"
+            }
             Self::OtherProvider => "the file lists no request of its operation, service and provider",
             Self::NoLabel => "it lacks the label, so the file can't list it",
             Self::Steps => "it is a request with steps; settle its steps, and let a retry finish it",
@@ -93,9 +111,26 @@ pub struct Plan {
     pub unmatched: usize,
     /// From when on a file would be late enough for every record that is [`Left::TooEarly`].
     pub conclusive_at: Option<Time>,
+    /// The latest start of a file that covers every record that this one lacks (S7).
+    pub start_by: Option<Time>,
+    /// Whether unmatched rows may be requests that a restore has lost.
+    pub may_be_lost: bool,
 }
 
 impl Plan {
+    /// What the user must know besides the verdicts.
+    pub fn notes(&self) -> Vec<String> {
+        let start = self.start_by.map(|at| {
+            format!(
+                "The export and --since must start no later than {}, when a missing request may first have been sent.",
+                at.text()
+            )
+        });
+        let end =
+            self.conclusive_at.map(|at| format!("A file that is complete up to {} would be new enough.", at.text()));
+        [start, end, self.may_be_lost.then(|| MAY_BE_LOST.to_owned())].into_iter().flatten().collect()
+    }
+
     /// How many complete, had no effect, and stay held.
     pub fn totals(&self) -> [usize; 3] {
         std::array::from_fn(|at| self.groups.values().map(|counts| counts[at]).sum())
@@ -187,7 +222,7 @@ impl Draft {
     ///
     /// # Errors
     /// If nothing matches, or something is missing that verdicts depend on.
-    pub fn plan(mut self, effect_ms: &BTreeMap<Operation, u64>) -> Result<Plan, Error> {
+    pub fn plan(mut self, effect_ms: &BTreeMap<Operation, u64>, is_in_quarantine: bool) -> Result<Plan, Error> {
         let mut problems = std::mem::take(&mut self.matches.problems);
         let mut planner = Planner::new(&self, effect_ms);
         let mut decisions = Vec::new();
@@ -202,10 +237,12 @@ impl Draft {
             }
         }
         let (rows, unmatched) = (self.source.table.rows.len(), self.matches.unmatched);
+        let may_be_lost = is_in_quarantine && unmatched > 0;
         if unmatched == rows && self.covered.is_empty() && !decisions.is_empty() && problems.count == 0 {
+            let note = if may_be_lost { format!(". {MAY_BE_LOST}") } else { String::new() };
             return fail(format!(
                 "none of the {rows} rows names a selected record in column {}; check the file, the column and the \
-                 filters. If none of these requests ran, export them and fill in their verdicts",
+                 filters. If none of these requests ran, export them and fill in their verdicts{note}",
                 self.source.table.heading(self.source.column)
             ));
         }
@@ -216,6 +253,8 @@ impl Draft {
             rows,
             unmatched,
             conclusive_at: planner.conclusive_at,
+            start_by: planner.start_by,
+            may_be_lost,
             ..Plan::default()
         };
         for (record, decision) in decisions {
@@ -236,12 +275,19 @@ impl Draft {
     }
 }
 
+/// Why the store would refuse `no_effect`, whatever the evidence is.
+fn refusal(record: &Held) -> Option<Left> {
+    let steps = record.freeing.has_started_steps.then_some(Left::Steps);
+    steps.or(record.freeing.is_passed_over.then_some(Left::PassedOver))
+}
+
 struct Planner<'a> {
     draft: &'a Draft,
     effect_ms: &'a BTreeMap<Operation, u64>,
     /// For each operation, when the leases of the cluster that a restore has replaced ended.
     lost_leases: BTreeMap<&'a Operation, Time>,
     conclusive_at: Option<Time>,
+    start_by: Option<Time>,
     /// The operations that replay the user's template.
     templated: BTreeSet<&'a Operation>,
     outcome_bytes: usize,
@@ -263,6 +309,7 @@ impl<'a> Planner<'a> {
             effect_ms,
             lost_leases,
             conclusive_at: None,
+            start_by: None,
             templated: BTreeSet::new(),
             outcome_bytes: 0,
             lacks_outcome: false,
@@ -340,6 +387,9 @@ impl<'a> Planner<'a> {
         }
         let evidence = source.evidence(Some(row))?;
         if claim == Claim::NoEffect {
+            if let Some(why) = refusal(record) {
+                return Ok(Decision::Left(why));
+            }
             return Ok(self.free(record, source.as_of(row)?, evidence));
         }
         // The row may be about an earlier request with the same key or label.
@@ -359,7 +409,7 @@ impl<'a> Planner<'a> {
         }))
     }
 
-    /// S3 and S4.
+    /// S3, S4 and S7.
     fn decide_absent(&mut self, record: &Held) -> Result<Decision, Error> {
         let source = &self.draft.source;
         let Some(as_of) = source.options.as_of.filter(|_| source.options.frees_rest) else {
@@ -371,8 +421,16 @@ impl<'a> Planner<'a> {
             Decision::Left(Left::NoLabel)
         } else if !self.draft.covered.contains(&record.group()) {
             Decision::Left(Left::OtherProvider)
+        } else if let Some(why) = refusal(record) {
+            Decision::Left(why)
+        } else if let Some(first_sent) = record.freeing.first_sent {
+            self.start_by = Some(self.start_by.map_or(first_sent, |other| other.min(first_sent)));
+            // This comes first, so that one dry run names both ends of the period.
+            let decision = self.free(record, as_of, source.evidence(None)?);
+            let is_covered = source.options.selection.since.is_some_and(|start| start <= first_sent);
+            if is_covered { decision } else { Decision::Left(Left::StartsLate) }
         } else {
-            self.free(record, as_of, source.evidence(None)?)
+            Decision::Left(Left::UnknownStart)
         })
     }
 

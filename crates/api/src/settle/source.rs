@@ -264,7 +264,7 @@ impl Options {
             return fail("name the values that mean success, as in --ran status=paid,settled");
         }
         let needed = [
-            (self.selection.since.is_none(), "from when on it covers held keys (--since)"),
+            (self.selection.since.is_none(), "when it starts (--since)"),
             (self.as_of.is_none(), "up to when it is complete (--as-of)"),
             (self.rows.is_none(), "how many rows the provider says that it has (--rows)"),
         ];

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use semel_core::id::{Key, Operation, Position, Principal, RecordId, Tenant, Time};
 
 use super::*;
+use crate::service::freeing::Freeing;
 
 fn held(number: usize, key: &str) -> Held {
     Held {
@@ -27,13 +28,14 @@ fn held(number: usize, key: &str) -> Held {
         lease_deadline: Some(Time(900_000)),
         resend_until: None,
         restored_at: None,
+        freeing: Freeing { first_sent: Some(Time(0)), ..Freeing::default() },
     }
 }
 
 fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> {
     let options =
         Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), effect_ms: Some(60), ..options };
-    Draft::new(Source::read(file, options)?, records.to_vec())?.plan(&BTreeMap::new())
+    Draft::new(Source::read(file, options)?, records.to_vec())?.plan(&BTreeMap::new(), false)
 }
 
 fn rest(matching: &str, rows: usize, as_of: u64) -> Options {
@@ -76,6 +78,13 @@ fn a_request_that_may_have_had_another_name_stays_held() {
     let records = [held(0, "a"), Held { reason: "other_name".to_owned(), ..held(1, "b") }];
     let plan = plan(b"key\na\n", rest("key", 1, 1_000_000), &records).unwrap();
     assert_eq!(plan.left.into_keys().collect::<Vec<_>>(), [Left::OtherName]);
+}
+
+#[test]
+fn absence_proves_nothing_without_the_time_of_the_first_attempt() {
+    let records = [held(0, "a"), Held { freeing: Freeing::default(), ..held(1, "b") }];
+    let plan = plan(b"key\na\n", rest("key", 1, 1_000_000), &records).unwrap();
+    assert_eq!(plan.left.into_keys().collect::<Vec<_>>(), [Left::UnknownStart]);
 }
 
 proptest! {
