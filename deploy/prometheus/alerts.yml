@@ -89,8 +89,16 @@ groups:
           summary: "{{ $labels.instance }} is not responding"
           runbook: "docs/operations/runbook.md#semelnodedown: check the supervisor and the last log line."
 
+      # A leader that has lost its followers keeps its role, so it counts only while it reaches a majority, itself included.
       - alert: SemelNoLeader
-        expr: (sum by (job) (semel_is_leader) or sum by (job) (max_over_time(up{job=~"semel.*", job!~".*door.*"}[1h])) * 0) < 1
+        expr: >
+          (
+            sum by (job) (
+              semel_is_leader unless on (job, instance)
+              2 * (sum by (job, instance) (semel_member_reachable) + 1) <= count by (job, instance) (semel_member_reachable) + 1
+            )
+            or sum by (job) (max_over_time(up{job=~"semel.*", job!~".*door.*"}[1h])) * 0
+          ) < 1
         for: 30s
         labels: { severity: critical }
         annotations:

@@ -71,6 +71,26 @@ tests:
               summary: "a is not responding"
               runbook: "docs/operations/runbook.md#semelnodedown: check the supervisor and the last log line."
 
+  - name: the leader of an idle cluster loses one follower, then the other, and gets one back
+    interval: 15s
+    input_series:
+      - { series: 'up{job="semel", instance="a"}', values: "1x60" }
+      - { series: 'semel_is_leader{job="semel", instance="a"}', values: "1x60" }
+      - { series: 'semel_member_reachable{job="semel", instance="a", node="2"}', values: "0x39 1x20" }
+      - { series: 'semel_member_reachable{job="semel", instance="a", node="3"}', values: "1x19 0x40" }
+      - { series: 'up{job="semel-single", instance="s"}', values: "1x60" }
+      - { series: 'semel_is_leader{job="semel-single", instance="s"}', values: "1x60" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: SemelNoLeader, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: SemelNoLeader
+        exp_alerts:
+          - exp_labels: { job: semel, severity: critical }
+            exp_annotations:
+              summary: "semel has no leader: all requests fail"
+              runbook: "docs/operations/runbook.md#semelnoleader: restore a majority of the nodes, or the network between them."
+      - { eval_time: 12m, alertname: SemelNoLeader, exp_alerts: [] }
+
   - name: a door has no leader, and answers that it can't record
     interval: 15s
     input_series:
