@@ -232,6 +232,18 @@ pub(super) fn renew_advice(directory: &Path) -> String {
     )
 }
 
+/// A sentence to follow [`renew_advice`], because a plain `install` keeps a copy that it did not write.
+pub(super) fn overwrite_advice(directory: &Path) -> String {
+    // Only a directory for Kubernetes has the script at its top.
+    let script = directory.join("install");
+    let command = if script.exists() {
+        format!("`sh {} --force`", shell_path(&script.to_string_lossy()))
+    } else {
+        "`sudo sh node-N/install --force` on that host".to_owned()
+    };
+    format!(" If `install` keeps a node's copy, overwrite it and any other edited file with {command}.")
+}
+
 /// The names of the hosts' directories, including those of hosts that have left the list.
 pub(super) fn node_directories(directory: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();

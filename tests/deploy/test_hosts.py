@@ -156,7 +156,7 @@ def test_a_year_with_the_manual(site):
 
     shutil.copytree(site.dir, site.dir.with_name("january"))
     site.follow("Rotate the encryption key")
-    site.doctor_finds("seal.keys has key 1 .*key 2")
+    site.doctor_finds(r"(?s)seal.keys has key 1 .*key 2.*To hand the new key out")
     site.run(site.renew())
     site.follow("Rotate the encryption key", 1)
     until(lambda: "unused" in site.sh(ADMIN + "semel keys status").stdout, "the rotation")
@@ -170,7 +170,7 @@ def test_a_year_with_the_manual(site):
     delete_entry(site.dir / "tokens.toml", 'name = "proxy"')
     steps = site.renew()
     site.run(steps[:1])
-    site.doctor_finds("static tokens differ: on node 1: file:claim, file:reconcile with")
+    site.doctor_finds(r"(?s)static tokens differ: on node 1: file:claim, file:reconcile with.*install\s+--force")
     site.run(steps[1:])
     until(lambda: not any(site.accepts(host, "proxy") for host in site.hosts), "the revocation")
     assert "newer files" in site.sh(steps[0].replace("semel-cluster", "june"), status=1).stderr

@@ -34,7 +34,7 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     }
     let directory = survey.connection.ca.as_deref().and_then(setup::directory_of);
     let advice = |file: &str| match &directory {
-        Some(path) => format!("Correct {}, then {}", path.join(file).display(), setup::renew_advice(path)),
+        Some(path) => format!("Check that {} is right, then {}", path.join(file).display(), setup::renew_advice(path)),
         None => format!("Give every node the same {file}, and send it SIGHUP."),
     };
     let mut found = Vec::new();
@@ -42,7 +42,8 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
         found.push(Finding::new(Warning, format!("the encryption keys differ: {groups}"), advice(SEAL_KEYS)));
     }
     if let Some(groups) = groups(&nodes, |secrets| (secrets.tokens_digest.clone(), secrets.describe_tokens())) {
-        found.push(Finding::new(Warning, format!("the static tokens differ: {groups}"), advice(TOKENS)));
+        let advice = advice(TOKENS) + &directory.as_deref().map(setup::overwrite_advice).unwrap_or_default();
+        found.push(Finding::new(Warning, format!("the static tokens differ: {groups}"), advice));
     }
     if let Some(path) = directory.as_deref().filter(|_| !nodes.is_empty()) {
         found.extend(compare_directory(path, &nodes).unwrap_or_else(|error| {
@@ -90,9 +91,6 @@ fn read(directory: &Path) -> Result<(BTreeSet<KeyId>, String)> {
 
 fn compare_directory(path: &Path, nodes: &[(String, Secrets)]) -> Result<Vec<Finding>> {
     let (source, renew, mut found) = (read(path)?, setup::renew_advice(path), Vec::new());
-    let advice = |file| {
-        format!("If the nodes are right, copy /etc/semel/{file} from one of them to {}. Then {renew}", path.display())
-    };
     let (keys, tokens) = &source;
     let shown = |file| path.join(file).display().to_string();
     if nodes.iter().all(|(_, node)| node.keys != *keys) {
@@ -100,10 +98,21 @@ fn compare_directory(path: &Path, nodes: &[(String, Secrets)]) -> Result<Vec<Fin
         let summary = format!("{} has {}, but {} has {on_nodes}", shown(SEAL_KEYS), describe_keys(keys), nodes[0].0);
         // Without one of the nodes' keys, a restore from this directory may be impossible.
         let lacks_key = nodes.iter().all(|(_, node)| !node.keys.is_subset(keys));
-        found.push(Finding::new(if lacks_key { Critical } else { Warning }, summary, advice(SEAL_KEYS)));
+        // Never advise replacing the file: it may hold the only copy of a new key.
+        let advice = if nodes.iter().all(|(_, node)| node.keys.is_subset(keys)) {
+            format!("To hand the new key out to the nodes, {renew}")
+        } else {
+            format!(
+                "Unless you have retired it, add the missing key from a node's /etc/semel/{SEAL_KEYS}. Then {renew}"
+            )
+        };
+        found.push(Finding::new(if lacks_key { Critical } else { Warning }, summary, advice));
     }
     if nodes.iter().all(|(_, node)| node.tokens_digest != *tokens) {
-        found.push(Finding::new(Warning, format!("{} differs from the nodes' tokens", shown(TOKENS)), advice(TOKENS)));
+        let directory = path.display();
+        let advice =
+            format!("If the nodes are right, copy /etc/semel/{TOKENS} from one of them to {directory}. Then {renew}");
+        found.push(Finding::new(Warning, format!("{} differs from the nodes' tokens", shown(TOKENS)), advice));
     }
     let mut copies = setup::node_directories(path)?;
     copies.retain(|name| read(&path.join(name)).ok().as_ref() != Some(&source));
