@@ -149,6 +149,9 @@ impl Setup {
             println!("{}", serde_json::json!({"path": path, "next": next}));
         } else {
             println!("Wrote {path}. Keep a private copy: without {SEAL_KEYS}, neither disks nor backups can be read.");
+            if self.renew {
+                println!("Refresh that copy now: restoring from an old one revives deleted tokens and lacks new keys.");
+            }
             println!("The certificates last {} days; `semel setup --renew --out {word}` issues new ones.", plan.days);
             println!("\nNext:\n  {}", next.join("\n  "));
         }

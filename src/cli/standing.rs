@@ -94,7 +94,8 @@ impl Standing {
             let id = show::printable(&show::member(best, "node_id"));
             text += &format!("\nThis node has lost its disk. Run `semel cluster replace {id}` through another node.\n");
         } else if rows.is_empty() {
-            text += "\nThis node is not in a cluster yet. Run: semel cluster init\n";
+            text += "\nThis node is not in a cluster yet. For a first installation, run: semel cluster init\n\
+                     To replace a lost cluster, run `semel restore` instead: an empty one lets every request run again.\n";
         } else {
             text += &format!("\n{}", show::table(&headings, &rows));
             text += &self.notes();

@@ -58,7 +58,7 @@ def test_only_certificates_are_ever_replaced(box, target, renewed):
     before = files(box)
     assert "nothing was written" in box.run("setup", *target, "--no-backup", status=1).stderr
     assert files(box) == before
-    box.run("setup", "--renew")
+    assert "Refresh that copy" in box.run("setup", "--renew").stdout
     changed = {name for name, _ in files(box).items() ^ before.items()}
     assert changed == {name for name in before if any(part in name for part in renewed)}
 
@@ -235,3 +235,9 @@ def test_a_new_name_reaches_an_edited_configuration(box):
 def test_a_renewal_finds_the_directory_in_use(box):
     box.run("setup", *HOSTS, "--no-backup", "--out=elsewhere")
     assert box.json("setup", "--renew", SEMEL_CA="elsewhere/ca/clients-ca.pem")["path"] == str(box.dir / "elsewhere")
+
+
+def test_a_backup_that_is_not_mounted_is_not_called_damaged(box):
+    for command in (["restore", "unmounted", "--data-dir=new"], ["verify", "unmounted"]):
+        assert "does not exist on this machine" in box.run(*command, status=1).stderr
+    assert not (box.dir / "new").exists()

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use clap::Args;
 use semel_archive::{self as archive, Catalog, Location, S3Options, Store, keyring, snapshot};
 use semel_core::id::ClusterId;
@@ -40,6 +41,12 @@ impl SourceArgs {
         let location = location("the backup", argument)?;
         let store = || Store::open(&location, &self.s3);
         let source = match &location {
+            Location::Local(path) if matches!(path.try_exists(), Ok(false)) => {
+                let path = path.display();
+                return Err(Failure::Failed(anyhow!(
+                    "{path} does not exist on this machine; check the path, or run the command where the backup is mounted"
+                )));
+            }
             Location::Local(path)
                 if !path.is_dir()
                     || [MANIFEST, "wal"].iter().any(|name| path.join(name).symlink_metadata().is_ok())
