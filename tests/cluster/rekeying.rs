@@ -59,7 +59,7 @@ async fn another_key_takes_over_once_every_member_has_it() {
     live(&cluster, 2).await;
     let before = told(&cluster, 2).await;
     let (is_done, said) = run(&cluster, &["keys", "rotate"]).await;
-    assert!(!is_done && said.contains("is the newest") && said.contains("hand it out"), "{said}");
+    assert!(!is_done && said.contains("is the newest") && said.contains("hand the new key out"), "{said}");
 
     // The first node alone has the next key.
     generate(&first);

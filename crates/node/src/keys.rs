@@ -164,9 +164,8 @@ impl Keys {
         };
         if to.is_none() && sealing.current == outer.id {
             let detail = format!(
-                "encryption key {} is the newest on this node and already in use; add one with `semel keys generate` unless you \
-                 have, then hand it out to every node: run `semel setup --renew` and the commands that it prints, or \
-                 copy the key file and send SIGHUP",
+                "encryption key {} is the newest on this node and already in use; after `semel keys generate`, \
+                 hand the new key out with `semel setup --renew`, or copy the key file and send SIGHUP",
                 outer.id
             );
             return Err(wrong_state(detail));
