@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::records::command::{Command, OwnerAction, ProposedOutcome, Verdict};
 
-use super::{Broken, Checked, Evidence, Names, changed, granted, record_of, shown_outcome};
+use super::{
+    Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_doubt, record_of, shown_outcome,
+};
 use crate::{history::Name, told::agrees_with_body};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
@@ -41,6 +43,9 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         if granted(applied).is_some() {
             of.insert(index, None);
             fences.insert((name, index));
+        } else if is_recorded_doubt(applied) {
+            // In quarantine, the claim of a key whose record has expired creates a held record instead of a grant.
+            of.insert(index, None);
         } else if let (Command::Owner(owner), Some(outcome), Err(_)) = (command, reported, &applied.answer) {
             waiting
                 .entry(name)
