@@ -96,6 +96,8 @@ async fn every_metric_is_set_by_somebody() {
     let fence = new.member("fence").and_then(semel_core::json::Json::as_str).unwrap().to_owned();
     let doubt = format!(r#"{{"record":{{"operation":"op","key":"k"}},"fence":"{fence}"}}"#);
     assert_eq!(running.post("/v1/suspend", &doubt).await.0, 200);
+    // Another claim of the held key counts as a rejection.
+    assert_eq!(running.post("/v1/claim", claim).await.0, 200);
     // A session and a watch stay open until the metrics are read.
     let item = v1::Item {
         command: Some(v1::item::Command::Get(v1::GetRequest {
