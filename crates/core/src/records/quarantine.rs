@@ -116,11 +116,11 @@ pub fn may_have_run_elsewhere(
 }
 
 /// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore
-/// did not lapse by its owner's fault.
+/// did not lapse by its owner's fault. A backup that doesn't tell its last write leaves the reason as it is.
 pub fn shown_reason(state: &impl State, head: &Head, now: Time) -> Option<ReasonTag> {
     let globals = state.globals();
     let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return None };
-    let was_running = state.gap_start().map_or(globals.doubt.is_some(), |start| start < grant.deadline);
+    let was_running = state.gap_start().is_some_and(|start| start < grant.deadline);
     let is_restored = tag == ReasonTag::LeaseLapsed && grant.granted.position < globals.fence_floor && was_running;
     Some(if is_restored { ReasonTag::Restored } else { tag })
 }
