@@ -83,7 +83,7 @@ impl Investigate {
   # the provider's export: these completed, and the rest did not happen
   semel resolve --file ran.csv --match downstream_key=reference \\
       --completed body.json --status 201 --rest-no-effect --rows 5 \\
-      --since 2030-01-31T09:00Z --as-of 2030-01-31T12:00Z --evidence 'bank export'
+      --since 2030-01-31T09:00Z --as-of 2030-01-31T12:00Z --evidence 'statement'
   semel resolve --apply ran.csv.plan")]
 pub(super) struct Resolve {
     /// The operation, e.g. "POST /v1/charges".

@@ -44,7 +44,9 @@ def test_a_quarantine_continues(unpack, without_store):
         [store] = (path for path in box.dir.glob("restored/store*") if path.is_dir())
         shutil.rmtree(store)
     node = serve(box, "restored")
-    within(expected["gap"], node.status()["quarantine"], "quarantine")
+    # The advice uses the command's plain name. The released name is run below.
+    gap = json.loads(json.dumps(expected["gap"]).replace("end-doubt", "end-quarantine"))
+    within(gap, node.status()["quarantine"], "quarantine")
     assert_replays(node, "backed-up")
     assert_held(node, "running", "held-unseen")
     assert_held(node, "held-early", "held-late", created_at=stamp())
