@@ -19,6 +19,8 @@ BEYOND_THE_SCHEMA = re.compile(
             "lease_ms_default would be longer than lease_ms_max",
             "on_failure=resend",
             "but one attempt may take",
+            "keys like this one belong to users",
+            "no record has this operation",
             # Concerns the JSON inside a string.
             "kept_request must be a string that holds JSON",
             # Compares values with each other.

@@ -18,6 +18,13 @@ fn ascii(min: usize, max: usize) -> Value {
     json!({"minLength": min, "maxLength": max, "pattern": "^[ -~]*$"})
 }
 
+/// A string that neither starts nor ends with white space.
+fn string(is_optional: bool, mut rules: Value) -> Value {
+    rules["not"] = json!({"type": "string", "pattern": r"^[\s\x85]|[\s\x85]$"});
+    rules["type"] = if is_optional { json!(["string", "null"]) } else { json!("string") };
+    rules
+}
+
 fn range(min: u32, max: u32) -> Value {
     json!({"minimum": min, "maximum": max})
 }
@@ -29,6 +36,20 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         ("StatusRequest" | "CancelRequest", "formerly") => {
             json!({"maxItems": FORMERLY_MAX, "items": ascii(1, OPERATION_BYTES_MAX)})
         }
+        // The server derives the stored names from a user's id and a request's path, so these may be any text.
+        ("StatusRequest" | "CancelRequest", "record") => json!({
+            "$ref": null,
+            "type": "object",
+            "additionalProperties": false,
+            "required": ["operation", "key"],
+            "properties": {
+                "tenant": string(true, field("RecordId", "tenant")),
+                "principal": string(true, json!({})),
+                "operation": string(false, json!({"anyOf": [field("RecordId", "operation"), {"pattern": "^[A-Za-z]+ /"}]})),
+                "key": string(false, field("RecordId", "key")),
+            },
+            "examples": self::message("RecordId")["examples"],
+        }),
         (_, "tenant") => json!({"maxLength": TENANT_BYTES_MAX, "pattern": "^[a-z0-9._-]*$"}),
         (_, "principal") => ascii(0, PRINCIPAL_BYTES_MAX),
         (_, "operation") => ascii(1, OPERATION_BYTES_MAX),
