@@ -71,7 +71,7 @@ class SemelError(Exception):
     def args(self) -> tuple[Any, ...]:
         """The message. Celery gets the attributes too: it stores only `args`, and has no hook for an error's class.
 
-        Whoever reads a Celery result must have imported this module to get the same class.
+        A process that reads a Celery result must import this module to get the same class.
         """
         reader = str(sys._getframe(1).f_globals.get("__name__"))
         return self._args_for_copy() if reader.startswith("celery.") else super().args

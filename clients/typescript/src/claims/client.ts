@@ -74,7 +74,7 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
   waitMs?: number;
   /** Prefer `onFailure`. `retake` lets a retry run after a crash, so the effect must be safe to repeat. */
   onLapse?: 'hold' | 'retake';
-  /** Shown to whoever reconciles the record. `semel find` searches their values. */
+  /** Shown to operators and resolvers. `semel find` searches their values. */
   labels?: Record<string, string>;
   /** When the request was first sent. One that is older than the evidence window is rejected as expired. */
   firstSentAt?: Date;

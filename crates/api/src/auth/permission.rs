@@ -271,7 +271,7 @@ impl Method {
         Self::ALL.iter().map(|method| (method.route(), *method)).chain(ADDED_CALLS.map(|(route, _, row)| (route, row)))
     }
 
-    /// The name of the call at this HTTP or RPC path, if it has no row of its own.
+    /// The name of the call at this HTTP or RPC path, if it shares another call's permissions.
     pub(crate) fn added_call(path: &str) -> Option<&'static str> {
         let rpc = path.strip_prefix("/semel.v1.Records/");
         let is_it =

@@ -137,7 +137,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         found.cloned().ok_or_else(|| Refusal::new(Code::NotFound, detail))
     }
 
-    /// The tenant's recent plans, for whoever confirms or resumes one.
+    /// The tenant's recent plans, which an operator can confirm or resume.
     pub(super) fn plan_list(&self, session: &Session, form: &Form) -> Result<Markup, Refusal> {
         let tenant = Self::tenant(session, form)?;
         let all = self.plans.current();

@@ -40,7 +40,7 @@ fn read(metrics: &str) -> Counts {
 }
 
 impl<C: Calls, O: Observed> Console<C, O> {
-    /// Samples from now on, so that whoever opens the console during an incident sees how it began.
+    /// Starts sampling now, so that the console can show how an incident began.
     pub(super) fn watch_traffic(self: &Arc<Self>) {
         self.traffic.0.lock().push_back(Counts::default());
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
