@@ -55,7 +55,7 @@ pub(super) fn page(
 ) -> Result<(Vec<Held>, Option<String>), Failure> {
     query.number("page_size", limits::PAGE_SIZE_MAX);
     query.opt_text("cursor", cursor);
-    let answer = node.post(settle::LIST_PATH, &query.json(), 0)?.json;
+    let answer = node.post("/v1/list", &query.json(), 0)?.json;
     let records = super::records::records_of(&answer).iter().map(held).collect::<Result<_, _>>()?;
     Ok((records, answer.member("cursor").and_then(Json::as_str).map(str::to_owned)))
 }
@@ -63,7 +63,7 @@ pub(super) fn page(
 /// Whether the cluster is in quarantine. `query` is any that the token may list.
 pub(super) fn is_in_quarantine(node: &Node, mut query: Members) -> Result<bool, Failure> {
     query.number("page_size", 1_u32);
-    let answer = node.post(settle::LIST_PATH, &query.json(), 0)?.json;
+    let answer = node.post("/v1/list", &query.json(), 0)?.json;
     Ok(answer.member("in_quarantine") == Some(&Json::Bool(true)))
 }
 

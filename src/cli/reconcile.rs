@@ -79,7 +79,7 @@ impl Investigate {
       --check-again-at 2030-01-31T12:00:00Z --evidence 'provider is down'
 
   # an export from `semel list --csv`, with its verdicts filled in
-  semel resolve --file held.csv --effect-max 60s --evidence 'see the ledger'
+  semel resolve --file held.csv --evidence 'see the ledger'
   # the provider's export: these completed, and the rest did not happen
   semel resolve --file ran.csv --match downstream_key=reference \\
       --completed body.json --status 201 --rest-no-effect --rows 5 \\

@@ -71,7 +71,7 @@ fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
             // The record's own four parts need no prefix.
             Json::Object(_) if name == "record" => collect(rows, "", value),
             // Callers choose these names, so `data` or `order_id` has no special meaning here.
-            Json::Object(pairs) if matches!(name.as_str(), "labels" | "headers") => {
+            Json::Object(pairs) if matches!(name.as_str(), "labels" | "request_labels" | "headers") => {
                 rows.extend(
                     pairs.iter().map(|(name, value)| (format!("{label} {}", printable(name)), scalar("", value))),
                 );

@@ -9,12 +9,13 @@ import os
 import re
 import time
 import uuid
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from kit import SEMEL, Node, form, request, start_cluster, token, until, write_tokens
 
 BODY = ["--completed=body.json", "--status=201"]
+MAIL = "--operation=mail"
 LONG_AGO = "2020-01-01T00:00Z"
 
 
@@ -49,6 +50,23 @@ class Queue:
         self.call("suspend", *name, fence=claim["fence"], reason=reason, in_flight=True)
         return claim["downstream_key"]
 
+    def hold_mail(self, *name, sent=0, held=1, labels=None):
+        """A request that stops at its `once` steps. Returns the keys of the held ones."""
+        claim = self.call("claim", *name, request={}, steps=True, labels=labels or {})
+        options = {
+            "request": {},
+            "on_failure": "hold",
+            "step_of": {"record": self.name(*name), "fence": claim["fence"]},
+        }
+        keys = [claim["downstream_key"] + f"/{n}" * (sent + held > 1) for n in range(sent + held)]
+        fences = [self.call("claim", key, "mail", **options)["fence"] for key in keys]
+        for key, fence in zip(keys[:sent], fences):
+            self.call("complete", key, "mail", fence=fence, outcome={"status": 0})
+        for key, fence in zip(keys[sent:], fences[sent:]):
+            self.call("suspend", key, "mail", fence=fence, in_flight=True)
+        self.call("suspend", *name, fence=claim["fence"])
+        return keys[sent:]
+
     def hold_many(self, count):
         keys = []
         for start in range(0, count, 250):
@@ -82,7 +100,7 @@ class Queue:
         as_of = as_of or now()
         (self.box.dir / "f.csv").write_bytes(text if isinstance(text, bytes) else text.encode())
         rows = len(text.splitlines()) - 1 if rows is None else rows
-        scope = [] if match.startswith("downstream") else ["--operation=pay"]
+        scope = [] if match.startswith("downstream") or MAIL in flags else ["--operation=pay"]
         period = [f"--since={since}", f"--as-of={as_of}", f"--rows={rows}"]
         return self.dry_run(f"--match={match}", "--rest-no-effect", *period, *scope, *BODY, *flags, status=status)
 
@@ -373,7 +391,7 @@ def test_after_a_restore_a_file_must_be_newer_than_the_lost_cluster(box):
     [old] = form([Node(box, name="old").start()])
     queue = Queue(box, old, "acme")
     ran = queue.hold("ran")
-    queue.hold("from-backup")
+    queue.hold("from-backup", lease_ms=2000)
     queue.rest(f"ref\n{ran}\n", "downstream_key=ref")
     box.run("backup", "--out=copy", *old.admin_flags())
     before = now()
@@ -381,10 +399,16 @@ def test_after_a_restore_a_file_must_be_newer_than_the_lost_cluster(box):
     box.run("restore", "copy", "--data-dir=new")
     queue = Queue(box, Node(box, name="new").start().wait_ready(), "acme")
     assert "before a restore" in box.run("resolve", "--apply=f.csv.plan", status=2).stderr
-    for as_of in (before, now()):
-        assert left(queue.rest(f"ref\n{ran}\n", "downstream_key=ref", as_of=as_of), "after the file") == ["from-backup"]
+    assert left(queue.rest(f"ref\n{ran}\n", "downstream_key=ref", as_of=before), "after the file") == ["from-backup"]
+    lost_lease_end = queue.call("get", "from-backup")["may_act_until"]
+    assert datetime.fromisoformat(lost_lease_end) >= datetime.fromisoformat(before) + timedelta(seconds=2)
     assert queue.call("claim", "unknown", request={}, lease_ms=1000)["reason"] == "restored"
     until(lambda: totals(queue.rest(f"ref\n{ran}\n", "downstream_key=ref")) == (1, 2, 0), "the lost leases to end")
+    box.run("cluster", "end-quarantine", *queue.node.admin_flags())
+    assert left(queue.rest(f"ref\n{ran}\n", "downstream_key=ref", as_of=before), "after the file") == [
+        "from-backup",
+        "unknown",
+    ]
 
 
 def test_after_a_restore_a_file_must_start_with_the_gap(box):
@@ -454,6 +478,64 @@ def test_a_step_that_nothing_would_run_again_stays_held(queue):
     assert queue.apply() == {"completed": 0, "no_effect": 2, "refused": []}
 
 
+def test_a_held_record_tells_the_period_that_evidence_must_cover(queue):
+    queue.box.run("policy", "set", "effect_ms_max=5000")
+    queue.hold("held")
+    queue.hold("resent", on_failure="resend", resend_for_s=3600)
+    held, resent = queue.box.json("list", "--state=indeterminate")["records"]
+    for record, last_sent in [(held, "since"), (resent, "resend_until")]:
+        start, end, last = (
+            datetime.fromisoformat(record[name]) for name in ("may_act_from", "may_act_until", last_sent)
+        )
+        assert (start <= datetime.fromisoformat(record["since"]), end - last) == (True, timedelta(seconds=5))
+        assert queue.call("get", record["record"]["key"])["may_act_until"] == record["may_act_until"]
+
+
+@pytest.mark.parametrize("match", ["key", "label.order"])
+def test_a_step_goes_by_the_key_and_labels_of_its_request(queue, match):
+    def hold(order, **steps):
+        user = hashlib.sha256(b"ann").hexdigest()
+        return queue.hold_mail(order, f"POST /v1/orders/{order}/pay", user, labels={"order": order}, **steps)
+
+    [sent], [unsent], _, _ = hold("1"), hold("2"), hold("3", held=2), hold("6", held=0, sent=1)
+    one_of_several = hold("4", sent=1) + hold("5", held=2)
+    rows = {row["key"]: row for row in queue.export(MAIL, "--label=order=1")}
+    assert [(key, row["step_of_key"], row["label.order"]) for key, row in rows.items()] == [(sent, "'1", "'1")]
+    plan = queue.rest("order,principal\n1,ann\n4,ann\n5,ann\n", f"{match}=order", MAIL)
+    assert (totals(plan), left(plan, "several steps")) == ((1, 3, 3), sorted(one_of_several))
+    # A mail that is known to be sent shows just as well that this is the right file.
+    assert totals(queue.rest("order,principal\n6,ann\n", f"{match}=order", MAIL)) == (0, 7, 0)
+    queue.rest("order,principal\n1,ann\n4,ann\n5,ann\n", f"{match}=order", MAIL)
+    queue.apply()
+    assert (queue.call("get", sent, "mail")["state"], queue.call("get", unsent, "mail")["code"]) == (
+        "completed",
+        "not_found",
+    )
+
+
+def test_a_label_that_came_with_the_outcome_names_an_optional_step(queue):
+    for order in "12":
+        claim = queue.call("claim", order, request={}, steps=True)
+        step_of = {"record": queue.name(order), "fence": claim["fence"], "optional": True}
+        queue.hold(claim["downstream_key"], "mail", on_failure="hold", step_of=step_of)
+        queue.call("complete", order, fence=claim["fence"], outcome={"status": 200}, labels={"order": order})
+    plan = queue.rest("order\n1\n", "label.order=order", MAIL)
+    assert (totals(plan), len(left(plan, "gone on without"))) == ((1, 0, 1), 1)
+
+
+def test_a_step_is_not_freed_by_a_file_that_may_be_about_other_steps(queue):
+    queue.hold("ran", "mail", labels={"order": "1"})
+    checkout = queue.hold_mail("a", "checkout", labels={"order": "2"})
+    for match, text in [("key", "key\nran\n"), ("label.order=order", "order\n1\n")]:
+        assert left(queue.rest(text, match, MAIL), "lists no request") == checkout
+    unlabelled = queue.hold_mail("b", "checkout", "ann")
+    assert left(queue.rest("order\n2\n", "label.order=order", MAIL), "lacks the label") == unlabelled
+    assert "other principals" in queue.rest("key\nb\n", "key", MAIL, status=1)["problems"][0]["problem"]
+    refund = queue.hold_mail("c", "refund", labels={"order": "3"})
+    plan = queue.rest("order\n2\n", "label.order=order", MAIL)
+    assert left(plan, "several operations") == sorted(checkout + unlabelled + refund)
+
+
 class Console:
     """One person's session."""
 
@@ -504,9 +586,11 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
         == app.get("/console/export").status
         == 403
     )
-    # This token can't read the policy, and the wait is not guessed.
-    assert "--effect-max" in clerk.upload(**fields).text.split("</div>")[0]
-    page = clerk.upload(**fields, effect_s=0).headers["location"]
+    # This token can't read the policy, but the record says how long to wait.
+    box.run("policy", "set", "effect_ms_max=600000")
+    assert "after the file was made" in clerk.get(clerk.upload(**fields).headers["location"]).text
+    box.run("policy", "set", "effect_ms_max=0")
+    page = clerk.upload(**fields).headers["location"]
 
     def apply(person):
         return person.post("/console/plan", f"csrf={person.csrf}&id={page.rpartition('=')[2]}").status
@@ -519,6 +603,13 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
     until(lambda: "Applied 2 of 2" in clerk.get(page).text, "the plan to be applied")
     assert queue.held() == []
     assert re.search(r"found by \S+\) \(confirmed by ", json.dumps(queue.call("history", "lost")))
+
+    # A token that covers only the step learns nothing of its request, and so can't miss it in a file.
+    queue.hold("ran", "mail")
+    [step] = queue.hold_mail("order-7", labels={"order": "7"})
+    box.env["SEMEL_TOKEN"] = token("mail")
+    assert "order" not in box.run("list", "--json").stdout
+    assert left(queue.rest("key\nran\n", "key", MAIL), "not covered by your token") == [step]
 
 
 @pytest.mark.slow

@@ -370,10 +370,6 @@ impl Calls for NodeCalls {
         self.service.cluster_id()
     }
 
-    fn is_in_quarantine(&self) -> bool {
-        self.service.is_in_quarantine()
-    }
-
     fn lineage(&self) -> Option<(LineageId, Position)> {
         self.service.lineage().map(|(id, epoch)| (self.consensus.gate().advertised(id), epoch))
     }

@@ -1,18 +1,15 @@
 //! `semel resolve --file`: asks the node what the rules in [`semel_api::settle`] need, and shows their plan.
 
-use std::{collections::BTreeMap, fs::File, io::Read, path::Path, time::UNIX_EPOCH};
+use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 
 use clap::Args;
 use semel_api::settle::{self, Draft, Matching, Options, Outcome, Plan, Selection, Source, parse_time};
-use semel_core::{
-    id::{Operation, Time},
-    json::Json,
-};
+use semel_core::{id::Time, json::Json};
 use semel_runtime::clock::{Clock, SystemClock};
 
 use super::{Resolve, plan_file};
 use crate::cli::{
-    args::{Members, duration_ms, pair, read_input},
+    args::{Members, pair, read_input},
     call::Node,
     failure::Failure,
     queue::{self, Filters},
@@ -37,6 +34,7 @@ pub(super) struct FromFile {
     #[arg(long, value_name = "PLAN")]
     plan: Option<String>,
     /// The column that names each request: key=COLUMN, downstream_key=COLUMN (also as a UUID) or label.NAME=COLUMN.
+    /// A step goes by the key and labels of its request.
     #[arg(long = "match", value_name = "FIELD=COLUMN")]
     matching: Option<Matching>,
     /// The status column, and its values that mean success, e.g. status=paid,settled. Other rows' records stay held.
@@ -51,10 +49,6 @@ pub(super) struct FromFile {
     /// The number of rows according to the provider. Detects a file that was cut off.
     #[arg(long, value_name = "N")]
     rows: Option<usize>,
-    /// How long a request can take to have its effect. Default and minimum: the policy's effect_ms_max, which only a
-    /// token with `administer` can read.
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
-    effect_max: Option<u32>,
     /// Only records of this operation.
     #[arg(long = "operation", value_name = "OP")]
     only_operation: Option<String>,
@@ -63,14 +57,13 @@ pub(super) struct FromFile {
 }
 
 /// The arguments that would be ignored without `--file`.
-pub(super) const NEED_FILE: [&str; 12] = [
+pub(super) const NEED_FILE: [&str; 11] = [
     "plan",
     "matching",
     "ran",
     "rest_no_effect",
     "as_of",
     "rows",
-    "effect_max",
     "only_operation",
     "reason",
     "label",
@@ -103,11 +96,7 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
         let (records, cursor) = queue::page(&node, query("completed", Some(operation.as_str())), cursor.as_deref())?;
         draft.take_completed(&records, cursor);
     }
-    let mut effect_ms = BTreeMap::new();
-    for operation in draft.operations() {
-        effect_ms.extend(effect_ms_max(&node, command.tenant.as_deref(), &operation)?.map(|ms| (operation, ms)));
-    }
-    let plan = draft.plan(&effect_ms, queue::is_in_quarantine(&node, held())?).map_err(in_file)?;
+    let plan = draft.plan(queue::is_in_quarantine(&node, held())?).map_err(in_file)?;
 
     let plan_path = (!plan.entries.is_empty()).then_some(plan_path);
     if let Some(plan_path) = &plan_path {
@@ -152,24 +141,11 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         frees_rest: many.rest_no_effect,
         rows: many.rows,
         as_of: many.as_of,
-        effect_ms: many.effect_max.map(u64::from),
         outcome,
         selection: many.filters.selection(),
         has_operation: many.only_operation.is_some(),
         has_principal: command.principal.is_some(),
     })
-}
-
-/// None if the token may not read the policy.
-fn effect_ms_max(node: &Node, tenant: Option<&str>, operation: &Operation) -> Result<Option<u64>, Failure> {
-    let mut request = Members::default();
-    request.opt_text("tenant", tenant);
-    request.text("operation", operation.as_str());
-    match node.post("/v1/policy/get", &request.json(), 0) {
-        Ok(answer) => Ok(show::member(&answer.json, "policy.effect_ms_max").parse().ok()),
-        Err(Failure::Refused { problem, .. }) if show::member(&problem, "code") == "forbidden" => Ok(None),
-        Err(failure) => Err(failure),
-    }
 }
 
 fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {

@@ -108,6 +108,7 @@ impl Calls for Fake {
             records: vec![record(false)],
             cursor: is_endless.then(|| "more".to_owned()),
             index: Position(12),
+            is_in_quarantine: false,
         })
     }
     async fn investigate(&self, _: &Caller, _: InvestigateRequest) -> Result<Record, Refusal> {

@@ -1,13 +1,8 @@
 //! The form that takes a file of verdicts or a provider's export, and its dry run. The rules are in [`crate::settle`].
 
-use std::collections::BTreeMap;
-
 use http::StatusCode;
 use maud::{Markup, html};
-use semel_core::{
-    records::record::StateWord,
-    refusal::{Code, Refusal},
-};
+use semel_core::{records::record::StateWord, refusal::Refusal};
 
 use super::{
     Answer, Console,
@@ -21,10 +16,7 @@ use super::{
 use crate::{
     auth::Method,
     http::admin::Observed,
-    service::{
-        Calls,
-        request::{GetPolicyRequest, ListRequest},
-    },
+    service::{Calls, request::ListRequest},
     settle::{Draft, Held, Options, Outcome, Plan, Selection, Source},
 };
 
@@ -64,17 +56,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
             let page = self.calls.list(caller, ListRequest { state, operation, cursor, ..request.clone() }).await?;
             draft.take_completed(&page.records.iter().map(Held::from).collect::<Vec<_>>(), page.cursor);
         }
-        let mut effect_ms = BTreeMap::new();
-        for operation in draft.operations() {
-            let request = GetPolicyRequest { tenant: request.tenant.clone(), operation: Some(operation.clone()) };
-            match self.calls.get_policy(caller, request).await {
-                Ok(answer) => effect_ms.extend([(operation, u64::from(answer.policy.effect_ms_max))]),
-                Err(refusal) if refusal.code == Code::Forbidden => {}
-                Err(refusal) => return Err(refusal),
-            }
-        }
-        let is_in_quarantine = self.calls.is_in_quarantine();
-        Ok(off_thread(move || draft.plan(&effect_ms, is_in_quarantine)).await??)
+        let is_in_quarantine = self.calls.list(caller, ListRequest { page_size: 1, ..request }).await?.is_in_quarantine;
+        Ok(off_thread(move || draft.plan(is_in_quarantine)).await??)
     }
 }
 
@@ -101,7 +84,6 @@ fn options(form: &Form) -> Result<Options, Refusal> {
         frees_rest: form.given("rest").is_some(),
         rows: form.number("rows")?,
         as_of: queue::time(form, "as_of")?,
-        effect_ms: form.number::<u32>("effect_s")?.map(|seconds| u64::from(seconds) * 1000),
         outcome,
         selection: queue::selection(form)?,
         has_operation: form.given("operation").is_some(),
@@ -181,9 +163,6 @@ fn fields(session: &Session, form: &Form) -> Markup {
                         input type="datetime-local" step="1" name="as_of" value=(form.text("as_of"));
                     }
                     (input("rows", "Provider's row count", "--rows", ""))
-                    @if session.caller.permit(Method::GetPolicy).is_err() {
-                        (input("effect_s", "Seconds to take effect", "--effect-max", "the policy's effect_ms_max"))
-                    }
                 }
             }
             button { "Dry run" } " " span.hint { "Nothing changes until you apply its plan." }

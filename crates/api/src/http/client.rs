@@ -42,7 +42,6 @@ use crate::{
         status, told,
     },
     service::{Calls, answer::AuditAnswer, request::*},
-    settle,
 };
 
 /// Carried by every answer: a client that meets another cluster under a known address must notice.
@@ -266,16 +265,12 @@ impl<C: Calls> Clients<C> {
         }
         let (kept, added) = (account(&head), Method::added_call(head.uri.path()));
         let is_shared = head.uri.path() == calls::PATH;
-        let is_for_settling = head.uri.path_and_query().is_some_and(|target| target.as_str() == settle::LIST_PATH);
         // Its fields lie in the buffer that it was read into, which a call that waits should not keep.
         drop(head);
         // Owners' commands never wait, because their leases are running.
         let uploads = (http_1 && matches!(method, Method::Claim | Method::Batch)).then_some(&self.uploads);
         match body::read(body, self.body_idle, &kept, uploads).await {
             Ok(body) if let Some(name) = added => Box::pin(self.added_call(name, &caller, &body.0, &kept))
-                .await
-                .unwrap_or_else(|refusal| problem::problem(&refusal)),
-            Ok(body) if is_for_settling => Box::pin(self.list_for_settling(&caller, &body.0))
                 .await
                 .unwrap_or_else(|refusal| problem::problem(&refusal)),
             Ok(body) if is_shared => {
@@ -292,30 +287,6 @@ impl<C: Calls> Clients<C> {
             }
             Err((refusal, rest)) => refused_unread(&refusal, rest, http_1, false),
         }
-    }
-
-    /// A page of `List` with what [`settle`] needs besides.
-    async fn list_for_settling(&self, caller: &Caller, body: &[u8]) -> Result<Response<Body>, Refusal> {
-        let request = request::<wire::ListRequest, ListRequest>(body).await?;
-        let page = self.door.calls.list(caller, request).await?;
-        let records = page.records.into_iter().map(|record| {
-            let freeing = record.recovery.freeing;
-            let mut json = wire::Record::from(record).to_json();
-            if let Json::Object(members) = &mut json {
-                members.extend([
-                    ("first_sent".to_owned(), freeing.first_sent.map_or(Json::Null, |at| Json::String(at.text()))),
-                    ("is_passed_over".to_owned(), Json::Bool(freeing.is_passed_over)),
-                    ("has_started_steps".to_owned(), Json::Bool(freeing.has_started_steps)),
-                ]);
-            }
-            json
-        });
-        let answer = Json::object([
-            ("records", Json::Array(records.collect())),
-            ("cursor", page.cursor.map_or(Json::Null, Json::String)),
-            ("in_quarantine", Json::Bool(self.door.calls.is_in_quarantine())),
-        ]);
-        Ok(json_response(answer.to_text()))
     }
 
     /// The OpenAPI document is the same for everybody, so it needs no credential.

@@ -233,6 +233,11 @@ impl ToJson for wire::Record {
             ("has_steps", self.has_steps.into()),
             ("steps", if self.steps.is_empty() { Json::Null } else { list(&self.steps) }),
             ("step_of", opt(self.step_of.as_ref())),
+            ("request_labels", if self.request_labels.is_empty() { Json::Null } else { strings(&self.request_labels) }),
+            ("step_count", self.step_count.into()),
+            ("may_act_from", time(self.may_act_from.as_ref())),
+            ("may_act_until", time(self.may_act_until.as_ref())),
+            ("refuses_no_effect", self.refuses_no_effect.into()),
         ];
         Json::object(members.into_iter().chain(if_set(recovery)))
     }
@@ -253,11 +258,9 @@ impl ToJson for wire::Step {
 
 impl ToJson for wire::ListAnswer {
     fn to_json(&self) -> Json {
-        Json::object([
-            ("records", list(&self.records)),
-            ("cursor", text(self.cursor.as_ref())),
-            ("index", number(self.index)),
-        ])
+        let members =
+            [("records", list(&self.records)), ("cursor", text(self.cursor.as_ref())), ("index", number(self.index))];
+        Json::object(members.into_iter().chain(if_set([("in_quarantine", self.in_quarantine.into())])))
     }
 }
 

@@ -177,7 +177,9 @@ impl From<Record> for wire::Record {
             has_steps,
             steps,
             step_of,
-            freeing: _,
+            request_labels,
+            step_count,
+            freeing,
         } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
         wire::Record {
@@ -216,6 +218,11 @@ impl From<Record> for wire::Record {
             has_steps: has_steps.then_some(true),
             steps: steps.into_iter().map(Into::into).collect(),
             step_of: step_of.map(Into::into),
+            request_labels: request_labels.as_map().clone(),
+            step_count,
+            may_act_from: freeing.may_act_from.map(time),
+            may_act_until: freeing.may_act_until.map(time),
+            refuses_no_effect: freeing.refuses_no_effect.then_some(true),
         }
     }
 }
@@ -274,7 +281,8 @@ impl From<BatchAnswer> for wire::BatchAnswer {
 impl From<ListAnswer> for wire::ListAnswer {
     fn from(page: ListAnswer) -> Self {
         let records = page.records.into_iter().map(Into::into).collect();
-        wire::ListAnswer { records, cursor: page.cursor, index: page.index.0 }
+        let in_quarantine = page.is_in_quarantine.then_some(true);
+        wire::ListAnswer { records, cursor: page.cursor, index: page.index.0, in_quarantine }
     }
 }
 

@@ -257,6 +257,8 @@ pub struct ListAnswer {
     pub cursor: Option<String>,
     /// The position that the page reflects.
     pub index: Position,
+    /// Whether requests may have run that have no record. Only a list says so.
+    pub is_in_quarantine: bool,
 }
 
 /// A page of a record's history, oldest first.

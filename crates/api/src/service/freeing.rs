@@ -1,4 +1,4 @@
-//! What a dry run of `semel resolve --file` must know before it frees a held record, beyond the record's public fields.
+//! What a held record shows to whoever wants to free it: the period that evidence must cover, and whether it can be freed.
 
 use std::collections::BTreeMap;
 
@@ -6,37 +6,52 @@ use semel_core::{
     id::Time,
     records::{
         command::RecordRef,
-        record::{Grant, Head, Standing},
-        recovery::Terms,
+        effective, owner_may_act_ms,
+        record::{Grant, Head, ReasonTag, Standing},
+        recovery::{Outlook, Terms},
         state::State,
         steps::is_optional,
     },
 };
 
-/// The default knows no time, so it frees nothing by absence.
+/// A restore moves the log position to its Unix time in ms, shifted left by this many bits.
+const RESTORE_SHIFT: u32 = 20;
+
+/// The fields are described in `records.proto`. The default knows no time, so it frees nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Freeing {
-    /// The earliest time at which any attempt may have sent the request, if that is known.
-    pub first_sent: Option<Time>,
-    /// Whether it is an optional step that its request has gone on without. The store refuses to free it.
-    pub is_passed_over: bool,
-    /// Whether it is a request with a step that may have taken effect. The store refuses to free that too.
-    pub has_started_steps: bool,
+    pub may_act_from: Option<Time>,
+    pub may_act_until: Option<Time>,
+    pub refuses_no_effect: bool,
 }
 
 impl Freeing {
-    pub(super) fn of(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Self {
-        let Standing::Indeterminate { grant, .. } = Standing::of(Some(head), now, state.globals()) else {
+    pub(super) fn of(state: &impl State, record: &RecordRef, head: &Head, outlook: Option<Outlook>, now: Time) -> Self {
+        let globals = state.globals();
+        let Standing::Indeterminate { grant, since, tag, .. } = Standing::of(Some(head), now, globals) else {
             return Self::default();
         };
         let terms = Terms::of(grant);
         let request = terms.step_of.and_then(|request| state.head(&request.within(&record.tenant)));
-        let awaits_retry =
-            matches!(Standing::of(request.as_deref(), now, state.globals()), Standing::Indeterminate { .. });
+        let awaits_retry = matches!(Standing::of(request.as_deref(), now, globals), Standing::Indeterminate { .. });
+        let is_passed_over = !awaits_retry && is_optional(state, record, &terms, now);
+
+        // Otherwise the lease ended when the record became held, or its owner gave it up.
+        let lease = (grant.attempt == 0 || tag == ReasonTag::Restored).then_some(grant.deadline);
+        // The lost cluster may have run it again. The store forgets that with the quarantine, but old evidence stays old.
+        let lost_lease = (grant.granted.position < globals.fence_floor)
+            .then(|| Time(globals.fence_floor.0 >> RESTORE_SHIFT).plus_ms(grant.lease_ms.into()));
+        // A resolver may resend the request until its window closes.
+        let resend = outlook.and_then(|outlook| outlook.resend_until);
+        let last_sent = [lease, lost_lease, resend].into_iter().flatten().fold(since, Time::max);
+        let until = last_sent.plus_ms(effective(state, record).policy.effect_ms_max.into());
+        // The store's own wait ends at 0, so only the wait as of `since` tells an end that is in the past.
+        let waits = [since, now].map(|at| (at, owner_may_act_ms(state, record, head, at)));
+        let ends = waits.into_iter().filter(|(_, ms)| *ms > 0).map(|(at, ms)| at.plus_ms(ms));
         Self {
-            first_sent: first_sent(state, record, head, grant, &terms),
-            is_passed_over: !awaits_retry && is_optional(state, record, &terms, now),
-            has_started_steps: terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty()),
+            may_act_from: first_sent(state, record, head, grant, &terms),
+            may_act_until: Some(ends.fold(until, Time::max)),
+            refuses_no_effect: is_passed_over || terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty()),
         }
     }
 }

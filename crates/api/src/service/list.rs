@@ -55,7 +55,8 @@ pub(super) async fn list(
         if request.cursor.is_some() {
             return Err(invalid());
         }
-        return Ok(ListAnswer { records: Vec::new(), cursor: None, index: replica.position() });
+        let is_in_quarantine = replica.records.read().globals().doubt.is_some();
+        return Ok(ListAnswer { records: Vec::new(), cursor: None, index: replica.position(), is_in_quarantine });
     };
     sweep_what_is_due(replica).await?;
     page(replica, caller, &request, &tenant, &names).await
@@ -82,9 +83,9 @@ async fn page(
 ) -> Result<ListAnswer, Refusal> {
     let filter = question_bytes(request);
     let cursor = request.cursor.as_ref().map(|text| Cursor::parse(text, names, &filter)).transpose()?;
-    let (index, now) = {
+    let (index, now, is_in_quarantine) = {
         let state = replica.records.read();
-        (state.globals().position, state.globals().time)
+        (state.globals().position, state.globals().time, state.globals().doubt.is_some())
     };
     let question = Question {
         caller,
@@ -103,12 +104,16 @@ async fn page(
         for (record, head, place) in examined {
             if records.len() >= request.page_size as usize {
                 let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
-                return Ok(ListAnswer { records, cursor, index });
+                return Ok(ListAnswer { records, cursor, index, is_in_quarantine });
             }
             last = Some(place);
             let (Some(head), of) = (head, (names, &record)) else { continue };
             let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
-            records.extend(shown.filter(|shown| question.fits(shown)));
+            let Some(mut shown) = shown.filter(|shown| question.fits(shown)) else { continue };
+            if let Some(request) = head.terms().and_then(|terms| terms.step_of) {
+                replica.add_request(caller, of, request, &mut shown)?;
+            }
+            records.push(shown);
         }
         last = reached;
         if last.is_none() {
@@ -116,7 +121,7 @@ async fn page(
         }
     }
     let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
-    Ok(ListAnswer { records, cursor, index })
+    Ok(ListAnswer { records, cursor, index, is_in_quarantine })
 }
 
 /// The next records behind a place as they are now, and where it goes on, if it does. What is sealed is opened without the

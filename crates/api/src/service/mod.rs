@@ -251,10 +251,6 @@ pub trait Calls: Send + Sync + 'static {
     }
     /// The cluster that answers; none while it isn't formed.
     fn cluster_id(&self) -> Option<ClusterId>;
-    /// Whether a restore or a disk rollback has started a quarantine that is still on.
-    fn is_in_quarantine(&self) -> bool {
-        false
-    }
     /// Its lineage, and the fence floor, which every restore raises.
     fn lineage(&self) -> Option<(LineageId, Position)> {
         None

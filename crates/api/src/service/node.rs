@@ -231,10 +231,6 @@ impl<L: Log> Calls for Service<L> {
         self.replica.formed_as()
     }
 
-    fn is_in_quarantine(&self) -> bool {
-        self.replica.records.read().globals().doubt.is_some()
-    }
-
     fn lineage(&self) -> Option<(LineageId, Position)> {
         let state = self.replica.records.read();
         Some((state.globals().formed.as_ref()?.lineage_id, state.globals().fence_floor))

@@ -8,7 +8,7 @@ use semel_core::{
 use super::{
     former::Former,
     freeing::Freeing,
-    request::{ClaimRequest, Payload},
+    request::{ClaimRequest, Labels, Payload},
     steps::{RequestOfStep, Step},
 };
 
@@ -116,6 +116,10 @@ pub struct RecordRecovery {
     pub steps: Vec<Step>,
     /// The request that it is a step of, where the call shows it.
     pub step_of: Option<RecordId>,
+    /// That request's labels.
+    pub request_labels: Labels,
+    /// For a step: how many steps with its operation its request has.
+    pub step_count: Option<u32>,
     pub(crate) freeing: Freeing,
 }
 

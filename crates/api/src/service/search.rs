@@ -194,7 +194,8 @@ pub(super) async fn find(
     let (started, tenant) = (Instant::now(), caller.tenant(request.tenant.as_ref())?);
     replica.log.barrier().await?;
     replica.judge(caller, Some(&tenant))?;
-    let mut answer = ListAnswer { records: Vec::new(), cursor: None, index: replica.position() };
+    let mut answer =
+        ListAnswer { records: Vec::new(), cursor: None, index: replica.position(), is_in_quarantine: false };
     let Some(names) = replica.names_of(&tenant)? else { return Ok(answer) };
     // An Idempotency-Key header is often pasted with its quotes.
     let text = request.text.trim();

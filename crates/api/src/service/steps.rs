@@ -18,6 +18,7 @@ use semel_core::{
 use super::{
     Log,
     answer::Record,
+    names::Names,
     recovery::AnswerRecovery,
     replica::{Replica, Target},
     request::{ClaimRequest, RecordName},
@@ -97,8 +98,27 @@ impl<L: Log> Replica<L> {
             let shown = self.related(caller, target, &within(step.name))?;
             record.recovery.steps.extend(shown.map(|record| Step { record, is_optional: step.is_optional }));
         }
-        if let Some(request) = terms.step_of {
-            record.recovery.step_of = self.related(caller, target, &within(request))?.map(|request| request.id);
+        terms
+            .step_of
+            .map_or(Ok(()), |request| self.add_request(caller, (&target.names, &target.record), request, record))
+    }
+
+    /// Adds what a step shows of its request.
+    pub(super) fn add_request(
+        &self,
+        caller: &Caller,
+        (names, step): (&Names, &RecordRef),
+        request: Name,
+        record: &mut Record,
+    ) -> Result<(), Refusal> {
+        let found = self.read_other(names, &request.within(&step.tenant))?;
+        // A later request with the same key is not this step's.
+        let steps = found.as_ref().and_then(|(_, loaded)| loaded.terms()?.steps).filter(|all| all.find(step).is_some());
+        let started = steps.iter().flat_map(|steps| &steps.started);
+        let count = started.filter(|other| other.name.within(&step.tenant).operation == step.operation).count();
+        record.recovery.step_count = Some(u32::try_from(count).unwrap_or(u32::MAX));
+        if let Some((request, _)) = found.filter(|(request, _)| caller.allows(&request.id.operation)) {
+            (record.recovery.step_of, record.recovery.request_labels) = (Some(request.id), request.labels);
         }
         Ok(())
     }
@@ -127,13 +147,17 @@ impl<L: Log> Replica<L> {
 
     /// Another record of the target's tenant, if it exists and the caller may see its operation.
     fn related(&self, caller: &Caller, target: &Target, other: &RecordRef) -> Result<Option<Record>, Refusal> {
+        let record = self.read_other(&target.names, other)?.map(|(record, _)| record);
+        Ok(record.filter(|record| caller.allows(&record.id.operation)))
+    }
+
+    fn read_other(&self, names: &Names, other: &RecordRef) -> Result<Option<(Record, view::Loaded)>, Refusal> {
         let (globals, loaded) = {
             let state = self.records.read();
             (state.globals().clone(), view::Loaded::read(&*state, other))
         };
         let Some(loaded) = loaded else { return Ok(None) };
-        let record =
-            view::record(&globals, (&target.names, other), &loaded, globals.time, globals.position, false, None)?;
-        Ok(record.filter(|record| caller.allows(&record.id.operation)))
+        let record = view::record(&globals, (names, other), &loaded, globals.time, globals.position, false, None)?;
+        Ok(record.map(|record| (record, loaded)))
     }
 }

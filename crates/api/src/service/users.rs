@@ -67,8 +67,14 @@ impl<'a> User<'a> {
     }
 }
 
-pub(super) fn hash(id: &str) -> String {
+pub(crate) fn hash(id: &str) -> String {
     hex(&Sha256::digest(id))
+}
+
+/// Whether a stored principal is this id in either form. An id that looks hashed counts only as it is, because its hash
+/// would be another user's.
+pub(crate) fn is_form_of(stored: &str, id: &str) -> bool {
+    stored == id || (looks_hashed(stored) && !looks_hashed(id) && stored == hash(id))
 }
 
 fn looks_hashed(id: &str) -> bool {

@@ -42,13 +42,19 @@ impl Loaded {
     pub(super) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
         let head = late_report::settled(state.globals(), head, now);
         let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
+        let outlook = recovery::outlook(state, record, &head, now);
         Self {
-            outlook: recovery::outlook(state, record, &head, now),
+            outlook,
             has_other_name,
             reason: shown_reason(state, &head, now),
-            freeing: Freeing::of(state, record, &head, now),
+            freeing: Freeing::of(state, record, &head, outlook, now),
             head,
         }
+    }
+
+    /// What the record stores of its steps and of its request.
+    pub(super) fn terms(&self) -> Option<Terms> {
+        self.head.grant().map(|grant| Terms::of(grant))
     }
 
     /// The record at the applied time.

@@ -10,7 +10,8 @@ use super::{Held, cell::protect};
 const LABEL_COLUMNS_MAX: usize = 100;
 /// The last five of the first ten are for the user.
 const COLUMNS: &str = "key operation principal reason since verdict outcome_status outcome_content_type outcome_body \
-                       evidence downstream_key downstream_uuid service state version exported_at";
+                       evidence downstream_key downstream_uuid service state version exported_at \
+                       step_of_operation step_of_key";
 
 /// Writes the records. `listed_at` must not be later than the start of the listing.
 pub fn export(records: &[Held], listed_at: Time) -> Vec<u8> {
@@ -31,6 +32,8 @@ pub fn export(records: &[Held], listed_at: Time) -> Vec<u8> {
         // No spreadsheet takes these two for anything but text, and they are looked up in other files.
         cells.extend([record.downstream_key.clone(), record.downstream_uuid()]);
         cells.extend([&record.service, &record.state, &version, &listed_at].map(|text| protect(text)));
+        let request = record.request.as_ref().map(|request| [request.operation.as_str(), request.key.as_str()]);
+        cells.extend(request.unwrap_or_default().map(protect));
         cells.extend(labels.iter().map(|name| record.labels.get(*name).map(|text| protect(text)).unwrap_or_default()));
         write(cells);
     }

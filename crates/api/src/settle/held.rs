@@ -12,9 +12,6 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use super::{Error, fail};
 use crate::service::{answer::Record, freeing::Freeing, search::downstream_uuid};
 
-/// A restore moves the log position to its Unix time in ms, shifted left by this many bits.
-const RESTORE_SHIFT: u32 = 20;
-
 /// A listed record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
@@ -25,80 +22,87 @@ pub struct Held {
     pub(crate) reason: String,
     pub(crate) service: String,
     pub(crate) downstream_key: String,
+    /// Its own, and for a step those of its request.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) has_steps: bool,
-    /// 0 for an attempt that a restore may have lost.
-    pub(crate) attempt: u32,
-    pub(crate) lease_deadline: Option<Time>,
-    pub(crate) resend_until: Option<Time>,
-    /// The time of the latest restore, if the record comes from its backup.
-    pub(crate) restored_at: Option<Time>,
+    /// A step's request, if that is known and the caller may see it.
+    pub(crate) request: Option<RecordId>,
+    /// For a step: how many steps with its operation its request has.
+    pub(crate) step_count: Option<u32>,
     pub(crate) freeing: Freeing,
-}
-
-fn restored_at(fence: u64, index: u64) -> Option<Time> {
-    (fence >> RESTORE_SHIFT < index >> RESTORE_SHIFT).then_some(Time(index >> RESTORE_SHIFT))
 }
 
 impl From<&Record> for Held {
     fn from(record: &Record) -> Self {
-        Self {
+        let recovery = &record.recovery;
+        let own = Self {
             id: record.id.clone(),
             version: record.version,
             state: record.state.as_str().to_owned(),
             since: record.since,
             reason: record.reason.as_ref().map(|reason| reason.0.clone()).unwrap_or_default(),
-            service: record.recovery.service.clone().unwrap_or_default(),
+            service: recovery.service.clone().unwrap_or_default(),
             downstream_key: record.downstream_key.clone(),
             labels: record.labels.as_map().clone(),
-            has_steps: record.recovery.has_steps,
-            attempt: record.attempt,
-            lease_deadline: record.lease_deadline,
-            resend_until: record.recovery.outlook.and_then(|outlook| outlook.resend_until),
-            restored_at: restored_at(record.fence.0, record.index.0),
-            freeing: record.recovery.freeing,
-        }
+            has_steps: recovery.has_steps,
+            request: None,
+            step_count: recovery.step_count,
+            freeing: recovery.freeing,
+        };
+        own.with_request(recovery.step_of.clone(), recovery.request_labels.as_map().clone())
     }
 }
 
+fn id_from_json(id: &Json) -> Option<RecordId> {
+    let part = |name: &str| id.member(name)?.as_str();
+    Some(RecordId {
+        tenant: Tenant::parse(part("tenant")?).ok()?,
+        principal: Principal::parse(part("principal").unwrap_or_default()).ok()?,
+        operation: Operation::parse(part("operation")?).ok()?,
+        key: Key::parse(part("key")?).ok()?,
+    })
+}
+
 impl Held {
-    /// Reads a record of the HTTP API, or of [`super::LIST_PATH`]. None if a field is missing or malformed.
+    /// Reads a record of the HTTP API. None if a field is missing or malformed.
     pub fn from_json(record: &Json) -> Option<Self> {
         let text = |name: &str| record.member(name).and_then(Json::as_str);
-        let number = |name: &str| text(name)?.parse::<u64>().ok();
         let time = |name: &str| text(name).map(parse_time).transpose().ok();
         let flag = |name: &str| record.member(name) == Some(&Json::Bool(true));
-        let part = |name: &str| record.member("record")?.member(name)?.as_str();
-        let labels = match record.member("labels") {
-            Some(Json::Object(pairs)) => pairs.as_slice(),
-            _ => &[],
+        let labels = |name: &str| match record.member(name) {
+            Some(Json::Object(pairs)) => {
+                pairs.iter().map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
+            }
+            _ => Some(BTreeMap::new()),
         };
-        let labels = labels.iter().map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())));
-        Some(Self {
-            id: RecordId {
-                tenant: Tenant::parse(part("tenant")?).ok()?,
-                principal: Principal::parse(part("principal").unwrap_or_default()).ok()?,
-                operation: Operation::parse(part("operation")?).ok()?,
-                key: Key::parse(part("key")?).ok()?,
-            },
-            version: Position(number("version")?),
+        let own = Self {
+            id: id_from_json(record.member("record")?)?,
+            version: Position(text("version")?.parse().ok()?),
             state: text("state")?.to_owned(),
             since: time("since")??,
             reason: text("reason").unwrap_or_default().to_owned(),
             service: text("service").unwrap_or_default().to_owned(),
             downstream_key: text("downstream_key")?.to_owned(),
-            labels: labels.collect::<Option<_>>()?,
+            labels: labels("labels")?,
             has_steps: flag("has_steps"),
-            attempt: record.member("attempt")?.to_text().parse().ok()?,
-            lease_deadline: time("lease_deadline")?,
-            resend_until: time("resend_until")?,
-            restored_at: restored_at(number("fence")?, number("index")?),
+            request: None,
+            step_count: record.member("step_count").map(|count| count.to_text().parse()).transpose().ok()?,
             freeing: Freeing {
-                first_sent: time("first_sent")?,
-                is_passed_over: flag("is_passed_over"),
-                has_started_steps: flag("has_started_steps"),
+                may_act_from: time("may_act_from")?,
+                may_act_until: time("may_act_until")?,
+                refuses_no_effect: flag("refuses_no_effect"),
             },
-        })
+        };
+        Some(own.with_request(record.member("step_of").and_then(id_from_json), labels("request_labels")?))
+    }
+
+    /// A request that no longer lists the step is a later one with the same key.
+    fn with_request(mut self, request: Option<RecordId>, mut labels: BTreeMap<String, String>) -> Self {
+        if request.is_some() && self.step_count > Some(0) {
+            labels.append(&mut self.labels);
+            (self.request, self.labels) = (request, labels);
+        }
+        self
     }
 
     /// Why it is held.
@@ -112,7 +116,22 @@ impl Held {
             operation: self.id.operation.clone(),
             service: self.service.clone(),
             provider: self.labels.get("provider").cloned().unwrap_or_default(),
+            step_of: String::new(),
         }
+    }
+
+    /// The record whose key and principal this name is: a step's request, unless it is the step's own key.
+    pub(super) fn owner_of(&self, name: &str) -> &RecordId {
+        self.request.as_ref().filter(|_| name != self.id.key.as_str()).unwrap_or(&self.id)
+    }
+
+    /// The operation of a step's request, with `*` for the ids in a route's path.
+    pub(super) fn request_kind(&self) -> String {
+        let operation = self.request.as_ref().map_or("", |request| request.operation.as_str());
+        let is_version = |part: &str| part.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
+        let is_id = |at: usize, part: &str| at > 0 && part.contains(|c: char| c.is_ascii_digit()) && !is_version(part);
+        let parts = operation.split('/').enumerate().map(|(at, part)| if is_id(at, part) { "*" } else { part });
+        parts.collect::<Vec<_>>().join("/")
     }
 
     pub(super) fn downstream_uuid(&self) -> String {
@@ -121,10 +140,11 @@ impl Held {
 
     /// The record in a message.
     pub(super) fn name(&self) -> String {
-        let RecordId { principal, operation, key, .. } = &self.id;
+        let RecordId { principal, operation, key, .. } = self.request.as_ref().unwrap_or(&self.id);
+        let step = self.request.as_ref().map(|_| format!("step {} of ", self.id.operation)).unwrap_or_default();
         match principal.as_str() {
-            "" => format!("key {key} of {operation}"),
-            _ => format!("key {key} of {operation} (principal {principal})"),
+            "" => format!("{step}key {key} of {operation}"),
+            _ => format!("{step}key {key} of {operation} (principal {principal})"),
         }
     }
 }
@@ -138,12 +158,14 @@ pub struct Group {
     pub service: String,
     /// The label, or nothing.
     pub provider: String,
+    /// The operation of their requests, for steps that a file names by those. Otherwise nothing.
+    pub step_of: String,
 }
 
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.operation)?;
-        for (name, value) in [("service", &self.service), ("provider", &self.provider)] {
+        for (name, value) in [("service", &self.service), ("provider", &self.provider), ("step of", &self.step_of)] {
             if !value.is_empty() {
                 write!(f, ", {name} {value}")?;
             }

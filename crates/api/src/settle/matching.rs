@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use semel_core::id::Uuid;
+use semel_core::id::{RecordId, Uuid};
 
 use super::{
-    Error, Held, Source,
+    Error, Group, Held, Source,
     cell::{self, quoted},
     fail,
     source::{Claim, Field},
     table::Row,
 };
+use crate::service::users::{hash, is_form_of};
 
 /// Problems that are kept with their text.
 const PROBLEMS_MAX: usize = 100;
@@ -61,12 +62,34 @@ impl Source {
     /// The texts that name a record in the matched column.
     pub(super) fn names(&self, record: &Held) -> Vec<String> {
         match &self.field {
-            Field::Key => vec![record.id.key.as_str().to_owned()],
+            Field::Key => {
+                [&record.id].into_iter().chain(&record.request).map(|id| id.key.as_str().to_owned()).collect()
+            }
             Field::DownstreamKey => downstream_names(record).into(),
             Field::Label(name) => {
                 record.labels.get(name).filter(|value| !value.is_empty()).cloned().into_iter().collect()
             }
         }
+    }
+
+    /// Whether the file knows this record only by its request (S8).
+    pub(super) fn names_by_request(&self, record: &Held) -> bool {
+        record.step_count.is_some() && self.field != Field::DownstreamKey
+    }
+
+    /// The records that the file lists all or none of (S3). The `mail` of a refund is not the `mail` of a checkout.
+    pub(super) fn group(&self, record: &Held) -> Group {
+        let step_of = if self.names_by_request(record) { record.request_kind() } else { String::new() };
+        Group { step_of, ..record.group() }
+    }
+
+    /// The ways in which a row's principal may be stored. A route stores the hash of its user's id.
+    pub(super) fn principals(&self, row: &Row) -> Vec<String> {
+        let given = row.value(self.principal);
+        [given.to_owned()]
+            .into_iter()
+            .chain(Some(hash(given)).filter(|it| !given.is_empty() && is_form_of(it, given)))
+            .collect()
     }
 
     /// The ways to read a row's matched cell, the most literal first.
@@ -85,7 +108,7 @@ struct Matcher<'a> {
     source: &'a Source,
     records: &'a [Held],
     /// By name, operation and principal. The last two are empty unless the file has their columns.
-    exact: HashMap<(String, &'a str, &'a str), Vec<usize>>,
+    exact: HashMap<(String, &'a str, String), Vec<usize>>,
     /// The following maps lose an entry when it is used, so that the work stays linear.
     by_name: BTreeMap<String, Vec<usize>>,
     by_downstream_name: HashMap<String, Vec<usize>>,
@@ -136,11 +159,11 @@ impl<'a> Matcher<'a> {
         let may_be_rounded = !values.any(|value| cell::long_number(value).is_some() && !value.ends_with('0'));
         for (at, record) in records.iter().enumerate() {
             let operation = source.operation.map_or("", |_| record.id.operation.as_str());
-            let principal = source.principal.map_or("", |_| record.id.principal.as_str());
             for name in downstream_names(record) {
                 this.by_downstream_name.entry(name).or_default().push(at);
             }
             for name in source.names(record) {
+                let principal = source.principal.map_or("", |_| record.owner_of(&name).principal.as_str());
                 if !principal.is_empty() {
                     this.by_skeleton.entry((cell::skeleton(&name), cell::skeleton(principal))).or_default().push(at);
                 }
@@ -149,7 +172,7 @@ impl<'a> Matcher<'a> {
                     this.by_long_number.entry((length, start.to_owned())).or_default().push(at);
                 }
                 this.by_name.entry(name.clone()).or_default().push(at);
-                this.exact.entry((name, operation, principal)).or_default().push(at);
+                this.exact.entry((name, operation, principal.to_owned())).or_default().push(at);
             }
         }
         this
@@ -182,13 +205,15 @@ impl<'a> Matcher<'a> {
         let claim = source.claim(row)?;
         let is_export = source.verdicts.is_none();
         let is_idle = !is_export && claim == Claim::Open;
-        let (operation, principal) = (row.value(source.operation), row.value(source.principal));
-        let found = source.readings(row).into_iter().find_map(|name| self.exact.get(&(name, operation, principal)));
-        let found: Vec<usize> = match found {
+        let (operation, principals) = (row.value(source.operation), source.principals(row));
+        let under = |name: String| {
+            let all = principals.iter().filter_map(|one| self.exact.get(&(name.clone(), operation, one.clone())));
             // Marked once, however many rows share the name.
-            Some(found) if found.len() > 1 && self.matches.findings[found[0]].is_ambiguous => found[..2].to_vec(),
-            found => found.cloned().unwrap_or_default(),
+            let is_marked = |found: &[usize]| found.iter().take(2).all(|at| self.matches.findings[*at].is_ambiguous);
+            let found = all.flat_map(|found| found.iter().take(if is_marked(found) { 2 } else { found.len() }));
+            Some(found.copied().collect::<Vec<_>>()).filter(|found| !found.is_empty())
         };
+        let found = source.readings(row).into_iter().find_map(under).unwrap_or_default();
         if is_idle {
             self.matches.unmatched += usize::from(found.is_empty());
             return Ok(());
@@ -215,6 +240,14 @@ impl<'a> Matcher<'a> {
                 finding.rows.push((at, claim));
                 checked
             }
+            // They all stay held, but the row is no reason to doubt the others.
+            _ if self.are_steps_of_one_request(&found) => {
+                for step in found {
+                    let rows = &mut self.matches.findings[step].rows;
+                    rows.extend(rows.is_empty().then_some((at, claim)));
+                }
+                Ok(())
+            }
             [one, other, ..] => {
                 found.iter().for_each(|at| self.matches.findings[*at].is_ambiguous = true);
                 let (one, other) = (self.records[one].name(), self.records[other].name());
@@ -226,14 +259,21 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    fn are_steps_of_one_request(&self, found: &[usize]) -> bool {
+        let first = &self.records[found[0]];
+        let is_sibling = |step: &Held| step.request == first.request && step.id.operation == first.id.operation;
+        first.request.is_some() && first.step_count > Some(1) && found.iter().all(|at| is_sibling(&self.records[*at]))
+    }
+
     /// A single match among the held records may still be another request.
     fn check_identity(&self, row: &Row, record: &Held) -> Result<(), Error> {
-        let (source, key) = (self.source, record.id.key.as_str());
+        let source = self.source;
+        let named = record.owner_of(row.value(Some(source.column)));
         let knows_principal = source.principal.is_some() || source.options.has_principal;
         if source.field == Field::Key
             && !knows_principal
-            && !record.id.principal.as_str().is_empty()
-            && Uuid::parse_hyphenated(&key.to_ascii_lowercase()).is_none()
+            && !named.principal.as_str().is_empty()
+            && Uuid::parse_hyphenated(&named.key.as_str().to_ascii_lowercase()).is_none()
         {
             return fail(format!(
                 "the row fits {}, but other principals may use the same key; add a column `principal`, or match by \
@@ -243,7 +283,8 @@ impl<'a> Matcher<'a> {
         }
         // Sorting only some columns of a spreadsheet moves a verdict to another record's row.
         let shown = row.value(source.verdicts.as_ref().and_then(|verdicts| verdicts.key));
-        if !shown.is_empty() && cell::word(shown) != cell::word(key) {
+        let is_its_key = |id: &RecordId| cell::word(shown) == cell::word(id.key.as_str());
+        if !shown.is_empty() && !is_its_key(&record.id) && !record.request.as_ref().is_some_and(is_its_key) {
             return fail(format!(
                 "the row has the key {}, but names {}; export it again",
                 quoted(shown),
@@ -260,8 +301,10 @@ impl<'a> Matcher<'a> {
         if value.is_empty() {
             return;
         }
-        let alike = self.by_skeleton.remove(&(cell::skeleton(&value), cell::skeleton(row.value(source.principal))));
-        self.suspect(alike, row, source.column);
+        for principal in source.principals(row) {
+            let alike = self.by_skeleton.remove(&(cell::skeleton(&value), cell::skeleton(&principal)));
+            self.suspect(alike, row, source.column);
+        }
         if let Some((length, start)) = cell::long_number(&value) {
             let rounded = self.by_long_number.remove(&(length, start.to_owned()));
             self.suspect(rounded, row, source.column);

@@ -13,6 +13,7 @@
 //! - S5 a completed record replays only an outcome that the user gave
 //! - S6 a verdict names the version that was planned, so it fails if the record has changed since
 //! - S7 absence counts only if the file starts no later than the first moment at which the request could have been sent
+//! - S8 a step goes by its request's key and labels only where they can't mean another step
 
 mod cell;
 mod export;
@@ -31,8 +32,6 @@ pub use outcome::Outcome;
 pub use plan::{Draft, Entry, Left, Plan};
 pub use source::{Matching, Options, Source};
 
-/// The CLI's form of `List`, which adds what the rules need. It is not part of the HTTP API.
-pub const LIST_PATH: &str = "/v1/list?for=settling";
 /// Largest file, bytes.
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 /// Most records that are exported or planned at once.

@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use semel_core::{
-    id::{Operation, Position, RecordId, Time},
-    limits,
-};
+use semel_core::id::{Operation, Position, RecordId, Time};
 
 use super::{
     Error, Group, Held, Outcome, Source, fail,
@@ -62,6 +59,12 @@ pub enum Left {
     NoLabel,
     /// It is a request with steps.
     Steps,
+    /// It is a step whose request can't be read.
+    NoRequest,
+    /// Its request has other steps of its name.
+    SeveralSteps,
+    /// Requests of another operation have a step of its name.
+    SharedStep,
     /// It may have run under another name.
     OtherName,
 }
@@ -86,7 +89,18 @@ impl Left {
             }
             Self::OtherProvider => "the file lists no request of its operation, service and provider",
             Self::NoLabel => "it lacks the label, so the file can't list it",
-            Self::Steps => "it is a request with steps; settle its steps, and let a retry finish it",
+            Self::Steps => "it is a request with steps; settle its steps (--operation STEP), and let a retry finish it",
+            Self::NoRequest => {
+                "it is a step whose request is gone or is not covered by your token, so the file can't list it"
+            }
+            Self::SeveralSteps => {
+                "its request has several steps of this name, and the row does not say which; export them, and give \
+                 them verdicts"
+            }
+            Self::SharedStep => {
+                "requests of several operations have a step of this name, and the file may be about only one; narrow \
+                 the selection, or export them and give them verdicts"
+            }
             Self::OtherName => "it may have run under another key before a restore; check it by its content",
         }
     }
@@ -169,10 +183,10 @@ impl Draft {
         let listed =
             records.iter().zip(&matches.findings).filter(|(_, found)| !found.rows.is_empty() || found.is_ambiguous);
         let covered: BTreeSet<Group> =
-            listed.filter(|(record, _)| selection.has_labels(record)).map(|(record, _)| record.group()).collect();
+            listed.filter(|(record, _)| selection.has_labels(record)).map(|(record, _)| source.group(record)).collect();
         let (mut unproven, mut values) = (BTreeSet::new(), HashSet::new());
         if source.options.frees_rest {
-            let groups = records.iter().filter(|record| selection.includes(record)).map(Held::group);
+            let groups = records.iter().filter(|record| selection.includes(record)).map(|record| source.group(record));
             unproven.extend(groups.filter(|group| !covered.contains(group)));
         }
         if !unproven.is_empty() {
@@ -198,8 +212,9 @@ impl Draft {
         for record in records.iter().filter(|record| self.source.options.selection.has_labels(record)) {
             let operation = self.source.operation.map_or("", |_| record.id.operation.as_str());
             if self.source.names(record).into_iter().any(|name| self.values.contains(&(name, operation.to_owned()))) {
-                self.unproven.remove(&record.group());
-                self.covered.insert(record.group());
+                let group = self.source.group(record);
+                self.unproven.remove(&group);
+                self.covered.insert(group);
             }
         }
         self.pages = self.pages.map(|pages| pages + 1);
@@ -212,19 +227,11 @@ impl Draft {
         }
     }
 
-    /// The operations whose `effect_ms_max` [`Draft::plan`] may need.
-    pub fn operations(&self) -> BTreeSet<Operation> {
-        let selected = self.records.iter().filter(|record| self.source.options.selection.includes(record));
-        selected.map(|record| record.id.operation.clone()).collect()
-    }
-
-    /// `effect_ms` has `effect_ms_max` for each operation whose policy could be read.
-    ///
     /// # Errors
     /// If nothing matches, or something is missing that verdicts depend on.
-    pub fn plan(mut self, effect_ms: &BTreeMap<Operation, u64>, is_in_quarantine: bool) -> Result<Plan, Error> {
+    pub fn plan(mut self, is_in_quarantine: bool) -> Result<Plan, Error> {
         let mut problems = std::mem::take(&mut self.matches.problems);
-        let mut planner = Planner::new(&self, effect_ms);
+        let mut planner = Planner::new(&self);
         let mut decisions = Vec::new();
         for (record, finding) in self.records.iter().zip(&self.matches.findings) {
             if self.source.options.selection.includes(record) {
@@ -258,7 +265,7 @@ impl Draft {
             ..Plan::default()
         };
         for (record, decision) in decisions {
-            let counts = plan.groups.entry(record.group()).or_default();
+            let counts = plan.groups.entry(self.source.group(record)).or_default();
             let why = match decision {
                 Decision::Verdict(entry) if entry.outcome.is_some() || plan.problem_count == 0 => {
                     counts[usize::from(entry.outcome.is_none())] += 1;
@@ -277,43 +284,38 @@ impl Draft {
 
 /// Why the store would refuse `no_effect`, whatever the evidence is.
 fn refusal(record: &Held) -> Option<Left> {
-    let steps = record.freeing.has_started_steps.then_some(Left::Steps);
-    steps.or(record.freeing.is_passed_over.then_some(Left::PassedOver))
+    record.freeing.refuses_no_effect.then_some(if record.has_steps { Left::Steps } else { Left::PassedOver })
 }
 
 struct Planner<'a> {
     draft: &'a Draft,
-    effect_ms: &'a BTreeMap<Operation, u64>,
-    /// For each operation, when the leases of the cluster that a restore has replaced ended.
-    lost_leases: BTreeMap<&'a Operation, Time>,
+    /// For each step name, the operations of the selected steps' requests.
+    request_kinds: BTreeMap<&'a Operation, BTreeSet<String>>,
     conclusive_at: Option<Time>,
     start_by: Option<Time>,
     /// The operations that replay the user's template.
     templated: BTreeSet<&'a Operation>,
     outcome_bytes: usize,
     lacks_outcome: bool,
-    lacks_policy: bool,
+    lacks_time: bool,
 }
 
 impl<'a> Planner<'a> {
-    fn new(draft: &'a Draft, effect_ms: &'a BTreeMap<Operation, u64>) -> Self {
-        let mut lost_leases = BTreeMap::new();
-        for record in draft.records.iter().filter(|record| record.attempt == 0 && record.restored_at.is_none()) {
-            if let Some(deadline) = record.lease_deadline {
-                let latest = lost_leases.entry(&record.id.operation).or_insert(deadline);
-                *latest = deadline.max(*latest);
-            }
+    fn new(draft: &'a Draft) -> Self {
+        let mut request_kinds = BTreeMap::<_, BTreeSet<_>>::new();
+        let selected = draft.records.iter().filter(|record| draft.source.options.selection.includes(record));
+        for step in selected.filter(|record| record.request.is_some()) {
+            request_kinds.entry(&step.id.operation).or_default().insert(step.request_kind());
         }
         Self {
             draft,
-            effect_ms,
-            lost_leases,
+            request_kinds,
             conclusive_at: None,
             start_by: None,
             templated: BTreeSet::new(),
             outcome_bytes: 0,
             lacks_outcome: false,
-            lacks_policy: false,
+            lacks_time: false,
         }
     }
 
@@ -324,10 +326,9 @@ impl<'a> Planner<'a> {
                 "the file lists held requests, and their retries need an answer; give the outcome to replay (--completed)",
             );
         }
-        if self.lacks_policy {
+        if self.lacks_time {
             return fail(
-                "this token can't read the policy, so say how long a request can take to have its effect \
-                 (--effect-max): the operation's effect_ms_max, which is 60s by default",
+                "the node does not say until when a request may take effect; upgrade every node to 0.4.0 first",
             );
         }
         if let (Some(one), Some(other)) = (self.templated.first(), self.templated.iter().nth(1)) {
@@ -362,6 +363,15 @@ impl<'a> Planner<'a> {
             }
             return self.decide_absent(record).map_err(|error| (source.table.headings.line, error));
         }
+        let has_own_key = |at: usize| source.table.rows[at].value(Some(source.column)) == record.id.key.as_str();
+        if source.names_by_request(record) && !finding.rows.iter().all(|(at, _)| has_own_key(*at)) {
+            if record.step_count > Some(1) {
+                return Ok(Decision::Left(Left::SeveralSteps));
+            }
+            if self.is_shared_step(record) {
+                return Ok(Decision::Left(Left::SharedStep));
+            }
+        }
         let mut first: Option<(usize, Decision)> = None;
         for (at, claim) in finding.rows.iter().filter(|(_, claim)| *claim != Claim::Open) {
             let line = source.table.rows[*at].line;
@@ -377,6 +387,10 @@ impl<'a> Planner<'a> {
             }
         }
         Ok(first.map_or(Decision::Left(Left::Status), |(_, decision)| decision))
+    }
+
+    fn is_shared_step(&self, step: &Held) -> bool {
+        self.request_kinds.get(&step.id.operation).is_some_and(|kinds| kinds.len() > 1)
     }
 
     fn decide_row(&mut self, record: &'a Held, at: usize, claim: Claim) -> Result<Decision, Error> {
@@ -409,7 +423,7 @@ impl<'a> Planner<'a> {
         }))
     }
 
-    /// S3, S4 and S7.
+    /// S3, S4, S7 and S8.
     fn decide_absent(&mut self, record: &Held) -> Result<Decision, Error> {
         let source = &self.draft.source;
         let Some(as_of) = source.options.as_of.filter(|_| source.options.frees_rest) else {
@@ -417,13 +431,17 @@ impl<'a> Planner<'a> {
         };
         Ok(if record.reason == "other_name" {
             Decision::Left(Left::OtherName)
+        } else if source.names_by_request(record) && record.request.is_none() {
+            Decision::Left(Left::NoRequest)
+        } else if source.names_by_request(record) && self.is_shared_step(record) {
+            Decision::Left(Left::SharedStep)
         } else if matches!(source.field, Field::Label(_)) && source.names(record).is_empty() {
             Decision::Left(Left::NoLabel)
-        } else if !self.draft.covered.contains(&record.group()) {
+        } else if !self.draft.covered.contains(&source.group(record)) {
             Decision::Left(Left::OtherProvider)
         } else if let Some(why) = refusal(record) {
             Decision::Left(why)
-        } else if let Some(first_sent) = record.freeing.first_sent {
+        } else if let Some(first_sent) = record.freeing.may_act_from {
             self.start_by = Some(self.start_by.map_or(first_sent, |other| other.min(first_sent)));
             // This comes first, so that one dry run names both ends of the period.
             let decision = self.free(record, as_of, source.evidence(None)?);
@@ -436,27 +454,14 @@ impl<'a> Planner<'a> {
 
     /// S2. The store checks that the owner is done when the verdict arrives, but can't know when the evidence was made.
     fn free(&mut self, record: &Held, as_of: Time, evidence: String) -> Decision {
-        let effect_ms = self.effect_ms.get(&record.id.operation).copied().max(self.draft.source.options.effect_ms);
-        self.lacks_policy |= effect_ms.is_none();
-        let conclusive_at = self.last_sent(record).plus_ms(effect_ms.unwrap_or_default());
+        let Some(conclusive_at) = record.freeing.may_act_until else {
+            self.lacks_time = true;
+            return Decision::Left(Left::TooEarly);
+        };
         if as_of < conclusive_at {
             self.conclusive_at = self.conclusive_at.max(Some(conclusive_at));
             return Decision::Left(Left::TooEarly);
         }
         Decision::Verdict(Entry { id: record.id.clone(), version: record.version, outcome: None, evidence })
-    }
-
-    /// An upper bound on when the request was last sent, from what a listed record shows.
-    fn last_sent(&self, record: &Held) -> Time {
-        // Otherwise the lease ended when the record became held, or its owner gave it up.
-        let outlives_hold = record.attempt == 0 || matches!(record.reason.as_str(), "restored" | "other_name");
-        let lease = record.lease_deadline.filter(|_| outlives_hold);
-        // The lost cluster may have run it again. Its lease isn't listed, but those of lost attempts like it are.
-        let lost = record.restored_at.map(|at| match self.lost_leases.get(&record.id.operation) {
-            Some(end) => at.max(*end),
-            None => at.plus_ms(limits::LEASE_MS_MAX_DEFAULT.into()),
-        });
-        // A resolver may resend the request until its window closes.
-        [lease, lost, record.resend_until].into_iter().flatten().fold(record.since, Time::max)
     }
 }

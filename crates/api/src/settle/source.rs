@@ -85,8 +85,6 @@ pub struct Options {
     pub rows: Option<usize>,
     /// The time up to which the file is complete.
     pub as_of: Option<Time>,
-    /// A lower bound on `effect_ms_max`, and its value where the policy can't be read.
-    pub effect_ms: Option<u64>,
     /// What completed records replay, unless their row says.
     pub outcome: Option<Outcome>,
     /// Which of the listed records may be settled.

@@ -24,18 +24,15 @@ fn held(number: usize, key: &str) -> Held {
         downstream_key: format!("sml_{number:a>40}"),
         labels: BTreeMap::new(),
         has_steps: false,
-        attempt: 1,
-        lease_deadline: Some(Time(900_000)),
-        resend_until: None,
-        restored_at: None,
-        freeing: Freeing { first_sent: Some(Time(0)), ..Freeing::default() },
+        request: None,
+        step_count: None,
+        freeing: Freeing { may_act_from: Some(Time(0)), may_act_until: Some(Time(1060)), refuses_no_effect: false },
     }
 }
 
 fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> {
-    let options =
-        Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), effect_ms: Some(60), ..options };
-    Draft::new(Source::read(file, options)?, records.to_vec())?.plan(&BTreeMap::new(), false)
+    let options = Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), ..options };
+    Draft::new(Source::read(file, options)?, records.to_vec())?.plan(false)
 }
 
 fn rest(matching: &str, rows: usize, as_of: u64) -> Options {
@@ -57,20 +54,15 @@ fn freed(plan: &Plan) -> Vec<&str> {
 
 #[test]
 fn evidence_counts_from_the_last_moment_of_a_possible_effect() {
-    let record = || held(1, "b");
-    for (record, conclusive_at) in [
-        (record(), 1060),
-        (Held { attempt: 0, ..record() }, 900_060),
-        (Held { reason: "restored".to_owned(), ..record() }, 900_060),
-        (Held { resend_until: Some(Time(5000)), ..record() }, 5060),
-        (Held { restored_at: Some(Time(2000)), ..record() }, 86_402_060),
-    ] {
-        let records = [held(0, "a"), record];
-        let at = |as_of| plan(b"key\na\n", rest("key", 1, as_of), &records).unwrap();
-        assert_eq!(freed(&at(conclusive_at)), ["b"]);
-        let early = at(conclusive_at - 1);
-        assert_eq!((freed(&early), early.conclusive_at), (vec![], Some(Time(conclusive_at))));
-    }
+    let records = [held(0, "a"), held(1, "b")];
+    let at = |as_of| plan(b"key\na\n", rest("key", 1, as_of), &records).unwrap();
+    assert_eq!(freed(&at(1060)), ["b"]);
+    let early = at(1059);
+    assert_eq!((freed(&early), early.conclusive_at), (vec![], Some(Time(1060))));
+
+    let freeing = Freeing { may_act_until: None, ..records[1].freeing };
+    let of_old_node = [held(0, "a"), Held { freeing, ..held(1, "b") }];
+    assert!(plan(b"key\na\n", rest("key", 1, 1060), &of_old_node).unwrap_err().to_string().contains("upgrade"));
 }
 
 #[test]
