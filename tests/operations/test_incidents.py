@@ -46,10 +46,19 @@ def test_a_quota_is_logged_once_and_its_end_with_a_count(shop):
     finds(shop, ["callers critical .*quota_exceeded.*records_max", "proxy critical 4 of the last 5"], proxy)
     assert request(f"{shop.metrics}/readyz")[:2] == (200, "most requests with a key fail (quota_exceeded)\n")
     shop.set_policy("records_max=1000")
-    until(lambda: shop.order() and lines(shop.proxy.log, "succeed again"))
+    assert shop.order()
+    finds(shop, ["callers ok", "proxy ok"], proxy, "--skip=backup", status=0)
     [began, ended] = lines(shop.proxy.log, "quota_exceeded")
     assert "records_max" in began and "failed=4 " in ended
-    finds(shop, ["callers ok", "proxy ok"], proxy, "--skip=backup", status=0)
+
+    # A second outage has its own lines, however soon it comes and however short it is.
+    shop.use_up_quota()
+    assert not shop.order()
+    shop.set_policy("records_max=1000")
+    assert shop.order()
+    for log in (shop.proxy.log, shop.nodes[0].log):
+        until(lambda log=log: request(f"{shop.metrics}/readyz") and lines(log, "succeed again.*quota.*failed=1 "))
+        assert len(lines(log, "quota_exceeded")) == 4
 
 
 def test_an_election_and_a_lost_quorum(shop):
@@ -89,15 +98,22 @@ def test_a_quarantine(shop):
 
 
 def test_callers_who_give_up_count_as_failed(shop):
-    shop.open(proxy=True).hang_nodes()
+    def metrics(pattern):
+        found = re.findall(rf"(?m)^semel_door_{pattern} (\d+)$", request(f"{shop.metrics}/metrics").text)
+        return sum(map(int, found))
+
+    failures = r'claim_failures_total\{cause="(?:timed_out|store_unreachable)"\}'
+    shop.open(proxy=True)
+    until(lambda: metrics("requests_at_work") == 0)
+    claims, failed = metrics("claims_total"), metrics(failures)
+    shop.hang_nodes()
     head = b"POST /pay HTTP/1.1\r\nhost: shop\r\nidempotency-key: k\r\ncontent-length: 0\r\n\r\n"
     host, port = shop.listen.split(":")
     with socket.create_connection((host, port)) as connection:
         connection.sendall(head)
-        until(lambda: "semel_door_requests_at_work 1" in request(f"{shop.metrics}/metrics").text)
-    until(lambda: "semel_door_claims_total 2" in request(f"{shop.metrics}/metrics").text)
-    failed = r'semel_door_claim_failures_total\{cause="(timed_out|store_unreachable)"\} 1'
-    assert re.search(failed, request(f"{shop.metrics}/metrics").text)
+        until(lambda: metrics("requests_at_work") or metrics("claims_total") > claims)
+    until(lambda: metrics("claims_total") > claims)
+    assert (metrics("claims_total"), metrics(failures)) == (claims + 1, failed + 1)
 
 
 def test_doctor_with_wrong_proxy_addresses_and_unknown_callers(shop):

@@ -14,8 +14,10 @@ const RECENT_REQUESTS_MAX: usize = 100;
 const RECENT_AGE_MAX: Duration = Duration::from_secs(300);
 /// A success this soon after the first failure may be of a request that was already under way.
 const EPISODE_MIN: Duration = Duration::from_secs(1);
-/// A cause that returns within this time is intermittent, and has ended only after this long without it.
+/// An intermittent cause has ended only after this long without it.
 const QUIET: Duration = Duration::from_secs(60);
+/// A cause is intermittent once it has returned this often in a row, each time within `QUIET`.
+const INTERMITTENT_RETURNS: u32 = 2;
 
 macro_rules! causes {
     ($($Variant:ident $label:literal,)*) => {
@@ -112,7 +114,8 @@ struct State {
     /// `None` stands for a served request.
     recent: VecDeque<(Instant, Option<Cause>)>,
     open: BTreeMap<Cause, Episode>,
-    ended_at: BTreeMap<Cause, Instant>,
+    /// The `last` and `returns` of each cause's previous episode.
+    ended: BTreeMap<Cause, (Instant, u32)>,
 }
 
 /// A period in which requests fail for one cause.
@@ -122,8 +125,18 @@ struct Episode {
     last: Instant,
     count: u64,
     since_served: u64,
-    is_intermittent: bool,
+    /// How many episodes came before it without a quiet time.
+    returns: u32,
     is_logged: bool,
+}
+
+impl Episode {
+    /// Time alone can make this true, because no request may follow the one that was served.
+    fn has_ended(&self, now: Instant) -> bool {
+        let is_intermittent = self.returns >= INTERMITTENT_RETURNS;
+        self.since_served == 0
+            && if is_intermittent { now - self.last >= QUIET } else { now - self.began >= EPISODE_MIN }
+    }
 }
 
 impl Failures {
@@ -135,6 +148,20 @@ impl Failures {
     /// Counts a request that ran, was replayed or conflicted.
     pub fn served(&self) {
         let ended = self.lock().serve(Instant::now());
+        self.log_ends(ended);
+    }
+
+    /// Ends the episodes whose time has come, and then reads or changes the state.
+    fn with_state<T>(&self, action: impl FnOnce(&mut State, Instant) -> T) -> T {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let ended = state.end_episodes(now);
+        let result = action(&mut state, now);
+        drop(state);
+        self.log_ends(ended);
+        result
+    }
+
+    fn log_ends(&self, ended: Vec<(Cause, Episode)>) {
         for (cause, episode) in ended.into_iter().filter(|(_, episode)| episode.is_logged) {
             let (failed, seconds) = (episode.count, (episode.last - episode.began).as_secs());
             // At the level of the episode's first line, so that a filter shows both or neither.
@@ -148,7 +175,7 @@ impl Failures {
 
     /// Counts a failed request. The first `detail` of an episode is logged; pass none if another line tells the story.
     pub fn failed(&self, cause: Cause, detail: Option<&dyn Display>) {
-        let is_first_line = self.lock().fail(cause, detail.is_some(), Instant::now());
+        let is_first_line = self.with_state(|state, now| state.fail(cause, detail.is_some(), now));
         let Some(detail) = detail.filter(|_| is_first_line) else { return };
         let (subject, detail) = (self.subject, detail.to_string());
         if cause.is_rejection() {
@@ -160,7 +187,7 @@ impl Failures {
 
     /// Turns a request that was counted as served into a failure.
     pub fn failed_later(&self, cause: Cause) {
-        self.lock().fail_later(cause, Instant::now());
+        self.with_state(|state, now| state.fail_later(cause, now));
     }
 
     /// Watches requests whose caller may leave before the answer. One who leaves within `wait` has only ended a wait.
@@ -170,7 +197,7 @@ impl Failures {
 
     /// The counts as of now.
     pub fn report(&self) -> Report {
-        self.lock().report(Instant::now())
+        self.with_state(|state, now| state.report(now))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -214,12 +241,13 @@ impl State {
         self.requests += 1;
         self.served += 1;
         self.remember(now, None);
-        let has_ended = |_: &Cause, episode: &mut Episode| {
-            episode.since_served = 0;
-            if episode.is_intermittent { now - episode.last >= QUIET } else { now - episode.began >= EPISODE_MIN }
-        };
-        let ended: Vec<_> = self.open.extract_if(.., has_ended).collect();
-        self.ended_at.extend(ended.iter().map(|(cause, _)| (*cause, now)));
+        self.open.values_mut().for_each(|episode| episode.since_served = 0);
+        self.end_episodes(now)
+    }
+
+    fn end_episodes(&mut self, now: Instant) -> Vec<(Cause, Episode)> {
+        let ended: Vec<_> = self.open.extract_if(.., |_, episode| episode.has_ended(now)).collect();
+        self.ended.extend(ended.iter().map(|(cause, episode)| (*cause, (episode.last, episode.returns))));
         ended
     }
 
@@ -242,8 +270,9 @@ impl State {
 
     fn extend_episode(&mut self, cause: Cause, now: Instant) -> &mut Episode {
         *self.failed.entry(cause).or_default() += 1;
-        let is_intermittent = self.ended_at.get(&cause).is_some_and(|ended| now - *ended < QUIET);
-        let new = Episode { began: now, last: now, count: 0, since_served: 0, is_intermittent, is_logged: false };
+        let previous = self.ended.get(&cause).filter(|(last, _)| now - *last < QUIET);
+        let returns = previous.map_or(0, |(_, returns)| returns + 1);
+        let new = Episode { began: now, last: now, count: 0, since_served: 0, returns, is_logged: false };
         let episode = self.open.entry(cause).or_insert(new);
         episode.last = now;
         episode.count += 1;
@@ -273,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_intermittent_cause_is_logged_twice_and_ends_after_a_quiet_minute() {
+    fn an_intermittent_cause_is_logged_three_times_and_ends_after_a_quiet_minute() {
         let (mut state, start) = (State::default(), Instant::now());
         let (mut began, mut ended) = (0, 0);
         for second in 0..600 {
@@ -281,11 +310,31 @@ mod tests {
             began += usize::from(state.fail(Cause::RateLimited, true, now));
             ended += state.serve(now).len();
         }
-        assert_eq!((began, ended), (2, 1));
+        assert_eq!((began, ended), (3, 2));
         let later = start + Duration::from_secs(600) + QUIET;
         assert_eq!(state.report(later).recently_failed[&Cause::RateLimited], 50);
-        assert_eq!(state.serve(later)[0].1.count, 598);
+        assert_eq!(state.serve(later)[0].1.count, 596);
         assert!(state.report(later).recently_failed.is_empty());
+    }
+
+    #[test]
+    fn a_short_outage_ends_without_further_requests_and_a_second_one_is_told_apart() {
+        let (mut state, start) = (State::default(), Instant::now());
+        for began in [start, start + 2 * EPISODE_MIN] {
+            assert!(state.fail(Cause::QuotaExceeded, true, began));
+            assert!(state.serve(began).is_empty());
+            assert_eq!(state.end_episodes(began + EPISODE_MIN)[0].1.count, 1);
+            assert!(state.report(began + EPISODE_MIN).recently_failed.is_empty());
+        }
+    }
+
+    #[test]
+    fn an_outage_does_not_end_while_the_latest_request_has_failed() {
+        let (mut state, now) = (State::default(), Instant::now());
+        state.fail(Cause::QuotaExceeded, true, now);
+        state.serve(now);
+        state.fail(Cause::QuotaExceeded, true, now);
+        assert!(state.end_episodes(now + 2 * QUIET).is_empty());
     }
 
     #[test]
