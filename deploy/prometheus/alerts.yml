@@ -89,13 +89,17 @@ groups:
           summary: "{{ $labels.instance }} is not responding"
           runbook: "docs/operations/runbook.md#semelnodedown: check the supervisor and the last log line."
 
-      # A leader that has lost its followers keeps its role, so it counts only while it reaches a majority, itself included.
+      - record: node:semel_voter_reachable
+        expr: semel_member_reachable unless semel_member_is_learner == 1
+
+      # A leader that has lost its followers keeps its role, so it counts only while it reaches a majority of the voters,
+      # itself included.
       - alert: SemelNoLeader
         expr: >
           (
             sum by (job) (
               semel_is_leader unless on (job, instance)
-              2 * (sum by (job, instance) (semel_member_reachable) + 1) <= count by (job, instance) (semel_member_reachable) + 1
+              2 * (sum by (job, instance) (node:semel_voter_reachable) + 1) <= count by (job, instance) (node:semel_voter_reachable) + 1
             )
             or sum by (job) (max_over_time(up{job=~"semel.*", job!~".*door.*"}[1h])) * 0
           ) < 1
@@ -279,6 +283,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not reload its token file"
           runbook: "docs/operations/runbook.md#semeltokenfilereloadfailed: fix the line named in the log; the previous tokens still work."
+
+      # The wait leaves time to hand a change out to every node.
+      - alert: SemelSecretsDiffer
+        expr: max by (job) (semel_members_with_other_secrets) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the nodes have different static tokens or encryption keys"
+          runbook: "docs/operations/runbook.md#semelsecretsdiffer: semel doctor names the nodes; give them all the same files."
 
       - alert: SemelIssuerKeysUnavailable
         expr: semel_jwks_keys == 0 or increase(semel_jwks_fetch_failures_total[3m]) > 0

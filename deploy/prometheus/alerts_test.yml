@@ -91,6 +91,32 @@ tests:
               runbook: "docs/operations/runbook.md#semelnoleader: restore a majority of the nodes, or the network between them."
       - { eval_time: 12m, alertname: SemelNoLeader, exp_alerts: [] }
 
+  - name: a learner neither makes a majority nor breaks one
+    interval: 15s
+    input_series:
+      - { series: 'up{job="semel-learner-down", instance="a"}', values: "1x20" }
+      - { series: 'semel_is_leader{job="semel-learner-down", instance="a"}', values: "1x20" }
+      - { series: 'semel_member_reachable{job="semel-learner-down", instance="a", node="2"}', values: "0x20" }
+      - { series: 'semel_member_is_learner{job="semel-learner-down", instance="a", node="2"}', values: "1x20" }
+      - { series: 'up{job="semel-voter-down", instance="a"}', values: "1x20" }
+      - { series: 'semel_is_leader{job="semel-voter-down", instance="a"}', values: "1x20" }
+      - { series: 'semel_member_reachable{job="semel-voter-down", instance="a", node="2"}', values: "0x20" }
+      - { series: 'semel_member_is_learner{job="semel-voter-down", instance="a", node="2"}', values: "0x20" }
+      - { series: 'semel_member_reachable{job="semel-voter-down", instance="a", node="3"}', values: "1x20" }
+      - { series: 'semel_member_is_learner{job="semel-voter-down", instance="a", node="3"}', values: "1x20" }
+    promql_expr_test:
+      - expr: 'count by (job) (ALERTS{alertname="SemelNoLeader", alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: [{ labels: '{job="semel-voter-down"}', value: 1 }]
+
+  - name: new secrets reach every node within ten minutes, and the next ones don't
+    interval: 1m
+    input_series:
+      - { series: 'semel_members_with_other_secrets{job="semel", instance="a"}', values: "2x9 0x9 1x20" }
+    promql_expr_test:
+      - { expr: &differ 'count(ALERTS{alertname="SemelSecretsDiffer", alertstate="firing"})', eval_time: 9m, exp_samples: [] }
+      - { expr: *differ, eval_time: 36m, exp_samples: [{ value: 1 }] }
+
   - name: a door has no leader, and answers that it can't record
     interval: 15s
     input_series:

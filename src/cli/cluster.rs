@@ -12,7 +12,7 @@ use std::{
 use catch_up::CatchUp;
 use clap::{Args, Subcommand};
 use joining::Joining;
-pub(super) use joining::check_founders;
+pub(super) use joining::{check_founders, refuse_replaced_tokens};
 use semel_core::{
     json::{Json, Number},
     limits,

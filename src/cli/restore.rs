@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use clap::{ArgGroup, Args};
 use semel_api::auth::token::id_text;
-use semel_archive::{Scratch, Store, replay, revocations, snapshot};
+use semel_archive::{Scratch, Store, replay, revocations, snapshot, static_tokens};
 use semel_core::{
     id::{ClusterId, DiskId, Time},
     json::Json,
@@ -49,7 +49,7 @@ use super::{
     args::{AdminConnection, Connection, Members, local_actor, url},
     backup::source::{Source, SourceArgs},
     call::{Node, UPLOAD_TIMEOUT},
-    cluster::{Member, check_founders, member},
+    cluster::{Member, check_founders, member, refuse_replaced_tokens},
     failure::Failure,
     jobs::Watch,
     progress::{self, note},
@@ -109,6 +109,9 @@ pub(super) struct Restore {
     source: SourceArgs,
     #[command(flatten)]
     connection: AdminConnection,
+    /// The digests of the token files that a continuous backup knows to be outdated.
+    #[arg(skip)]
+    replaced_tokens: Vec<String>,
 }
 
 fn moment(text: &str) -> Result<Time, String> {
@@ -219,6 +222,10 @@ impl Restore {
                         return Err(Failure::Usage(format!("--gap-end is too early: the cluster still ran at {last}")));
                     }
                 }
+                match static_tokens::replaced(&catalog) {
+                    Ok(digests) => self.replaced_tokens = digests,
+                    Err(error) => note(format!("semel: warning: the static tokens can't be checked: {error:#}")),
+                }
                 self.stage(|store| {
                     let scratch = Scratch::new()?;
                     let warn = &mut |problem| note(format!("semel: warning: {problem}"));
@@ -328,6 +335,7 @@ impl Restore {
             let keys = entries.filter_map(|entry| Some(entry.stored().ok()?.root?.wrapping_id));
             check_founders(&self.nodes, &keys.collect(), &connection)?;
         }
+        refuse_replaced_tokens(&self.nodes, &self.replaced_tokens, &connection)?;
         let manifest = &verified.manifest;
         let mut head = Members::default();
         head.value("nodes", Json::object(self.nodes.iter().map(|node| (node.id().to_string(), node.json()))));

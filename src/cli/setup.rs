@@ -150,7 +150,7 @@ impl Setup {
         } else {
             println!("Wrote {path}. Keep a private copy: without {SEAL_KEYS}, neither disks nor backups can be read.");
             if self.renew {
-                println!("Refresh that copy now: restoring from an old one revives deleted tokens and lacks new keys.");
+                println!("Refresh that copy now: an old one has deleted tokens and lacks new keys.");
             }
             println!("The certificates last {} days; `semel setup --renew --out {word}` issues new ones.", plan.days);
             println!("\nNext:\n  {}", next.join("\n  "));

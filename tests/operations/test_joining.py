@@ -1,6 +1,8 @@
 """Nodes whose encryption keys or static tokens differ from the cluster's, and the names of static tokens."""
 
+import re
 import shutil
+import signal
 
 import pytest
 from kit import Node, form, start_cluster, until, write_tokens
@@ -80,6 +82,62 @@ def test_a_replaced_node_cannot_bring_back_a_deleted_token(box):
     box.run("cluster", "replace", 3, "--force", *flags(nodes))
     assert lost.is_ready()
     assert finding(box, nodes, "copies").startswith("ok")
+
+
+@pytest.mark.usefixtures("keys")
+def test_members_report_each_others_secrets_and_votes(box):
+    def report(count):
+        until(lambda: [node.metric("semel_members_with_other_secrets") for node in nodes] == [count] * 2)
+
+    [first] = start_cluster(box, 1, seal("old.keys"))
+    own = {name: shutil.copy(box.dir / name, box.dir / f"own-{name}") for name in ("old.keys", "tokens.toml")}
+    second = Node(box, 2, seal("own-old.keys")).start(SEMEL_TOKEN_FILE="own-tokens.toml")
+    nodes = [first, second]
+    box.run("cluster", "add", second.member, *flags(nodes))
+    until(lambda: 'semel_member_is_learner{node="1"} 0' in second.get("/metrics").text)
+    assert first.metric('semel_member_is_learner{node="2"}') == 1
+    one_more = f'[[token]]\ntoken = "{token("ann")}"\npermissions = ["cluster"]\n'
+    changes = {"old.keys": (box.dir / "new.keys").read_text(), "tokens.toml": own["tokens.toml"].read_text() + one_more}
+    for name, text in changes.items():
+        for node, path, count in ((second, own[name], 1), (first, box.dir / name, 0)):
+            path.write_text(text)
+            node.process.send_signal(signal.SIGHUP)
+            report(count)
+
+
+def test_a_restore_refuses_the_tokens_of_an_old_setup_directory(box):
+    def use(text):
+        box.file("tokens.toml", text)
+        node.process.send_signal(signal.SIGHUP)
+
+    def versions():
+        return [line for path in box.dir.glob("backup/lineages/*/static-tokens") for line in path.read_text().split()]
+
+    box.run("setup", "--hosts=a.example", "--no-backup")
+    write_tokens(box, "acme")
+    guessable = (box.dir / "tokens.toml").read_text()
+    old = guessable + (box.dir / "semel-cluster/tokens.toml").read_text()
+    new = old.rpartition("[[token]]")[0]
+    (box.dir / "backup").mkdir()
+    box.file("tokens.toml", new)
+    [node] = form([Node(box, 1, f'backup.url = "{box.dir}/backup"').start()])
+    [first] = until(versions)
+    for text, count in ((old, 2), (guessable, 3)):
+        use(text)
+        until(lambda count=count: len(versions()) == count)
+    assert versions()[2] == "-"
+    # Deleting a token that was added leads back to an earlier version.
+    use(new)
+    until(lambda: versions()[-1] == first and list(box.dir.glob("backup/*/snapshots/*/data/manifest.json")))
+    shutil.rmtree(node.stop().data)
+
+    box.file("tokens.toml", old)
+    restore = ["restore", box.dir / "backup", f"--node={node.start().member}", *node.admin_flags()]
+    assert re.search("had replaced.*file:proxy", box.run(*restore, status=1).stderr)
+    assert node.status()["role"] == "unformed"
+    use(new)
+    until(lambda: node.status()["static_tokens"]["digest"] == first)
+    box.run(*restore)
 
 
 def test_a_static_token_keeps_its_name_when_another_is_deleted(box):

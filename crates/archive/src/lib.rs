@@ -36,6 +36,7 @@ mod segment;
 mod shipper;
 pub mod snapshot;
 mod snapshotter;
+pub mod static_tokens;
 mod store;
 mod succession;
 #[cfg(test)]

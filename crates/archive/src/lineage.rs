@@ -12,10 +12,11 @@ const LINEAGES: &str = "lineages";
 const ACTIVE: &str = "active";
 const PROBE: &str = "probe";
 const ALIVE: &str = "alive";
+const STATIC_TOKENS: &str = "static-tokens";
 /// Largest marker object, in bytes.
 pub(super) const MARKER_BYTES_MAX: u64 = 1024;
-/// Largest list of a cluster's predecessors, in bytes.
-const COVERED_BYTES_MAX: u64 = 1 << 20;
+/// Largest list of a cluster's predecessors, or of token files, in bytes.
+const LIST_BYTES_MAX: u64 = 1 << 20;
 
 /// A cluster and a position, with a checksum: a flipped bit must not stop a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,12 +86,22 @@ impl Lineage {
 
     /// The undamaged lines of a cluster's list of predecessors.
     pub(super) fn covered(&self, by: ClusterId) -> Result<Vec<Marker>> {
-        let bytes = self.0.find(&format!("covered-{by}"), COVERED_BYTES_MAX)?.unwrap_or_default();
+        let bytes = self.0.find(&format!("covered-{by}"), LIST_BYTES_MAX)?.unwrap_or_default();
         Ok(bytes.split_inclusive(|byte| *byte == b'\n').filter_map(Marker::decode).collect())
     }
 
     pub(super) fn set_covered(&self, by: ClusterId, lines: impl Iterator<Item = Marker>) -> Result<()> {
         self.0.put(&format!("covered-{by}"), lines.flat_map(Marker::encode).collect())
+    }
+
+    /// Oldest first. A damaged line matches no digest.
+    pub(super) fn token_versions(&self) -> Result<Vec<String>> {
+        let bytes = self.0.find(STATIC_TOKENS, LIST_BYTES_MAX)?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
+    }
+
+    pub(super) fn set_token_versions(&self, versions: &[String]) -> Result<()> {
+        self.0.put(STATIC_TOKENS, (versions.join("\n") + "\n").into_bytes())
     }
 
     pub(super) fn is_copy(&self, cluster_id: ClusterId) -> Result<bool> {

@@ -6,7 +6,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use semel_core::id::ClusterId;
+use semel_core::{id::ClusterId, records::state::State};
+use semel_raft::StaticTokens;
 
 use super::{
     Store,
@@ -14,6 +15,7 @@ use super::{
     continuous::{POLL, REPORT_INTERVAL, Session, Shared, check_not_full_backup},
     rollback::{Comparison, DIVERGED},
     segment::{ArchivedEntry, EntryId, SEGMENT_BYTES, Segment},
+    static_tokens,
 };
 
 /// Time between uploads, and between attempts after an error.
@@ -83,7 +85,7 @@ impl Shipper {
             if cursor.session.state.lock().is_restorable {
                 self.shared.progress.lock().complete_at = began;
             }
-            self.cursor = Some(cursor);
+            self.cursor.insert(cursor).record_tokens(&self.shared)?;
         }
         Ok(())
     }
@@ -102,8 +104,14 @@ impl Shipper {
             Comparison::Diverged => bail!(DIVERGED),
         };
         let session = Arc::new(Session::new(shared, root, cluster_id, start.index)?);
-        let mut cursor =
-            Cursor { session, store, pending: Segment::after(start), head: start, head_at: Instant::now() };
+        let mut cursor = Cursor {
+            session,
+            store,
+            pending: Segment::after(start),
+            head: start,
+            head_at: Instant::now(),
+            tokens: None,
+        };
         cursor.write_head()?;
         if !shared.consensus.is_inactive() {
             shared.progress.lock().session = Some(Arc::clone(&cursor.session));
@@ -132,6 +140,8 @@ impl Shipper {
 struct Cursor {
     session: Arc<Session>,
     store: Store,
+    /// The static tokens that this session has recorded.
+    tokens: Option<StaticTokens>,
     /// Entries that were read and not yet uploaded.
     pending: Segment,
     head: EntryId,
@@ -139,6 +149,15 @@ struct Cursor {
 }
 
 impl Cursor {
+    fn record_tokens(&mut self, shared: &Shared) -> Result<()> {
+        let changed = StaticTokens::of(&shared.consensus).filter(|tokens| Some(tokens) != self.tokens.as_ref());
+        let Some(tokens) = changed else { return Ok(()) };
+        let lineage_id = shared.consensus.records().read().globals().formed.as_ref().map(|formed| formed.lineage_id);
+        static_tokens::record(&self.session.root, lineage_id.context("the cluster is not initialized")?, &tokens)?;
+        self.tokens = Some(tokens);
+        Ok(())
+    }
+
     /// Uploads the commands that are committed now. Returns false if some were purged first.
     fn ship(&mut self, shared: &Shared, is_last: bool) -> Result<bool> {
         let end = shared.consensus.committed_end();

@@ -21,7 +21,7 @@ use semel_core::{
     records::{command::Deed, quarantine::Gap, state::State},
     refusal::Refusal,
 };
-use semel_raft::{Consensus, Status, Topology};
+use semel_raft::{Consensus, MemberStanding, Status, Topology, members_with_other_secrets};
 use semel_runtime::{
     metrics::{OfMember, OfTenant, OfZone, export_failures, gauge_value},
     unidle::Unidle,
@@ -165,13 +165,16 @@ impl Observing {
         for (node, round_trip) in topology.round_trips {
             metrics.member_round_trip_seconds.get_or_create(&OfMember::new(node)).set(round_trip.as_secs_f64());
         }
+        metrics.members_with_other_secrets.set(gauge_value(members_with_other_secrets(&self.consensus) as u64));
         metrics.member_reachable.clear();
+        metrics.member_is_learner.clear();
         metrics.member_lag.clear();
         metrics.member_clock_offset_seconds.clear();
         for member in status.members.iter().filter(|member| member.node_id != status.node_id) {
             let of = OfMember::new(member.node_id);
             let is_reachable = member.told.as_ref().is_some_and(|told| told.is_reachable);
             metrics.member_reachable.get_or_create(&of).set(i64::from(is_reachable));
+            metrics.member_is_learner.get_or_create(&of).set(i64::from(member.standing == MemberStanding::Learner));
             if let Some(lag) = standing::lag(status, member) {
                 metrics.member_lag.get_or_create(&of).set(gauge_value(lag));
             }

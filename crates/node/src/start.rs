@@ -45,7 +45,7 @@ use crate::{
     restores::Restores,
     sealing,
     secure::Secure,
-    tokens::StateTokens,
+    tokens::{StateTokens, publish_static},
 };
 
 pub(crate) async fn assemble(config: Config, world: World) -> Result<Node, NodeError> {
@@ -101,6 +101,7 @@ pub(crate) async fn assemble(config: Config, world: World) -> Result<Node, NodeE
         tokio::spawn(Arc::clone(&auth).keep_fresh()),
         tokio::spawn(Arc::clone(&secure).keep_fresh(config.tls.reload)),
         tokio::spawn(tokens.keep_tidy()),
+        tokio::spawn(publish_static(Arc::clone(&auth), consensus.clone())),
         tokio::spawn(Arc::clone(&calls.touch).keep()),
         tokio::spawn(incidents::log(consensus.clone(), Arc::clone(&calls))),
         tokio::spawn(refusals.clone().run()),

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwapOption;
 use semel_api::{
     auth::{
-        LogTokens,
+        Authenticator, LogTokens,
         token::{ID_BYTES, TokenKey},
     },
     service::token::token_key,
@@ -19,11 +19,22 @@ use semel_core::{
         state::State,
     },
 };
-use semel_raft::Consensus;
+use semel_raft::{Consensus, StaticTokens};
 use semel_storage::seal::Cipher;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::touch::Touch;
+
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps the digest of the token file current for the other members and the backup. Never returns.
+pub(super) async fn publish_static(auth: Arc<Authenticator>, consensus: Consensus) {
+    loop {
+        let file = auth.token_file_in_force();
+        StaticTokens { digest: file.summary().to_owned(), is_unguessable: file.has_random_token() }.set(&consensus);
+        tokio::time::sleep(PUBLISH_INTERVAL).await;
+    }
+}
 
 /// When the first of the tokens that work now expires.
 pub(super) fn next_expiry(consensus: &Consensus) -> Option<Time> {

@@ -83,13 +83,14 @@ pub use crate::{
         gate::Gate,
         inactive::Inactive,
         placement::Placement,
-        types::Member,
+        types::{Member, StaticTokens},
     },
     cluster::{
         committed::CommittedEntry,
         forming::Forming,
         jobs::{job_progress, jobs},
         keeping::Keeping,
+        secrets::members_with_other_secrets,
         shared::Consensus,
         status::{MemberStanding, MemberStatus, MemberTold, RoleWord, Status},
         topology::Topology,
@@ -447,6 +448,9 @@ impl Consensus {
     fn running(&self) -> Result<Arc<Running>, Refusal> {
         self.shared.running.load_full().ok_or_else(|| match self.shared.state() {
             NodeState::Unvouched if !self.diverged_members().is_empty() => running::proposals::diverged(),
+            NodeState::Unvouched if self.shared.rejoin == Rejoin::AllVoters => unavailable(
+                "this node has restarted and is waiting for all voters to confirm its log (raft.wait_for_all_members)",
+            ),
             NodeState::Unvouched => {
                 unavailable("this node has restarted and is waiting for other members to confirm its log")
             }

@@ -285,6 +285,10 @@ declare_metrics! {
         "semel_forwarded_messages_total", "Batches of commands forwarded to the leader";
     member_reachable: Family<OfMember, Gauge> = Family::default(),
         "semel_member_reachable", "1 if the other member answers at its address and has reported its status within the maximum election timeout, otherwise 0";
+    member_is_learner: Family<OfMember, Gauge> = Family::default(),
+        "semel_member_is_learner", "1 if the other member has no vote, otherwise 0";
+    members_with_other_secrets: Gauge = Gauge::default(),
+        "semel_members_with_other_secrets", "Reachable members whose static tokens or encryption keys differ from this node's";
     diverged_members: Gauge = Gauge::default(),
         "semel_diverged_members", "Members whose committed log contradicts this node's, because a disk was rolled back";
     in_doubt: Gauge = Gauge::default(),
@@ -456,6 +460,7 @@ mod tests {
         metrics.jwt_rejections.get_or_create(&JwtRejection { issuer: issuer.issuer, reason: "expired" }).inc();
         let other = OfMember::new(2);
         metrics.member_reachable.get_or_create(&other).set(1);
+        metrics.member_is_learner.get_or_create(&other).set(0);
         metrics.member_round_trip_seconds.get_or_create(&other).set(0.1);
         metrics.zone.get_or_create(&OfZone { zone: "eu".to_owned() }).set(1);
         metrics.member_lag.get_or_create(&other).set(0);

@@ -170,15 +170,9 @@ pub(in crate::cli) fn check_founders(
     required: &BTreeSet<u32>,
     connection: &Connection,
 ) -> Result<(), Failure> {
-    let once = |endpoint| Connection { endpoint, timeout: 0, ..connection.clone() };
-    let statuses = connection.urls().filter_map(|url| Some(endpoints::status(&once(url)).ok()?.json));
     let (mut founders, expected) = (Vec::new(), connection.ca.as_deref().and_then(setup::current_tokens));
-    for status in statuses {
-        let Some(node) = nodes.iter().find(|node| node.id.to_string() == member(&status, "node_id")) else { continue };
-        if member(&status, "role") != "unformed" {
-            return Ok(());
-        }
-        let Some(secrets) = Secrets::of(&status) else { continue };
+    let Some(found) = secrets_of_founders(nodes, connection) else { return Ok(()) };
+    for (node, secrets) in found {
         if let Some((path, _)) = expected.as_ref().filter(|(_, digest)| *digest != secrets.tokens_digest) {
             return Err(anyhow!(
                 "node {} has other static tokens than {}, so it could accept a deleted one\nMake that file right. \
@@ -203,6 +197,43 @@ pub(in crate::cli) fn check_founders(
         return Err(anyhow!("{problem}\nNothing was changed.").into());
     }
     Ok(())
+}
+
+/// Refuses to restore while an empty node has a token file that the old cluster had replaced. The setup directory can't
+/// show that, because it may be an old copy itself.
+pub(in crate::cli) fn refuse_replaced_tokens(
+    nodes: &[Member],
+    replaced: &[String],
+    connection: &Connection,
+) -> Result<(), Failure> {
+    if replaced.is_empty() {
+        return Ok(());
+    }
+    let founders = secrets_of_founders(nodes, connection).unwrap_or_default();
+    let stale = founders.iter().find(|(_, secrets)| replaced.contains(&secrets.tokens_digest));
+    let Some((node, secrets)) = stale else { return Ok(()) };
+    Err(anyhow!(
+        "node {} has static tokens that the old cluster had replaced, so it could accept a deleted one: {}\nUse the \
+         newest tokens.toml. If that is lost, delete the revoked entries from this one; if there are none, change the \
+         name of an entry. {INSTALL}.\nNothing was changed.",
+        node.id,
+        secrets.describe_tokens()
+    )
+    .into())
+}
+
+/// What the listed nodes report. None if one of them is in a cluster already.
+fn secrets_of_founders<'a>(nodes: &'a [Member], connection: &Connection) -> Option<Vec<(&'a Member, Secrets)>> {
+    let once = |endpoint| Connection { endpoint, timeout: 0, ..connection.clone() };
+    let mut found = Vec::new();
+    for status in connection.urls().filter_map(|url| Some(endpoints::status(&once(url)).ok()?.json)) {
+        let Some(node) = nodes.iter().find(|node| node.id.to_string() == member(&status, "node_id")) else { continue };
+        if member(&status, "role") != "unformed" {
+            return None;
+        }
+        found.extend(Secrets::of(&status).map(|secrets| (node, secrets)));
+    }
+    Some(found)
 }
 
 fn lacks_key(node: u64, key: u32) -> String {

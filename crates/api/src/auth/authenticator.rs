@@ -204,11 +204,17 @@ impl Authenticator {
     /// The [summary](TokenFile::summary) and the actors of the static tokens that are in force.
     #[doc(hidden)]
     pub fn static_tokens(&self) -> (String, Vec<String>) {
-        let file = match &self.mode {
+        let file = self.token_file_in_force();
+        (file.summary().to_owned(), file.actors(self.key().as_ref()))
+    }
+
+    /// Empty if the node has no token file.
+    #[doc(hidden)]
+    pub fn token_file_in_force(&self) -> Arc<TokenFile> {
+        match &self.mode {
             Mode::Tokens(tokens) => tokens.current.load_full(),
             Mode::Open | Mode::Closed => Arc::new(TokenFile::parse("", 1).expect("an empty file is valid")),
-        };
-        (file.summary().to_owned(), file.actors(self.key().as_ref()))
+        }
     }
 
     /// Whether no credential is needed.

@@ -28,7 +28,7 @@ use subtle::{Choice, ConditionallySelectable, ConstantTimeEq};
 use super::{
     caller::{Caller, Credential},
     grant::{Grant, GrantError},
-    token::TokenKey,
+    token::{TokenKey, TokenText},
 };
 
 const NAME_BYTES_MAX: usize = 64;
@@ -97,6 +97,7 @@ pub struct TokenFile {
     reading: u64,
     entries: Vec<Entry>,
     summary: String,
+    has_random_token: bool,
 }
 
 struct Entry {
@@ -131,6 +132,11 @@ struct EntryText {
 }
 
 impl EntryText {
+    fn is_from_setup(&self) -> bool {
+        let rest = self.token.strip_prefix("static_");
+        rest.is_some_and(|rest| TokenText::parse(format!("semel_{rest}").as_bytes()).is_some())
+    }
+
     /// What the entry means, whatever its spelling.
     fn canonical(&self) -> String {
         let [operations, permissions] = [&self.operations, &self.permissions].map(|list| {
@@ -181,13 +187,20 @@ impl TokenFile {
         let mut canonical: Vec<String> = file.token.iter().map(EntryText::canonical).collect();
         canonical.sort();
         let summary = Sha256::new().chain_update(b"semel-token-file-v1").chain_update(canonical.concat()).finalize();
-        Ok(Self { reading, entries, summary: hex(&summary[..8]) })
+        let has_random_token = file.token.iter().any(EntryText::is_from_setup);
+        Ok(Self { reading, entries, summary: hex(&summary[..8]), has_random_token })
     }
 
     /// One digest of all entries, in any order. Only a right guess of every token at once can be checked against it.
     #[doc(hidden)]
     pub fn summary(&self) -> &str {
         &self.summary
+    }
+
+    /// Whether `semel setup` drew one of the tokens. Then nobody can make that guess.
+    #[doc(hidden)]
+    pub fn has_random_token(&self) -> bool {
+        self.has_random_token
     }
 
     /// The actor of each entry, in the order of the file.

@@ -27,6 +27,8 @@ const NOTHING: &[(&str, &str)] = &[
     ("semel_forwarded_commands_total", "nobody else leads"),
     ("semel_forwarded_messages_total", "nobody else leads"),
     ("semel_member_reachable", "there is no other member"),
+    ("semel_member_is_learner", "there is no other member"),
+    ("semel_members_with_other_secrets", "there is no other member"),
     ("semel_member_round_trip_seconds", "there is no other member"),
     ("semel_leader_misplaced", "there is no other member"),
     ("semel_zone_info", "no zone is set"),

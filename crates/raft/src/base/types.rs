@@ -160,3 +160,12 @@ impl<'de> Deserialize<'de> for Member {
         codec::decode_member(&bytes).map_err(D::Error::custom)
     }
 }
+
+/// The digest of a node's token file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StaticTokens {
+    /// Of all entries together.
+    pub digest: String,
+    /// Whether one of the tokens is known to be random, so that no guess can be checked against the digest.
+    pub is_unguessable: bool,
+}

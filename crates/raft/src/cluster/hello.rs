@@ -96,9 +96,10 @@ impl Shared {
     fn extension(&self, to: NodeId) -> Extension {
         let is_eligible = self.running.load().as_deref().is_some_and(preference::is_eligible);
         let is_receiver_retired = self.records.read().globals().retired.contains(&to);
+        let tokens_digest = self.peers.static_tokens.lock().as_ref().map(|tokens| tokens.digest.clone());
         let candidacy = self.peers.candidacy.lock();
         let (zone, priority) = (candidacy.placement.zone.clone(), candidacy.placement.priority());
-        Extension { zone, priority, is_eligible, pinned: candidacy.pinned(), is_receiver_retired }
+        Extension { zone, priority, is_eligible, pinned: candidacy.pinned(), is_receiver_retired, tokens_digest }
     }
 
     /// Another cluster has this node as a member: whoever looks after it is told, once.

@@ -17,6 +17,7 @@ pub(crate) mod promise;
 pub(crate) mod quarantine;
 pub(crate) mod restore;
 pub(crate) mod rollback;
+pub(crate) mod secrets;
 pub(crate) mod shared;
 pub(crate) mod stall;
 pub(crate) mod status;

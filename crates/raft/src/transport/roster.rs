@@ -34,7 +34,7 @@ use crate::{
         },
         gate::Gate,
         placement::Candidacy,
-        types::{LogId, StoredMembership, Vote},
+        types::{LogId, StaticTokens, StoredMembership, Vote},
     },
     storage::{history::History, log_store::stop_if_failed},
     transport::{network::commits::Awaiting, peer::member::Book},
@@ -56,6 +56,8 @@ pub(crate) struct Peers {
     pub history: Arc<History>,
     pub gate: Gate,
     pub candidacy: Mutex<Candidacy>,
+    /// This node's own.
+    pub static_tokens: Mutex<Option<StaticTokens>>,
     /// The log that a candidate needs for this node's vote, and until when.
     preferred: Mutex<Option<(LogId, Instant)>>,
     pub awaiting: Awaiting,
@@ -77,6 +79,7 @@ impl Peers {
             history: Arc::default(),
             gate: Gate::default(),
             candidacy: Mutex::default(),
+            static_tokens: Mutex::default(),
             preferred: Mutex::default(),
             awaiting: Awaiting::default(),
             understands,

@@ -378,7 +378,7 @@ pub(crate) struct Hello {
     pub extension: Option<Extension>,
 }
 
-/// The fields that release 0.3.0 appends to a [`Hello`].
+/// The fields that releases since 0.3.0 append to a [`Hello`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extension {
     pub zone: Option<String>,
@@ -390,6 +390,8 @@ pub(crate) struct Extension {
     pub pinned: Option<NodeId>,
     /// Whether the sender has applied the receiver's removal.
     pub is_receiver_retired: bool,
+    /// The digest of the sender's token file. None from release 0.3.0.
+    pub tokens_digest: Option<String>,
 }
 
 /// Most commit points that a node keeps and reports.
@@ -493,6 +495,9 @@ impl Hello {
             bytes.extend_from_slice(&[extension.priority, extension.is_eligible.into()]);
             put_u64(&mut bytes, extension.pinned.unwrap_or(0));
             bytes.push(extension.is_receiver_retired.into());
+            if let Some(digest) = &extension.tokens_digest {
+                put_text(&mut bytes, digest);
+            }
         }
         bytes.into()
     }
@@ -569,6 +574,7 @@ impl Reader<'_> {
             is_eligible: self.flag()?,
             pinned: Some(self.u64()?).filter(|node| *node != 0),
             is_receiver_retired: self.flag()?,
+            tokens_digest: self.text().ok(),
         })
     }
 

@@ -316,12 +316,15 @@ fn the_commit_history_follows_the_fields_of_release_0_1_0() {
 fn a_hello_extension_is_appended_and_read_whole_or_not_at_all() {
     let old = Hello { is_formed: true, ..hello() };
     let zone = Some("eu".to_owned());
-    let extension = Extension { zone, priority: 254, is_eligible: true, pinned: Some(3), is_receiver_retired: false };
-    let new = Hello { extension: Some(extension), ..old.clone() };
+    let extension = Extension { zone, priority: 254, is_eligible: true, pinned: Some(3), ..Extension::default() };
+    let new = Hello { extension: Some(extension.clone()), ..old.clone() };
     let bytes = new.encode();
     assert_eq!(bytes, [&old.encode()[..], b"\x02\0eu\xfe\x01\x03\0\0\0\0\0\0\0\0"].concat());
     assert_eq!(Hello::decode(&bytes).unwrap(), new);
     for length in old.encode().len()..bytes.len() {
         assert_eq!(Hello::decode(&bytes[..length]).unwrap(), old);
     }
+    let newer = Hello { extension: Some(Extension { tokens_digest: Some("ab".to_owned()), ..extension }), ..old };
+    assert_eq!(newer.encode(), [&bytes[..], b"\x02\0ab"].concat());
+    assert_eq!(Hello::decode(&newer.encode()).unwrap(), newer);
 }
