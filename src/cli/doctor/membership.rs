@@ -21,6 +21,12 @@ const LIST_ALL: &str =
 const REGAIN_QUORUM: &str = "Start the stopped nodes; check peer ports, certificates and disk space. Don't initialize a \
     new cluster or empty a data directory. If most disks are lost for good, run `semel backup --from-data-dir` on a \
     surviving one, then `semel restore`.";
+const START_ALL: &str = "Start every voter; the log names the missing ones. If one has lost its disk, start the others \
+    once with raft.wait_for_all_members = false, and run `semel cluster replace` for it.";
+
+fn waits_for_all(node: &Probe) -> bool {
+    node.ready.as_ref().is_err_and(|why| why.contains("raft.wait_for_all_members"))
+}
 
 fn is_inactive(node: &Probe) -> bool {
     node.metrics.as_ref().is_ok_and(|metrics| is_set(metrics, "semel_cluster_inactive"))
@@ -62,7 +68,8 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
         let up = voters.iter().filter(|one| survey.node(&member(one, "id")).is_some_and(|node| node.responds)).count();
         let count =
             if total == 0 { String::new() } else { format!(": {up} of {total} voters respond, {needed} needed") };
-        return Finding::new(Critical, format!("no node that responds can accept a claim{count}"), REGAIN_QUORUM);
+        let advice = if survey.nodes.iter().any(waits_for_all) { START_ALL } else { REGAIN_QUORUM };
+        return Finding::new(Critical, format!("no node that responds can accept a claim{count}"), advice);
     }
     if total == 0 {
         return Finding::new(Unknown, "the cluster accepts claims, but its voters could not be counted", PASS_TOKEN);
@@ -110,6 +117,9 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
             format!("{name} has a committed log that contradicts the cluster's"),
             "Keep its data directory, and follow docs/operations/restore.md.",
         ),
+        (_, Err(why)) if waits_for_all(node) => {
+            Finding::new(Critical, format!("{name} is not ready: {why}"), START_ALL)
+        }
         ("unreachable", _) if node.responds => Finding::new(
             Critical,
             format!("{name} runs, but its peers can't reach it"),
