@@ -232,12 +232,16 @@ impl Restore {
                     let records = replay::rebuild(&catalog, to, &scratch, warn)?;
                     let (cluster, time) = (catalog.cluster_id, time_text(records.figures().time));
                     note(format!("semel: restoring cluster {cluster} as of {time}"));
-                    let (tokens, outcomes) = revocations::carry_forward(&catalog, &records, to.is_some(), warn)?;
+                    let revocations::Carried { tokens, outcomes, cancellations } =
+                        revocations::carry_forward(&catalog, &records, to.is_some(), warn)?;
                     for id in &tokens {
                         note(format!("semel: token {} was revoked later, and stays revoked", id_text(id)));
                     }
                     if outcomes > 0 {
                         note(format!("semel: outcomes that were erased later, and stay erased: {outcomes}"));
+                    }
+                    if cancellations > 0 {
+                        note(format!("semel: keys that were cancelled later, and will not run: {cancellations}"));
                     }
                     Ok(snapshot::upload(store, records.snapshot()?)?.0)
                 })

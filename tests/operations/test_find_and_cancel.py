@@ -164,6 +164,13 @@ def test_a_restore_keeps_labels_and_cancellations_and_vouches_for_no_unknown_key
     assert new.claim("cancelled")["reason"] == "cancelled"
     assert found(new, "77") == ["labelled"]
     assert new.call("cancel", "unknown")["state"] == new.call("key-status", "unknown")["state"] == "indeterminate"
+    assert new.claim("unknown", on_failure="resend", resend_for_s=3600)["answer"] == "indeterminate"
     assert new.claim("running")["reason"] == "restored"
     assert request(f"{new.admin}/v1/admin/end_doubt", {}, new.token("admin")).status == 200
     assert [new.call("get", key)["reason"] for key in ("lapsed", "running")] == ["lease_lapsed", "restored"]
+    assert new.claim("unknown")["answer"] == "indeterminate"
+    verdict = {"verdict": "completed", "outcome": {"status": 201}, "evidence": "the bank lists it"}
+    new.call("resolve", "unknown", version=new.call("get", "unknown")["version"], **verdict)
+    assert new.call("key-status", "unknown")["state"] == "completed"
+    late = new.claim("unknown")
+    assert (late["answer"], late["reason"]) == ("expired", "forgotten")

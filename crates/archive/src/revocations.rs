@@ -1,4 +1,4 @@
-//! Carries token revocations and erased outcomes over a restore to an earlier time, and over a rollback.
+//! Carries token revocations, erased outcomes and cancelled keys over a restore to an earlier time, and over a rollback.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use anyhow::Result;
 use semel_core::{
     id::{Tenant, Time},
     records::{
-        closing, codec,
-        command::{CallerCommand, Command, Forget, RecordRef, Token, TokenRevoked},
+        cancel, closing, codec,
+        command::{CallerCommand, Claim, Command, Forget, RecordRef, Token, TokenRevoked},
         erase_outcome,
         keys::StoreKey,
         record::{Head, Stored},
@@ -34,15 +34,20 @@ enum Revocation {
     /// A token's id, and the tenant that the caller was limited to.
     Token([u8; 10], Option<Tenant>),
     Outcome(RecordRef),
+    /// A cancellation.
+    Key(Box<Claim>),
 }
 
 impl Revocation {
     fn of(command: &Command) -> Option<Self> {
         let token = |revoked: &TokenRevoked| Some(Self::Token(revoked.id, revoked.tenant.clone()));
+        let key = |claim: &Claim| cancel::is_cancellation(claim).then(|| Self::Key(Box::new(claim.clone())));
         match command {
+            Command::Claim(claim) => key(claim),
             Command::TokenRevoked(revoked) => token(revoked),
             Command::Forget(forget) => Some(Self::Outcome(forget.record.clone())),
             Command::ByToken(by) => match &by.command {
+                CallerCommand::Claim(claim) => key(claim),
                 CallerCommand::TokenRevoked(revoked) => token(revoked),
                 CallerCommand::Forget(forget) => Some(Self::Outcome(forget.record.clone())),
                 _ => None,
@@ -61,6 +66,7 @@ impl Revocation {
             Self::Outcome(record) => state.head(record).is_some_and(|head| {
                 matches!(&head.stored, Stored::Completed((_, done)) if done.outcome.is_some() && done.completed.at <= time)
             }),
+            Self::Key(claim) => cancel::can_repeat(state, claim),
         }
     }
 }
@@ -120,28 +126,47 @@ fn scan_snapshot(catalog: &Catalog, name: SnapshotName, found: Found) -> Result<
 }
 
 fn incomplete(catalog: &Catalog) -> String {
-    format!("part of {} can't be read; repeat any recent `token revoke` and `forget`", catalog.store)
+    format!("part of {} can't be read; repeat any recent `token revoke`, `forget` and `cancel`", catalog.store)
+}
+
+fn keys_missing(count: usize) -> String {
+    format!(
+        "cancellations that are lost, because their tenant or its data key is newer than this state: {count}; repeat them"
+    )
+}
+
+/// What a restore has carried forward.
+#[derive(Debug, Default)]
+pub struct Carried {
+    /// The ids of the revoked tokens.
+    pub tokens: Vec<[u8; 10]>,
+    /// The number of erased outcomes.
+    pub outcomes: usize,
+    /// The number of cancelled keys.
+    pub cancellations: usize,
 }
 
 /// Applies to a rebuilt state what its cluster, or another of its lineage, revoked later. Its time and position stay.
-/// `is_earlier`: the state is not the backup's newest. Returns the ids of the tokens and the number of outcomes.
+/// `is_earlier`: the state is not the backup's newest.
 pub fn carry_forward(
     catalog: &Catalog,
     records: &Records,
     is_earlier: bool,
     warn: &mut dyn FnMut(String),
-) -> Result<(Vec<[u8; 10]>, usize)> {
+) -> Result<Carried> {
     let globals = records.read().globals().clone();
-    let (mut tokens, mut outcomes) = (Vec::new(), 0);
+    let (mut carried, mut lost) = (Carried::default(), 0);
     let mut apply = |revocation: Revocation, time| {
         records.edit(|state| match &revocation {
-            _ if !revocation.applies_to(state, time) => {}
+            Revocation::Key(_) if time < globals.time => {}
+            _ if !revocation.applies_to(state, time) => lost += usize::from(matches!(revocation, Revocation::Key(_))),
             Revocation::Token(id, _) => {
                 let token = state.token(id).expect("the revocation applies");
                 state.put_token(Token { revoked_at: Some(globals.time), ..(*token).clone() });
-                tokens.push(*id);
+                carried.tokens.push(*id);
             }
-            Revocation::Outcome(record) => outcomes += usize::from(erase_outcome(state, record)),
+            Revocation::Outcome(record) => carried.outcomes += usize::from(erase_outcome(state, record)),
+            Revocation::Key(claim) => carried.cancellations += usize::from(cancel::carry_forward(state, claim)),
         });
         if !records.has_room() {
             records.flush()?;
@@ -164,22 +189,32 @@ pub fn carry_forward(
             scan_later(&Catalog::read(&catalog.root, id)?)?;
         }
     }
-    Ok((tokens, outcomes))
+    if lost > 0 {
+        warn(keys_missing(lost));
+    }
+    Ok(carried)
 }
 
 /// Proposes again what a rolled-back or superseded cluster revoked after log entry `index`.
 pub(super) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Result<()> {
+    let mut lost = 0;
     let mut propose = |revocation, time| {
-        if let Some(command) = command_for(shared, revocation, time)? {
+        let is_key = matches!(revocation, Revocation::Key(_));
+        let command = command_for(shared, revocation, time)?;
+        lost += usize::from(is_key && command.is_none());
+        if let Some(command) = command {
             let applied = catalog.store.wait(CONSENSUS_TIMEOUT, shared.consensus.propose(Arc::new(command)))??;
             if let Err(refusal) = applied.answer {
-                tracing::warn!(%refusal, "continuous backup: could not repeat a lost `token revoke` or `forget`");
+                tracing::warn!(%refusal, "continuous backup: could not repeat a lost `token revoke`, `forget` or `cancel`");
             }
         }
         Ok(())
     };
     if !scan(catalog, index, &mut propose)? {
         tracing::warn!("continuous backup: {}", incomplete(catalog));
+    }
+    if lost > 0 {
+        tracing::warn!("continuous backup: {}", keys_missing(lost));
     }
     Ok(())
 }
@@ -190,6 +225,13 @@ fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Op
     let tenant = match &revocation {
         Revocation::Token(id, _) => state.token(id).and_then(|token| token.tenant.clone()),
         Revocation::Outcome(record) => Some(record.tenant.clone()),
+        Revocation::Key(claim) => {
+            // A tenant that was opened again after the loss hashes its names with another key.
+            if state.tenant(&claim.record.tenant).is_none_or(|tenant| tenant.opened >= state.globals().fence_floor) {
+                return Ok(None);
+            }
+            Some(claim.record.tenant.clone())
+        }
     };
     if !revocation.applies_to(state, time) || tenant.as_ref().is_some_and(|tenant| closing::is_closed(state, tenant)) {
         return Ok(None);
@@ -205,5 +247,6 @@ fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Op
             let actor = cipher.seal(Field::Actor, Subject::Record(record.record), ROLLBACK_ACTOR.to_vec());
             Command::Forget(Box::new(Forget { record, actor, reason: None }))
         }
+        Revocation::Key(claim) => Command::Claim(claim),
     }))
 }

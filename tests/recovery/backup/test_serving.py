@@ -70,6 +70,7 @@ def test_reverting_all_disks_starts_the_quarantine_before_any_claim(site):
     backed_up(site, url, node.complete("private"))
     restart(nodes, save_disk)
     revoke_and_forget(node.wait_ready(), token, "private")
+    assert node.call("cancel", "given-up")["state"] == "cancelled"
     fence = node.complete("lost")
     backed_up(site, url, fence)
 
@@ -79,6 +80,7 @@ def test_reverting_all_disks_starts_the_quarantine_before_any_claim(site):
             assert list(pool.map(lambda each: each.claim("lost")["answer"], nodes)) == ["indeterminate"] * 3
         assert node.wait_ready().answers(["private"]) == ["expired"]
         assert try_claim(node, "any", token).status == 401
+        assert node.claim("given-up", on_failure="resend", resend_for_s=3600)["answer"] == "indeterminate"
         resent = node.claim("fresh", on_failure="resend", resend_for_s=3600)
         assert resent.get("answer") == "new" and int(resent["fence"]) > fence, resent
         fence = int(resent["fence"])
@@ -191,6 +193,23 @@ def test_revocations_survive_a_restore_to_an_earlier_time(site, hard):
     restored = site.restore(f"archive --keyring rings --to {early}", SEAL)
     assert restored.answers(["private", "kept", "later"]) == ["expired", "completed", "indeterminate"]
     assert [try_claim(restored, "kept", token).status for token in (revoked, kept)] == [401, 200]
+
+
+def test_a_restore_to_an_earlier_time_keeps_later_cancellations(site):
+    site.run("keys generate --out seal.keys")
+    [node] = site.cluster(SEAL + backup_config("archive", keyring_url="rings"))
+    resend = {"on_failure": "resend", "resend_for_s": 3600, "staged": True}
+    assert node.claim("staged", **resend)["answer"] == "new"
+    early = backed_up(site, "archive", node.complete("kept"))["cluster_time"]
+    assert [node.call("cancel", key)["state"] for key in ("staged", "unknown")] == ["cancelled"] * 2
+    backed_up(site, "archive", node.complete("later"))
+    node.kill()
+    restored = site.restore(f"archive --keyring rings --to {early}", SEAL)
+    answers = [restored.claim(key, **resend)["answer"] for key in ("staged", "unknown", "other")]
+    assert answers == ["indeterminate", "indeterminate", "new"]
+    history = restored.call("history", "unknown")["events"]
+    assert "cancelled" in [event.get("detail") for event in history], history
+    assert restored.metric("semel_unreadable_fields_total") == 0
 
 
 @pytest.mark.slow

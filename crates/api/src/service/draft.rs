@@ -97,9 +97,9 @@ impl<'a> Draft<'a> {
         cancel::fate(state, self.decoded(), state.globals().time)
     }
 
-    /// Whether each of its names has or points to a record.
-    pub(super) fn covers_all_names(&self, state: &impl State) -> bool {
-        cancel::covers_all_names(state, self.decoded(), state.globals().time)
+    /// Whether cancelling its key would change anything.
+    pub(super) fn would_cancel(&self, state: &impl State) -> bool {
+        cancel::would_change(state, self.decoded(), state.globals().time)
     }
 
     /// Adds the terms that find the addressed record. A claim that changes nothing is spared them.

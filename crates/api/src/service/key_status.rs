@@ -9,7 +9,7 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
     records::{
-        cancel::{Cancellation, Fate, is_cancelled},
+        cancel::{Cancellation, Fate, is_barred},
         command::Command,
         former::{Identity, Reservation},
         late_report::PROOF_LEVEL,
@@ -142,7 +142,7 @@ impl Sample {
         let mut sample = Self::default();
         for (operation, Target { names, record, .. }) in operations {
             let heads = replica.records.read().heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
-            for (other, head) in heads.iter().filter(|(_, head)| head.grant().is_some_and(|it| !is_cancelled(it))) {
+            for (other, head) in heads.iter().filter(|(_, head)| head.grant().is_some_and(|it| !is_barred(it))) {
                 sample.sampled += 1;
                 sample.with_principal += usize::from(!names.opened_id(other, &head.id)?.principal.as_str().is_empty());
             }
@@ -233,15 +233,13 @@ impl<'a, L: Log> Named<'a, L> {
         }
         let look = || {
             let state = replica.records.read();
-            (draft.fate(&*state), draft.covers_all_names(&*state), state.globals().position)
+            (draft.fate(&*state), draft.would_cancel(&*state), state.globals().position)
         };
-        let (fate, is_covered, index) = look();
+        let (fate, may_change, index) = look();
         let holder = match &fate {
-            Fate::Unknown => {
-                return Ok(Some((StatusAnswer { state: KeyState::NotStarted, record: None, index }, true)));
-            }
-            Fate::Lost => {
-                return Ok(Some((StatusAnswer { state: KeyState::Indeterminate, record: None, index }, false)));
+            Fate::Unknown | Fate::Lost => {
+                let state = if fate == Fate::Lost { KeyState::Indeterminate } else { KeyState::NotStarted };
+                return Ok(Some((StatusAnswer { state, record: None, index }, may_change)));
             }
             Fate::Staged(holder) | Fate::Recorded(holder) => holder,
         };
@@ -271,7 +269,7 @@ impl<'a, L: Log> Named<'a, L> {
             StateWord::Completed | StateWord::Expired => KeyState::Completed,
             _ => KeyState::Indeterminate,
         };
-        let (index, may_change) = (record.index, is_staged || (state == KeyState::Cancelled && !is_covered));
+        let index = record.index;
         let record = self.caller.allows(&record.id.operation).then_some(record);
         Ok(Some((StatusAnswer { state, record, index }, may_change)))
     }
@@ -347,7 +345,7 @@ fn has_run(replica: &Replica<impl Log>, name: &Target) -> bool {
     let Some(head) = state.head(&name.record) else { return false };
     let holders = Reservation::of(&head).unwrap_or_default().holders(&*state, &name.record, state.globals().time);
     let mut heads = holders.into_iter().map(|(_, head)| head).chain([head]);
-    heads.any(|head| head.grant().is_some_and(|grant| !is_cancelled(grant)))
+    heads.any(|head| head.grant().is_some_and(|grant| !is_barred(grant)))
 }
 
 fn unsteady() -> Refusal {

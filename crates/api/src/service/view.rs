@@ -7,6 +7,7 @@ use semel_core::{
     id::{Position, Time},
     records::{
         answer::Phase,
+        cancel::is_cancelled,
         codec::Blob,
         command::{RecordRef, Sealed},
         extension, late_report,
@@ -129,7 +130,7 @@ pub(super) fn record(
             let text = stored.and_then(|stored| stored.reason.as_ref());
             (stored, Some(Reason(reason(names, of, shown_tag.unwrap_or(tag), text)?)))
         }
-        Standing::Completed { .. } if terms.extras.is_cancelled => (None, Some(Reason(CANCELLED.to_owned()))),
+        Standing::Completed { .. } if is_cancelled(head) => (None, Some(Reason(CANCELLED.to_owned()))),
         _ if standing.is_abandoned(globals) => (None, Some(Reason("abandoned".to_owned()))),
         _ => (None, None),
     };
@@ -172,9 +173,9 @@ pub(super) fn record(
         checkpoint: grant.checkpoint.as_ref().map(|point| checkpoint(names, of, point)).transpose()?,
         labels,
         outcome: shown_outcome,
-        completed_at: done.filter(|_| !terms.extras.is_cancelled).map(|done| done.completed.at),
+        completed_at: done.filter(|_| !is_cancelled(head)).map(|done| done.completed.at),
         replay_until: done
-            .filter(|_| !terms.extras.is_cancelled)
+            .filter(|_| !is_cancelled(head))
             .map(|done| done.replay_until)
             .filter(|end| *end < WHILE_OPEN),
         evidence_until: done.map(|done| done.evidence_until).filter(|end| *end < WHILE_OPEN),

@@ -1,7 +1,10 @@
 //! Cancellation (feature level 6, invariants R36 and R37).
 //!
 //! A cancellation travels as a claim that lists the key's names and asks for no grant. Where nothing may have acted
-//! under any of them, it stores a tombstone that matches every request. Otherwise it changes nothing.
+//! under any of them, it stores a tombstone that matches every request. Where something has, it changes nothing.
+//!
+//! After a restore, nobody may know. The cancellation is then *pending*: the record is indeterminate and never runs
+//! again, and the verdict `no_effect` makes it the tombstone.
 
 use std::sync::Arc;
 
@@ -9,20 +12,26 @@ use bincode::{Decode, Encode};
 
 use super::{
     answer::Answer,
-    apply::effective,
+    apply::{effective, open_tenant},
     audit, bundle,
     change::{add_row, change},
     claim::{Request, past_attempt},
     clocks::Clocks,
-    command::{Fingerprints, KeyedDigest, LapseRule, RecordRef, Sealed},
+    command::{Claim, Fingerprints, KeyedDigest, LapseRule, RecordRef, Sealed},
     compact, extension,
     former::{Identities, Identity, Name, Reservation},
-    late_report, owner, quarantine, quota,
-    record::{Completed, Grant, Head, Moment, Row, RowKind, Standing, Stored, VerdictWord},
+    late_report::{self, PROOF_LEVEL},
+    owner,
+    quarantine::{self, Gap},
+    quota,
+    record::{Completed, Grant, Head, Indeterminate, Moment, ReasonTag, Row, RowKind, Standing, Stored, VerdictWord},
     recovery::{Extras, Terms},
     state::{AuditKind, State},
 };
-use crate::{id::Time, refusal::Refusal};
+use crate::{
+    id::{Position, Time},
+    refusal::Refusal,
+};
 
 /// What a cancellation adds to its claim.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -46,10 +55,16 @@ pub enum Fate {
     Recorded(RecordRef),
 }
 
-/// Whether this is the grant of a cancelled key.
+/// Whether a cancellation has made or marked this grant. It may have won, be pending, or have turned out too late.
 #[inline]
-pub fn is_cancelled(grant: &Grant) -> bool {
+pub fn is_barred(grant: &Grant) -> bool {
     grant.labels.as_ref().is_some_and(extension::has_extras) && Terms::of(grant).extras.is_cancelled
+}
+
+/// Whether this is the tombstone of a cancelled key, which one command both grants and completes.
+#[inline]
+pub fn is_cancelled(head: &Head) -> bool {
+    matches!(&head.stored, Stored::Completed((grant, done)) if done.completed == grant.granted && is_barred(grant))
 }
 
 fn names(request: Request<'_>) -> impl Iterator<Item = RecordRef> {
@@ -82,7 +97,7 @@ pub fn fate(state: &impl State, request: Request<'_>, now: Time) -> Fate {
             Standing::InProgress { grant, .. } if !grant.ever_begun() || planted!(BegunCancelled) => {
                 staged = Some(record);
             }
-            Standing::Completed { grant, .. } if is_cancelled(grant) => cancelled = Some(record),
+            Standing::Completed { .. } if is_cancelled(&head) => cancelled = Some(record),
             _ => return Fate::Recorded(record),
         }
     }
@@ -96,7 +111,7 @@ pub fn fate(state: &impl State, request: Request<'_>, now: Time) -> Fate {
 }
 
 /// Whether every name is blocked already. An earlier cancellation may have listed fewer.
-pub fn covers_all_names(state: &impl State, request: Request<'_>, now: Time) -> bool {
+fn covers_all_names(state: &impl State, request: Request<'_>, now: Time) -> bool {
     names(request).all(|name| {
         late_report::read(state, &name, now).is_some_and(|head| match Reservation::of(&head) {
             Some(reservation) => !reservation.holders(state, &name, now).is_empty(),
@@ -105,7 +120,48 @@ pub fn covers_all_names(state: &impl State, request: Request<'_>, now: Time) -> 
     })
 }
 
-/// Cancels the key, unless something may have acted under it. The caller reads its fate afterwards.
+/// What a cancellation does.
+enum Plan {
+    Nothing,
+    /// It wins.
+    Cancel,
+    /// It stores a pending record for a request that may have been lost.
+    Hold,
+    /// It makes these open records pending.
+    Bar(Vec<RecordRef>),
+}
+
+/// `is_gap_ahead`: the state is about to be restored, so what it lacks or has open may have gone on unseen.
+fn plan(state: &impl State, request: Request<'_>, is_gap_ahead: bool, now: Time) -> Plan {
+    match fate(state, request, now) {
+        Fate::Unknown | Fate::Staged(_) if !is_gap_ahead => return Plan::Cancel,
+        Fate::Unknown | Fate::Lost => return Plan::Hold,
+        Fate::Recorded(record) if state.head(&record).is_some_and(|head| is_cancelled(&head)) => {
+            return if covers_all_names(state, request, now) { Plan::Nothing } else { Plan::Cancel };
+        }
+        Fate::Staged(_) | Fate::Recorded(_) => {}
+    }
+    let is_uncertain = |head: &Head| is_gap_ahead || quarantine::may_hide_writes(state.globals(), head, now);
+    let found = records(state, request, now).into_iter();
+    let open: Vec<_> =
+        found.filter(|(_, head)| is_uncertain(head) && may_bar(head)).map(|(record, _)| record).collect();
+    if open.is_empty() { Plan::Nothing } else { Plan::Bar(open) }
+}
+
+/// A request that is known to have acted must be able to finish, and so must its steps.
+fn may_bar(head: &Head) -> bool {
+    let (Stored::InProgress(grant) | Stored::Indeterminate((grant, _))) = &head.stored else { return false };
+    let terms = Terms::of(grant);
+    let has_acted = terms.waiting.is_some() || terms.steps.is_some_and(|steps| !steps.started.is_empty());
+    !has_acted && terms.step_of.is_none() && !terms.extras.is_cancelled
+}
+
+/// Whether a cancellation would change anything.
+pub fn would_change(state: &impl State, request: Request<'_>, now: Time) -> bool {
+    !matches!(plan(state, request, false, now), Plan::Nothing)
+}
+
+/// Cancels the key, unless something has or may have acted under it. The caller reads its fate afterwards.
 pub(super) fn apply(
     state: &mut impl State,
     request: Request<'_>,
@@ -113,46 +169,21 @@ pub(super) fn apply(
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     let (own, now) = (&request.claim.record, moment.at);
-    let is_cancelled_at =
-        |record| state.head(record).is_some_and(|head| head.grant().is_some_and(|it| is_cancelled(it)));
-    match &fate(state, request, now) {
-        Fate::Unknown | Fate::Staged(_) => {}
-        Fate::Recorded(record) if is_cancelled_at(record) && !covers_all_names(state, request, now) => {}
-        Fate::Recorded(_) | Fate::Lost => return Ok(Answer::Done),
-    }
-    let evidence_s = names(request).map(|name| effective(state, &name).windows_s(None, None).1).max().unwrap_or(0);
-    if evidence_s == 0 {
-        return Err(Refusal::invalid("the policy keeps no record, so a key can't stay cancelled; raise evidence_s"));
-    }
-    let (head, policy) = (late_report::write_down(state, own, now), effective(state, own));
-    quota::admit(state, request, head, &policy, moment)?;
-
-    let row = Row {
-        kind: RowKind::Resolved,
-        moment,
-        fence: None,
-        actor: Some(by.actor.clone()),
-        detail: Some(by.evidence.clone()),
-        count: 1,
-        verdict: Some(VerdictWord::NoEffect),
-        attempt: None,
-    };
-    // A staged record under another name loses its owner, and that name then points here like those that were listed.
-    let mut all: Vec<Identity> = names(request).map(|name| Identity::current(&name)).collect();
-    for (record, head) in records(state, request, now) {
-        if record != *own && matches!(head.stored, Stored::InProgress(_)) {
-            let freed = owner::trace(state, &record, &head, row.clone(), None, moment);
-            change(state, &record, Some(&head), Some(freed), now);
-            if all.iter().all(|known| known.name != Name::of(&record)) {
-                all.push(Identity::current(&record));
-            }
+    let (plan, cancelling) = (plan(state, request, false, now), Cancelling::new(state, request, by, moment));
+    match plan {
+        Plan::Nothing => return Ok(Answer::Done),
+        Plan::Bar(_) => {}
+        Plan::Cancel | Plan::Hold if cancelling.evidence_s == 0 => {
+            return Err(Refusal::invalid(
+                "the policy keeps no record, so a key can't stay cancelled; raise evidence_s",
+            ));
+        }
+        Plan::Cancel | Plan::Hold => {
+            let (head, policy) = (late_report::write_down(state, own, now), effective(state, own));
+            quota::admit(state, request, head, &policy, moment)?;
         }
     }
-    let grant = grant(request, by, evidence_s, moment);
-    store(state, request, &grant, row, moment);
-    if !planted!(CancelledNameOnly) {
-        Identities { all, ..Identities::default() }.reserve(state, request.claim, None, &grant, moment);
-    }
+    cancelling.carry_out(state, plan);
     let note = audit::Note {
         kind: AuditKind::Resolved,
         record: Some(own.record),
@@ -163,36 +194,49 @@ pub(super) fn apply(
     Ok(Answer::Done)
 }
 
-/// A grant to nobody: its attempt is 0, so no fence matches it.
-fn grant(Request { claim, .. }: Request<'_>, by: &Cancellation, evidence_s: u32, moment: Moment) -> Grant {
-    let terms = Terms { extras: Extras { is_cancelled: true, ..Extras::default() }, ..Terms::default() };
-    let Fingerprints { keyed, sealed } = &claim.fingerprints;
-    Grant {
-        granted: moment,
-        attempt: 0,
-        attempt_id: claim.attempt_id,
-        fingerprints: Fingerprints { keyed: keyed.clone(), sealed: bundle::resolve(sealed, &claim.id).clone() },
-        labels: terms.attach(None),
-        lease_ms: 0,
-        deadline: moment.at,
-        on_lapse: LapseRule::Hold,
-        replay_s_wanted: None,
-        evidence_s_wanted: None,
-        replay_s: evidence_s,
-        evidence_s,
-        begun: None,
-        begun_before: false,
-        checkpoint: None,
-        actor: by.actor.clone(),
-    }
+/// Whether a claim in the log is a cancellation.
+pub fn is_cancellation(claim: &Claim) -> bool {
+    Request::of(claim, |request| request.options.cancellation.is_some())
 }
 
-/// Stores the tombstone. It reads as forgotten within its replay window, which `run_as_new` never runs again.
-fn store(state: &mut impl State, Request { claim, .. }: Request<'_>, grant: &Grant, row: Row, moment: Moment) {
-    let (record, now) = (&claim.record, moment.at);
+/// Whether a state can store a cancellation that it has lost. It can't if it has also lost the keys that this needs.
+pub fn can_repeat(state: &impl State, claim: &Claim) -> bool {
+    let (tenant, key_id) = (&claim.record.tenant, claim.id.key_id);
+    let table = state.key_table();
+    let has_key = match table.data.get(&Some(tenant.clone())) {
+        Some(keys) => keys.current == key_id,
+        None => key_id == 0,
+    };
+    has_key && open_tenant(state, tenant).is_ok() && state.globals().has_level(PROOF_LEVEL)
+}
+
+/// Repeats a later cancellation in a state that is being restored, and returns whether that changed anything. The log
+/// doesn't say whether it won, so it becomes pending.
+pub fn carry_forward(state: &mut impl State, claim: &Claim) -> bool {
+    let moment = Moment { position: state.globals().position, at: state.globals().time };
+    Request::of(claim, |request| {
+        let plan = plan(state, request, true, moment.at);
+        let Some(by) = request.options.cancellation.as_ref().filter(|_| !matches!(plan, Plan::Nothing)) else {
+            return false;
+        };
+        Cancelling::new(state, request, by, moment).carry_out(state, plan);
+        true
+    })
+}
+
+/// Ends a pending cancellation after the verdict that its key had no effect. `freed` is the head that this verdict left.
+pub(super) fn finish(state: &impl State, freed: Head, pending: &Arc<Grant>, moment: Moment) -> Head {
+    let grant =
+        Grant { granted: moment, attempt: 0, begun: None, ..(*Terms::update(pending, Terms::complete)).clone() };
+    Head { stored: tombstone(state, &grant), ..freed }
+}
+
+/// It reads as forgotten within its replay window, which `run_as_new` never runs again.
+fn tombstone(state: &impl State, grant: &Grant) -> Stored {
+    let now = grant.granted.at;
     let until = now.plus_ms(Clocks::of(state).certain_lag_ms()).plus_s(grant.evidence_s);
     let done = Completed {
-        completed: moment,
+        completed: grant.granted,
         lapsed_at: None,
         by_verdict: true,
         outcome: None,
@@ -202,25 +246,154 @@ fn store(state: &mut impl State, Request { claim, .. }: Request<'_>, grant: &Gra
         evidence_until: until,
         forgotten: Some(now),
     };
-    let mut new = Head {
-        id: claim.id.clone(),
-        version: moment.position,
-        cleared: moment.position,
-        rows: 0,
-        row_bytes: 0,
-        resolves: Vec::new(),
-        stored: compact::stored(grant, done),
-    };
-    let old = state.head(record);
-    match old.as_deref() {
-        Some(past) if !matches!(Standing::of(Some(past), now, state.globals()), Standing::Absent { trace: None }) => {
-            (new.rows, new.row_bytes, new.resolves) = (past.rows, past.row_bytes, past.resolves.clone());
-            if let Some(row) = past_attempt(past, now).filter(|_| matches!(past.stored, Stored::InProgress(_))) {
-                add_row(state, record, &mut new, row);
+    compact::stored(grant, done)
+}
+
+fn restored(since: Time) -> Indeterminate {
+    Indeterminate { since, tag: ReasonTag::Restored, reason: None, check_again_at: None, investigation: None }
+}
+
+/// A cancellation that is being applied.
+struct Cancelling<'a> {
+    request: Request<'a>,
+    by: &'a Cancellation,
+    /// The longest window of any of its names.
+    evidence_s: u32,
+    moment: Moment,
+}
+
+impl<'a> Cancelling<'a> {
+    fn new(state: &impl State, request: Request<'a>, by: &'a Cancellation, moment: Moment) -> Self {
+        let windows = names(request).map(|name| effective(state, &name).windows_s(None, None).1);
+        Self { request, by, evidence_s: windows.max().unwrap_or(0), moment }
+    }
+
+    fn carry_out(&self, state: &mut impl State, plan: Plan) {
+        match plan {
+            Plan::Nothing => {}
+            Plan::Cancel => self.cancel(state),
+            Plan::Hold => self.hold(state),
+            Plan::Bar(records) => records.iter().for_each(|record| self.bar(state, record)),
+        }
+    }
+
+    fn cancel(&self, state: &mut impl State) {
+        let (own, moment, row) = (&self.request.claim.record, self.moment, self.row(None));
+        // A staged record under another name loses its owner, and that name then points here like those that were listed.
+        let mut all = self.identities();
+        for (record, head) in records(state, self.request, moment.at) {
+            if record != *own && matches!(head.stored, Stored::InProgress(_)) {
+                let freed = owner::trace(state, &record, &head, row.clone(), None, moment);
+                change(state, &record, Some(&head), Some(freed), moment.at);
+                if all.iter().all(|known| known.name != Name::of(&record)) {
+                    all.push(Identity::current(&record));
+                }
             }
         }
-        _ => (0..old.as_ref().map_or(0, |old| old.rows)).for_each(|slot| state.put_row(record, slot, None)),
+        let grant = self.grant(Terms::default());
+        self.store(state, tombstone(state, &grant), moment.position, row);
+        self.reserve(state, all, &grant);
     }
-    add_row(state, record, &mut new, row);
-    change(state, record, old.as_ref(), Some(new), now);
+
+    fn hold(&self, state: &mut impl State) {
+        let (own, now) = (&self.request.claim.record, self.moment.at);
+        let limits = state.globals().formed.as_ref().map(|formed| formed.limits.clone()).unwrap_or_default();
+        let lease_ms = effective(state, own).lease_ms(None, &limits);
+        let deadline = Gap::of(state).map_or(now, |gap| gap.end).plus_ms(lease_ms.into());
+        // R29: the lost request may have had another of the names, or steps, and so other downstream keys.
+        let grant = Grant { lease_ms, deadline, ..self.grant(Terms { has_other_names: true, ..Terms::default() }) };
+        let stored = Stored::Indeterminate((Arc::new(grant.clone()), Box::new(restored(now))));
+        self.store(state, stored, Position(0), self.row(Some(&grant)));
+        self.reserve(state, self.identities(), &grant);
+    }
+
+    fn bar(&self, state: &mut impl State, record: &RecordRef) {
+        let now = self.moment.at;
+        let Some(old) = state.head(record) else { return };
+        let (grant, why) = match Standing::of(Some(&old), now, state.globals()) {
+            Standing::Indeterminate { grant, since, tag, stored, .. } => {
+                (grant, stored.cloned().unwrap_or(Indeterminate { tag, ..restored(since) }))
+            }
+            Standing::InProgress { grant, .. } => (grant, restored(now)),
+            Standing::Absent { .. } | Standing::Completed { .. } => return,
+        };
+        let mut terms = Terms::of(grant);
+        terms.extras.is_cancelled = true;
+        let grant = Grant { labels: terms.attach(extension::content(grant.labels.as_ref())), ..(**grant).clone() };
+        let row = self.row(Some(&grant));
+        let mut new = old.moved_to(self.moment.position, Stored::Indeterminate((Arc::new(grant), Box::new(why))));
+        // The actor and the evidence are encrypted for the addressed record alone.
+        let is_own = *record == self.request.claim.record;
+        add_row(state, record, &mut new, if is_own { row } else { Row { actor: None, detail: None, ..row } });
+        change(state, record, Some(&old), Some(new), now);
+    }
+
+    fn identities(&self) -> Vec<Identity> {
+        names(self.request).map(|name| Identity::current(&name)).collect()
+    }
+
+    fn reserve(&self, state: &mut impl State, all: Vec<Identity>, grant: &Grant) {
+        if !planted!(CancelledNameOnly) {
+            Identities { all, ..Identities::default() }.reserve(state, self.request.claim, None, grant, self.moment);
+        }
+    }
+
+    /// With the fence of a `pending` grant, it reads like a person's note, which a resolver's rows don't replace.
+    fn row(&self, pending: Option<&Grant>) -> Row {
+        Row {
+            kind: RowKind::Resolved,
+            moment: self.moment,
+            fence: pending.map(Grant::fence),
+            actor: Some(self.by.actor.clone()),
+            detail: Some(self.by.evidence.clone()),
+            count: 1,
+            verdict: Some(if pending.is_some() { VerdictWord::Unknown } else { VerdictWord::NoEffect }),
+            attempt: None,
+        }
+    }
+
+    /// A grant to nobody: its attempt is 0, so no fence matches it.
+    fn grant(&self, terms: Terms) -> Grant {
+        let claim = self.request.claim;
+        let terms = Terms { extras: Extras { is_cancelled: true, ..Extras::default() }, ..terms };
+        let Fingerprints { keyed, sealed } = &claim.fingerprints;
+        Grant {
+            granted: self.moment,
+            attempt: 0,
+            attempt_id: claim.attempt_id,
+            fingerprints: Fingerprints { keyed: keyed.clone(), sealed: bundle::resolve(sealed, &claim.id).clone() },
+            labels: terms.attach(None),
+            lease_ms: 0,
+            deadline: self.moment.at,
+            on_lapse: LapseRule::Hold,
+            replay_s_wanted: None,
+            evidence_s_wanted: None,
+            replay_s: self.evidence_s,
+            evidence_s: self.evidence_s,
+            begun: None,
+            begun_before: false,
+            checkpoint: None,
+            actor: self.by.actor.clone(),
+        }
+    }
+
+    /// Stores the addressed record, with the history that its name has.
+    fn store(&self, state: &mut impl State, stored: Stored, cleared: Position, row: Row) {
+        let (Claim { record, id, .. }, Moment { position: version, at: now }) = (self.request.claim, self.moment);
+        let mut new = Head { id: id.clone(), version, cleared, rows: 0, row_bytes: 0, resolves: Vec::new(), stored };
+        let old = state.head(record);
+        match old.as_deref() {
+            Some(past)
+                if !matches!(Standing::of(Some(past), now, state.globals()), Standing::Absent { trace: None }) =>
+            {
+                (new.rows, new.row_bytes, new.resolves) = (past.rows, past.row_bytes, past.resolves.clone());
+                if let Some(row) = past_attempt(past, now).filter(|_| matches!(past.stored, Stored::InProgress(_))) {
+                    add_row(state, record, &mut new, row);
+                }
+            }
+            _ => (0..old.as_ref().map_or(0, |old| old.rows)).for_each(|slot| state.put_row(record, slot, None)),
+        }
+        add_row(state, record, &mut new, row);
+        change(state, record, old.as_ref(), Some(new), now);
+    }
 }

@@ -7,7 +7,7 @@ use super::{
     answer::{Answer, ClaimAnswer, ExpiredReason, New, Phase, Reason, Replay},
     apply::effective,
     bundle,
-    cancel::{self, is_cancelled},
+    cancel::{self, is_barred, is_cancelled},
     change::{add_row, change},
     command::{Claim, Fingerprints, LapseRule, RecordRef, Sealed},
     extension::{self, Extension, Slot},
@@ -72,7 +72,12 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Calls `then` with a claim and the options in its slot.
+    /// Calls `then` with a claim and its options.
+    pub(super) fn of<T>(claim: &Claim, then: impl FnOnce(Request<'_>) -> T) -> T {
+        Self::with(claim, &Slot::in_field(claim.labels.as_ref()), then)
+    }
+
+    /// The same, where its slot has been read already.
     fn with<T>(claim: &Claim, slot: &Slot, then: impl FnOnce(Request<'_>) -> T) -> T {
         match slot.extension() {
             Some(Extension::Claim(options)) => then(Request { claim, options }),
@@ -127,12 +132,12 @@ impl Request<'_> {
 
 /// Decides a claim at `now` without changing anything.
 pub fn decide(state: &impl State, claim: &Claim, now: Time) -> Result<Decision, Refusal> {
-    Request::with(claim, &Slot::in_field(claim.labels.as_ref()), |request| request.decide(state, now))
+    Request::of(claim, |request| request.decide(state, now))
 }
 
 /// Whether [`decide`] would leave it to the log. No outcome is read for that.
 pub fn would_change(state: &impl State, claim: &Claim, now: Time) -> bool {
-    Request::with(claim, &Slot::in_field(claim.labels.as_ref()), |request| request.would_change(state, now))
+    Request::of(claim, |request| request.would_change(state, now))
 }
 
 fn decided<'a>(
@@ -162,6 +167,14 @@ fn decided<'a>(
         (Relation::Enclosing, Some((head, (_, grant)))) => {
             options.check_enclosing(grant)?;
             return Ok(Decided::Answer(ClaimAnswer::New(Box::new(granted(head, grant, true)))));
+        }
+        // R37. A cancellation doesn't know its key's request, so it can neither replay to this one nor call it another.
+        (Relation::Conflict, Some((_, (_, grant)))) if is_barred(grant) => {
+            if let Standing::Completed { done, .. } = standing {
+                let (completed_at, evidence_until) = (Some(done.completed.at), Some(done.evidence_until));
+                let reason = ExpiredReason::Forgotten;
+                return Ok(Decided::Answer(ClaimAnswer::Expired { reason, completed_at, evidence_until }));
+            }
         }
         (Relation::Conflict, _) => {
             let since = standing.since().unwrap_or(now);
@@ -210,7 +223,7 @@ fn decided<'a>(
             }
         }
         // R37. The released answer has no reason of its own for this, so it is the one without a time of completion.
-        Standing::Completed { grant, done, .. } if is_cancelled(grant) => Decided::Answer(ClaimAnswer::Expired {
+        Standing::Completed { head, done, .. } if is_cancelled(head) => Decided::Answer(ClaimAnswer::Expired {
             reason: ExpiredReason::Forgotten,
             completed_at: None,
             evidence_until: Some(done.evidence_until),
@@ -376,7 +389,8 @@ impl Step<'_> {
         let standing = Standing::of(head.as_deref(), now, state.globals());
         // The lost cluster granted this name, so another request that had it before, or was only held since, had no effect.
         let is_superseded = matches!(standing, Standing::Indeterminate { grant, .. }
-            if holder == options.identities.first(claim) && (grant.attempt == 0 || grant.fence() < report.fence));
+            if (holder == options.identities.first(claim) || (grant.attempt == 0 && is_barred(grant)))
+                && (grant.attempt == 0 || grant.fence() < report.fence));
         let is_taken = relation == Relation::Conflict && !is_superseded;
         if !is_lost || is_taken || options.identities.read_only || planted!(LostReportDropped) {
             return Err(owner::stale());

@@ -51,7 +51,7 @@ pub fn history(head: Option<&Head>, rows: &[Arc<Row>], now: Time, globals: &Glob
             }),
         }
     }
-    if let Some(grant) = head.grant().filter(|grant| !is_cancelled(grant)) {
+    if let Some(grant) = head.grant().filter(|_| !is_cancelled(head)) {
         current(&mut events, head, grant, &standing, now);
     }
     // Of one command the cause comes first: a checkpoint implies begin, a verdict completes.

@@ -43,7 +43,8 @@
 //! From feature level 5, for records that declare `on_failure` or a service:
 //!
 //! - R15 a further attempt is a takeover: same record, request and checkpoint, and a larger fence. Under `resend` it
-//!   fits into `resend_for` from the first attempt; under `retry` it overlaps no other; under `hold` there is none
+//!   fits into `resend_for` from the first attempt; under `retry` it waits for the handler before it, though not for
+//!   that handler's calls; under `hold` there is none
 //! - R16 once an attempt or a resolver's resend may have acted, another attempt's release frees nothing
 //! - R17 an attempt is recovered only by the method that it declared, and not by another service;
 //!   a missing receipt frees only `receipt` attempts
@@ -83,7 +84,8 @@
 //! From feature level 6, for cancellation and search:
 //!
 //! - R36 a key is cancelled only if nothing may have acted under any of its names, nor been lost by a restore
-//! - R37 within its evidence window, no request is granted or begins under a name of a cancelled key
+//! - R37 within its evidence window, no request is granted or begins under a name of a cancelled key, nor while its
+//!   cancellation is pending
 //! - R38 each search term of a record has an index entry, which goes with the record or when that is forgotten
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

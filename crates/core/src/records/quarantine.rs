@@ -97,6 +97,12 @@ pub(super) fn gap_for(state: &impl State, request: Request<'_>, head: Option<&He
     (!is_known && !is_new).then_some(gap)
 }
 
+/// Whether a record is indeterminate, and a restore may have lost what became of it.
+pub(super) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
+    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, head).is_some()
+}
+
 /// R29: whether a lost attempt may have run this record's request under another downstream key. Then neither a resend
 /// nor a look-up by the record's own key proves anything. `has_other_names` is what a retry says of the request.
 pub fn may_have_run_elsewhere(
@@ -107,9 +113,8 @@ pub fn may_have_run_elsewhere(
     now: Time,
 ) -> bool {
     let globals = state.globals();
-    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
-    let may_be_lost = grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, head).is_some();
-    may_be_lost
+    let Some(grant) = head.grant() else { return false };
+    may_hide_writes(globals, head, now)
         && globals.has_level(PROOF_LEVEL)
         && (has_other_names || Terms::of(grant).has_other_names || former::is_renamed(state, record, now))
         && !planted!(OtherNameIgnored)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     answer::{Answer, Changed},
     apply::{effective, open_tenant},
-    audit,
+    audit, cancel,
     change::{add_row, change, merge_row},
     clocks::Clocks,
     command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Sealed, TOMBSTONE_LEVEL, Verdict},
@@ -178,7 +178,8 @@ pub(super) fn resolve(
             if !options.has_fenced_owners(&found.grant)? {
                 owner_is_out(owner_may_act_ms(state, &command.record, &found.stored, now))?;
             }
-            trace(state, &command.record, &found.stored, row.clone(), None, moment)
+            let freed = trace(state, &command.record, &found.stored, row.clone(), None, moment);
+            if cancel::is_barred(&found.grant) { cancel::finish(state, freed, &found.grant, moment) } else { freed }
         }
         Verdict::Unknown(check_again_at) => {
             let doubt =

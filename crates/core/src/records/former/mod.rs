@@ -224,7 +224,7 @@ impl Identities {
                 let relation = match (is_same, identity.window_s) {
                     _ if is_running && self.within == Some(grant.attempt_id) => Relation::Enclosing,
                     // R37. A name with a window stands for the content, which another key may still send.
-                    (_, None) if is_cancelled(grant) => Relation::Same,
+                    (_, None) if is_cancelled(&head) => Relation::Same,
                     (false, None) => Relation::Conflict,
                     (false, Some(_)) => continue,
                     _ if is_vacant(state, &name.within(tenant), standing, now) => Relation::Vacant,

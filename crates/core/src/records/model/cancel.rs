@@ -1,10 +1,13 @@
 //! Cancellation (R36 and R37).
 
-use super::{Done, Grant, Model, Record, Said, State, Word, at_least_zero, claim::OVER_QUOTA, names::names};
+use super::{
+    Done, Grant, Model, Record, Said, State, Word, at_least_zero, claim::OVER_QUOTA, names::names, record::Doubtful,
+};
 use crate::{
     records::{
         command::{Claim, ProposedOutcome, RecordRef},
-        former::Identity,
+        former::{Identity, NameOwner},
+        record::ReasonTag,
         recovery::ClaimOptions,
     },
     refusal::Code,
@@ -20,12 +23,16 @@ impl Model {
             match self.read(of) {
                 Some((Word::Owned { .. }, record)) if !record.grant.ever_begun() => staged.push(of.clone()),
                 Some((_, record)) if record.grant.is_cancelled => {}
-                _ => return Said::Done,
+                _ => {
+                    found.iter().for_each(|of| self.bar(of));
+                    return Said::Done;
+                }
             }
         }
         let is_covered = staged.is_empty() && all.iter().all(|name| !self.records_under(name).is_empty());
         let cleared = |name| self.records.get(name).filter(|old| !old.is_over(self.now)).map_or(0, |old| old.cleared);
-        if is_covered || (found.is_empty() && all.iter().all(|name| self.may_be_lost(claim, options, cleared(name)))) {
+        let is_lost = found.is_empty() && all.iter().all(|name| self.may_be_lost(claim, options, cleared(name)));
+        if is_covered {
             return Said::Done;
         }
         let evidence_ms = all.iter().map(|name| self.windows_ms(name, None, None).1).max().unwrap_or(0);
@@ -41,10 +48,10 @@ impl Model {
             }
             all.push(of);
         }
-        self.store_cancelled(claim, options, evidence_ms);
+        let until = self.store_cancelled(claim, options, evidence_ms, is_lost);
         let mut listed = ClaimOptions::default();
         listed.identities.all = all.iter().map(Identity::current).collect();
-        self.reserve(claim, &listed, &claim.fingerprints.keyed, self.now + evidence_ms);
+        self.reserve(claim, &listed, &claim.fingerprints.keyed, until);
         Said::Done
     }
 
@@ -53,29 +60,76 @@ impl Model {
         self.linked(name).chain(self.read(name).map(|_| name.clone())).collect()
     }
 
-    fn store_cancelled(&mut self, claim: &Claim, options: &ClaimOptions, evidence_ms: u64) {
-        let (now, position) = (self.now, self.position);
-        let until = now + at_least_zero(self.leads_now().1.least_ms) + evidence_ms;
-        let grant = Grant { attempt: 0, deadline: now, is_cancelled: true, ..self.first_grant(claim, options, None) };
+    /// Makes a record that a restore has left in doubt pending.
+    fn bar(&mut self, of: &RecordRef) {
+        let Some((Word::Doubtful(doubtful), record)) = self.read(of) else { return };
+        let grant = &record.grant;
+        let has_acted = grant.steps.as_ref().is_some_and(|steps| !steps.started.is_empty());
+        if self.may_hide_writes(of) && !has_acted && grant.step_of.is_none() && !grant.is_barred {
+            let mut record = Record { state: State::Doubtful(doubtful), ..record.clone() };
+            record.grant.is_barred = true;
+            record.note(self.now, "resolved", None);
+            self.put(of, record);
+        }
+    }
+
+    pub(super) fn finish_cancellation(&mut self, of: &RecordRef, mut record: Record) -> Said {
+        record.end_attempt(self.now);
+        let (fence, since, state) = (self.position, self.now, self.tombstone(record.grant.evidence_ms));
+        let grant = Grant { fence, since, attempt: 0, begun_at: None, is_cancelled: true, ..record.grant };
+        self.put(of, Record { grant, state, cleared: self.position, ..record })
+    }
+
+    fn tombstone(&self, evidence_ms: u64) -> State {
+        let until = self.now + at_least_zero(self.leads_now().1.least_ms) + evidence_ms;
         let (meta, body, digest) = Default::default();
-        let done = Done {
-            at: now,
+        State::Done(Done {
+            at: self.now,
             outcome: ProposedOutcome { meta, body, digest, body_bytes: 0 },
-            fence: position,
+            fence: self.position,
             is_stored: false,
             has_lapsed: false,
             replay_until: until,
             evidence_until: until,
-            forgotten: Some(now),
+            forgotten: Some(self.now),
+        })
+    }
+
+    fn store_cancelled(&mut self, claim: &Claim, options: &ClaimOptions, evidence_ms: u64, is_lost: bool) -> u64 {
+        let (now, position, first) = (self.now, self.position, self.first_grant(claim, options, None));
+        let lease_ms = self.lease_ms(&self.policy(&claim.record), None);
+        let deadline = if is_lost { self.gap_end().unwrap_or(now) + u64::from(lease_ms) } else { now };
+        let grant = Grant {
+            attempt: 0,
+            lease_ms,
+            deadline,
+            begun_at: None,
+            replay_asked: None,
+            evidence_asked: None,
+            replay_ms: evidence_ms,
+            evidence_ms,
+            service: None,
+            owner: NameOwner::Named,
+            has_other_names: is_lost,
+            steps: None,
+            step_of: None,
+            is_barred: true,
+            is_cancelled: !is_lost,
+            ..first
         };
         let (verdicts, events) = self.records.remove(&claim.record).map_or_else(Default::default, |mut old| {
             old.end_attempt(now);
             (old.verdicts, old.events)
         });
-        let mut record =
-            Record { version: position, cleared: position, grant, state: State::Done(done), verdicts, events };
+        let (cleared, state) = if is_lost {
+            (0, State::Doubtful(Doubtful::new(now, ReasonTag::Restored)))
+        } else {
+            (position, self.tombstone(evidence_ms))
+        };
+        let mut record = Record { version: position, cleared, grant, state, verdicts, events };
         record.note(now, "resolved", None);
         self.unreserve(&claim.record);
         self.records.insert(claim.record.clone(), record);
+        deadline + evidence_ms
     }
 }

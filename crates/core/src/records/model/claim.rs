@@ -81,7 +81,14 @@ impl Model {
                     || options.has_steps != grant.steps.is_some();
                 Ok(if is_ruled_out { Said::Refused(Code::InvalidArgument) } else { granted(record, true) })
             }
-            (Found::Conflict, _) => Ok(Said::Conflict { state: word.state(), since: record.since(&word) }),
+            (Found::Conflict, _) if !grant.is_barred => {
+                Ok(Said::Conflict { state: word.state(), since: record.since(&word) })
+            }
+            (Found::Conflict, _) if let State::Done(done) = &record.state => Ok(Said::Expired {
+                reason: ExpiredReason::Forgotten,
+                at: Some(done.at),
+                until: Some(done.evidence_until),
+            }),
             (_, Word::Owned { lapsed: false }) => match self.found(of, claim.attempt_id) {
                 waits @ Said::InProgress { .. } => declared.map(|_| waits),
                 repeated => Ok(repeated),
@@ -190,7 +197,9 @@ impl Model {
         let (of, stale) = (&claim.record, Said::Refused(Code::StaleFence));
         let is_own_name = names(claim, options)[0].name.within(&of.tenant) == *of;
         let gives_way = self.read(of).is_some_and(|(word, Record { grant, .. })| {
-            is_own_name && matches!(word, Word::Doubtful(_)) && (grant.attempt == 0 || grant.fence < report.fence.0)
+            (is_own_name || (grant.attempt == 0 && grant.is_barred))
+                && matches!(word, Word::Doubtful(_))
+                && (grant.attempt == 0 || grant.fence < report.fence.0)
         });
         if report.fence.0 >= self.floor || (found == Found::Conflict && !gives_way) || options.identities.read_only {
             return stale;
@@ -286,6 +295,7 @@ impl Model {
             earlier: Vec::new(),
             steps: options.has_steps.then(Default::default),
             step_of: options.step_of.map(|step_of| step_of.request.within(&of.tenant)),
+            is_barred: false,
             is_cancelled: false,
         }
     }

@@ -82,9 +82,11 @@ impl Model {
                 let fence = record.grant.fence;
                 self.complete(of, Record { cleared: self.position, ..record }, fence, outcome)
             }
-            Verdict::NoEffect(()) => {
-                self.objection(of, &record, resolver).unwrap_or_else(|| self.free(of, record, None))
-            }
+            Verdict::NoEffect(()) => match self.objection(of, &record, resolver) {
+                Some(refused) => refused,
+                None if record.grant.is_barred => self.finish_cancellation(of, record),
+                None => self.free(of, record, None),
+            },
             Verdict::Unknown(check_at) => {
                 self.leave_unsettled(of, record, Doubtful { check_at: Some(check_at.0), looking: None, ..doubtful })
             }

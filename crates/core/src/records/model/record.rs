@@ -39,6 +39,9 @@ pub struct Grant {
     pub earlier: Vec<u64>,
     pub steps: Option<Steps>,
     pub step_of: Option<RecordRef>,
+    /// A cancellation has made or marked it.
+    pub is_barred: bool,
+    /// That cancellation has won.
     pub is_cancelled: bool,
 }
 

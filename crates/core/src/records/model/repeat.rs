@@ -37,6 +37,9 @@ impl Model {
             }
             operations.push(called.operation);
         }
+        if grant.is_barred {
+            return Ok((None, None));
+        }
         if may_retake && (declared.is_none() || self.level < 6) {
             return Ok((declared, Some(0)));
         }
@@ -84,6 +87,7 @@ impl Model {
         let has_finished_step =
             self.steps_of(grant).any(|(.., word)| matches!(word, Word::Completed | Word::Expired { .. }));
         if method.on_failure == OnFailure::Hold
+            || grant.is_barred
             || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
             || (grant.steps.is_none() && operations.iter().any(|operation| failures >= limit(*operation)))
         {
@@ -114,6 +118,7 @@ impl Model {
         closes.is_some_and(|closes| self.now + u64::from(grant.lease_ms) < closes)
             && (!method.from_policy || inherited == Some(OnFailure::Resend))
             && !self.may_have_run_elsewhere(of, false)
+            && !grant.is_barred
     }
 
     /// Under `resend`: the time from which a request might arrive after the provider has forgotten its key.
@@ -138,11 +143,14 @@ impl Model {
 
     /// R29: whether a lost attempt may have had another downstream key.
     pub(super) fn may_have_run_elsewhere(&self, of: &RecordRef, has_other_names: bool) -> bool {
-        let Some((Word::Doubtful(doubtful), Record { grant, .. })) = self.read(of) else { return false };
+        let Some((_, Record { grant, .. })) = self.read(of) else { return false };
         let is_renamed = self.renamed.get(&(of.tenant.clone(), of.operation)).is_some_and(|until| self.now < *until);
-        self.level >= 6
-            && (grant.attempt == 0 || doubtful.tag == ReasonTag::Restored || self.restored_at(grant).is_some())
-            && (has_other_names || grant.has_other_names || is_renamed)
+        self.level >= 6 && self.may_hide_writes(of) && (has_other_names || grant.has_other_names || is_renamed)
+    }
+
+    pub(super) fn may_hide_writes(&self, of: &RecordRef) -> bool {
+        let Some((Word::Doubtful(doubtful), Record { grant, .. })) = self.read(of) else { return false };
+        grant.attempt == 0 || doubtful.tag == ReasonTag::Restored || self.restored_at(grant).is_some()
     }
 
     /// From level 4: the time of the restore, if the grant is from its backup. The lost cluster may have run it again.

@@ -129,6 +129,9 @@ impl<'a> Sender<'a> {
         let standing = Standing::of(Some(head), now, state.globals());
         let Some((_, grant)) = standing.present() else { return Held::Hold.into() };
         let mut terms = Terms::of(grant);
+        if terms.extras.is_cancelled {
+            return Held::Hold.into();
+        }
         let (since, tag) = match standing {
             Standing::Indeterminate { since, tag, .. } => (since, tag),
             _ => (grant.deadline, ReasonTag::LeaseLapsed),

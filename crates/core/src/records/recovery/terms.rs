@@ -64,7 +64,7 @@ pub struct Terms {
 pub struct Extras {
     /// R38: what finds the record.
     pub search: Vec<Term>,
-    /// R37: the key is cancelled.
+    /// R37: the key is cancelled, or a cancellation came while a restore left its fate unknown.
     pub is_cancelled: bool,
 }
 

@@ -114,6 +114,10 @@ impl Writer {
             recovers(&["", "", " services=*", " services=pay resend", " services=* resend", " basis=receipt"]);
         let in_flight = recovers(&["", " in_flight", " in_flight ended"]);
         match verb % 32 {
+            9 | 10 if self.level >= 6 && !["s", "t"].contains(&key) => {
+                let names = if self.names { pick(more[1], &NAMES[..4]) } else { "" };
+                format!("claim {key}{} fp=none cancel", names.replace("KEY", key))
+            }
             0..=10 => self.claim(key, more),
             11 | 12 => format!("begin {key} {fence}{lease}"),
             13 => format!("renew {key} {fence}{lease}"),
