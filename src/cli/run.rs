@@ -116,6 +116,12 @@ fn note(text: &str) {
     let _ = writeln!(io::stderr(), "semel: {}", printable(text));
 }
 
+/// Returns the exit status. It is not 0, which would tell a script that the job has succeeded.
+fn cancelled() -> i32 {
+    note("not run: the key was cancelled, so this job never runs");
+    1
+}
+
 /// Quotes a word for a command that the user can paste.
 fn quoted(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c));
@@ -162,6 +168,7 @@ impl Run {
                 self.warn_about_input(Some(&outcome)).await;
                 output::replay(&outcome)
             }
+            Found::Expired(expired) if expired.reason == "cancelled" => cancelled(),
             Found::Expired(_) => {
                 self.warn_about_input(None).await;
                 note("not run: it succeeded earlier, and its output is no longer stored");
@@ -243,6 +250,9 @@ impl Run {
             self.warn_about_input(None).await;
         }
         if let Err(error) = claim.begin().await {
+            if matches!(error, Error::Cancelled) {
+                return Ok(cancelled());
+            }
             self.release(client, claim, "the command was not started").await;
             return Err(failure(error));
         }

@@ -31,6 +31,7 @@ use super::{
     recovery::{self, OnFailure},
     report::{Proof, Report, release_unstarted},
     retry::Kind,
+    status,
     steps::{Progress, STEP_OPEN, Steps},
     telemetry::{Measurement, with_traceparent},
 };
@@ -250,6 +251,21 @@ impl Claim {
         self.progress.clone().map(Steps::new)
     }
 
+    /// Whether a step has learned that the key was cancelled. Nothing is left to report then.
+    #[doc(hidden)]
+    pub fn is_cancelled(&self) -> bool {
+        self.progress.as_ref().is_some_and(|progress| progress.is_cancelled())
+    }
+
+    /// Whether a cancel can still win against this attempt. With steps, only the store knows whether one has started.
+    fn may_be_cancelled(&self) -> bool {
+        self.progress.is_some() || !self.owner.begun.load(Ordering::Acquire)
+    }
+
+    async fn explain_loss(&self, error: Error) -> Error {
+        status::explain_loss(&self.owner.link, self.owner.record.as_ref(), error).await
+    }
+
     /// The record, which may be under a [former](crate::Operation::formerly) identity.
     pub fn record(&self) -> wire::RecordId {
         self.named().unwrap_or_default()
@@ -343,18 +359,22 @@ impl Claim {
     /// Records that an effect is about to start. It can be called more than once.
     ///
     /// # Errors
-    /// [`Error::LeaseSpent`], `lease_lapsed`, `stale_fence` or a network error. After any error, do not start the
-    /// effect.
+    /// [`Error::Cancelled`], [`Error::LeaseSpent`], `lease_lapsed`, `stale_fence` or a network error. After any error,
+    /// do not start the effect.
     pub async fn begin(&self) -> Result<(), Error> {
         let _order = self.order.lock().await;
+        let may_be_cancelled = self.may_be_cancelled();
         self.owner.begun.store(true, Ordering::Release);
         let lease = self.owner.lease();
         let sent_at = Instant::now();
         // Where the claim has waited long, most of the lease has passed by our count: one command does both.
         let lease_ms = (sent_at >= lease.renew_at()).then(|| lease.granted_ms());
         let request = wire::BeginRequest { record: self.named(), fence: Some(self.owner.fence), lease_ms };
-        let answer =
-            self.owner.send(Command::Begin(request), self.owner.link.deadline()).instrument(self.run.span()).await?;
+        let begin = self.owner.send(Command::Begin(request), self.owner.link.deadline());
+        let answer = match begin.instrument(self.run.span()).await {
+            Err(error) if may_be_cancelled => return Err(self.explain_loss(error).await),
+            answer => answer?,
+        };
         self.owner.extend(sent_at, answer.lease_ms.filter(|_| lease_ms.is_some()));
         self.check()
     }
@@ -366,12 +386,17 @@ impl Claim {
         let ready = match self.check() {
             _ if staged || self.must_check_window() => self.begin().await,
             // A claim that waited for another owner may have little of its lease left by the local count.
-            Err(_) => self.renew().await.and_then(|()| self.check()),
+            Err(_) => match self.renew().await {
+                Err(error) if self.may_be_cancelled() => Err(self.explain_loss(error).await),
+                renewed => renewed.and_then(|()| self.check()),
+            },
             Ok(()) => Ok(()),
         };
         if let Err(error) = ready {
             self.run.end(error.label());
-            self.release_unstarted("the handler was never started").await;
+            if !matches!(error, Error::Cancelled) {
+                self.release_unstarted("the handler was never started").await;
+            }
             return Err(error);
         }
         self.starts = Starts::Handler;
@@ -423,8 +448,10 @@ impl Claim {
         };
         let may_retry = self.on_failure.is_some_and(|method| method != OnFailure::Hold);
         // An error from `run` means that nothing happened, so a failed report must not become one.
-        if let Err(error) = self.fail(&reason).await {
-            tracing::warn!(%error, "could not suspend the record");
+        match self.fail(&reason).await {
+            Err(Error::Cancelled) => return Err(Error::Cancelled),
+            Err(error) => tracing::warn!(%error, "could not suspend the record"),
+            Ok(()) => {}
         }
         let retry_after =
             Duration::from_millis(if may_retry { 0 } else { limits::RETRY_AFTER_MS_INDETERMINATE.into() });
@@ -487,6 +514,9 @@ impl Claim {
         let mut report = Report::from(Command::Complete(request));
         (report.fallback, report.proof) = (fallback, self.proof.take());
         let Err(source) = self.report(report).await.map_err(Box::new) else { return Ok(()) };
+        if matches!(*source, Error::Cancelled) {
+            return Err(Error::Cancelled);
+        }
         if self.progress.is_some() && source.code() == Some(Code::WrongState) {
             return Err(Box::pin(self.leave_unfinished(STEP_OPEN.to_owned())).await);
         }
@@ -496,8 +526,10 @@ impl Claim {
     /// Ends an attempt whose outcome would not cover all of the request's steps.
     async fn leave_unfinished(&mut self, reason: String) -> Error {
         self.reported = false;
-        if let Err(error) = self.report(self.in_flight(&reason, true)).await {
-            tracing::warn!(%error, "could not suspend the record");
+        match self.report(self.in_flight(&reason, true)).await {
+            Err(Error::Cancelled) => return Error::Cancelled,
+            Err(error) => tracing::warn!(%error, "could not suspend the record"),
+            Ok(_) => {}
         }
         Error::Unfinished { reason }
     }
@@ -554,7 +586,10 @@ impl Claim {
     pub async fn suspend_and_keep(&self, reason: &str) -> Result<(), Error> {
         self.renewal.abort();
         self.end_steps();
-        self.owner.send(self.in_flight(reason, false), self.owner.link.deadline()).await?;
+        match self.owner.send(self.in_flight(reason, false), self.owner.link.deadline()).await {
+            Err(error) if self.may_be_cancelled() => return Err(self.explain_loss(error).await),
+            answer => answer?,
+        };
         self.owner.ended.send_replace(true);
         Ok(())
     }
@@ -587,11 +622,24 @@ impl Claim {
         if self.owner.nested {
             return Ok(wire::State::Unspecified);
         }
+        // Without steps, an outcome follows an effect, whatever has become of the key.
+        let may_be_cancelled = self.progress.is_some() || (self.may_be_cancelled() && !report.is_outcome());
+        let is_cancelled = self.is_cancelled();
         let (link, report) = (&self.owner.link, self.report.insert(report));
-        let answer =
-            report.send(link, Kind::Owner, Instant::now() + link.options.report).instrument(self.run.span()).await;
-        self.run.end(report.run_result(answer.is_ok()));
+        let mut answer = if is_cancelled {
+            Err(Error::Cancelled)
+        } else {
+            report.send(link, Kind::Owner, Instant::now() + link.options.report).instrument(self.run.span()).await
+        };
+        if may_be_cancelled && let Err(error) = answer {
+            answer = Err(status::explain_loss(link, self.owner.record.as_ref(), error).await);
+        }
+        self.run.end(match &answer {
+            Err(error @ Error::Cancelled) => error.label(),
+            _ => report.run_result(answer.is_ok()),
+        });
         match &answer {
+            Err(Error::Cancelled) => {}
             Err(error) if !error.is_final() => return answer,
             Err(error) => report.summary(link).log_lost(&error.to_string()),
             Ok(_) => {}
@@ -611,7 +659,7 @@ impl Claim {
         match self.report.take() {
             _ if self.reported => return None,
             Some(report) => return Some(*report),
-            None if *self.owner.ended.borrow() => return None,
+            None if *self.owner.ended.borrow() || self.is_cancelled() => return None,
             None => {}
         }
         let begun = self.owner.begun.load(Ordering::Acquire);

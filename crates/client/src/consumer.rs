@@ -26,7 +26,7 @@ pub fn message_key(id: impl AsRef<[u8]>) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "pass it on to the broker"]
 pub enum Disposition {
-    /// Acknowledge it: the effect happened, in this delivery or an earlier one.
+    /// Acknowledge it: the effect happened, in this delivery or an earlier one, or its key was cancelled.
     Ack,
     /// Have it delivered again: another consumer has it, its outcome is not settled yet, the handler reported no
     /// effect, or Semel is unavailable. After a failure, a redelivery runs only as `on_failure` allows.

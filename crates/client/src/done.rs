@@ -75,6 +75,24 @@ impl Found {
             Found::Expired(expired) => Done::Expired(expired),
         }))
     }
+
+    /// Like [`owned`](Self::owned), and [starts](Claim::start) the claim. If a cancel wins that race, the result is what
+    /// a retry would find.
+    pub(super) async fn started(self, staged: bool) -> Result<Result<Claim, Box<Done>>, Error> {
+        match self.owned() {
+            Ok(claim) => match claim.start(staged).await {
+                Err(Error::Cancelled) => Ok(Err(Done::cancelled())),
+                started => started.map(Ok),
+            },
+            Err(done) => Ok(Err(done)),
+        }
+    }
+}
+
+impl Done {
+    pub(super) fn cancelled() -> Box<Self> {
+        Box::new(Self::Expired(Expired { reason: CANCELLED.to_owned(), completed_at: None, evidence_until: None }))
+    }
 }
 
 /// The key was already used for a different request, which may have taken effect. To retry that request, send it
@@ -131,6 +149,9 @@ impl Indeterminate {
         self.step.as_deref()
     }
 }
+
+/// The [reason](Expired::reason) of a cancelled key.
+pub(super) const CANCELLED: &str = "cancelled";
 
 /// The key can't run again, and its outcome is no longer available.
 #[derive(Clone, Debug, PartialEq, Eq)]

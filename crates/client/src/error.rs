@@ -100,6 +100,9 @@ pub enum Error {
         /// What is wrong with the handler.
         reason: String,
     },
+    /// The key was [cancelled](crate::Operation::cancel) after its claim was granted, and before any effect.
+    #[error("the key was cancelled; its request has not run and never will")]
+    Cancelled,
     /// [`Client::close`](super::Client::close) was called.
     #[error("the client is closed")]
     Closed,
@@ -136,6 +139,7 @@ impl Error {
             Error::Unreachable { .. } | Error::Lost { .. } | Error::TimedOut { .. } => "unavailable",
             Error::ClusterChanged { .. } => "cluster_changed",
             Error::LeaseSpent => "lease_lapsed",
+            Error::Cancelled => "expired",
             Error::Closed => "closed",
             Error::Configuration { .. } => "configuration",
             _ => "error",
@@ -151,6 +155,7 @@ impl Error {
             Error::Unreachable { .. }
             | Error::LeaseSpent
             | Error::NoEffect { .. }
+            | Error::Cancelled
             | Error::Closed
             | Error::Configuration { .. } => Effect::None,
             Error::Lost { .. }
@@ -177,6 +182,7 @@ impl Error {
             Error::ClusterChanged { .. }
             | Error::LeaseSpent
             | Error::Unrecorded { .. }
+            | Error::Cancelled
             | Error::Closed
             | Error::Configuration { .. }
             | Error::Protocol { .. } => false,
@@ -192,6 +198,7 @@ impl Error {
     pub(super) fn is_final(&self) -> bool {
         use Code::{InvalidArgument, NotFound, OutcomeTooLarge, RequestTooLarge};
         match self {
+            Error::Cancelled => true,
             Error::RefusedAtLast { refusal, .. } => refusal.is_final(),
             Error::RefusedOtherwise { retryable, effect, .. } => !retryable && *effect == Effect::None,
             _ => {

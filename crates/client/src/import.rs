@@ -8,7 +8,9 @@ use semel_core::limits;
 use semel_proto::wire::{self, item_answer::Answer};
 use tokio::time::Instant;
 
-use crate::{Claim, Client, Done, Error, Found, Operation, Verdict, typed_request::names_before_added_fields};
+use crate::{
+    Claim, Client, Done, Error, Found, Operation, Verdict, done::CANCELLED, typed_request::names_before_added_fields,
+};
 
 /// A batch ends at this size, which kept requests can reach, to stay below the limit for one call.
 const BATCH_BYTES: usize = limits::REQUEST_BYTES_MAX / 4;
@@ -61,7 +63,7 @@ pub struct ImportSummary {
     pub in_progress: u64,
     /// The outcome is unknown. Run the import again, after resolving these rows if they are held.
     pub indeterminate: u64,
-    /// The row ended with an error, including "no effect", or is older than the evidence window.
+    /// The row ended with an error, including "no effect", is cancelled, or is older than the evidence window.
     pub failed: u64,
 }
 
@@ -74,7 +76,7 @@ impl ImportSummary {
     fn count(&mut self, result: &Result<Done, Error>) {
         *match result {
             Ok(Done::Ran(_)) => &mut self.ran,
-            Ok(Done::Expired(expired)) if expired.reason == "too_old" => &mut self.failed,
+            Ok(Done::Expired(expired)) if matches!(&*expired.reason, "too_old" | CANCELLED) => &mut self.failed,
             Ok(Done::Replayed(_) | Done::Expired(_)) => &mut self.skipped,
             Ok(Done::Conflict(_)) => &mut self.conflicts,
             Ok(Done::InProgress(_)) => &mut self.in_progress,
@@ -184,9 +186,8 @@ impl Import {
             Some(found) => Ok(found.measured(operation.start_run())),
         };
         let result = async {
-            match found?.owned() {
+            match found?.started(true).await? {
                 Ok(claim) => {
-                    let claim = claim.start(true).await?;
                     let verdict = claim.supervise(handler(&row, &claim)).await;
                     claim.finish(verdict).await
                 }

@@ -474,8 +474,8 @@ impl Operation {
     #[doc(hidden)]
     pub async fn run_with_receipt(self, handler: impl AsyncFnOnce(&Claim) -> Verdict) -> Result<Done, Error> {
         let staged = self.request.staged != Some(false);
-        let claim = match self.claim().await?.owned() {
-            Ok(claim) => claim.start(staged).await?,
+        let claim = match self.claim().await?.started(staged).await? {
+            Ok(claim) => claim,
             Err(done) => return Ok(*done),
         };
         let verdict = claim.supervise(handler(&claim)).await;

@@ -100,6 +100,10 @@ impl Report {
         }
     }
 
+    pub(super) fn is_outcome(&self) -> bool {
+        matches!(self.command, Command::Complete(_))
+    }
+
     /// Whether nothing is lost without it: a staged grant frees itself, and so does that of a request with steps.
     pub(super) fn is_optional(&self) -> bool {
         matches!(&self.command, Command::Claim(request) if request.staged() || request.steps())

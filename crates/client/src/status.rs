@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use semel_proto::wire;
 
-use crate::{Client, Error, Outcome, error::explain_old_method, leader::Node, retry::Kind};
+use crate::{Client, Error, Outcome, error::explain_old_method, leader::Node, link::Link, retry::Kind};
 
 /// What has become of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,22 @@ impl Client {
             |node: Arc<Node>, request| async move { node.calls().cancel(request).await.map_err(explain_old_method) };
         Ok(of_message(self.link.call("cancel", Kind::Owner, request, cancel).await?))
     }
+}
+
+/// The store refuses the owner of a cancelled key like any earlier owner, so this asks which of the two it is. Returns
+/// [`Error::Cancelled`], or else the refusal.
+pub(crate) async fn explain_loss(link: &Arc<Link>, record: Option<&wire::RecordId>, refusal: Error) -> Error {
+    if !refusal.ends_ownership() {
+        return refusal;
+    }
+    let mut record = record.cloned();
+    link.options.name(&mut record);
+    if let Some(record) = &mut record {
+        record.principal.get_or_insert_default();
+    }
+    let client = Client { link: Arc::clone(link) };
+    let status = Box::pin(client.key_status(wire::StatusRequest { record, formerly: Vec::new() })).await;
+    if matches!(status, Ok(KeyStatus::Cancelled)) { Error::Cancelled } else { refusal }
 }
 
 fn of_message(answer: wire::StatusAnswer) -> KeyStatus {

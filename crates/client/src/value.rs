@@ -143,9 +143,8 @@ impl Operation {
         handler: impl AsyncFnOnce(&Claim) -> Result<T, Verdict>,
     ) -> Result<T, ValueError> {
         let staged = self.request().staged();
-        let (done, first) = match self.without_receipt()?.claim().await?.owned() {
+        let (done, first) = match self.without_receipt()?.claim().await?.started(staged).await? {
             Ok(claim) => {
-                let claim = claim.start(staged).await?;
                 let (verdict, first) = match claim.supervise(handler(&claim)).await {
                     Ok(value) => (Outcome::from_value(&value).into(), Some(value)),
                     Err(verdict) => (verdict, None),

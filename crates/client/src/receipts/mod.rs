@@ -168,8 +168,8 @@ impl Receipts {
             found = operation.claim_with_receipt().await?.1;
         }
         let is_step = operation.request().step_of.is_some();
-        let mut claim = match found.owned() {
-            Ok(claim) => claim.start(!is_step).await?,
+        let mut claim = match found.started(!is_step).await? {
+            Ok(claim) => claim,
             Err(done) => return Ok(*done),
         };
         match self.transact(&operation.request().fingerprints, &claim, claimed_at, db, handler).await {

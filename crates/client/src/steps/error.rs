@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Done, Error, ValueError, Verdict};
+use crate::{Done, Error, ValueError, Verdict, done::CANCELLED};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -122,6 +122,7 @@ fn explain(done: &Done) -> String {
             "its key was already used for a different request, which may have taken effect; to retry it, send it unchanged"
                 .to_owned()
         }
+        Done::Expired(expired) if expired.reason == CANCELLED => Error::Cancelled.to_string(),
         Done::Expired(_) | Done::Ran(_) | Done::Replayed(_) => "its result is no longer available".to_owned(),
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use semel_proto::wire;
 
-use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link};
+use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link, status};
 
 // These two texts are those of `conformance/http/rules.json`.
 pub(crate) const STEP_OPEN: &str =
@@ -34,6 +34,7 @@ pub(crate) struct Progress {
     fence: u64,
     fingerprints: Vec<wire::Fingerprint>,
     service: Option<String>,
+    is_cancelled: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -66,6 +67,7 @@ impl Progress {
             fence: grant.fence,
             fingerprints: request.fingerprints.clone(),
             service: request.service.clone(),
+            is_cancelled: AtomicBool::new(false),
             state: Mutex::new(State {
                 unreached: earlier.collect(),
                 failed: BTreeMap::new(),
@@ -73,6 +75,18 @@ impl Progress {
                 has_ended: false,
             }),
         }))
+    }
+
+    /// Whether a step has learned that the request's key was cancelled.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Acquire)
+    }
+
+    /// Takes the error of a step's claim.
+    pub(super) async fn explain_loss(&self, error: Error) -> Error {
+        let error = status::explain_loss(&self.link, self.record.as_ref(), error).await;
+        self.is_cancelled.fetch_or(matches!(error, Error::Cancelled), Ordering::AcqRel);
+        error
     }
 
     /// Refuses further steps. Returns why no outcome may be reported, as far as that is known without the store.

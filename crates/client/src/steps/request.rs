@@ -59,8 +59,9 @@ impl Operation {
         F: Future<Output = Result<T, StepFailure>>,
     {
         // The steps carry the request's fingerprint.
-        let claim = match Box::pin(self.with_steps().with_digest()?.claim()).await?.owned() {
-            Ok(claim) => Box::pin(claim.start(false)).await?,
+        let found = Box::pin(self.with_steps().with_digest()?.claim()).await?;
+        let claim = match Box::pin(found.started(false)).await? {
+            Ok(claim) => claim,
             Err(done) => return Ok(Ended::Found(done)),
         };
         let steps = claim.steps().expect("a grant without steps was refused");

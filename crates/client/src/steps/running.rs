@@ -25,14 +25,17 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Ended<T> {
             Ok(value) => value,
             Err(failure) => {
                 // A report that fails is queued or logged. The caller needs the function's own error.
-                let _ = claim.finish(failure.verdict()).await;
-                return Self::Failed(failure.named(name));
+                return match claim.finish(failure.verdict()).await {
+                    Err(Error::Cancelled) => Self::Found(Done::cancelled()),
+                    _ => Self::Failed(failure.named(name)),
+                };
             }
         };
         let outcome = Outcome::from_value(&value);
         let has_value = !outcome.headers.contains_key(NOT_STORED);
         match claim.complete_or(outcome, not_stored).await {
             Ok(fits) => Self::Ran { value, is_stored: has_value && fits },
+            Err(Error::Cancelled) => Self::Found(Done::cancelled()),
             Err(error) => Self::Failed(StepError::semel(name, error)),
         }
     }
@@ -92,7 +95,7 @@ impl Steps {
             (Ok(done), _) => Ended::Found(Box::new(done)),
             (Err(error), _) => Ended::Failed(match error {
                 ReceiptError::Handler(failure) => failure.named(name),
-                ReceiptError::Semel(error) => StepError::semel(name, error),
+                ReceiptError::Semel(error) => StepError::semel(name, self.progress.explain_loss(error).await),
                 ReceiptError::Database(error) => StepFailure::from(error).named(name),
                 error => StepFailure::from(error.to_string()).named(name),
             }),
@@ -155,7 +158,11 @@ impl Steps {
             None => step.operation(is_optional).on_failure(OnFailure::Hold),
         };
         // Boxed: a handler's future would otherwise hold room for every call that a step makes.
-        let ended = match Box::pin(operation.claim()).await.map_err(semel)?.owned() {
+        let found = match Box::pin(operation.claim()).await {
+            Ok(found) => found,
+            Err(error) => return Err(semel(self.progress.explain_loss(error).await)),
+        };
+        let ended = match found.owned() {
             Ok(claim) => {
                 let claim = Box::pin(claim.start(false)).await.map_err(semel)?;
                 step.note_known();

@@ -111,11 +111,18 @@ impl Stream {
 }
 
 /// Reports that a record is free or in doubt, and gives the caller its answer once that is known; or soon, because it is true
-/// all the same: what isn't reported becomes indeterminate by itself.
-pub(crate) async fn settle(report: impl Future<Output = Result<(), Error>>, caller: Caller) {
-    // The client queues a report that fails or is cancelled, and logs one that is refused.
-    let _ = timeout(Duration::from_millis(limits::DOOR_SETTLE_MS), report).await;
-    caller.give().await;
+/// all the same: what isn't reported becomes indeterminate by itself. If the key turns out to be cancelled, the caller gets
+/// the response `cancelled` instead.
+pub(crate) async fn settle(
+    report: impl Future<Output = Result<(), Error>>,
+    mut caller: Caller,
+    cancelled: impl FnOnce() -> Response<Body>,
+) {
+    // The client queues a report that fails or is dropped, and logs one that is refused.
+    match timeout(Duration::from_millis(limits::DOOR_SETTLE_MS), report).await {
+        Ok(Err(Error::Cancelled)) => caller.refuse(cancelled()),
+        _ => caller.give().await,
+    }
 }
 
 /// What a streamed answer is fed with.

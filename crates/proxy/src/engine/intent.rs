@@ -17,7 +17,7 @@ use crate::protocol::{
     problem::Problem,
     replay,
     route::Route,
-    route_rules::Traffic,
+    route_rules::{Rules, Traffic},
     rules::{self, ProblemText},
     selection::{Keyed, Who},
 };
@@ -106,13 +106,20 @@ impl Intent<'_> {
 
     /// The response to a retry whose request ran but can't be replayed.
     pub(crate) fn unreplayable(&self, text: ProblemText) -> Result<Response<Body>, Problem> {
-        // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-        if self.keyed.rules.traffic == Traffic::Webhook {
-            let mut response = Response::new(body::empty());
-            response.headers_mut().insert(replay::IDEMPOTENT_REPLAYED, HeaderValue::from_static("true"));
-            return Ok(response);
-        }
-        let problem = Problem::of(text);
-        Err(if problem.code == Code::KeyExpired { problem.with_status(self.route.expired_status) } else { problem })
+        unreplayable(&self.keyed.rules, self.route.expired_status, text)
     }
+}
+
+/// The response to a request whose key is used up or cancelled, and has no outcome to replay.
+pub(crate) fn unreplayable(rules: &Rules, expired_status: u16, text: ProblemText) -> Result<Response<Body>, Problem> {
+    // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
+    if rules.traffic == Traffic::Webhook {
+        let mut response = Response::new(body::empty());
+        if text.detail != rules::PROBLEM_CANCELLED.detail {
+            response.headers_mut().insert(replay::IDEMPOTENT_REPLAYED, HeaderValue::from_static("true"));
+        }
+        return Ok(response);
+    }
+    let problem = Problem::of(text);
+    Err(if problem.code == Code::KeyExpired { problem.with_status(expired_status) } else { problem })
 }

@@ -25,7 +25,7 @@ use crate::{
         Door,
         caller::{Caller, Stream, Told, settle},
         calls::Reader,
-        intent::Intent,
+        intent::{self, Intent},
         ownership::Endpoint,
         received::Received,
         resends, results,
@@ -94,6 +94,7 @@ pub(crate) struct Work {
     door: Door,
     record: v1::RecordId,
     timeout: Duration,
+    expired_status: u16,
     rules: Arc<Rules>,
     classifier: Classifier,
     reader: Option<Reader>,
@@ -120,6 +121,7 @@ impl Work {
             door,
             record,
             timeout: route.upstream_timeout,
+            expired_status: route.expired_status,
             rules: rules.clone(),
             classifier: Classifier::new(route, rules, intent.head, attempt(claim)),
             reader: Reader::of(&intent.keyed),
@@ -144,6 +146,9 @@ impl Work {
         if !claim.may_start()
             && let Err(error) = claim.begin().await
         {
+            if matches!(error, Error::Cancelled) {
+                return drop(told.send(self.cancelled()));
+            }
             let problem = Problem::of(rules::PROBLEM_STORE_DOWN).because(results::store_cause(&error), error);
             return self.unsent(told, claim, "the store did not confirm the begin", &problem).await;
         }
@@ -194,7 +199,7 @@ impl Work {
         let reason = End::TooLate.reason();
         self.note_indeterminate(claim, Verdict::InFlight, &reason);
         let caller = Caller::waits(told, self.door.tell(&End::TooLate.problem(claim, &self.rules)));
-        settle(claim.suspend_and_keep(&reason), caller).await;
+        settle(claim.suspend_and_keep(&reason), caller, || self.cancelled()).await;
     }
 
     /// Waits a little longer for a response that completes the key. Any other leaves it indeterminate.
@@ -220,6 +225,12 @@ impl Work {
         (decision.verdict == Verdict::Completed).then_some((decision, outcome))
     }
 
+    /// The response if a cancel has won since the claim. It is the one that a retry gets.
+    fn cancelled(&self) -> Response<Body> {
+        intent::unreplayable(&self.rules, self.expired_status, rules::PROBLEM_CANCELLED)
+            .unwrap_or_else(|problem| self.door.tell(&problem))
+    }
+
     async fn unsent(&self, told: Told, claim: Claim, why: &str, problem: &Problem) {
         let caller = self.refused(told, &claim, problem);
         self.release(claim, format!("no byte of the request was sent: {why}"), caller).await;
@@ -242,15 +253,17 @@ impl Work {
         if claim.recovering() {
             self.note_left_open(&claim);
         }
-        settle(claim.release(evidence), caller).await;
+        settle(claim.release(evidence), caller, || self.cancelled()).await;
     }
 
     async fn suspend(&self, claim: Claim, verdict: Verdict, reason: String, caller: Caller) {
-        self.note_indeterminate(&claim, verdict, &reason);
+        if !claim.is_cancelled() {
+            self.note_indeterminate(&claim, verdict, &reason);
+        }
         if verdict == Verdict::InFlight {
-            settle(claim.suspend_in_flight(reason), caller).await;
+            settle(claim.suspend_in_flight(reason), caller, || self.cancelled()).await;
         } else {
-            settle(claim.fail(reason), caller).await;
+            settle(claim.fail(reason), caller, || self.cancelled()).await;
         }
     }
 
@@ -391,6 +404,7 @@ impl Work {
                 self.door.counts().ended(Verdict::Completed);
                 return caller.give().await;
             }
+            Ok(Err(Error::Cancelled)) => return caller.refuse(self.cancelled()),
             Ok(Err(error @ Error::Unfinished { .. })) => {
                 tracing::error!(%error, operation = self.record.operation, "a response was not recorded");
                 self.door.counts().ended(Verdict::Failed);

@@ -8,7 +8,7 @@ use std::{
 use axum::{Extension, Router, body::Body, extract::State, routing::post};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use semel_client::{Client, OnFailure, Outcome, StepError, StepFailure, Steps, receipts::Receipts};
+use semel_client::{Client, KeyStatus, OnFailure, Outcome, StepError, StepFailure, Steps, receipts::Receipts};
 use semel_proxy::{
     Door, IdempotencyLayer, Settings,
     engine::Who,
@@ -203,4 +203,35 @@ async fn an_abandoned_request_is_finished_for_its_user() {
     })
     .await;
     assert_eq!((buy(&app, "k").await, state.take_effects()), ((201, "42tea".to_owned()), vec!["order", "mail"]));
+}
+
+#[tokio::test]
+async fn a_cancel_before_the_first_step_gets_its_410_however_the_handler_goes_on() {
+    async fn route(State(client): State<Client>, Extension(steps): Extension<Steps>, then: String) -> StatusCode {
+        let status = client.operation("POST /checkout").key(&then).principal("").cancel("paid in cash").await;
+        assert_eq!(status.unwrap(), KeyStatus::Cancelled);
+        if then.starts_with("step") {
+            let error = steps.once::<(), _>("mail", async || panic!("the step ran")).await.unwrap_err();
+            assert!(matches!(error, StepError::Semel { source: semel_client::Error::Cancelled, .. }), "{error}");
+        }
+        then[then.len() - 3..].parse().unwrap()
+    }
+    let node = TestNode::start().await;
+    let client = node.store().client();
+    let layer = plain(&client).options(options().anonymous(true)).unwrap();
+    let app = Router::new().route("/checkout", post(route)).layer(layer).with_state(client.clone());
+    for then in ["step-500", "step-201", "step-401", "none-500", "none-201", "none-401"] {
+        for _ in ["first", "retry"] {
+            let request = Request::post("/checkout").header("idempotency-key", then).body(Body::from(then)).unwrap();
+            assert_eq!(app.clone().oneshot(request).await.unwrap().status(), 410, "{then}");
+        }
+    }
+
+    let job = || client.operation("job").key("k");
+    let ran = job().request_json("1").run_steps(async |steps| {
+        job().cancel("").await?;
+        Ok(steps.once::<(), _>("mail", async || panic!("the step ran")).await?)
+    });
+    let error = ran.await.unwrap_err();
+    assert!(matches!(error, StepError::NoOutcome { .. }) && error.to_string().contains("cancelled"), "{error}");
 }
