@@ -47,7 +47,7 @@ func (c *Claim) addLabel(name, value string) (whyNot string) {
 	defer c.mu.Unlock()
 	switch {
 	case c.nested:
-		return "the proxy in front records the outcome"
+		return "the proxy in front records the outcome; put the id in the response's Location header instead"
 	case c.proof == nil: // The server would refuse the outcome.
 	case name == "" || value == "":
 		return "its name or value is empty"

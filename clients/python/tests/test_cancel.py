@@ -142,7 +142,7 @@ def test_cancel_names_a_key_as_its_route_does(semel_store, serve):
 
 
 @every_framework
-@pytest.mark.parametrize("then", ["step", "caught", "no step"])
+@pytest.mark.parametrize("then", ["step", "caught", "no step", "error"])
 def test_a_cancel_before_the_first_step_leaves_no_effect(semel_store, serve, then):
     def handler(request):
         steps = Steps.of(request)
@@ -152,10 +152,25 @@ def test_a_cancel_before_the_first_step_leaves_no_effect(semel_store, serve, the
                 steps.once("mail", lambda: seen.append("mail"), optional=True)
         elif then == "step":
             steps.resend("charge", seen.append, within=3600)
+        elif then == "error":
+            raise KeyError("the cart is gone")
 
     seen, post = [], serve(semel_store.client, handler, {"steps": ["/orders"], "principal": lambda _: 7})
     for response in (post("/api/orders", "k"), post("/api/orders", "k")):
         assert (response.status_code, response.json()["effect"], seen) == (410, "none", ["cancelled"])
+
+
+@every_framework
+def test_a_webhook_that_loses_to_a_cancel_is_acknowledged_but_not_replayed(semel_store, serve):
+    def handler(request):
+        [record] = client.records.list()
+        assert client.cancel("POST /api/orders", record["record"]["key"]).state == "cancelled"
+        Steps.of(request).once("mail", must_not_run)
+
+    client, webhook = semel_store.client, {"preset": "webhook", "key_from": {"header": "idempotency-key"}}
+    post = serve(client, handler, {"steps": ["/orders"], "principal": "anonymous", **webhook})
+    for response in (post("/api/orders", "k"), post("/api/orders", "k")):
+        assert (response.status_code, response.headers.get("idempotent-replayed")) == (200, None)
 
 
 def test_a_cancel_stops_async_steps_that_run_side_by_side(semel_store):

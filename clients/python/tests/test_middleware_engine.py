@@ -160,6 +160,9 @@ class Engine(ClientTest):
             claim = environ["semel.claim"]
             claim.check()
             claim.release("not its to release")
+            with self.assertLogs("semel", "WARNING") as logs:
+                claim.label("order", 7)
+            self.assertIn("Location header", logs.output[0])
             start_response("200 OK", [])
             return [f"{claim.downstream_key} {environ.get('HTTP_SEMEL_CLAIM')}".encode()]
 

@@ -257,6 +257,14 @@ describe('labels', () => {
     assert.deepEqual(await labelsOf(params), { order: '7' });
   });
 
+  it('are logged if a proxy in front records the outcome', async () => {
+    const warnings: string[] = [];
+    const fetch = intercept(async (_, send) => Response.json({ ...Object(await (await send()).json()), nested: true }));
+    const client = node.client({ fetch, logger: { warn: (text) => warnings.push(text) } });
+    await client.run(fresh(), (claim) => claim.label('order', 7));
+    assert.match(warnings.join(), /without a label.*Location header/);
+  });
+
   it('are not sent to a server that gives no proof', async () => {
     const params = fresh();
     await rewriting('claim', (grant) => ({ ...grant, proof: undefined })).run(params, (claim) =>

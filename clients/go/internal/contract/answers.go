@@ -47,7 +47,10 @@ func (s *Settings) Respond(r *Request, scope Scope, a Answer) (response Response
 	case problem == nil:
 	case s.isWebhook() && (problem.Code == ProblemExpired.Code || problem.Code == ProblemNotStored.Code):
 		// A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-		response = Response{Status: 200, Headers: map[string]string{HeaderReplayed: "true"}}
+		response = Response{Status: 200, Headers: map[string]string{}}
+		if problem.ProblemText != ProblemCancelled {
+			response.Headers[HeaderReplayed] = "true"
+		}
 	default:
 		if response = s.Render(r, problem); response.Status != ProblemInProgress.Status {
 			return response

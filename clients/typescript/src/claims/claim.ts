@@ -15,7 +15,7 @@ import {
   NoEffectError,
   UnrecordedError,
 } from '../values/errors.js';
-import { addLabel } from '../values/labels.js';
+import { addLabel, BEHIND_PROXY } from '../values/labels.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
 import { fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
@@ -212,11 +212,14 @@ export class Claim {
 
   /**
    * Adds a label that is stored with the outcome, so that `semel find VALUE` finds the request. It never throws: the
-   * value becomes text of at most 256 bytes, and an empty label or a 17th is left out.
+   * value becomes text of at most 256 bytes, and an empty label or a 17th is logged and left out. So is any label
+   * behind `semel proxy`, which records the outcome.
    */
   label(name: string, value: unknown): void {
     this.#labels ??= new Map();
-    if (this.#decided || !addLabel(this.#labels, name, value)) {
+    if (this.nested) {
+      this.#warn('goes on without a label', BEHIND_PROXY);
+    } else if (this.#decided || !addLabel(this.#labels, name, value)) {
       this.#warn('goes on without a label', 'it is empty, one too many, or comes after the outcome');
     }
   }

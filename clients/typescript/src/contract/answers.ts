@@ -26,13 +26,8 @@ export function respond(settings: Settings, request: HttpRequest, resolved: Reso
     ? replay(request, answer.outcome)
     : toProblem(answer, bindsCredentials(settings, resolved));
   if (response instanceof Problem) {
-    if (settings.preset && ['key_expired', 'outcome_not_stored'].includes(response.text.code)) {
-      // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-      response = { status: 200, headers: { [rules.HEADER_REPLAYED]: 'true' }, body: Buffer.alloc(0) };
-    } else {
-      response = refusal(settings, request, response);
-      if (response.status !== 409) return response;
-    }
+    response = refusal(settings, request, response);
+    if (![200, 409].includes(response.status)) return response;
   }
   const seconds = Math.floor((preferredWaitMs(settings, request) ?? 0) / 1000);
   if (seconds) response.headers['preference-applied'] = `wait=${seconds}`;
@@ -40,6 +35,11 @@ export function respond(settings: Settings, request: HttpRequest, resolved: Reso
 }
 
 export function refusal(settings: Settings, request: HttpRequest, problem: Problem): HttpResponse {
+  if (settings.preset && ['key_expired', 'outcome_not_stored'].includes(problem.text.code)) {
+    // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
+    const isCancelled = problem.text.effect === 'none';
+    return { status: 200, headers: isCancelled ? {} : { [rules.HEADER_REPLAYED]: 'true' }, body: Buffer.alloc(0) };
+  }
   const response = problem.toResponse(settings);
   Object.assign(response.headers, problem.text.effect === 'none' && proofOfRefusal(request), exposure(request));
   return response;

@@ -4,6 +4,8 @@ import { toNote } from './limits.js';
 const LABELS_MAX = 16;
 const LABEL_NAME_BYTES_MAX = 64;
 const LABEL_VALUE_BYTES_MAX = 256;
+export const BEHIND_PROXY =
+  "the proxy in front records the outcome; put the id in the response's Location header instead";
 
 function toText(value: unknown, maxBytes: number): string {
   try {

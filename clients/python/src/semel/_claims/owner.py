@@ -18,7 +18,7 @@ from .._transport.bridge import resolved, run_blocking
 from .._transport.proof import proof_of, send_proving
 from .._transport.reports import Report, is_final, log_fields, name_of
 from .._values.former import located
-from .._values.labels import Labels
+from .._values.labels import BEHIND_PROXY, Labels
 from .._values.recovery import downstream_uuid
 from ..errors import (
     ConfigurationError,
@@ -177,8 +177,12 @@ class Owner:
         """Adds a label, such as an order number, by whose value `semel find` finds the request once it has completed.
 
         It never raises. The value becomes text of up to 256 bytes and the name up to 64. At most 16 labels are kept.
+        Behind `semel proxy`, which records the outcome, a label is logged and left out.
         """
-        self._labels.add(name, value)
+        if self._is_nested:
+            log.warning("left out the label %r, because %s", name, BEHIND_PROXY)
+        else:
+            self._labels.add(name, value)
 
     def check(self) -> None:
         """Call before each effect. Raises `LeaseSpent` if the record is lost or 95% of the lease has passed."""
@@ -335,6 +339,8 @@ class Owner:
             raise Indeterminate({"reason": reason, **outlook})
         elif not pauses.is_pause(error) or self._progress:
             await self._suspend(self._describe(error), ended=has_ended(error))
+            if has_ended(error) and not isinstance(error, Expired):
+                self._refuse_if_cancelled()
         elif pauses.precedes_any_effect(error):
             await self._try_free("the handler called interrupt() before anything else")
         else:
@@ -386,7 +392,8 @@ class Owner:
         try:
             await self._report_failure(reason, True, ended)
         except SemelError as error:
-            log.warning("could not mark a key indeterminate: %s", error)
+            if not self._is_cancelled:
+                log.warning("could not mark a key indeterminate: %s", error)
 
     async def _report_failure(self, reason: str, in_flight: bool, ended: bool) -> None:
         # Older servers refuse `ended`, and never answer with `on_failure`.

@@ -42,10 +42,7 @@ def respond(settings: Settings, request: Request, resolved: Resolved, answer: An
             raise _problem(answer, binds_credentials(settings, resolved))
         response = replay(request, answer.outcome)
     except Problem as problem:
-        if settings.preset and problem.code.name in ("key_expired", "outcome_not_stored"):
-            # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-            response = Response(200, {rules.HEADER_REPLAYED: "true"}, b"")
-        elif (response := refuse(settings, request, problem)).status != 409:
+        if (response := refuse(settings, request, problem)).status not in (200, 409):
             return response
     if seconds := (preferred_wait_ms(settings, request) or 0) // 1000:
         return response._replace(headers={**response.headers, "preference-applied": f"wait={seconds}"})
@@ -53,6 +50,10 @@ def respond(settings: Settings, request: Request, resolved: Resolved, answer: An
 
 
 def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
+    if settings.preset and problem.code.name in ("key_expired", "outcome_not_stored"):
+        # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
+        is_cancelled = problem.effect == "none"
+        return Response(200, {} if is_cancelled else {rules.HEADER_REPLAYED: "true"}, b"")
     response = problem.response(settings)
     headers = {**response.headers, **dict(proof_of_refusal(request) if problem.effect == "none" else ())}
     if "origin" in request.headers:

@@ -171,11 +171,13 @@ class Recorder:
             await self.fail(self.claim._describe(error), ended=not _may_still_run(error))
         elif not (self.claim._reported or self.claim._is_nested):
             await self.claim._try_free(self.claim._describe(error))
-        if self.claim._is_cancelled and isinstance(error, Expired) and not self._has_started:
+        if self.claim._is_cancelled and has_ended(error) and not self._has_started:
+            if not isinstance(error, Expired):
+                log.warning("%s failed, and its key is cancelled", self.claim.record["operation"], exc_info=error)
             raise Problem(rules.PROBLEM_CANCELLED) from error
 
     async def fail(self, reason: str, *, ended: bool) -> None:
-        if not (self.claim._reported or self.claim._is_nested):
+        if not (self.claim._reported or self.claim._is_nested or self.claim._is_cancelled):
             log.warning(
                 "%s is indeterminate (%r, downstream key %s); %s",
                 self.claim.record["operation"],

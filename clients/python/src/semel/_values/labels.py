@@ -10,6 +10,7 @@ log = logging.getLogger("semel")
 LABELS_MAX = 16
 NAME_BYTES_MAX = 64
 VALUE_BYTES_MAX = 256
+BEHIND_PROXY = "the proxy in front records the outcome; put the id in the response's Location header instead"
 
 
 class Labels:

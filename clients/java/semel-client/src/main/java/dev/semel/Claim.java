@@ -59,7 +59,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private final long fence;
     private final AtomicReference<Lease> lease;
     private final AtomicBoolean open = new AtomicBoolean(true);
-    private final OutcomeLabels labels = new OutcomeLabels();
+    private final OutcomeLabels labels;
     private volatile boolean begun;
     private volatile boolean cancelled;
     private volatile boolean lost;
@@ -87,6 +87,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
         this.isStep = request.has("step_of");
         this.fence = Wire.number(grant, "fence");
         this.lease = new AtomicReference<>(new Lease(sentAt, Wire.number(grant, "lease_ms")));
+        this.labels = new OutcomeLabels(grant.path("nested").asBoolean(), request.path("labels"));
     }
 
     public RecordId id() {
@@ -122,6 +123,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
     /**
      * Adds a label that is recorded with the outcome, so that {@code semel find VALUE} finds the record. It never
      * throws: a name is cut to 64 bytes and a value to 256, and empty labels and those beyond 16 are left out.
+     * Behind {@code semel proxy}, which records the outcome, any label is logged and left out.
      */
     public void label(String name, Object value) {
         labels.add(name, value);
@@ -238,7 +240,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
         Optional<String> obstacle = progress == null ? Optional.empty() : progress.obstacle(outcome.status());
         if (obstacle.isPresent()) {
             suspendEnded(obstacle.get());
-            throw IndeterminateException.unfinished(obstacle.get());
+            throw cancelled ? new ExpiredException(CANCELLED) : IndeterminateException.unfinished(obstacle.get());
         }
         try {
             finish("ran", completion(outcome), hasCommittedReceipt);
@@ -247,13 +249,13 @@ public final class Claim implements ClaimResult, AutoCloseable {
                 Background.bestEffort(() -> client.reports().send(suspension(suspendCommand(StepProgress.OPEN, true))));
                 throw IndeterminateException.unfinished(StepProgress.OPEN);
             }
-            if (progress != null && explain(e) instanceof ExpiredException expired) {
-                throw expired;
-            }
             // The report is queued. If it is lost too, a retry reads the receipt.
             if (!hasCommittedReceipt || Report.isFinal(e)) {
                 throw new UnrecordedException(outcome, e);
             }
+        }
+        if (cancelled) {
+            throw new ExpiredException(CANCELLED);
         }
     }
 
@@ -574,6 +576,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
             }
             api.telemetry().endRun(cancelled ? "expired" : result);
         } catch (SemelException e) {
+            if (progress != null && explain(e) instanceof ExpiredException) {
+                api.telemetry().endRun("expired");
+                return;
+            }
             api.telemetry().endRun(result.equals("ran") ? "unrecorded" : result);
             throw e;
         } finally {

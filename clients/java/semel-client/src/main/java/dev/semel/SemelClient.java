@@ -8,6 +8,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.ExpiredException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
@@ -249,6 +250,12 @@ public final class SemelClient implements AutoCloseable {
         } catch (Throwable e) {
             if (claim.isOpen()) {
                 claim.fail(e);
+            }
+            boolean isOwnFailure = e instanceof Exception && !(e instanceof ExpiredException) && Claim.hasEnded(e);
+            if (claim.isCancelled() && isOwnFailure) {
+                ExpiredException expired = new ExpiredException(Claim.CANCELLED);
+                expired.addSuppressed(e);
+                throw expired;
             }
             throw e;
         }

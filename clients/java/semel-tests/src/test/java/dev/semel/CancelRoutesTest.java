@@ -101,7 +101,7 @@ class CancelRoutesTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"step", "catch", "return"})
+    @ValueSource(strings = {"step", "catch", "return", "throw"})
     void aCancelBeforeTheFirstStepIsTheResponse(String next) throws Exception {
         EFFECTS.set(0);
         assertRefused(new Caller(port, "k").post("/shop/overtaken/" + next, "", "X-User", "ann"));
@@ -202,6 +202,9 @@ class CancelRoutesTest {
         @Idempotent(steps = true)
         int overtaken(@PathVariable String next, Steps steps, Principal user) {
             semel.cancel(r -> r.operation("POST /shop/overtaken/" + next).key("k").principal(user));
+            if (next.equals("throw")) {
+                throw new IllegalStateException("the cart is gone");
+            }
             try {
                 return next.equals("return") ? 0 : steps.once("count", int.class, EFFECTS::incrementAndGet);
             } catch (RuntimeException e) {

@@ -17,7 +17,9 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Consumer;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.function.Executable;
@@ -147,6 +149,22 @@ class CancelTest {
         }
         assertThat(Wire.strings(Fixtures.get("pay", "k").path("labels"))).hasSize(17).containsAllEntriesOf(
                 Map.of("cart", "c", "order", "7", "n".repeat(64), "x" + "é".repeat(127), "broken", "?"));
+    }
+
+    @Test
+    void labelsBehindAProxyAreLogged() {
+        ObjectNode body = client.prepare(request("k").putLabel("path", "/pay").putLabel("cart", "c").build());
+        JsonNode grant = client.api().call("claim", body).<ObjectNode>deepCopy().put("nested", true);
+        List<String> warnings = new CopyOnWriteArrayList<>();
+        Logger log = Logger.getLogger("dev.semel.SemelClient");
+        log.setFilter(entry -> warnings.add(entry.getMessage()));
+        try (Claim claim = client.granted(body, grant, System.nanoTime())) {
+            claim.label("order", 7);
+        } finally {
+            log.setFilter(null);
+        }
+        assertThat(warnings).filteredOn(text -> text.contains("Location header"))
+                .map(text -> text.split(" ")[2]).containsExactly("cart", "order");
     }
 
     @Test

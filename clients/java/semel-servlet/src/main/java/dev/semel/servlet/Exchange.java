@@ -114,6 +114,11 @@ final class Exchange implements AsyncListener {
             if (!finished.getAndSet(true)) {
                 body.release();
                 fail(e instanceof ServletException && e.getCause() != null ? e.getCause() : e);
+                if (e instanceof Exception && !async && isCancelled()) {
+                    IdempotencyFilter.error("A request failed, and its key is cancelled.", e);
+                    withhold(Rules.PROBLEM_CANCELLED);
+                    return;
+                }
             }
             throw e;
         }
@@ -252,7 +257,9 @@ final class Exchange implements AsyncListener {
         } finally {
             body.release();
         }
-        if (answer == null) {
+        if (isCancelled()) {
+            withhold(Rules.PROBLEM_CANCELLED);
+        } else if (answer == null) {
             response.deliver();
         } else {
             HttpServletResponse original = (HttpServletResponse) response.getResponse();
@@ -268,7 +275,9 @@ final class Exchange implements AsyncListener {
             throw new IOException("Aborting a response that could not be recorded");
         }
         ServletMessages.resetKeepingCors(original);
-        ServletMessages.send(new Problem(problem).toReply(settings, head), original);
+        boolean isAcknowledged = problem == Rules.PROBLEM_CANCELLED && settings.isWebhook();
+        Reply reply = isAcknowledged ? StoreAnswer.acknowledgement() : new Problem(problem).toReply(settings, head);
+        ServletMessages.send(reply, original);
     }
 
     private boolean isSuccess() {

@@ -45,14 +45,18 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
             return completed.at() == null ? replay : replay.withHeader(Rules.HEADER_COMPLETED_AT, completed.at());
         } catch (Problem problem) {
             if (settings.isWebhook() && SETTLED.contains(problem.code())) {
-                // A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-                Reply done = new Reply(200, Map.of(), "");
-                return CANCELLED.equals(reason)
-                        ? done : confirmWait(settings, request, done.withHeader(Rules.HEADER_REPLAYED, "true"));
+                Reply done = acknowledgement();
+                return confirmWait(settings, request,
+                        CANCELLED.equals(reason) ? done : done.withHeader(Rules.HEADER_REPLAYED, "true"));
             }
             Reply error = problem.toReply(settings, request);
             return error.status() == Rules.PROBLEM_IN_PROGRESS.status() ? confirmWait(settings, request, error) : error;
         }
+    }
+
+    /** A webhook's sender takes anything but a 2xx for a failed delivery, and may disable the endpoint. */
+    static Reply acknowledgement() {
+        return new Reply(200, Map.of(), "");
     }
 
     private static Reply confirmWait(Settings settings, RequestHead request, Reply reply) {
