@@ -33,6 +33,10 @@ type command struct {
 	ReserveFormer *bool `json:"reserve_former"`
 	Staged        *bool
 
+	// The members of status and cancel_key.
+	Principal *string
+	Reason    string
+
 	Plan       []planItem
 	Afterwards *planItem
 
@@ -104,7 +108,7 @@ func drive(deadlineMS string) {
 
 func (d *driver) dispatch(c command) {
 	switch c.Op {
-	case "run", "try", "close", "steps", "finish":
+	case "run", "try", "close", "steps", "finish", "status", "cancel_key":
 		ctx, cancel := context.WithCancel(context.Background())
 		s := started{cancel, make(chan command, 1), make(chan struct{})}
 		d.started[c.ID] = s
@@ -190,11 +194,31 @@ func (d *driver) finish(c command, done event, err error) {
 	emit(done)
 }
 
+func askAboutKey(ctx context.Context, client *semel.Client, c command) (_ event, err error) {
+	key := semel.KeyParams{Operation: c.Operation, Key: c.Key, Formerly: c.Formerly}
+	if c.Principal != nil {
+		key.Principal, key.Guest = *c.Principal, *c.Principal == ""
+	}
+	var status semel.KeyStatus
+	if c.Op == "status" {
+		status, err = client.Status(ctx, key)
+	} else if status, err = client.Cancel(ctx, key, c.Reason); semel.ErrorCode(err) == semel.CodeTooLate {
+		err = nil
+	}
+	done := event{"result": status.State}
+	if status.Outcome != nil {
+		done["value"] = json.RawMessage(status.Outcome.Body)
+	}
+	return done, err
+}
+
 func perform(ctx context.Context, client *semel.Client, c command, ending <-chan command) (event, error) {
 	switch c.Op {
 	case "close":
 		client.Close()
 		return event{"result": "closed"}, nil
+	case "status", "cancel_key":
+		return askAboutKey(ctx, client, c)
 	case "try":
 		var answer json.RawMessage
 		ctx = call.WithTrace(ctx, call.Trace{Parent: c.Traceparent, State: "a=b"})

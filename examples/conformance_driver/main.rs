@@ -5,7 +5,7 @@ mod plans;
 use std::{collections::HashMap, env, io::stdin, time::Duration};
 
 use semel::{
-    client::{Builder, Client, Done, Error, Operation, Outcome, Verdict},
+    client::{Builder, Client, Done, Error, KeyStatus, Operation, Outcome, Verdict},
     json::Json,
 };
 use tokio::sync::mpsc;
@@ -96,8 +96,29 @@ fn start(id: String, operation: Operation) -> Run {
     Run { verdicts, cancel }
 }
 
+async fn ask_about_key(command: Json, mut operation: Operation) {
+    if let Some(principal) = command.member("principal").and_then(Json::as_str) {
+        operation = operation.principal(principal);
+    }
+    let reason = command.member("reason").and_then(Json::as_str).unwrap_or_default();
+    let status =
+        if text(&command, "op") == "status" { operation.status().await } else { operation.cancel(reason).await };
+    let result = match &status {
+        Ok(KeyStatus::NotStarted) => ("not_started", None),
+        Ok(KeyStatus::InProgress) => ("in_progress", None),
+        Ok(KeyStatus::Completed(outcome)) => ("completed", outcome.as_ref().and_then(value)),
+        Ok(KeyStatus::Cancelled) => ("cancelled", None),
+        Ok(_) => ("indeterminate", None),
+        Err(error) => classify(&Err(error.clone())),
+    };
+    emit_done(&text(&command, "id"), result, &format!("{status:?}"));
+}
+
+fn value(outcome: &Outcome) -> Option<Json> {
+    Json::parse(outcome.body.as_deref()?).ok()
+}
+
 fn classify(ended: &Result<Done, Error>) -> (&'static str, Option<Json>) {
-    let value = |outcome: &Outcome| Json::parse(outcome.body.as_deref()?).ok();
     match ended {
         Ok(Done::Ran(outcome)) => ("ran", value(outcome)),
         Ok(Done::Replayed(outcome)) => ("replayed", value(outcome)),
@@ -131,6 +152,7 @@ fn main() -> Result<(), Failure> {
             },
             "steps" => _ = tokio::spawn(plans::run(plans::parse(&command)?, operation(&client, &command)?)),
             "finish" => _ = tokio::spawn(plans::finish(plans::parse(&command)?, client.clone())),
+            "status" | "cancel_key" => _ = tokio::spawn(ask_about_key(command.clone(), operation(&client, &command)?)),
             "connect" => {
                 let endpoint = text(command.member("env").ok_or("no env")?, "SEMEL_ENDPOINT");
                 client = Client::builder().endpoint(endpoint).connect_lazy()?;

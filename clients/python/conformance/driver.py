@@ -40,6 +40,7 @@ RESULTS: dict[type[BaseException], str] = {
     HandlerError: "threw",
     asyncio.CancelledError: "cancelled",
 }
+KEY_CALLS = ("status", "cancel_key")
 output = threading.Lock()
 errors: set[BaseException] = set()
 trace: contextvars.ContextVar[dict[str, str] | None] = contextvars.ContextVar("trace", default=None)
@@ -93,6 +94,16 @@ def obey(command: Command) -> Any:
     raise semel.NoEffect(command["evidence"]) if command["op"] == "no_effect" else HandlerError()
 
 
+def ask(client: Any, command: Command) -> Any:
+    options = {name: command[name] for name in ("principal", "formerly", "reason") if name in command}
+    call = client.status if command["op"] == "status" else client.cancel
+    return call(command["operation"], command["key"], **options)
+
+
+def report_status(command: Command, status: semel.KeyStatus) -> None:
+    emit("done", id=command["id"], result=status.state, value=status.outcome and status.outcome.value())
+
+
 def report(run: Command, done: semel.Done) -> None:
     emit("done", id=run["id"], result="replayed" if done.replayed else "ran", value=done.value)
 
@@ -124,6 +135,8 @@ def serve(client: semel.Client) -> None:
             if run["op"] == "close":
                 client.close()
                 return emit("done", id=run["id"], result="closed")
+            if run["op"] in KEY_CALLS:
+                return report_status(run, ask(client, run))
             if "plan" in run:
                 return run_blocking(Plan(run, emit, obey).run(client))
             if run["op"] == "try":
@@ -160,7 +173,7 @@ def serve(client: semel.Client) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close", "steps", "finish"):
+        if command["op"] in ("run", "try", "close", "steps", "finish", *KEY_CALLS):
             inboxes[command["id"]] = queue.Queue()
             threads[command["id"]] = threading.Thread(target=call, args=(command,), daemon=True)
             threads[command["id"]].start()
@@ -194,6 +207,8 @@ async def serve_async(client: semel.AsyncClient) -> None:
             if run["op"] == "close":
                 await client.aclose()
                 return emit("done", id=run["id"], result="closed")
+            if run["op"] in KEY_CALLS:
+                return report_status(run, await ask(client, run))
             if "plan" in run:
                 return await Plan(run, emit, obey).run(client)
             if run["op"] == "try":
@@ -223,7 +238,7 @@ async def serve_async(client: semel.AsyncClient) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close", "steps", "finish"):
+        if command["op"] in ("run", "try", "close", "steps", "finish", *KEY_CALLS):
             inboxes[command["id"]] = asyncio.Queue()
             tasks[command["id"]] = asyncio.create_task(call(command))
         elif command["op"] == "connect":

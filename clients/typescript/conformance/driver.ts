@@ -4,6 +4,7 @@ import { writeFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setImmediate } from 'node:timers/promises';
 import {
+  type CancelParams,
   type Claim,
   type ClaimParams,
   Fingerprint,
@@ -36,8 +37,14 @@ interface Try {
   traceparent: string;
 }
 
+interface KeyCommand extends CancelParams {
+  op: 'status' | 'cancel_key';
+  id: string;
+}
+
 type Command =
   | Connect
+  | KeyCommand
   | Try
   | RunCommand
   | PlanCommand
@@ -154,6 +161,11 @@ async function attempt({ verb, body, timeout_ms, traceparent }: Try, { controlle
   return { result: 'answered', answer: await internals().transport.call(verb, body, options) };
 }
 
+async function ask({ op, id, ...params }: KeyCommand): Promise<object> {
+  const { state, outcome } = await (op === 'status' ? semel.status(params) : semel.cancel(params));
+  return { result: state, value: outcome?.json() };
+}
+
 async function connect(command: Connect): Promise<object> {
   Object.assign(process.env, command.env);
   semel = new Semel({
@@ -203,6 +215,7 @@ function dispatch(command: Command): void {
   const state = runs.get(command.id);
   if (command.op === 'run') void start(command, (own) => run(command, own));
   if (command.op === 'steps' || command.op === 'finish') void start(command, () => followPlan(semel, command, emit));
+  if (command.op === 'status' || command.op === 'cancel_key') void start(command, () => ask(command));
   if (command.op === 'try') void start(command, (own) => attempt(command, own));
   if (command.op === 'connect') void start(command, () => connect(command));
   if (command.op === 'close') void start(command, () => semel.close().then(() => ({ result: 'closed' })));

@@ -251,6 +251,9 @@ class Trial:
 
         expect("the error code", (await eventually(attempt)).get("code"), refused)
 
+    async def do_cancel_key(self) -> None:
+        expect("the state", (await self._call("cancel")).get("state"), "cancelled")
+
     async def do_forget(self) -> None:
         expect("the state", (await self._call("forget")).get("state"), "expired")
 

@@ -35,6 +35,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
 
 /** Exposes the client to the conformance suite. The protocol is in conformance/clients/README.md. */
 public final class ConformanceDriver {
@@ -82,7 +83,7 @@ public final class ConformanceDriver {
     private void dispatch(JsonNode command) throws Exception {
         String id = command.get("id").asText();
         switch (command.get("op").asText()) {
-            case "run", "try", "close", "connect", "steps", "finish" -> {
+            case "run", "try", "close", "connect", "steps", "finish", "status", "cancel_key" -> {
                 CompletableFuture<JsonNode> instruction = new CompletableFuture<>();
                 runs.put(id, new Run(start(() -> finish(command, instruction)), instruction));
             }
@@ -150,6 +151,7 @@ public final class ConformanceDriver {
                     done.put("result", result.replayed() ? "replayed" : "ran").set("value", result.value());
                 }
                 case "steps", "finish" -> new StepPlan(command, OUT).run(client, done);
+                case "status", "cancel_key" -> askAboutKey(command, done);
                 case "try" -> done.put("result", "answered").set("answer", attempt(command));
                 case "connect" -> {
                     client = connect(command);
@@ -179,6 +181,20 @@ public final class ConformanceDriver {
         }
         OUT.println(done);
         return null;
+    }
+
+    private void askAboutKey(JsonNode command, ObjectNode done) throws IOException {
+        Consumer<KeyRequest> name = key -> key
+                .operation(command.get("operation").asText())
+                .key(command.get("key").asText())
+                .principal(command.path("principal").textValue())
+                .formerly(command.path("formerly").valueStream().map(JsonNode::asText).toArray(String[]::new))
+                .reason(command.path("reason").textValue());
+        KeyStatus status = command.get("op").asText().equals("status") ? client.status(name) : client.cancel(name);
+        done.put("result", status.state().name().toLowerCase(Locale.ROOT));
+        if (status.outcome().isPresent()) {
+            done.set("value", JSON.readTree(status.outcome().get().body()));
+        }
     }
 
     private static SemelClient connect(JsonNode command) {
