@@ -70,10 +70,13 @@ class Reader:
         (binary := repository / "target/debug/semel").parent.mkdir(parents=True)
         binary.write_text(f'{self.with_ports(WRAPPER)}exec {shlex.quote(str(SEMEL))} "$@"\n')
         binary.chmod(0o700)
-        for name in ("clients", "examples"):
-            (repository / name).symlink_to(ROOT / name)
+        for path in ROOT.iterdir():
+            if path.name != "target" and not path.name.startswith("."):
+                (repository / path.name).symlink_to(path)
         # Package managers need the developer's settings.
         env = {name: value for name, value in os.environ.items() if not name.startswith(("SEMEL_", "PYTHONPATH"))}
+        # The Rust page runs target/debug/shop. To keep its build between runs, set CARGO_BUILD_BUILD_DIR.
+        env.pop("CARGO_TARGET_DIR", None)
         env["SEMEL_ENDPOINT"] = self.with_ports("http://127.0.0.1:7171")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         self.shell = box.spawn("shell", "bash", "--norc", env=env, cwd=repository, start_new_session=True, **pipes)
