@@ -196,6 +196,15 @@ def test_a_year_with_the_manual(site):
     assert site.accepts(second, "claim") and not site.accepts(second, "proxy")
     assert site.clean_report().splitlines()[0] == outcome
 
+    # Hosts that agree with an outdated directory would accept the deleted token. Only the backup knows better.
+    for host in site.hosts:
+        host.erase()
+    site.sh("cp -rp semel-cluster outdated; cp june/tokens.toml outdated")
+    site.run(site.sh("semel setup --renew --out outdated").stdout.partition("Next:\n")[2].splitlines()[:-1])
+    for host in site.hosts:
+        host.start()
+    assert "the old cluster had replaced" in site.sh("sh outdated/restore", status=1).stderr
+
     # The directory alone, without the operator's S3 variables, restores the cluster on empty hosts.
     for host in site.hosts:
         host.erase()
