@@ -41,6 +41,7 @@ mod secrets;
 mod setup;
 mod show;
 mod standing;
+mod stored_name;
 mod support;
 mod systemd;
 mod tenant;

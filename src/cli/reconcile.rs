@@ -3,6 +3,7 @@
 mod automatic;
 mod dry_run;
 mod exec;
+mod lost;
 mod metrics;
 mod mysql;
 mod plan_file;
@@ -22,7 +23,7 @@ use super::{
     call::Node,
     failure::Failure,
     records::{ask, print},
-    show,
+    show, stored_name,
 };
 
 #[derive(Debug, Args)]
@@ -51,7 +52,7 @@ pub(super) struct Investigate {
 
 impl Investigate {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let mut members = Members::of(&self.record);
+        let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
         members.opt_number("lease_ms", self.lease);
         members.text("actor", &self.actor.unwrap_or_else(local_actor));
         if let Some(version) = self.version {
@@ -141,8 +142,8 @@ impl Resolve {
         RecordName { operation, key, tenant: self.tenant.clone(), principal: self.principal.clone() }
     }
 
-    fn body(&self, version: &str) -> Result<Json, Failure> {
-        let mut members = Members::of(&self.record());
+    fn body(&self, record: &RecordName, version: &str) -> Result<Json, Failure> {
+        let mut members = Members::of(record);
         members.text("version", version);
         match &self.completed {
             Some(path) => {
@@ -173,12 +174,12 @@ impl Resolve {
         if let Some(path) = &self.many.apply {
             return plan_file::apply(path, self.actor, &self.connection);
         }
-        let node = Node::of(&self.connection)?;
+        let (node, record) = (Node::of(&self.connection)?, stored_name::find(&self.connection, self.record())?);
         let version = match self.version {
             Some(version) => version.to_string(),
-            None => show::member(&node.post("/v1/get", &Members::of(&self.record()).json(), 0)?.json, "version"),
+            None => show::member(&node.post("/v1/get", &Members::of(&record).json(), 0)?.json, "version"),
         };
-        let answer = node.post("/v1/resolve", &self.body(&version)?, 0)?;
+        let answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0)?;
         print(&self.connection, &answer);
         Ok(())
     }
@@ -198,7 +199,7 @@ pub(super) struct Forget {
 
 impl Forget {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let mut members = Members::of(&self.record);
+        let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
         members.opt_text("reason", self.reason.as_deref());
         ask(&self.connection, "/v1/forget", &members.json())
     }

@@ -23,7 +23,7 @@ use super::{
     failure::Failure,
     queue::{self, Filters},
     recovery::{self, Recovery},
-    show,
+    show, stored_name,
 };
 
 /// Prints the answer: as it came, or for people.
@@ -207,7 +207,8 @@ macro_rules! owner_command {
                 Ok($members.json())
             }
 
-            pub(super) fn run(self) -> Result<(), Failure> {
+            pub(super) fn run(mut self) -> Result<(), Failure> {
+                self.record = stored_name::find(&self.connection, self.record)?;
                 ask(&self.connection, $path, &self.body()?)
             }
         }
@@ -314,7 +315,7 @@ pub(super) struct Get {
 
 impl Get {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let mut members = Members::of(&self.record);
+        let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
         members.flag("with_outcome", self.with_outcome);
         ask(&self.connection, "/v1/get", &members.json())
     }
@@ -498,7 +499,8 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        self.record = stored_name::find_history(&self.connection, self.record)?;
         let mut members = Members::of(&self.record);
         members.opt_text("cursor", self.cursor.as_deref());
         let node = Node::of(&self.connection)?;

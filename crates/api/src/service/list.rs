@@ -1,7 +1,7 @@
 //! Lists: a page examines a bounded number of records and may be short; only the absence of a cursor ends a list.
 
 use semel_core::{
-    id::{KeyedHash, RecordId, Tenant, Time, join, join_absent},
+    id::{KeyedHash, Principal, RecordId, Tenant, Time, join, join_absent},
     limits,
     records::{
         command::RecordRef,
@@ -21,6 +21,7 @@ use super::{
     names::Names,
     replica::Replica,
     request::ListRequest,
+    users,
     view::{self, Loaded},
 };
 use crate::{
@@ -144,8 +145,9 @@ fn step(
 impl Question<'_> {
     fn fits(&self, record: &Record) -> bool {
         let RecordId { principal, operation, .. } = &record.id;
+        let is_user = |id: &Principal| users::is_form_of(principal.as_str(), id.as_str());
         self.request.state.is_none_or(|state| state == record.state)
-            && self.request.principal.as_ref().is_none_or(|wanted| wanted == principal)
+            && self.request.principal.as_ref().is_none_or(is_user)
             && self.request.operation.as_ref().is_none_or(|wanted| wanted == operation)
             && self.before.is_none_or(|before| record.since < before)
             && selects(&self.request.services, record.recovery.service.as_deref())
