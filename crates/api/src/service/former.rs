@@ -18,6 +18,7 @@ use super::{
     replica::{Replica, Target},
     request::{ClaimRequest, RecordName},
     users::User,
+    webhooks,
 };
 use crate::auth::{Caller, Method};
 
@@ -65,7 +66,8 @@ impl<L: Log> Replica<L> {
         let fallback = allowed.iter().find(|(_, former)| former.optional && former.may_replace(&request.record));
         let id = authorize(&request.record).or_else(|refusal| fallback.map(|(id, _)| id.clone()).ok_or(refusal))?;
         let mut first = self.target_or_open(id).await?;
-        if allowed.is_empty() {
+        let event = webhooks::event_of(&first.id.key);
+        if allowed.is_empty() && event.is_none() {
             return Ok((first, Vec::new()));
         }
         let has_policy =
@@ -84,6 +86,9 @@ impl<L: Log> Replica<L> {
             ..Identity::current(&of.record)
         };
         let mut all = vec![identity(&first)];
+        let ids =
+            std::iter::once(&first.id).chain(allowed.iter().map(|(id, _)| id)).filter(|id| id.key == first.id.key);
+        let events: Vec<_> = ids.filter_map(|id| Some(RecordId { key: event.clone()?, ..id.clone() })).collect();
         for (id, former) in allowed {
             // The proxy and the middleware repeat the current name to give its earlier fingerprints.
             let target = if id == first.id { first.clone() } else { Target::under(first.names.clone(), id) };
@@ -102,6 +107,9 @@ impl<L: Log> Replica<L> {
                 all[0].shared = false;
                 first = target;
             }
+        }
+        for id in events {
+            webhooks::list_event(&*self.records.read(), &Target::under(first.names.clone(), id).record, &mut all);
         }
         Ok((first, all))
     }

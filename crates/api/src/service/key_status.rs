@@ -30,6 +30,7 @@ use super::{
     replica::{Passed, Replica, Target},
     request::{ClaimRequest, Labels, Statement},
     users::hash,
+    webhooks,
 };
 use crate::{
     admission::work,
@@ -134,6 +135,7 @@ impl KeyRequest {
 struct Sample {
     sampled: usize,
     with_principal: usize,
+    of_webhooks: usize,
 }
 
 impl Sample {
@@ -143,8 +145,10 @@ impl Sample {
         for (operation, Target { names, record, .. }) in operations {
             let heads = replica.records.read().heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
             for (other, head) in heads.iter().filter(|(_, head)| head.grant().is_some_and(|it| !is_barred(it))) {
+                let id = names.opened_id(other, &head.id)?;
                 sample.sampled += 1;
-                sample.with_principal += usize::from(!names.opened_id(other, &head.id)?.principal.as_str().is_empty());
+                sample.with_principal += usize::from(!id.principal.as_str().is_empty());
+                sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
             }
         }
         Ok(sample)
@@ -290,6 +294,19 @@ impl<'a, L: Log> Named<'a, L> {
         Ok(())
     }
 
+    /// Refuses to say that nothing has happened to a webhook's event, whose deliveries have keys of their own.
+    fn check_not_an_event(&self) -> Result<(), Refusal> {
+        // The operation's first delivery may have come since the sample was taken.
+        let sample = if self.sample.sampled == 0 { Sample::of(self.replica, &self.names)? } else { self.sample };
+        if sample.of_webhooks * 2 > sample.sampled && webhooks::event_of(&self.names[0].id.key).is_none() {
+            return Err(Refusal::invalid(
+                "this operation's keys are a webhook's, which have the form ID@SCOPE with a scope for each subscriber; \
+                 take the scope from `semel list`, and give the whole key",
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks an operation that has no records. A path with an id is new for each id, so this returns a sample of the
     /// other routes.
     async fn check_unused(&self, given: &str) -> Result<Sample, Refusal> {
@@ -364,6 +381,9 @@ pub(super) async fn key_status(
     };
     for _ in 0..TRIES_MAX {
         if let Some((answer, _)) = named.read().await? {
+            if matches!(answer.state, KeyState::NotStarted | KeyState::Cancelled) {
+                named.check_not_an_event()?;
+            }
             if answer.state == KeyState::NotStarted && answer.record.is_none() {
                 named.check_plausible(&request).await?;
             }
@@ -384,7 +404,11 @@ pub(super) async fn cancel(
         return Err(Refusal::invalid("this cluster does not support cancel yet; upgrade every node to 0.4.0 first"));
     }
     for _ in 0..TRIES_MAX {
-        match named.read().await? {
+        let found = named.read().await?;
+        if found.as_ref().is_some_and(|(answer, may_change)| *may_change || answer.state == KeyState::Cancelled) {
+            named.check_not_an_event()?;
+        }
+        match found {
             Some((answer, false)) => return Ok(answer),
             Some((answer, true)) => {
                 if answer.record.is_none() {

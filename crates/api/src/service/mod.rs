@@ -43,10 +43,11 @@ mod tenants;
 mod tests;
 #[doc(hidden)]
 pub mod token;
-mod users;
+pub(crate) mod users;
 mod view;
 mod waiters;
 mod watch;
+mod webhooks;
 
 use answer::*;
 #[cfg(any(test, feature = "test-util"))]
