@@ -432,11 +432,11 @@ def test_after_a_restore_a_file_must_start_with_the_gap(box):
     for is_in_quarantine in (True, False):
         plan = queue.rest(text, "key", since=retried_at)
         assert (totals(plan), left(plan, "before the file starts")) == ((1, 0, 2), ["paid", "paid-too"])
-        assert (plan["start_by"], plan["may_be_lost"]) == (gap_start, is_in_quarantine)
+        assert (plan["start_by"], plan["lost"]) == (gap_start, int(is_in_quarantine))
         flags = ["--match=key", "--operation=pay", "--rest-no-effect", "--rows=2", "--evidence=e", *BODY]
         shown = box.run("resolve", "--file=f.csv", f"--since={retried_at}", f"--as-of={plan['start_by']}", *flags)
         assert f"no later than {gap_start}" in shown.stdout
-        assert ("nobody has retried yet" in shown.stdout) == is_in_quarantine
+        assert ("Lost requests: 1, such as key not-retried of pay" in shown.stdout) == is_in_quarantine
         assert totals(queue.rest(text, "key", since=gap_start)) == (1, 2, 0)
         box.run("cluster", "end-quarantine", *new.admin_flags())
 
@@ -610,6 +610,117 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
     box.env["SEMEL_TOKEN"] = token("mail")
     assert "order" not in box.run("list", "--json").stdout
     assert left(queue.rest("key\nran\n", "key", MAIL), "not covered by your token") == [step]
+
+
+class Shop:
+    """An application whose effects are counted, and whose cluster is restored from a backup."""
+
+    def __init__(self, box, operation="pay", user=""):
+        write_tokens(box, "acme")
+        [node] = form([Node(box, name="old").start()])
+        self.box, self.queue, self.operation, self.effects = box, Queue(box, node, "acme"), operation, []
+        self.principal = user and hashlib.sha256(user.encode()).hexdigest()
+
+    def pay(self, key):
+        name = key, self.operation, self.principal
+        claim = self.queue.call("claim", *name, request={"order": key}, lease_ms=1000, labels={"order": key})
+        if claim["answer"] == "new":
+            self.effects.append(key)
+            self.queue.call("complete", *name, fence=claim["fence"], outcome={"status": 201})
+        return claim["answer"]
+
+    def lose(self, *keys):
+        """Pays one order before the backup, and these after it."""
+        self.pay("kept")
+        self.box.run("backup", "--out=copy", *self.queue.node.admin_flags())
+        for key in keys:
+            self.pay(key)
+        self.queue.node.kill()
+        self.box.run("restore", "copy", "--data-dir=new")
+        self.queue = Queue(self.box, Node(self.box, name="new").start().wait_ready(), "acme")
+        return self.queue
+
+    def dry_run(self, text, *flags, match="key", **options):
+        self.box.file("f.csv", text)
+        return self.queue.dry_run(f"--match={match}", f"--operation={self.operation}", *BODY, *flags, **options)
+
+    def end_quarantine(self):
+        self.box.run("cluster", "end-quarantine", *self.queue.node.admin_flags())
+
+
+@pytest.mark.parametrize("through", ["cli", "console"])
+def test_a_lost_request_that_nobody_has_retried_does_not_run_after_the_quarantine(box, through):
+    shop = Shop(box, "POST /orders", "ann")
+    queue = shop.lose("retried", "lost-1", "lost-2", "half-done")
+    assert shop.pay("retried") == "indeterminate"
+    # An earlier run was interrupted between its two calls.
+    assert queue.call("cancel", "half-done", "POST /orders", "ann")["state"] == "indeterminate"
+    text = "key,principal\n" + "".join(f"{key},ann\n" for key in [*shop.effects, "lost-1"])
+    if through == "cli":
+        plan = shop.dry_run(text)
+        assert (totals(plan), plan["lost"], plan["unknown"]) == ((1, 0, 0), 3, 0)
+        assert queue.held() == ["half-done", "retried"]
+        for _ in range(2):
+            assert queue.apply() == {"completed": 1, "no_effect": 0, "lost": 3, "refused": []}
+    else:
+        person = Console(queue.node, token("acme"))
+        fields = {"evidence": "the bank", "operation": "POST /orders", "field": "key", "column": "key", "status": 201}
+        page = person.upload(file=text, **fields).headers["location"]
+        assert "Lost requests: 3" in person.get(page).text
+        person.post("/console/plan", f"csrf={person.csrf}&id={page.rpartition('=')[2]}")
+        until(lambda: "Applied 4 of 4" in person.get(page).text, "the plan to be applied")
+    assert queue.held() == []
+    assert "the bank [line 4 of f.csv" in json.dumps(queue.call("history", "lost-1", "POST /orders", "ann"))
+    assert [shop.dry_run(text)[name] for name in ("lost", "unknown", "plan")] == [0, 0, None]
+    shop.end_quarantine()
+    keys = list(shop.effects)
+    assert [shop.pay(key) for key in [*keys, "new"]] == ["completed"] * 2 + ["expired"] * 3 + ["new"]
+    assert shop.effects == [*keys, "new"]
+
+
+def test_rows_that_lack_a_part_of_their_name_are_counted(box):
+    shop = Shop(box, user="ann")
+    queue = shop.lose("lost")
+    kept = queue.call("get", "kept", "pay", shop.principal)["downstream_key"]
+    for text, match in [
+        ("key\nkept\nlost\n", "key"),
+        ("key,principal\nkept,ann\nlost,\n", "key"),
+        ("order\nkept\nlost\n", "label.order=order"),
+        (f"ref\n{kept}\n{uuid.uuid4()}\n", "downstream_key=ref"),
+    ]:
+        plan = shop.dry_run(text, match=match)
+        assert (plan["unmatched"], plan["unknown"], plan["lost"], plan["plan"]) == (2, 1, 0, None), text
+    shown = box.run("resolve", "--file=f.csv", "--match=downstream_key=ref", "--evidence=e").stdout
+    assert "unknown to the cluster: 1." in shown and "match by key" in shown and "keep the quarantine" in shown
+    plan = shop.dry_run("key,status\nlost,paid\nlater,pending\n", "--principal=ann", "--ran=status=paid")
+    assert (plan["lost"], plan["unknown"]) == (1, 1)
+    # Nothing shows what the keys of this operation look like.
+    shop.operation = "misspelt"
+    assert shop.dry_run("key\nlost\n")["unknown"] == 1
+
+
+def test_a_lost_request_is_recorded_only_on_sound_evidence(box):
+    shop = Shop(box)
+    queue = shop.lose("007", "raced", "late")
+    shop.pay("007")
+    for text, line in [("key\nkept\n7\n", 3), ("key\nkept\nrac", 3)]:
+        plan = shop.dry_run(text, status=1)
+        assert (plan["lost"], lines(plan)) == (0, [line]), text
+    # The records that a wrong file has made don't vouch for that file.
+    queue.call("cancel", "other")
+    assert left(queue.rest("key\nother\nwrong\n", "key"), "lists no request") == ["007"]
+    assert queue.apply()["lost"] == 2
+    assert "none of the 2 rows" in queue.rest("key\nother\nwrong\n", "key", status=2)
+    queue.call("cancel", "given-up")
+    assert left(queue.rest("key\nkept\n", "key"), "cancelled in a quarantine") == ["given-up"]
+
+    assert shop.dry_run("key\nraced\n")["lost"] == 1
+    shop.pay("raced")
+    assert "a retry has arrived" in queue.apply(status=1)["refused"][0]["detail"]
+    assert shop.dry_run("key\nlate\n")["lost"] == 1
+    shop.end_quarantine()
+    assert "the quarantine has ended" in queue.apply(status=1)["refused"][0]["detail"]
+    assert queue.call("key-status", "late")["state"] == "not_started"
 
 
 @pytest.mark.slow

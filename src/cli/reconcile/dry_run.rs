@@ -3,11 +3,14 @@
 use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 
 use clap::Args;
-use semel_api::settle::{self, Draft, Matching, Options, Outcome, Plan, Selection, Source, parse_time};
-use semel_core::{id::Time, json::Json};
+use semel_api::settle::{self, Draft, Matching, Options, Outcome, Page, Plan, Selection, Source, parse_time};
+use semel_core::{
+    id::{Operation, Time},
+    json::Json,
+};
 use semel_runtime::clock::{Clock, SystemClock};
 
-use super::{Resolve, plan_file};
+use super::{Resolve, lost, plan_file};
 use crate::cli::{
     args::{Members, pair, read_input},
     call::Node,
@@ -91,17 +94,28 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
         query
     };
     let held = || query("indeterminate", command.many.only_operation.as_deref());
-    let mut draft = Draft::new(source, queue::all(&node, held, &Selection::default())?).map_err(in_file)?;
-    while let Some((operation, cursor)) = draft.wanted_page() {
-        let (records, cursor) = queue::page(&node, query("completed", Some(operation.as_str())), cursor.as_deref())?;
-        draft.take_completed(&records, cursor);
+    let records = queue::all(&node, held, &Selection::default())?;
+    let mut draft = Draft::new(source, records, queue::is_in_quarantine(&node, held())?).map_err(in_file)?;
+    while let Some((wanted, cursor)) = draft.wanted_page() {
+        let query = match wanted {
+            Page::Completed(operation) => query("completed", Some(operation.as_str())),
+            Page::All => {
+                let mut all = Members::default();
+                all.opt_text("tenant", command.tenant.as_deref());
+                all.opt_text("operation", command.many.only_operation.as_deref());
+                all
+            }
+        };
+        let (records, cursor) = queue::page(&node, query, cursor.as_deref())?;
+        draft.take_page(&records, cursor);
     }
-    let plan = draft.plan(queue::is_in_quarantine(&node, held())?).map_err(in_file)?;
+    draft.take_keys(lost::look_up(&node, command.tenant.as_deref(), &draft.wanted_keys())?);
+    let plan = draft.plan().map_err(in_file)?;
 
-    let plan_path = (!plan.entries.is_empty()).then_some(plan_path);
+    let plan_path = (plan.verdicts() > 0).then_some(plan_path);
     if let Some(plan_path) = &plan_path {
         let unknown = || Failure::Unreachable("the node did not say which cluster it is in; try again".to_owned());
-        plan_file::write(plan_path, &cluster_id.ok_or_else(unknown)?, &plan)?;
+        plan_file::write(plan_path, &cluster_id.ok_or_else(unknown)?, command.tenant.as_deref(), &plan)?;
     }
     if command.connection.json {
         println!("{}", show::json(&as_json(&plan, plan_path).to_text()));
@@ -132,6 +146,7 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         headers: details.header.iter().cloned().collect(),
         body,
     });
+    let operation = many.only_operation.as_deref().map(Operation::parse).transpose();
     Ok(Options {
         file_name: Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned(),
         written_at,
@@ -143,8 +158,8 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         as_of: many.as_of,
         outcome,
         selection: many.filters.selection(),
-        has_operation: many.only_operation.is_some(),
-        has_principal: command.principal.is_some(),
+        operation: operation.map_err(|error| Failure::Usage(format!("--operation: {error}")))?,
+        principal: command.principal.clone(),
     })
 }
 
@@ -205,7 +220,8 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
         ("problems", Json::Array(problems.collect())),
         ("conclusive_at", plan.conclusive_at.map_or(Json::Null, |at| Json::String(at.text()))),
         ("start_by", plan.start_by.map_or(Json::Null, |at| Json::String(at.text()))),
-        ("may_be_lost", Json::Bool(plan.may_be_lost)),
+        ("lost", number(plan.lost.len())),
+        ("unknown", number(plan.unknown.unnamed + plan.unknown.unsure)),
         ("plan", plan_path.map_or(Json::Null, Json::String)),
     ])
 }

@@ -1,7 +1,8 @@
 //! The file between a dry run and `semel resolve --apply`.
 //!
 //! It has one JSON object on each line. The first names the format, the cluster and the number of verdicts. Each other
-//! is the body of a `/v1/resolve` call with its own `request_id`, so applying a plan again changes nothing twice.
+//! is the body of a `/v1/resolve` call with its own `request_id`, so applying a plan again changes nothing twice. That of
+//! a lost request has no `version`, because its record is made when the plan is applied.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +12,14 @@ use std::{
 };
 
 use anyhow::Context;
-use semel_api::settle::{Entry, Plan};
-use semel_core::{id::RecordId, json::Json};
+use semel_api::settle::{Outcome, Plan};
+use semel_core::{
+    id::{Position, RecordId},
+    json::Json,
+};
 use semel_runtime::entropy;
 
+use super::lost;
 use crate::cli::{
     args::{Connection, Members, OutcomeDetails, local_actor, read_input},
     call::Node,
@@ -37,14 +42,20 @@ pub(super) fn remove(path: &str) -> Result<(), Failure> {
 }
 
 /// Writes the whole plan or none, readable only by its owner.
-pub(super) fn write(path: &str, cluster_id: &str, plan: &Plan) -> Result<(), Failure> {
+pub(super) fn write(path: &str, cluster_id: &str, tenant: Option<&str>, plan: &Plan) -> Result<(), Failure> {
     let failed = || format!("could not write {path}; choose another place with --plan");
     let directory = Path::new(path).parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(directory).with_context(failed)?;
-    let count = Json::u64_text(plan.entries.len() as u64);
+    let count = Json::u64_text(plan.verdicts() as u64);
     let head = Json::object([("semel_plan", 1_u32.into()), ("cluster_id", cluster_id.into()), ("verdicts", count)]);
     let mut out = BufWriter::new(&mut file);
-    for line in [Ok(head)].into_iter().chain(plan.entries.iter().map(request)) {
+    let held = plan
+        .entries
+        .iter()
+        .map(|entry| request(record(&entry.id), Some(entry.version), entry.outcome.clone(), &entry.evidence));
+    let lost =
+        plan.lost.iter().map(|one| request(lost::name(one, tenant), None, Some(Outcome::default()), &one.evidence));
+    for line in [Ok(head)].into_iter().chain(held).chain(lost) {
         writeln!(out, "{}", show::json(&line?.to_text())).with_context(failed)?;
     }
     out.flush().with_context(failed)?;
@@ -62,18 +73,18 @@ pub(super) fn record(id: &RecordId) -> Json {
     ])
 }
 
-fn request(entry: &Entry) -> Result<Json, Failure> {
+fn request(record: Json, version: Option<Position>, outcome: Option<Outcome>, evidence: &str) -> Result<Json, Failure> {
     let mut members = Members::default();
-    members.value("record", record(&entry.id));
-    members.text("version", &entry.version.to_string());
-    members.text("verdict", if entry.outcome.is_some() { "completed" } else { "no_effect" });
-    if let Some(outcome) = entry.outcome.clone() {
+    members.value("record", record);
+    members.opt_text("version", version.map(|version| version.to_string()).as_deref());
+    members.text("verdict", if outcome.is_some() { "completed" } else { "no_effect" });
+    if let Some(outcome) = outcome {
         let header = outcome.headers.into_iter().collect();
         let details =
             OutcomeDetails { status: outcome.status, content_type: outcome.content_type, header, valid_until: None };
         members.value("outcome", details.json(Some(outcome.body))?);
     }
-    members.text("evidence", &entry.evidence);
+    members.text("evidence", evidence);
     members.text("request_id", &entropy::uuid().hyphenated());
     Ok(members.json())
 }
@@ -119,18 +130,27 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
         None => return Err(Failure::Unreachable("no node of a cluster answered; check --endpoint".to_owned())),
     }
     let (mut applied, mut refused) = (BTreeMap::<String, u32>::new(), Vec::new());
-    let result = node.post_all("/v1/resolve", &requests, |request, answer| match answer {
-        Ok(_) => *applied.entry(show::member(request, "verdict")).or_default() += 1,
+    let mut take = |kind: String, request: &Json, result: Result<(), Json>| match result {
+        Ok(()) => *applied.entry(kind).or_default() += 1,
         Err(problem) => refused.push(Json::object([
             ("record", request.member("record").cloned().unwrap_or(Json::Null)),
             ("code", Json::String(show::member(&problem, "code"))),
             ("detail", Json::String(show::member(&problem, "detail"))),
         ])),
-    });
-    let [completed, no_effect] = ["completed", "no_effect"].map(|verdict| applied.get(verdict).copied().unwrap_or(0));
+    };
+    let (held, lost): (Vec<_>, Vec<_>) = requests.into_iter().partition(|request| request.member("version").is_some());
+    let result = node
+        .post_all("/v1/resolve", &held, |request, answer| {
+            take(show::member(request, "verdict"), request, answer.map(drop))
+        })
+        .and_then(|()| lost::record(&node, &lost, |request, result| take("lost".to_owned(), request, result)));
+    let [completed, no_effect, recorded] =
+        ["completed", "no_effect", "lost"].map(|kind| applied.get(kind).copied().unwrap_or(0));
+    let recorded = (!lost.is_empty()).then_some(recorded);
     let is_whole = refused.is_empty();
     if !connection.json {
-        println!("Completed: {completed}. No effect: {no_effect}. Refused: {}.", refused.len());
+        let lost = recorded.map(|count| format!(" Lost requests recorded: {count}.")).unwrap_or_default();
+        println!("Completed: {completed}. No effect: {no_effect}.{lost} Refused: {}.", refused.len());
         for refusal in refused.iter().take(REFUSALS_SHOWN_MAX) {
             let parts = ["record.operation", "record.key", "code", "detail"].map(|name| show::member(refusal, name));
             println!("{}", printable(&format!("{} {}: {}: {}", parts[0], parts[1], parts[2], parts[3])));
@@ -141,6 +161,7 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
     } else if result.is_ok() {
         let members =
             [("completed", completed.into()), ("no_effect", no_effect.into()), ("refused", Json::Array(refused))];
+        let members = members.into_iter().chain(recorded.map(|count| ("lost", count.into())));
         println!("{}", show::json(&Json::object(members).to_text()));
     }
     if result.is_err() {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use parking_lot::Mutex;
 use semel_core::{
-    id::{RecordId, Tenant, Uuid},
+    id::{Tenant, Uuid},
     limits,
     refusal::{Code, Refusal},
 };
@@ -25,8 +25,8 @@ use super::{
 use crate::{
     auth::{Caller, Method},
     http::admin::Observed,
-    service::Calls,
-    settle::{Entry, Plan},
+    service::{Calls, key_status::KeyRequest},
+    settle::{Entry, Lost, Outcome, Plan, Recording},
 };
 
 /// Plans on a node, and of one tenant.
@@ -34,7 +34,7 @@ const PLANS_MAX: [usize; 2] = [16, 4];
 /// How long a plan is kept after it was made or last applied.
 const KEPT: Duration = Duration::from_secs(limits::CONSOLE_PENDING_S);
 /// Verdicts in flight. They share the log's syncs.
-const CALLS_MAX: usize = 128;
+pub(super) const CALLS_MAX: usize = 128;
 /// Records that a list on the page shows.
 const SHOWN_MAX: usize = 20;
 
@@ -53,10 +53,11 @@ struct Kept {
 struct Progress {
     used: Instant,
     is_running: bool,
-    /// The entries before this one have their answer.
+    /// The verdicts before this one have their answer. Those on lost requests come last.
     done: usize,
     refused: usize,
-    first_refusals: Vec<(RecordId, Refusal)>,
+    /// Each with its key and operation.
+    first_refusals: Vec<([Markup; 2], Refusal)>,
     /// Why it ended early.
     stopped: Option<Refusal>,
 }
@@ -93,11 +94,21 @@ impl Plans {
 impl Kept {
     /// A plan shows keys and outcomes, so only someone who could have made it sees it.
     fn is_for(&self, caller: &Caller) -> bool {
+        let groups = self.plan.groups.keys().map(|group| &group.operation);
+        let mut operations = groups.chain(self.plan.lost.iter().map(|lost| &lost.operation)).peekable();
         caller.permit(Method::Resolve).is_ok()
             && caller.tenant(Some(&self.tenant)).is_ok()
             && (caller.allows_every_operation()
                 || caller.actor(None) == self.by
-                || !self.plan.groups.is_empty() && self.plan.groups.keys().all(|group| caller.allows(&group.operation)))
+                || operations.peek().is_some() && operations.all(|operation| caller.allows(operation)))
+    }
+
+    /// The key and operation of a verdict.
+    fn cells(&self, at: usize) -> [Markup; 2] {
+        match self.plan.entries.get(at) {
+            Some(entry) => [key_link(&entry.id), operation(&entry.id.operation)],
+            None => lost_cells(&self.plan.lost[at - self.plan.entries.len()]),
+        }
     }
 
     fn address(&self) -> String {
@@ -121,7 +132,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             tenant: session.caller.tenant(Self::tenant(session, form)?.as_ref())?,
             by: session.caller.actor(None).to_owned(),
             title: format!("{}: {}", form.file().map_or("", |(name, _)| name), form.text("evidence").trim()),
-            request_ids: plan.entries.iter().map(|_| entropy::uuid()).collect(),
+            request_ids: (0..plan.verdicts()).map(|_| entropy::uuid()).collect(),
             plan,
             progress: Mutex::new(progress),
         };
@@ -147,7 +158,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             [
                 html! { div.prose { a href=(kept.address()) { (kept.title) } } },
                 prose(&kept.by),
-                html! { (count(progress.done - progress.refused)) " of " (count(kept.plan.entries.len())) },
+                html! { (count(progress.done - progress.refused)) " of " (count(kept.plan.verdicts())) },
             ]
         };
         let rows: Vec<_> = own.map(row).collect();
@@ -156,7 +167,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
     pub(super) fn show_plan(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
         let kept = self.find_plan(session, form)?;
-        let (progress, total) = (kept.progress.lock().clone(), kept.plan.entries.len());
+        let (progress, total) = (kept.progress.lock().clone(), kept.plan.verdicts());
         let has_begun = progress.is_running || progress.done > 0 || progress.stopped.is_some();
         page.heading(if has_begun { "Settling from a file" } else { "Dry run" });
         page.push(html! { p.hint.prose { (kept.title) " (" (kept.by) ")" } });
@@ -180,7 +191,10 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 } @else if has_begun {
                     button { "Resume" }
                 } @else {
-                    button { "Apply: complete " (completed) " and free " (no_effect) }
+                    button {
+                        "Apply: complete " (completed) " and free " (no_effect)
+                        @if !kept.plan.lost.is_empty() { ", and record " (count(kept.plan.lost.len())) " lost" }
+                    }
                 }
                 a href=(form.link("/console/queue", &["tenant"], &[])) { "Back to the queue" }
             }
@@ -210,23 +224,20 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 
     async fn run_plan(&self, kept: &Kept, caller: &Caller) -> Result<(), Refusal> {
-        let first = kept.progress.lock().done;
-        for (entries, ids) in
-            kept.plan.entries[first..].chunks(CALLS_MAX).zip(kept.request_ids[first..].chunks(CALLS_MAX))
-        {
-            let caller = self.auth.judge_again(caller)?;
-            let calls: Vec<_> =
-                entries.iter().zip(ids).map(|(entry, id)| self.apply_entry(kept, &caller, entry, *id)).collect();
+        let (first, total) = (kept.progress.lock().done, kept.plan.verdicts());
+        for start in (first..total).step_by(CALLS_MAX) {
+            let (caller, chunk) = (self.auth.judge_again(caller)?, start..total.min(start + CALLS_MAX));
+            let calls: Vec<_> = chunk.clone().map(|at| self.apply_verdict(kept, &caller, at)).collect();
             let results = join_all(calls).await;
             let mut progress = kept.progress.lock();
-            for (entry, result) in entries.iter().zip(results) {
+            for (at, result) in chunk.zip(results) {
                 if let Err(refusal) = result {
-                    if matches!(refusal.code.http(), 401 | 429 | 500..) {
+                    if !is_final(&refusal) {
                         return Err(refusal);
                     }
                     progress.refused += 1;
                     if progress.first_refusals.len() < SHOWN_MAX {
-                        progress.first_refusals.push((entry.id.clone(), refusal));
+                        progress.first_refusals.push((kept.cells(at), refusal));
                     }
                 }
                 progress.done += 1;
@@ -235,17 +246,55 @@ impl<C: Calls, O: Observed> Console<C, O> {
         Ok(())
     }
 
-    async fn apply_entry(&self, kept: &Kept, caller: &Caller, entry: &Entry, request_id: Uuid) -> Result<(), Refusal> {
-        let (evidence, by) = (&entry.evidence, caller.actor(None));
-        let evidence = if by == kept.by {
-            evidence.clone()
-        } else {
-            format!("{evidence} (found by {}) (confirmed by {by})", kept.by)
+    async fn apply_verdict(&self, kept: &Kept, caller: &Caller, at: usize) -> Result<(), Refusal> {
+        let by = caller.actor(None);
+        let signed = |evidence: &str| match by == kept.by {
+            true => statement(evidence.to_owned()),
+            false => statement(format!("{evidence} (found by {}) (confirmed by {by})", kept.by)),
         };
-        self.calls.resolve(caller, planned(entry, statement(evidence)?, request_id)).await?;
+        let entry = match kept.plan.entries.get(at) {
+            Some(entry) => entry.clone(),
+            None => {
+                let lost = &kept.plan.lost[at - kept.plan.entries.len()];
+                let request = KeyRequest { reason: Some(signed(&lost.evidence)?), ..key_request(&kept.tenant, lost) };
+                let mut next = Recording::Ask;
+                loop {
+                    next = match next {
+                        Recording::Ask => next.after(self.calls.key_status(caller, request.clone()).await?.into()),
+                        Recording::Cancel => next.after(self.calls.cancel(caller, request.clone()).await?.into()),
+                        Recording::Resolve(id, version) => {
+                            let (outcome, evidence) = (Some(Outcome::default()), lost.evidence.clone());
+                            break Entry { id, version, outcome, evidence };
+                        }
+                        Recording::Done => return Ok(()),
+                        Recording::Refused(why) => return Err(Refusal::new(Code::WrongState, why)),
+                    };
+                }
+            }
+        };
+        self.calls.resolve(caller, planned(&entry, signed(&entry.evidence)?, kept.request_ids[at])).await?;
         self.pending.end(&entry.id, entry.version);
         Ok(())
     }
+}
+
+/// Whether a refusal concerns one key, and would not repeat for every other.
+pub(super) fn is_final(refusal: &Refusal) -> bool {
+    !matches!(refusal.code.http(), 401 | 429 | 500..)
+}
+
+pub(super) fn key_request(tenant: &Tenant, lost: &Lost) -> KeyRequest {
+    KeyRequest {
+        tenant: Some(tenant.clone()),
+        principal: lost.principal.clone(),
+        operations: vec![lost.operation.to_string()],
+        key: lost.key.clone(),
+        reason: None,
+    }
+}
+
+fn lost_cells(lost: &Lost) -> [Markup; 2] {
+    [prose(lost.key.as_str()), operation(&lost.operation)]
 }
 
 fn count(number: usize) -> String {
@@ -253,8 +302,10 @@ fn count(number: usize) -> String {
 }
 
 fn report(progress: &Progress, total: usize) -> Markup {
-    let refusals =
-        progress.first_refusals.iter().map(|(id, refusal)| [key_link(id), operation(&id.operation), error(refusal)]);
+    let refusals = progress
+        .first_refusals
+        .iter()
+        .map(|([key, operation], refusal)| [key.clone(), operation.clone(), error(refusal)]);
     html! {
         div.card.refused[progress.refused > 0 || progress.stopped.is_some()] role="status" {
             strong {
@@ -317,6 +368,10 @@ fn details(plan: &Plan) -> Markup {
         @if let Some(entries) = shown.get(&false) {
             h2 { "Completed" (of(completed)) }
             (table(["Key", "Status", "Body that retries get"], entries.iter().map(replay)))
+        }
+        @if !plan.lost.is_empty() {
+            h2 { "Lost requests" (of(plan.lost.len())) }
+            (table(["Key", "Operation"], plan.lost.iter().take(SHOWN_MAX).map(lost_cells)))
         }
         @if let Some(entries) = shown.get(&true) {
             h2 { "No effect" (of(no_effect)) }

@@ -1,5 +1,6 @@
 //! The form that takes a file of verdicts or a provider's export, and its dry run. The rules are in [`crate::settle`].
 
+use futures_util::future::join_all;
 use http::StatusCode;
 use maud::{Markup, html};
 use semel_core::{records::record::StateWord, refusal::Refusal};
@@ -9,6 +10,7 @@ use super::{
     form::Form,
     html::hidden,
     page::Page,
+    plans::{CALLS_MAX, is_final, key_request},
     queue::{self, off_thread},
     session::Session,
     to,
@@ -17,7 +19,7 @@ use crate::{
     auth::Method,
     http::admin::Observed,
     service::{Calls, request::ListRequest},
-    settle::{Draft, Held, Options, Outcome, Plan, Selection, Source},
+    settle::{self, Draft, Held, Options, Outcome, Plan, Selection, Source, Status},
 };
 
 impl<C: Calls, O: Observed> Console<C, O> {
@@ -50,14 +52,36 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let options = Options { file_name: name, written_at: self.node.time(), ..options(form)? };
         let source = off_thread(move || Source::read(&bytes, options)).await??;
         let held = self.all_held(caller, request.clone(), &Selection::default()).await?;
-        let mut draft = off_thread(move || Draft::new(source, held)).await??;
-        while let Some((operation, cursor)) = draft.wanted_page() {
-            let (state, operation) = (Some(StateWord::Completed), Some(operation));
-            let page = self.calls.list(caller, ListRequest { state, operation, cursor, ..request.clone() }).await?;
-            draft.take_completed(&page.records.iter().map(Held::from).collect::<Vec<_>>(), page.cursor);
+        let is_in_quarantine =
+            self.calls.list(caller, ListRequest { page_size: 1, ..request.clone() }).await?.is_in_quarantine;
+        let mut draft = off_thread(move || Draft::new(source, held, is_in_quarantine)).await??;
+        while let Some((wanted, cursor)) = draft.wanted_page() {
+            let request = ListRequest { cursor, older_than_ms: None, ..request.clone() };
+            let request = match wanted {
+                settle::Page::Completed(operation) => {
+                    ListRequest { state: Some(StateWord::Completed), operation: Some(operation), ..request }
+                }
+                settle::Page::All => ListRequest { state: None, principal: None, services: Vec::new(), ..request },
+            };
+            let page = self.calls.list(caller, request).await?;
+            draft.take_page(&page.records.iter().map(Held::from).collect::<Vec<_>>(), page.cursor);
         }
-        let is_in_quarantine = self.calls.list(caller, ListRequest { page_size: 1, ..request }).await?.is_in_quarantine;
-        Ok(off_thread(move || draft.plan(is_in_quarantine)).await??)
+        let (mut answers, tenant) = (Vec::new(), caller.tenant(request.tenant.as_ref())?);
+        for keys in draft.wanted_keys().chunks(CALLS_MAX) {
+            let calls: Vec<_> =
+                keys.iter().map(|key| self.calls.key_status(caller, key_request(&tenant, key))).collect();
+            for answer in join_all(calls).await {
+                answers.push(match answer {
+                    Err(refusal) if is_final(&refusal) => Err(refusal.detail.into_owned()),
+                    answer => Ok(Status::from(answer?)),
+                });
+            }
+        }
+        let finish = move || {
+            draft.take_keys(answers);
+            draft.plan()
+        };
+        Ok(off_thread(finish).await??)
     }
 }
 
@@ -86,8 +110,8 @@ fn options(form: &Form) -> Result<Options, Refusal> {
         as_of: queue::time(form, "as_of")?,
         outcome,
         selection: queue::selection(form)?,
-        has_operation: form.given("operation").is_some(),
-        has_principal: form.given("principal").is_some(),
+        operation: form.operation()?,
+        principal: form.given("principal").map(str::to_owned),
         ..Options::default()
     })
 }

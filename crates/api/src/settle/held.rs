@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use semel_core::{
-    id::{Key, Operation, Position, Principal, RecordId, Tenant, Time},
+    fingerprint::Fingerprint,
+    id::{Key, Operation, Position, Principal, RecordId, Tenant, Time, hex},
     json::Json,
     services::selects,
 };
@@ -11,6 +12,9 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{Error, fail};
 use crate::service::{answer::Record, freeing::Freeing, search::downstream_uuid};
+
+/// The digest that `Cancel` stores in place of a request's.
+const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
 
 /// A listed record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +29,8 @@ pub struct Held {
     /// Its own, and for a step those of its request.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) has_steps: bool,
+    /// Whether a cancellation made it, so that its request is unknown and nothing is ever replayed.
+    pub(crate) lacks_request: bool,
     /// A step's request, if that is known and the caller may see it.
     pub(crate) request: Option<RecordId>,
     /// For a step: how many steps with its operation its request has.
@@ -45,6 +51,7 @@ impl From<&Record> for Held {
             downstream_key: record.downstream_key.clone(),
             labels: record.labels.as_map().clone(),
             has_steps: recovery.has_steps,
+            lacks_request: record.fingerprints == [Fingerprint::new(1, NO_REQUEST)],
             request: None,
             step_count: recovery.step_count,
             freeing: recovery.freeing,
@@ -85,6 +92,8 @@ impl Held {
             downstream_key: text("downstream_key")?.to_owned(),
             labels: labels("labels")?,
             has_steps: flag("has_steps"),
+            lacks_request: matches!(record.member("fingerprints"), Some(Json::Array(all))
+                if all.first().and_then(|first| first.member("digest")?.as_str()) == Some(&hex(&NO_REQUEST))),
             request: None,
             step_count: record.member("step_count").map(|count| count.to_text().parse()).transpose().ok()?,
             freeing: Freeing {

@@ -56,6 +56,8 @@ pub(super) struct Matches {
     pub problems: Problems,
     /// Rows that name no held record.
     pub unmatched: usize,
+    /// Those of them that say that a request ran or may run, by their index in the table.
+    pub without_record: Vec<(usize, Claim)>,
 }
 
 impl Source {
@@ -90,6 +92,12 @@ impl Source {
             .into_iter()
             .chain(Some(hash(given)).filter(|it| !given.is_empty() && is_form_of(it, given)))
             .collect()
+    }
+
+    /// Whether the file ends within a row's matched cell.
+    pub(super) fn may_be_cut_off(&self, row: &Row) -> bool {
+        let is_last = self.table.rows.last().is_some_and(|last| last.line == row.line);
+        is_last && self.table.ends_abruptly && self.column + 1 == row.cells.len()
     }
 
     /// The ways to read a row's matched cell, the most literal first.
@@ -231,6 +239,7 @@ impl<'a> Matcher<'a> {
                     return fail(format!("{} {damage}", quoted(value)));
                 }
                 self.matches.unmatched += 1;
+                self.matches.without_record.extend((claim != Claim::NoEffect).then_some((at, claim)));
                 Ok(())
             }
             [only] => {
@@ -269,7 +278,7 @@ impl<'a> Matcher<'a> {
     fn check_identity(&self, row: &Row, record: &Held) -> Result<(), Error> {
         let source = self.source;
         let named = record.owner_of(row.value(Some(source.column)));
-        let knows_principal = source.principal.is_some() || source.options.has_principal;
+        let knows_principal = source.principal.is_some() || source.options.principal.is_some();
         if source.field == Field::Key
             && !knows_principal
             && !named.principal.as_str().is_empty()
@@ -309,8 +318,7 @@ impl<'a> Matcher<'a> {
             let rounded = self.by_long_number.remove(&(length, start.to_owned()));
             self.suspect(rounded, row, source.column);
         }
-        let is_last = source.table.rows.last().is_some_and(|last| last.line == row.line);
-        let ends_file = is_last && source.table.ends_abruptly && source.column + 1 == row.cells.len();
+        let ends_file = source.may_be_cut_off(row);
         // Providers shorten long references.
         let is_long = value.len() >= DISTINCTIVE_BYTES
             && (source.field == Field::DownstreamKey

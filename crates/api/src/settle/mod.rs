@@ -1,7 +1,8 @@
 //! Settling held keys from a file: the rules that the CLI and the console share. Nothing here does I/O or reads a clock.
 //!
 //! A caller lists the [`Held`] records, reads the file into a [`Source`], and makes a [`Draft`], which may ask for
-//! completed records. The resulting [`Plan`] is shown, and later applied as ordinary `Resolve` calls.
+//! more records and keys. The resulting [`Plan`] is shown, and later applied as ordinary `Resolve` calls, and a
+//! [`Recording`] for each lost request.
 //!
 //! A wrong "did not happen" runs a request twice, so whatever is in doubt stays held:
 //!
@@ -14,10 +15,12 @@
 //! - S6 a verdict names the version that was planned, so it fails if the record has changed since
 //! - S7 absence counts only if the file starts no later than the first moment at which the request could have been sent
 //! - S8 a step goes by its request's key and labels only where they can't mean another step
+//! - S9 in a quarantine, a row that ran and has no record is recorded if the file gives its whole name, and else counted
 
 mod cell;
 mod export;
 mod held;
+mod lost;
 mod matching;
 mod outcome;
 mod plan;
@@ -28,8 +31,9 @@ mod tests;
 
 pub use export::export;
 pub use held::{Group, Held, Selection, parse_time};
+pub use lost::{Lost, Recording, Status, Unknown};
 pub use outcome::Outcome;
-pub use plan::{Draft, Entry, Left, Plan};
+pub use plan::{Draft, Entry, Left, Page, Plan};
 pub use source::{Matching, Options, Source};
 
 /// Largest file, bytes.

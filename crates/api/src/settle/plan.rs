@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use semel_core::id::{Operation, Position, RecordId, Time};
 
 use super::{
-    Error, Group, Held, Outcome, Source, fail,
+    Error, Group, Held, Lost, Outcome, Source, Status, Unknown, fail,
+    lost::Search,
     matching::{self, Finding, Matches},
     source::{Claim, Field},
 };
@@ -14,10 +15,6 @@ use super::{
 const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
 /// The bodies of all outcomes of a plan, bytes.
 const OUTCOMES_BYTES_MAX: usize = 64 << 20;
-
-/// What a row without a held record may mean after a restore.
-const MAY_BE_LOST: &str = "The cluster is in quarantine, so rows that match no held record may be lost requests that \
-                           nobody has retried yet. Ending the quarantine lets such a retry run again.";
 
 /// One verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +62,8 @@ pub enum Left {
     SeveralSteps,
     /// Requests of another operation have a step of its name.
     SharedStep,
+    /// It was cancelled in a quarantine.
+    Cancelled,
     /// It may have run under another name.
     OtherName,
 }
@@ -101,6 +100,9 @@ impl Left {
                 "requests of several operations have a step of this name, and the file may be about only one; narrow \
                  the selection, or export them and give them verdicts"
             }
+            Self::Cancelled => {
+                "it was cancelled in a quarantine, so its request is unknown; look it up, and give it a verdict"
+            }
             Self::OtherName => "it may have run under another key before a restore; check it by its content",
         }
     }
@@ -127,8 +129,10 @@ pub struct Plan {
     pub conclusive_at: Option<Time>,
     /// The latest start of a file that covers every record that this one lacks (S7).
     pub start_by: Option<Time>,
-    /// Whether unmatched rows may be requests that a restore has lost.
-    pub may_be_lost: bool,
+    /// The requests to record as completed, because they ran and a restore has lost them (S9).
+    pub lost: Vec<Lost>,
+    /// The rows that may be lost requests too, but can't be recorded.
+    pub unknown: Unknown,
 }
 
 impl Plan {
@@ -142,13 +146,35 @@ impl Plan {
         });
         let end =
             self.conclusive_at.map(|at| format!("A file that is complete up to {} would be new enough.", at.text()));
-        [start, end, self.may_be_lost.then(|| MAY_BE_LOST.to_owned())].into_iter().flatten().collect()
+        let lost = self.lost.first().map(|first| {
+            format!(
+                "Lost requests: {}, such as key {} of {}. They ran, and the restore has lost their records. They will be \
+                 recorded as completed, so their retries get 410 and don't run.",
+                self.lost.len(),
+                first.key,
+                first.operation
+            )
+        });
+        [start, end, lost].into_iter().flatten().chain(self.unknown.notes()).collect()
+    }
+
+    /// How many verdicts there are, with those on lost requests.
+    pub fn verdicts(&self) -> usize {
+        self.entries.len() + self.lost.len()
     }
 
     /// How many complete, had no effect, and stay held.
     pub fn totals(&self) -> [usize; 3] {
         std::array::from_fn(|at| self.groups.values().map(|counts| counts[at]).sum())
     }
+}
+
+/// A page of records that a [`Draft`] needs.
+pub enum Page {
+    /// The operation's completed records, of the chosen services and principal.
+    Completed(Operation),
+    /// All records of the chosen operation, whatever their state, service and principal.
+    All,
 }
 
 /// A file that has been matched with the held records.
@@ -164,11 +190,21 @@ pub struct Draft {
     values: HashSet<(String, String)>,
     cursor: Option<String>,
     pages: [usize; 2],
+    /// Empty outside a quarantine.
+    search: Search,
 }
 
 enum Decision {
     Verdict(Entry),
+    Lost(Lost),
     Left(Left),
+}
+
+impl Source {
+    /// Whether listing this record shows that the file is the right one (S3). A lost request's came from a file itself.
+    fn is_covered_by(&self, record: &Held) -> bool {
+        self.options.selection.has_labels(record) && !record.lacks_request
+    }
 }
 
 impl Draft {
@@ -177,13 +213,15 @@ impl Draft {
     ///
     /// # Errors
     /// If another column fits better than the matched one.
-    pub fn new(source: Source, records: Vec<Held>) -> Result<Self, Error> {
-        let matches = matching::find(&source, &records)?;
+    pub fn new(source: Source, records: Vec<Held>, is_in_quarantine: bool) -> Result<Self, Error> {
+        let mut matches = matching::find(&source, &records)?;
+        let without_record = std::mem::take(&mut matches.without_record).into_iter().filter(|_| is_in_quarantine);
+        let search = Search::new(&source, &records, without_record);
         let selection = &source.options.selection;
         let listed =
             records.iter().zip(&matches.findings).filter(|(_, found)| !found.rows.is_empty() || found.is_ambiguous);
         let covered: BTreeSet<Group> =
-            listed.filter(|(record, _)| selection.has_labels(record)).map(|(record, _)| source.group(record)).collect();
+            listed.filter(|(record, _)| source.is_covered_by(record)).map(|(record, _)| source.group(record)).collect();
         let (mut unproven, mut values) = (BTreeSet::new(), HashSet::new());
         if source.options.frees_rest {
             let groups = records.iter().filter(|record| selection.includes(record)).map(|record| source.group(record));
@@ -194,22 +232,38 @@ impl Draft {
                 values.extend(source.readings(row).map(|name| (name, row.value(source.operation).to_owned())));
             }
         }
-        Ok(Self { source, records, matches, covered, unproven, values, cursor: None, pages: [0; 2] })
+        Ok(Self { source, records, matches, covered, unproven, values, cursor: None, pages: [0; 2], search })
     }
 
-    /// The operation and cursor of a page of completed records to pass to [`Draft::take_completed`].
-    ///
+    /// The next page and its cursor, to pass to [`Draft::take_page`].
+    pub fn wanted_page(&self) -> Option<(Page, Option<String>)> {
+        let completed = self.wanted_completed().map(|operation| (Page::Completed(operation), self.cursor.clone()));
+        completed.or_else(|| Some((Page::All, self.search.wanted_page(&self.source)?)))
+    }
+
+    /// The requests to pass to `KeyStatus` once no page is wanted.
+    pub fn wanted_keys(&self) -> Vec<Lost> {
+        self.search.wanted_keys(&self.source).into_iter().map(|(_, lost)| lost).collect()
+    }
+
+    /// Takes the answers for [`Draft::wanted_keys`], in its order. An error is the detail of a final refusal.
+    pub fn take_keys(&mut self, answers: Vec<Result<Status, String>>) {
+        self.search.take_keys(&self.source, answers, &mut self.matches.problems);
+    }
+
     /// If no held request ran, or an earlier run has completed those that did, only a completed record shows that the
     /// file and its column are the right ones.
-    pub fn wanted_page(&self) -> Option<(Operation, Option<String>)> {
+    fn wanted_completed(&self) -> Option<Operation> {
         let group = self.unproven.first().filter(|_| self.pages[1] < PROOF_PAGES_MAX[1])?;
-        Some((group.operation.clone(), self.cursor.clone()))
+        Some(group.operation.clone())
     }
 
     /// Takes the page that [`Draft::wanted_page`] asked for.
-    pub fn take_completed(&mut self, records: &[Held], cursor: Option<String>) {
-        let Some((operation, _)) = self.wanted_page() else { return };
-        for record in records.iter().filter(|record| self.source.options.selection.has_labels(record)) {
+    pub fn take_page(&mut self, records: &[Held], cursor: Option<String>) {
+        let Some(operation) = self.wanted_completed() else {
+            return self.search.take_page(&self.source, records, cursor);
+        };
+        for record in records.iter().filter(|record| self.source.is_covered_by(record)) {
             let operation = self.source.operation.map_or("", |_| record.id.operation.as_str());
             if self.source.names(record).into_iter().any(|name| self.values.contains(&(name, operation.to_owned()))) {
                 let group = self.source.group(record);
@@ -229,7 +283,7 @@ impl Draft {
 
     /// # Errors
     /// If nothing matches, or something is missing that verdicts depend on.
-    pub fn plan(mut self, is_in_quarantine: bool) -> Result<Plan, Error> {
+    pub fn plan(mut self) -> Result<Plan, Error> {
         let mut problems = std::mem::take(&mut self.matches.problems);
         let mut planner = Planner::new(&self);
         let mut decisions = Vec::new();
@@ -244,9 +298,12 @@ impl Draft {
             }
         }
         let (rows, unmatched) = (self.source.table.rows.len(), self.matches.unmatched);
-        let may_be_lost = is_in_quarantine && unmatched > 0;
-        if unmatched == rows && self.covered.is_empty() && !decisions.is_empty() && problems.count == 0 {
-            let note = if may_be_lost { format!(". {MAY_BE_LOST}") } else { String::new() };
+        let unlisted = self.matches.findings.iter().filter(|found| found.rows.is_empty());
+        let doubted_lines = unlisted.filter_map(|found| Some(found.resembles.as_ref()?.0)).collect();
+        let (lost, unknown) = self.search.finish(&self.source, &doubted_lines, !self.covered.is_empty());
+        let is_useless = unmatched == rows && self.covered.is_empty() && lost.is_empty();
+        if is_useless && !decisions.is_empty() && problems.count == 0 {
+            let note: String = unknown.notes().map(|note| format!(". {}", note.trim_end_matches('.'))).collect();
             return fail(format!(
                 "none of the {rows} rows names a selected record in column {}; check the file, the column and the \
                  filters. If none of these requests ran, export them and fill in their verdicts{note}",
@@ -261,7 +318,8 @@ impl Draft {
             unmatched,
             conclusive_at: planner.conclusive_at,
             start_by: planner.start_by,
-            may_be_lost,
+            lost,
+            unknown,
             ..Plan::default()
         };
         for (record, decision) in decisions {
@@ -272,12 +330,17 @@ impl Draft {
                     plan.entries.push(entry);
                     continue;
                 }
+                Decision::Lost(lost) => {
+                    plan.lost.push(lost);
+                    continue;
+                }
                 Decision::Verdict(_) => Left::Stopped,
                 Decision::Left(why) => why,
             };
             counts[2] += 1;
             plan.left.entry(why).or_default().push(record.id.clone());
         }
+        plan.groups.retain(|_, counts| *counts != [0; 3]);
         Ok(plan)
     }
 }
@@ -379,7 +442,8 @@ impl<'a> Planner<'a> {
             match (&first, &decision) {
                 (None, _) => first = Some((line, decision)),
                 (Some((_, Decision::Verdict(one))), Decision::Verdict(other)) if one.outcome == other.outcome => {}
-                (Some((_, Decision::Left(_))), Decision::Left(_)) => {}
+                (Some((_, Decision::Left(_))), Decision::Left(_))
+                | (Some((_, Decision::Lost(_))), Decision::Lost(_)) => {}
                 (Some((other, _)), _) => {
                     let text = format!("line {other} gives {} another verdict or outcome; delete one", record.name());
                     return Err((line, Error(text)));
@@ -406,6 +470,11 @@ impl<'a> Planner<'a> {
             }
             return Ok(self.free(record, source.as_of(row)?, evidence));
         }
+        if record.lacks_request {
+            let RecordId { tenant, principal, operation, key } = record.id.clone();
+            let (tenant, principal) = (Some(tenant), Some(principal.to_string()));
+            return Ok(Decision::Lost(Lost { tenant, operation, principal, key, evidence }));
+        }
         // The row may be about an earlier request with the same key or label.
         if is_export && source.options.as_of.is_some_and(|as_of| record.since > as_of) {
             self.conclusive_at = self.conclusive_at.max(Some(record.since));
@@ -429,7 +498,9 @@ impl<'a> Planner<'a> {
         let Some(as_of) = source.options.as_of.filter(|_| source.options.frees_rest) else {
             return Ok(Decision::Left(Left::NoVerdict));
         };
-        Ok(if record.reason == "other_name" {
+        Ok(if record.lacks_request {
+            Decision::Left(Left::Cancelled)
+        } else if record.reason == "other_name" {
             Decision::Left(Left::OtherName)
         } else if source.names_by_request(record) && record.request.is_none() {
             Decision::Left(Left::NoRequest)

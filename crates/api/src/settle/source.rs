@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, str::FromStr};
 
-use semel_core::id::{Position, Time, hex};
+use semel_core::id::{Operation, Position, Time, hex};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -89,10 +89,10 @@ pub struct Options {
     pub outcome: Option<Outcome>,
     /// Which of the listed records may be settled.
     pub selection: Selection,
-    /// Whether only one operation's records were listed.
-    pub has_operation: bool,
-    /// Whether only one principal's records were listed.
-    pub has_principal: bool,
+    /// The only operation whose records were listed.
+    pub operation: Option<Operation>,
+    /// The only principal whose records were listed.
+    pub principal: Option<String>,
 }
 
 /// What a row says about its request.
@@ -167,7 +167,7 @@ impl Source {
         // A downstream key names one record by itself.
         let narrowing = |name| if field == Field::DownstreamKey { Ok(None) } else { table.column(name) };
         let (operation, principal) = (narrowing("operation")?, narrowing("principal")?);
-        if field != Field::DownstreamKey && operation.is_none() && !options.has_operation {
+        if field != Field::DownstreamKey && operation.is_none() && options.operation.is_none() {
             return fail(
                 "other operations may use the same keys and labels; choose the operation that the file is about \
                  (--operation), or add a column `operation`",

@@ -24,6 +24,7 @@ fn held(number: usize, key: &str) -> Held {
         downstream_key: format!("sml_{number:a>40}"),
         labels: BTreeMap::new(),
         has_steps: false,
+        lacks_request: false,
         request: None,
         step_count: None,
         freeing: Freeing { may_act_from: Some(Time(0)), may_act_until: Some(Time(1060)), refuses_no_effect: false },
@@ -32,7 +33,7 @@ fn held(number: usize, key: &str) -> Held {
 
 fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> {
     let options = Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), ..options };
-    Draft::new(Source::read(file, options)?, records.to_vec())?.plan(false)
+    Draft::new(Source::read(file, options)?, records.to_vec(), false)?.plan()
 }
 
 fn rest(matching: &str, rows: usize, as_of: u64) -> Options {
@@ -43,7 +44,7 @@ fn rest(matching: &str, rows: usize, as_of: u64) -> Options {
         as_of: Some(Time(as_of)),
         outcome: Some(Outcome::default()),
         selection: Selection { since: Some(Time(0)), ..Selection::default() },
-        has_operation: true,
+        operation: Operation::parse("pay").ok(),
         ..Options::default()
     }
 }
