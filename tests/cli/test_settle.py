@@ -704,8 +704,9 @@ def test_a_lost_request_is_recorded_only_on_sound_evidence(box):
     queue = shop.lose("007", "raced", "late")
     shop.pay("007")
     for text, line in [("key\nkept\n7\n", 3), ("key\nkept\nrac", 3)]:
-        plan = shop.dry_run(text, status=1)
-        assert (plan["lost"], lines(plan)) == (0, [line]), text
+        for selection in ([], ["--reason=other"]):
+            plan = shop.dry_run(text, *selection, status=1)
+            assert (plan["lost"], lines(plan)) == (0, [line]), text
     # The records that a wrong file has made don't vouch for that file.
     queue.call("cancel", "other")
     assert left(queue.rest("key\nother\nwrong\n", "key"), "lists no request") == ["007"]

@@ -294,16 +294,22 @@ impl Search {
         }
     }
 
-    /// The lost requests, each once, and what remains. A row with a problem may be a damaged name of another request.
-    pub(super) fn finish(
-        &self,
-        source: &Source,
-        doubted_lines: &HashSet<usize>,
-        has_match: bool,
-    ) -> (Vec<Lost>, Unknown) {
-        let mut seen = HashSet::new();
-        let sound = self.lost.iter().filter(|(line, _)| !doubted_lines.contains(line)).map(|(_, lost)| lost);
-        let lost: Vec<Lost> = sound.filter(|lost| seen.insert((&lost.principal, lost.key.as_str()))).cloned().collect();
+    /// Makes a problem of a lost request whose row resembles a held record, even one outside the selection. Its key may be
+    /// a damaged one.
+    pub(super) fn doubt(&mut self, lines: &HashSet<usize>, problems: &mut Problems) {
+        for (line, lost) in self.lost.extract_if(.., |(line, _)| lines.contains(line)) {
+            if problems.first.iter().all(|(known, _)| *known != line) {
+                let key = quoted(lost.key.as_str());
+                problems
+                    .add(line, Error(format!("{key} has no record, but its row may mean a held one; correct the row")));
+            }
+        }
+    }
+
+    /// The lost requests, each once, and what remains.
+    pub(super) fn finish(&self, source: &Source, has_match: bool) -> (Vec<Lost>, Unknown) {
+        let (all, mut seen) = (self.lost.iter().map(|(_, lost)| lost), HashSet::new());
+        let lost: Vec<Lost> = all.filter(|lost| seen.insert((&lost.principal, lost.key.as_str()))).cloned().collect();
         let unnamed = self.rows.values().filter(|claim| **claim == Claim::Completed).count();
         let unknown = Unknown {
             unnamed,

@@ -285,6 +285,7 @@ impl Draft {
     /// If nothing matches, or something is missing that verdicts depend on.
     pub fn plan(mut self) -> Result<Plan, Error> {
         let mut problems = std::mem::take(&mut self.matches.problems);
+        let mut search = std::mem::take(&mut self.search);
         let mut planner = Planner::new(&self);
         let mut decisions = Vec::new();
         for (record, finding) in self.records.iter().zip(&self.matches.findings) {
@@ -300,7 +301,8 @@ impl Draft {
         let (rows, unmatched) = (self.source.table.rows.len(), self.matches.unmatched);
         let unlisted = self.matches.findings.iter().filter(|found| found.rows.is_empty());
         let doubted_lines = unlisted.filter_map(|found| Some(found.resembles.as_ref()?.0)).collect();
-        let (lost, unknown) = self.search.finish(&self.source, &doubted_lines, !self.covered.is_empty());
+        search.doubt(&doubted_lines, &mut problems);
+        let (lost, unknown) = search.finish(&self.source, !self.covered.is_empty());
         let is_useless = unmatched == rows && self.covered.is_empty() && lost.is_empty();
         if is_useless && !decisions.is_empty() && problems.count == 0 {
             let note: String = unknown.notes().map(|note| format!(". {}", note.trim_end_matches('.'))).collect();
