@@ -13,6 +13,7 @@ import threading
 import time
 import uuid
 from contextlib import closing, suppress
+from datetime import timedelta
 from http import HTTPStatus
 from pathlib import Path
 from socketserver import ThreadingMixIn
@@ -288,6 +289,16 @@ def placeholder_for_guests():
 
 def retry_for_a_mail():
     return protected(mail_handler, on_failure="retry")
+
+
+def mail_outside_a_step():
+    from semel import Steps
+
+    def checkout(environ):
+        send_mail()
+        return 201, Steps.of(environ).resend("charge", charge, within=timedelta(seconds=DAY_S))
+
+    return protected(checkout, steps=["/orders"])
 
 
 def rate_limit_after_the_effect():

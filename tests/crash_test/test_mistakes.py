@@ -14,13 +14,14 @@ MISTAKES = [
     ("token_as_principal", "mails", "renewed-credentials", "twice", "changes with the token"),
     ("placeholder_for_guests", "mails", "no-credentials", "twice", "guest"),
     ("retry_for_a_mail", "mails", "kill-before-complete", "twice", "on_failure=retry"),
+    ("mail_outside_a_step", "mails", "kill-before-complete", "twice", "outside a step"),
     ("rate_limit_after_the_effect", "mails", "plain", "twice", "freed after the effect"),
     ("runs_while_the_store_is_down", "mails", "store-down", "twice", "store is down"),
     ("in_progress_as_success", "orders", "early-retry", "lost", "in progress"),
     ("mail_after_the_response", "mails", "kill-after-response", "lost", "background task"),
     ("body_not_in_the_fingerprint", "orders", "changed-body", "lost", "fingerprint"),
 ]
-SAMPLE = {"new_provider_key_for_each_attempt", "constant_principal"}
+SAMPLE = {"new_provider_key_for_each_attempt", "constant_principal", "mail_outside_a_step"}
 CADDY = """{
     admin off
     auto_https off

@@ -50,6 +50,7 @@ pub(super) struct Answer {
     /// A claim's answer, an error's code, or `ok`.
     pub word: String,
     pub on_failure: Option<String>,
+    pub has_steps: bool,
     lease_ms: Option<u64>,
 }
 

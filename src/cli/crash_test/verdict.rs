@@ -194,6 +194,10 @@ fn cause_of_repeat(scenario: &Scenario, calls: &[Call], settings: &Settings) -> 
             "The key was freed after the effect. A 401, 403, 429 or 307, a Should-Retry header and NoEffect all say \
              that nothing happened, so a handler that has acted must answer otherwise."
         }
+        _ if grants.iter().filter_map(|grant| grant.answer.as_ref()).any(|answer| answer.has_steps) => {
+            "The effect is outside a step, so a retry runs it again. If it is inside one, check that a `resend` step \
+             passes its key on, and that a `transaction` step writes only through the connection that it is given."
+        }
         _ if methods.contains(&"receipt") => {
             "With on_failure=receipt a retry runs the handler again, and this effect is not in the receipt's \
              transaction. Write it through the receipt's connection, or to an outbox there."

@@ -174,6 +174,7 @@ fn claim_answer(claim: wire::ClaimAnswer) -> Answer {
     Answer {
         word: plain(claim.answer().as_str_name(), "ANSWER_"),
         on_failure: claim.on_failure.map(|_| plain(claim.on_failure().as_str_name(), "ON_FAILURE_")),
+        has_steps: claim.steps(),
         lease_ms: claim.lease_ms.map(u64::from),
     }
 }

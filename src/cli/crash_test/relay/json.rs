@@ -59,6 +59,7 @@ fn answer_in(response: &[u8]) -> Answer {
     Answer {
         word: json["answer"].as_str().or(json["code"].as_str()).unwrap_or("ok").to_owned(),
         on_failure: json["on_failure"].as_str().map(str::to_owned),
+        has_steps: json["steps"] == true,
         lease_ms: json["lease_ms"].as_u64(),
     }
 }
