@@ -208,7 +208,7 @@ def test_a_restore_to_an_earlier_time_keeps_later_cancellations(site):
     answers = [restored.claim(key, **resend)["answer"] for key in ("staged", "unknown", "other")]
     assert answers == ["indeterminate", "indeterminate", "new"]
     history = restored.call("history", "unknown")["events"]
-    assert "cancelled" in [event.get("detail") for event in history], history
+    assert "unknown: cancelled" in [event.get("detail") for event in history], history
     assert restored.metric("semel_unreadable_fields_total") == 0
 
 
