@@ -29,7 +29,7 @@ def test_a_host_gets_only_its_own_secrets(box):
     written, node = files(box), "".join(files(box, "node-2").values())
     secrets = {name: text.strip() for name, text in written.items() if name.endswith(("-key.pem", ".token"))}
     own = {f"node-2/tls/node-2-{port}-key.pem" for port in ("client", "peer", "admin")}
-    tokens = {f"app/{name}.token" for name in ("claim", "reconcile", "proxy")}
+    tokens = {f"app/{name}.token" for name in ("claim", "reconcile", "proxy", "finish")}
     assert {name for name, text in secrets.items() if text in node} == own | tokens
     assert not [text for text in (*secrets.values(), S3_SECRET) if text in printed + written["setup.json"]]
     assert not [path for path in box.dir.rglob("*") if path.stat().st_mode & 0o077]

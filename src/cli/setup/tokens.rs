@@ -7,9 +7,14 @@ use serde::Deserialize;
 
 use super::{ADMIN_TOKEN, Copies, Directory, TOKENS, copies::checksum, quoted};
 
-/// The application's tokens and their permissions. A proxy with a resolver needs both.
-pub(super) const APP_TOKENS: [(&str, &[&str]); 3] =
-    [("claim", &["claim"]), ("reconcile", &["reconcile"]), ("proxy", &["claim", "reconcile"])];
+/// The application's tokens and their permissions. `proxy` is for a proxy with a resolver, and `finish` for the job that
+/// finishes abandoned requests.
+pub(super) const APP_TOKENS: [(&str, &[&str]); 4] = [
+    ("claim", &["claim"]),
+    ("reconcile", &["reconcile"]),
+    ("proxy", &["claim", "reconcile"]),
+    ("finish", &["claim", "reconcile", "read_outcomes"]),
+];
 
 #[derive(Deserialize)]
 struct Table {
