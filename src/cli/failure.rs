@@ -112,6 +112,11 @@ pub(super) fn refusal_text(problem: &Json) -> String {
     if text("effect").as_deref() == Some("unknown") {
         said += "\n  effect: unknown";
     }
+    if code == "owner_may_act"
+        && let Ok(wait_ms) = show::member(problem, "retry_after_ms").parse::<u64>()
+    {
+        said += &format!("\n  retry_after_ms: {wait_ms}");
+    }
     let advice = if detail == NO_SUCH_TOKEN { Some(TOKEN_ADVICE) } else { advice(&code) };
     if let Some(advice) = advice {
         said += &format!("\n  {advice}");

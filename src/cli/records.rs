@@ -404,7 +404,7 @@ impl List {
             };
         }
         let mut cursor = self.cursor.clone();
-        let mut rows = Vec::new();
+        let mut rows: Vec<Vec<String>> = Vec::new();
         loop {
             let mut answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
             if selection != Selection::default() {
@@ -438,8 +438,11 @@ impl List {
                 "SERVICE",
                 "NEXT",
                 "REASON",
+                "STEP OF",
             ];
-            print!("{}", show::table(&headings, &rows));
+            let columns = headings.len() - usize::from(rows.iter().all(|row| row.last().is_some_and(String::is_empty)));
+            rows.iter_mut().for_each(|row| row.truncate(columns));
+            print!("{}", show::table(&headings[..columns], &rows));
             if let Some(cursor) = cursor {
                 note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));
             }
@@ -483,7 +486,12 @@ fn row(record: &Json) -> Vec<String> {
         "service",
     ];
     let cells = paths.iter().map(|path| show::member(record, path));
-    cells.chain([recovery::next_step(record), show::member(record, "reason")]).collect()
+    cells.chain([recovery::next_step(record), show::member(record, "reason"), request_of(record)]).collect()
+}
+
+/// The operation and key of a step's request. Empty for other records.
+pub(super) fn request_of(record: &Json) -> String {
+    ["step_of.operation", "step_of.key"].map(|path| show::member(record, path)).join(" ").trim().to_owned()
 }
 
 #[derive(Debug, Args)]

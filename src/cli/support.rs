@@ -86,9 +86,12 @@ fn row(record: &Json) -> Vec<String> {
     };
     let own = labels.iter().filter(|(name, _)| !matches!(name.as_str(), "method" | "path"));
     let labels: Vec<_> = own.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default())).collect();
-    let request = format!("{} {}", text("step_of.operation"), text("step_of.key"));
     let cells = ["since", "record.operation", "record.key", "record.principal"].map(text);
-    [state].into_iter().chain(cells).chain([show::printable(&labels.join(" ")), request.trim().to_owned()]).collect()
+    [state]
+        .into_iter()
+        .chain(cells)
+        .chain([show::printable(&labels.join(" ")), super::records::request_of(record)])
+        .collect()
 }
 
 #[derive(Debug, Args)]

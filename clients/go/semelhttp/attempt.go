@@ -170,9 +170,12 @@ func (a *attempt) finish(err error) {
 	isCancelled := semel.ErrorCode(err) == semel.CodeExpired
 	if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect && !isCancelled && !a.extras.Nested && !a.extras.Queued {
 		logger := a.logger.With("operation", a.claim.ID.Operation, "downstream_key", a.claim.DownstreamKey, "error", err)
-		if a.claim.OnFailure.MayRunAgain() {
+		switch {
+		case a.settings.Steps:
+			logger.Warn("semel: a request failed, and its retry goes on unless a step is held; see semel list --state indeterminate")
+		case a.claim.OnFailure.MayRunAgain():
 			logger.Warn("semel: a request failed, and its retry may run again")
-		} else {
+		default:
 			logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it")
 		}
 	}

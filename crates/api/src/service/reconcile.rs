@@ -120,7 +120,7 @@ pub(super) async fn resolve(
     };
     let verdict = match &request.verdict {
         Verdict::Completed(outcome) => {
-            replica.check_step_result(&target, &outcome.body.0)?;
+            replica.check_step_result(&target, outcome)?;
             let fence = fence_at(replica, &target, request.version).await?;
             command::Verdict::Completed(target.names.outcome(&target.record, fence, outcome))
         }

@@ -21,7 +21,7 @@ use super::{
     names::Names,
     recovery::AnswerRecovery,
     replica::{Replica, Target},
-    request::{ClaimRequest, RecordName},
+    request::{ClaimRequest, Outcome, RecordName},
     view,
 };
 use crate::auth::{Caller, Method};
@@ -78,12 +78,14 @@ impl<L: Log> Replica<L> {
     }
 
     /// A handler goes on with a step's verdict, which can't be changed. So mistyped JSON must not pass as text.
-    pub(super) fn check_step_result(&self, target: &Target, body: &[u8]) -> Result<(), Refusal> {
+    pub(super) fn check_step_result(&self, target: &Target, outcome: &Outcome) -> Result<(), Refusal> {
         let head = self.records.read().head(&target.record);
         let is_step = head.is_some_and(|head| head.grant().is_some_and(|grant| Terms::of(grant).step_of.is_some()));
-        if is_step && matches!(body.trim_ascii_start(), [b'{' | b'[' | b'"', ..]) && Json::parse(body).is_err() {
+        let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
+        if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
             return Err(Refusal::invalid(
-                "the step's result is not valid JSON; correct it, and resolve the step again",
+                "a step's result must be JSON, in which text has double quotes, as in \"ch_1\"; correct it, and resolve the \
+                 step again",
             ));
         }
         Ok(())
