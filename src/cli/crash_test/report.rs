@@ -185,7 +185,7 @@ impl Report {
         };
         self.say(&format!("\n{word}: {}, in {} s.", totals.join(", "), self.started.elapsed().as_secs()));
         if self.count(|verdict| verdict == Verdict::Held) > 0 {
-            self.say("A held request is safe, but a person or a resolver must settle it.");
+            self.say("What is held does not run twice. It waits until you resolve it.");
         }
     }
 
