@@ -48,7 +48,7 @@ const SAMPLE_RECORDS: usize = 128;
 /// Other routes that stand in for one without records.
 const SAMPLE_ROUTES: usize = 4;
 /// No request has this digest, which a cancelled record stores as its fingerprint.
-const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
+pub(crate) const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
 
 /// Names a key. The fields are described in `records.proto`.
 #[derive(Clone, PartialEq, Eq)]

@@ -11,10 +11,7 @@ use semel_core::{
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{Error, fail};
-use crate::service::{answer::Record, freeing::Freeing, search::downstream_uuid};
-
-/// The digest that `Cancel` stores in place of a request's.
-const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
+use crate::service::{answer::Record, freeing::Freeing, key_status::NO_REQUEST, search::downstream_uuid};
 
 /// A listed record.
 #[derive(Clone, Debug, PartialEq, Eq)]
