@@ -68,4 +68,4 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     for name, verdict in report["verdicts"].items():
         if verdict != "once":
             assert (verdict, name.startswith("kill-")) == ("held", True)
-            assert report["scenarios"][name]["detail"].startswith("mail is blocked")
+            assert report["scenarios"][name]["detail"].startswith("mail is held")

@@ -89,6 +89,12 @@ describe('run', { concurrency: true }, () => {
     assert.equal(await semel.records.get(params), undefined);
   });
 
+  it('names the time-out of an AbortSignal as the reason', async () => {
+    const params = fresh();
+    await assert.rejects(semel.run(params, () => Promise.reject(new DOMException('secret', 'TimeoutError'))));
+    assert.equal((await semel.records.get(params))?.reason, 'TimeoutError');
+  });
+
   it('holds the key after an error, until it is resolved', async () => {
     const params = { ...fresh(), waitMs: 30_000 };
     const failure = new Error(`timeout\n${'é'.repeat(2000)}`);

@@ -92,8 +92,7 @@ pub(super) fn judge(Evidence { runs, ending, unsettled, has_other_records }: &Ev
         format!("and {missing} did not happen")
     };
     let held = unsettled.iter().find(|record| record.is_held);
-    let blocked =
-        |open: &Unsettled| Finding::new(Verdict::Held, format!("{} is blocked, {state}", open.record.operation));
+    let blocked = |open: &Unsettled| Finding::new(Verdict::Held, format!("{} is held, {state}", open.record.operation));
     let (Ending::Final(reply) | Ending::GaveUp(reply, _)) = ending;
     let summary = reply.summary();
     match (ending, held) {

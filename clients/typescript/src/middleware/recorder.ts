@@ -230,7 +230,8 @@ export class Recorder {
     }
     if (isFirst) this.emit(claim.gaveUp ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp] : 'ran');
     if (!claim.decided && !claim.nested) {
-      const advice = (claim.onFailure ?? 'hold') === 'hold' ? LIST_HINT : 'A retry may run it again.';
+      const retry = 'A retry may run it again, unless `semel list --state indeterminate` shows a held step.';
+      const advice = (claim.onFailure ?? 'hold') === 'hold' ? LIST_HINT : retry;
       this.logger.warn(
         `semel: ${claim.record.operation} (fence ${claim.fence}) is indeterminate: ${JSON.stringify(failure)}. ${advice}`,
       );

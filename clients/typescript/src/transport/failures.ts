@@ -39,5 +39,8 @@ export function releaseReport(transport: Transport, record: RecordId, grant: Att
 
 /** What is stored about a handler's error. */
 export function failureReason({ storeErrorText }: Transport, error: unknown): string {
-  return storeErrorText ? messageOf(error) : Object.getPrototypeOf(Object(error))?.constructor?.name || 'Error';
+  if (storeErrorText) return messageOf(error);
+  // AbortSignal.timeout throws this, and its class alone would hide the cause.
+  if (error instanceof DOMException && error.name === 'TimeoutError') return error.name;
+  return Object.getPrototypeOf(Object(error))?.constructor?.name || 'Error';
 }

@@ -178,12 +178,14 @@ class Recorder:
 
     async def fail(self, reason: str, *, ended: bool) -> None:
         if not (self.claim._reported or self.claim._is_nested or self.claim._is_cancelled):
+            listing = "`semel list --state indeterminate`"
+            retry = f"a retry may run it again, unless {listing} shows a held step"
             log.warning(
                 "%s is indeterminate (%r, downstream key %s); %s",
                 self.claim.record["operation"],
                 reason,
                 self.claim.downstream_key,
-                "a retry may run it again" if self.claim._may_run_again else "see `semel list --state indeterminate`",
+                retry if self.claim._may_run_again else f"see {listing}",
             )
             await self.claim._suspend(reason, ended=ended)
         elif self.claim._is_nested:

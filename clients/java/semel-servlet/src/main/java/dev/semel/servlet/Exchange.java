@@ -390,7 +390,9 @@ final class Exchange implements AsyncListener {
     private void warnIndeterminate(String reason) {
         boolean held = claim.onFailure().orElse(OnFailure.HOLD) == OnFailure.HOLD;
         IdempotencyFilter.warn("A key of " + claim.id().operation() + " is indeterminate: " + reason
-                + (held ? ". Find it with `semel list --state indeterminate`." : ". A retry may run it again."));
+                + (held
+                        ? ". Find it with `semel list --state indeterminate`."
+                        : ". A retry may run it again, unless `semel list --state indeterminate` shows a held step."));
     }
 
     @Override
