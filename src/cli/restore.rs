@@ -187,7 +187,7 @@ impl Restore {
                 "semel: a restore with --gap-end, the time when the old cluster stopped, holds fewer new requests"
             );
         }
-        eprintln!("semel: cancellations among those writes are lost too, so their requests may run");
+        eprintln!("semel: a cancellation that never reached the backup is lost too, so its request may run");
         eprintln!(
             "semel: next, repeat any `cancel`, `token revoke` and `forget` that the backup missed, check that the \
              nodes' tokens.toml has no static token that you had deleted, and run `semel doctor`: it says when to \

@@ -1,11 +1,13 @@
 """What support does: find a request by its business name, ask what became of a key, and cancel it."""
 
+import os
+import subprocess
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 
 import pytest
-from kit import Ledger, Node, form, request, start_dev, start_mock, start_proxy, until, write_tokens
+from kit import SEMEL, WAIT_S, Ledger, Node, form, request, start_dev, start_mock, start_proxy, until, write_tokens
 
 SEALED = 'seal.key_file = "seal.keys"'
 
@@ -117,6 +119,36 @@ def test_a_mistake_in_the_name_is_not_reported_as_a_cancellation(node):
     assert "space" in cancel("POST /shop/orders", key, principal="ann ")
     assert "belong to users" in cancel("POST /invoices/77/pay", key)
     assert cancel("POST /invoices/77/pay", key, principal="ann") == "cancelled"
+    for slip in ["POST  /shop/orders", "POST shop/orders", "shop.orders", "POST /shop/ordres"]:
+        assert "some have `POST /shop/orders`" in cancel(slip, "new", principal="ann")
+    for other in ["DELETE /shop/orders", "POST /shop/refunds", "POST /invoices/78/pay"]:
+        assert cancel(other, "new", principal="ann") == "cancelled"
+
+    node.api("claim", {"record": {"operation": "checkout", "key": "guest"}, "request": 1})
+    assert "a guest has" in cancel("checkout", "guest", principal="ann")
+
+    request = {"operation": "shop.pay", "key": "k", "principal": "ann"}
+    claim = {"record": request, "request": 1, "steps": True, "formerly": [{"operation": "POST /pay"}]}
+    grant = node.api("claim", claim)
+    assert "stored under `shop.pay`" in cancel("POST /pay", "new", principal="ann")
+    step = {"record": {"operation": "debit", "key": grant["downstream_key"]}, "request": 1, "on_failure": "hold"}
+    node.api("claim", step | {"step_of": {"record": request, "fence": grant["fence"]}})
+    assert "is a step" in cancel("debit", "k")
+
+
+def test_a_cancellation_under_another_name_does_not_hide_the_request(node):
+    node.api("claim", {"record": {"operation": "pay", "key": "k", "principal": "ann"}, "request": 1})
+    assert node.api("cancel", {"record": {"operation": "charge", "key": "k"}})["state"] == "cancelled"
+    assert found(node, "k") == ["k", "k"]
+
+
+def test_a_closed_pipe_ends_a_command_quietly(node):
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [SEMEL, "status", "pay", "k", f"--endpoint={node.url}", f"--token={node.token('acme')}"]
+    done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, timeout=WAIT_S)
+    os.close(writer)
+    assert (done.returncode, done.stderr) == (141, b"")
 
 
 def test_a_principal_does_not_hide_the_keys_of_an_operation_that_has_none(node):

@@ -10,10 +10,11 @@ use semel_core::{
     id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
     records::{
         cancel::{Cancellation, Fate, is_barred},
-        command::Command,
+        command::{Command, RecordRef},
         former::{Identity, Reservation},
         late_report::PROOF_LEVEL,
         record::StateWord,
+        recovery::Terms,
         state::State,
     },
     refusal::{Code, Refusal},
@@ -25,7 +26,7 @@ use super::{
     Log,
     answer::Record,
     draft::Draft,
-    lookup, read,
+    lookup, misspelling, read,
     recovery::ClaimRecovery,
     replica::{Passed, Replica, Target},
     request::{ClaimRequest, Labels, Statement},
@@ -45,6 +46,8 @@ pub const CANCELLED: &str = "cancelled";
 const TRIES_MAX: u32 = 8;
 /// Records of an operation that show whether its keys have principals.
 const SAMPLE_RECORDS: usize = 128;
+/// Names of an operation without records that show where its requests are stored.
+const SAMPLE_POINTERS: usize = 8;
 /// Other routes that stand in for one without records.
 const SAMPLE_ROUTES: usize = 4;
 /// No request has this digest, which a cancelled record stores as its fingerprint.
@@ -95,6 +98,14 @@ fn route(operation: &str) -> Option<(&str, &str)> {
     is_route.then(|| (method, target.split('?').next().unwrap_or(target)))
 }
 
+fn is_pattern(path: &str) -> bool {
+    path.contains(['{', '<']) || path.contains("/:")
+}
+
+fn as_guest(id: &RecordId) -> RecordId {
+    RecordId { principal: Principal::parse("").expect("a principal may be empty"), ..id.clone() }
+}
+
 impl KeyRequest {
     /// Every name of the key, the one that was given first.
     fn names(&self, tenant: &Tenant) -> Result<Vec<RecordId>, Refusal> {
@@ -136,6 +147,7 @@ struct Sample {
     sampled: usize,
     with_principal: usize,
     of_webhooks: usize,
+    steps: usize,
 }
 
 impl Sample {
@@ -148,6 +160,7 @@ impl Sample {
                 let id = names.opened_id(other, &head.id)?;
                 sample.sampled += 1;
                 sample.with_principal += usize::from(!id.principal.as_str().is_empty());
+                sample.steps += usize::from(head.grant().is_some_and(|grant| Terms::of(grant).step_of.is_some()));
                 sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
             }
         }
@@ -195,10 +208,7 @@ impl<'a, L: Log> Named<'a, L> {
         let sample = Sample::of(replica, &names)?;
         if sample.sampled > 0 && sample.with_principal == 0 {
             // The route may have no principals at all, so a late request could come without this one.
-            let principal = Principal::parse("").expect("a principal may be empty");
-            for id in
-                names.iter().map(|one| RecordId { principal: principal.clone(), ..one.id.clone() }).collect::<Vec<_>>()
-            {
+            for id in names.iter().map(|one| as_guest(&one.id)).collect::<Vec<_>>() {
                 if names.iter().all(|known| known.id != id) {
                     names.push(Target::under(keys.clone(), id));
                 }
@@ -285,10 +295,24 @@ impl<'a, L: Log> Named<'a, L> {
         if texts.iter().any(|text| text.trim() != *text) {
             return Err(Refusal::invalid("the operation, key or principal starts or ends with a space; remove it"));
         }
+        if self.sample.sampled > 0 && self.sample.steps == self.sample.sampled {
+            return Err(Refusal::invalid("this operation is a step; give the operation and key of its request"));
+        }
+        let has_run_as_guest = |name: &Target| {
+            let guest = Target::under(name.names.clone(), as_guest(&name.id));
+            let head = self.replica.records.read().head(&guest.record);
+            guest.id != name.id && head.is_some_and(|head| head.grant().is_some_and(|grant| !is_barred(grant)))
+        };
+        if self.names.iter().any(has_run_as_guest) {
+            return Err(Refusal::invalid(
+                "this user has no such key, but a guest has; if that is the same customer, give an empty principal",
+            ));
+        }
         let sample = if self.sample.sampled == 0 { self.check_unused(given).await? } else { self.sample };
         if request.principal.is_none() && sample.sampled > 0 && sample.with_principal == sample.sampled {
             return Err(Refusal::invalid(
-                "keys like this one belong to users; give the user's id as principal, or an empty one for a guest",
+                "keys like this one belong to users; give the user's id as principal. Give an empty one only if a guest \
+                 sent the request",
             ));
         }
         Ok(())
@@ -310,16 +334,14 @@ impl<'a, L: Log> Named<'a, L> {
     /// Checks an operation that has no records. A path with an id is new for each id, so this returns a sample of the
     /// other routes.
     async fn check_unused(&self, given: &str) -> Result<Sample, Refusal> {
-        let is_pattern = |path: &str| path.contains(['{', '<']) || path.contains("/:");
         let (replica, own) = (self.replica, &self.names[0]);
         let path = route(given).map(|(_, path)| routes::fold(path.as_bytes()));
-        if route(given).map_or(given.starts_with('/') || given.contains("://"), |(_, path)| is_pattern(path)) {
-            return Err(Refusal::invalid(
-                "no record has this operation; give the request's method and path, such as `POST /orders/7/pay`, and \
-                 not a URL or its route's pattern",
-            ));
+        check_not_a_pattern(given)?;
+        if let Some(operation) = self.stored_under()? {
+            return Err(Refusal::invalid(format!(
+                "no record has this operation, because its requests are stored under `{operation}`; give that instead"
+            )));
         }
-        let Some(path) = path else { return Ok(Sample::default()) };
         let mut other_routes = Vec::new();
         let operations = lookup::operations(replica, &own.id.tenant, &own.names).await?;
         for operation in operations.into_iter().filter(|operation| self.caller.allows(operation)) {
@@ -327,9 +349,16 @@ impl<'a, L: Log> Named<'a, L> {
             let under = |name: &Target| {
                 Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
             };
+            if misspelling::resembles(given, operation.as_str()) && Sample::of(replica, &[under(own)])?.sampled > 0 {
+                return Err(Refusal::invalid(format!(
+                    "no record has this operation, but some have `{}`; check its spelling",
+                    operation.as_str()
+                )));
+            }
+            let Some(path) = &path else { continue };
             // The route may have an `operation` of its own, or be mounted under a prefix.
             let other_path = route(operation.as_str()).map(|(_, other)| other);
-            let may_be_meant = other_path.is_none_or(|other| is_pattern(other) || other.ends_with(&path));
+            let may_be_meant = other_path.is_none_or(|other| is_pattern(other) || other.ends_with(path));
             if may_be_meant && self.names.iter().any(|name| has_run(replica, &under(name))) {
                 return Err(Refusal::invalid(format!(
                     "no record has this operation, but the key has one under `{}`; give that as the operation",
@@ -343,6 +372,27 @@ impl<'a, L: Log> Named<'a, L> {
         Sample::of(replica, &other_routes)
     }
 
+    /// The operation that this one's names point to, as a route's path does if the route has an `operation`.
+    fn stored_under(&self) -> Result<Option<Operation>, Refusal> {
+        let state = self.replica.records.read();
+        let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
+        let operations: BTreeMap<_, _> = self.names.iter().map(|one| (one.record.operation, one)).collect();
+        for (operation, Target { names, record, .. }) in operations {
+            for (name, head) in state.heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found {
+                let holders = Reservation::of(&head).unwrap_or_default().holders(&*state, &name, state.globals().time);
+                for (holder, head) in holders.iter().filter(|(holder, _)| !is_own(holder)) {
+                    let other = names.opened_id(holder, &head.id)?.operation;
+                    // Another spelling of the path reserves the folded one, so a cancellation reaches it.
+                    let is_spelling = route(other.as_str()).is_some_and(|(_, path)| !is_pattern(path));
+                    if !is_spelling && self.caller.allows(&other) && head.grant().is_some_and(|it| !is_barred(it)) {
+                        return Ok(Some(other));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
     async fn propose(&self, reason: Option<&Statement>) -> Result<(), Refusal> {
         let (caller, own) = (self.caller, &self.names[0]);
         let evidence = reason.map_or(CANCELLED.to_owned(), |reason| format!("{CANCELLED}: {}", reason.as_str()));
@@ -354,6 +404,17 @@ impl<'a, L: Log> Named<'a, L> {
         let claim = draft.sealed(caller, own, false);
         self.replica.propose_by(caller, Command::Claim(claim)).await?.answer.map(drop)
     }
+}
+
+/// Checks the spelling of an operation that has no records.
+fn check_not_a_pattern(given: &str) -> Result<(), Refusal> {
+    if route(given).map_or(given.starts_with('/') || given.contains("://"), |(_, path)| is_pattern(path)) {
+        return Err(Refusal::invalid(
+            "no record has this operation; give the request's method and path, such as `POST /orders/7/pay`, and \
+             not a URL or its route's pattern",
+        ));
+    }
+    Ok(())
 }
 
 /// Whether a name has or points to a record that is not a cancellation.
@@ -376,15 +437,20 @@ pub(super) async fn key_status(
 ) -> Result<StatusAnswer, Refusal> {
     let Some(named) = Named::of(replica, caller, &request, (Method::Get, false)).await? else {
         let may_be_lost = replica.records.read().globals().doubt.is_some();
+        if may_be_lost {
+            check_not_a_pattern(&request.operations[0])?;
+        }
         let state = if may_be_lost { KeyState::Indeterminate } else { KeyState::NotStarted };
         return Ok(StatusAnswer { state, record: None, index: replica.position() });
     };
     for _ in 0..TRIES_MAX {
-        if let Some((answer, _)) = named.read().await? {
-            if matches!(answer.state, KeyState::NotStarted | KeyState::Cancelled) {
+        if let Some((answer, may_change)) = named.read().await? {
+            // In a quarantine too, this refuses the names that `cancel` would refuse. Dry runs rely on that.
+            let is_unknown = answer.record.is_none() && (may_change || answer.state == KeyState::NotStarted);
+            if is_unknown || matches!(answer.state, KeyState::NotStarted | KeyState::Cancelled) {
                 named.check_not_an_event()?;
             }
-            if answer.state == KeyState::NotStarted && answer.record.is_none() {
+            if is_unknown {
                 named.check_plausible(&request).await?;
             }
             return Ok(answer);

@@ -24,6 +24,7 @@ mod log;
 mod lookup;
 mod lost_report;
 mod mac;
+mod misspelling;
 mod names;
 mod node;
 mod open_keys;

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::{
     Log,
     answer::{ListAnswer, Record},
+    key_status::CANCELLED,
     list,
     lookup::{self, KeyQuery},
     names::Names,
@@ -194,8 +195,13 @@ pub(super) async fn find(
     let (started, tenant) = (Instant::now(), caller.tenant(request.tenant.as_ref())?);
     replica.log.barrier().await?;
     replica.judge(caller, Some(&tenant))?;
-    let mut answer =
-        ListAnswer { records: Vec::new(), cursor: None, index: replica.position(), is_in_quarantine: false };
+    let mut answer = ListAnswer {
+        records: Vec::new(),
+        cursor: None,
+        index: replica.position(),
+        is_in_quarantine: false,
+        gap_start: None,
+    };
     let Some(names) = replica.names_of(&tenant)? else { return Ok(answer) };
     // An Idempotency-Key header is often pasted with its quotes.
     let text = request.text.trim();
@@ -205,7 +211,9 @@ pub(super) async fn find(
         search.by_key(request.principal.as_deref(), &mut answer.records).await?;
         search.by_index(&mut answer.records).await?;
     }
-    if answer.records.is_empty() && request.scans {
+    // A cancellation under a wrong name must not hide the request that has run.
+    let is_cancellation = |record: &Record| record.reason.as_ref().is_some_and(|reason| reason.0 == CANCELLED);
+    if answer.records.iter().all(is_cancellation) && request.scans {
         answer.cursor = search.by_scan(request.cursor, started, &mut answer.records).await?;
     }
     answer.records.truncate(FOUND_MAX);

@@ -141,19 +141,27 @@ fn plan(state: &impl State, request: Request<'_>, is_gap_ahead: bool, now: Time)
         }
         Fate::Staged(_) | Fate::Recorded(_) => {}
     }
-    let is_uncertain = |head: &Head| is_gap_ahead || quarantine::may_hide_writes(state.globals(), head, now);
-    let found = records(state, request, now).into_iter();
-    let open: Vec<_> =
-        found.filter(|(_, head)| is_uncertain(head) && may_bar(head)).map(|(record, _)| record).collect();
+    let may_bar = |(record, head): &(RecordRef, Arc<Head>)| {
+        let (Stored::InProgress(grant) | Stored::Indeterminate((grant, _))) = &head.stored else { return false };
+        let (terms, globals) = (Terms::of(grant), state.globals());
+        let is_held = matches!(Standing::of(Some(head), now, globals), Standing::Indeterminate { .. });
+        let lacks_steps = is_held && terms.steps.as_ref().is_some_and(|steps| steps.may_lack_some(globals, grant));
+        let is_uncertain = is_gap_ahead || lacks_steps || quarantine::may_hide_writes(globals, head, now);
+        // A request that is known to have acted must be able to finish, and so must its steps.
+        let has_acted = terms.waiting.is_some() || has_finished_step(state, record, &terms, now);
+        is_uncertain && !has_acted && terms.step_of.is_none() && !terms.extras.is_cancelled
+    };
+    let open: Vec<_> = records(state, request, now).into_iter().filter(may_bar).map(|(record, _)| record).collect();
     if open.is_empty() { Plan::Nothing } else { Plan::Bar(open) }
 }
 
-/// A request that is known to have acted must be able to finish, and so must its steps.
-fn may_bar(head: &Head) -> bool {
-    let (Stored::InProgress(grant) | Stored::Indeterminate((grant, _))) = &head.stored else { return false };
-    let terms = Terms::of(grant);
-    let has_acted = terms.waiting.is_some() || terms.steps.is_some_and(|steps| !steps.started.is_empty());
-    !has_acted && terms.step_of.is_none() && !terms.extras.is_cancelled
+fn has_finished_step(state: &impl State, record: &RecordRef, terms: &Terms, now: Time) -> bool {
+    terms.steps.as_ref().is_some_and(|steps| steps.has_finished_one(state, &record.tenant, now))
+}
+
+/// Whether a pending cancellation keeps an open record from running. It came too late if a step turns out to have acted.
+pub(super) fn holds(state: &impl State, record: &RecordRef, terms: &Terms, now: Time) -> bool {
+    terms.extras.is_cancelled && !has_finished_step(state, record, terms, now)
 }
 
 /// Whether a cancellation would change anything.

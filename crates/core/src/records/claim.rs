@@ -22,7 +22,7 @@ use super::{
     recovery::{ClaimOptions, Declared, Held, RECOVERY_LEVEL, Recovery, Sender, Terms},
     search,
     state::State,
-    steps,
+    steps::{self, Steps},
 };
 use crate::{
     id::{Position, Time},
@@ -169,7 +169,7 @@ fn decided<'a>(
             return Ok(Decided::Answer(ClaimAnswer::New(Box::new(granted(head, grant, true)))));
         }
         // R37. A cancellation doesn't know its key's request, so it can neither replay to this one nor call it another.
-        (Relation::Conflict, Some((_, (_, grant)))) if is_barred(grant) => {
+        (Relation::Conflict, Some((_, (_, grant)))) if is_barred(grant) && Steps::of(grant).is_none() => {
             if let Standing::Completed { done, .. } = standing {
                 let (completed_at, evidence_until) = (Some(done.completed.at), Some(done.evidence_until));
                 let reason = ExpiredReason::Forgotten;

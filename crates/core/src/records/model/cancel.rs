@@ -64,8 +64,8 @@ impl Model {
     fn bar(&mut self, of: &RecordRef) {
         let Some((Word::Doubtful(doubtful), record)) = self.read(of) else { return };
         let grant = &record.grant;
-        let has_acted = grant.steps.as_ref().is_some_and(|steps| !steps.started.is_empty());
-        if self.may_hide_writes(of) && !has_acted && grant.step_of.is_none() && !grant.is_barred {
+        let is_uncertain = self.may_hide_writes(of) || (grant.steps.is_some() && self.follows_loss(grant));
+        if is_uncertain && !self.has_finished_step(grant) && grant.step_of.is_none() && !grant.is_barred {
             let mut record = Record { state: State::Doubtful(doubtful), ..record.clone() };
             record.grant.is_barred = true;
             record.note(self.now, "resolved", None);

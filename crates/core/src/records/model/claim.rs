@@ -81,7 +81,7 @@ impl Model {
                     || options.has_steps != grant.steps.is_some();
                 Ok(if is_ruled_out { Said::Refused(Code::InvalidArgument) } else { granted(record, true) })
             }
-            (Found::Conflict, _) if !grant.is_barred => {
+            (Found::Conflict, _) if !grant.is_barred || grant.steps.is_some() => {
                 Ok(Said::Conflict { state: word.state(), since: record.since(&word) })
             }
             (Found::Conflict, _) if let State::Done(done) = &record.state => Ok(Said::Expired {

@@ -37,7 +37,7 @@ impl Model {
             }
             operations.push(called.operation);
         }
-        if grant.is_barred {
+        if grant.is_barred && !self.has_finished_step(grant) {
             return Ok((None, None));
         }
         if may_retake && (declared.is_none() || self.level < 6) {
@@ -84,10 +84,9 @@ impl Model {
         let limit =
             |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
         let is_job = method.on_failure == OnFailure::Retry && grant.steps.is_none();
-        let has_finished_step =
-            self.steps_of(grant).any(|(.., word)| matches!(word, Word::Completed | Word::Expired { .. }));
+        let has_finished_step = self.has_finished_step(grant);
         if method.on_failure == OnFailure::Hold
-            || grant.is_barred
+            || (grant.is_barred && !has_finished_step)
             || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
             || (grant.steps.is_none() && operations.iter().any(|operation| failures >= limit(*operation)))
         {
@@ -110,6 +109,10 @@ impl Model {
         closes.is_none_or(|closes| at.max(self.now) + u64::from(lease_ms) < closes).then_some(at)
     }
 
+    pub(super) fn has_finished_step(&self, grant: &Grant) -> bool {
+        self.steps_of(grant).any(|(.., word)| matches!(word, Word::Completed | Word::Expired { .. }))
+    }
+
     /// Whether a resolver may send the request again now.
     pub(super) fn may_resend(&self, of: &RecordRef, grant: &Grant) -> bool {
         let Some(method) = grant.method else { return false };
@@ -118,7 +121,7 @@ impl Model {
         closes.is_some_and(|closes| self.now + u64::from(grant.lease_ms) < closes)
             && (!method.from_policy || inherited == Some(OnFailure::Resend))
             && !self.may_have_run_elsewhere(of, false)
-            && !grant.is_barred
+            && (!grant.is_barred || self.has_finished_step(grant))
     }
 
     /// Under `resend`: the time from which a request might arrive after the provider has forgotten its key.

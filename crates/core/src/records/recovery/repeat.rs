@@ -8,6 +8,7 @@ use crate::{
     id::{KeyedHash, Time},
     records::{
         apply::effective_of,
+        cancel,
         claim::Request,
         clocks::Clocks,
         command::{LapseRule, RecordRef},
@@ -129,7 +130,7 @@ impl<'a> Sender<'a> {
         let standing = Standing::of(Some(head), now, state.globals());
         let Some((_, grant)) = standing.present() else { return Held::Hold.into() };
         let mut terms = Terms::of(grant);
-        if terms.extras.is_cancelled {
+        if cancel::holds(state, self.record, &terms, now) {
             return Held::Hold.into();
         }
         let (since, tag) = match standing {

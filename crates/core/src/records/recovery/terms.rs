@@ -133,7 +133,7 @@ impl Terms {
             waiting: None,
             steps: before.steps.map(|steps| steps.after(globals, grant)).or(first.steps),
             step_of: first.step_of.or(before.step_of),
-            extras: before.extras,
+            extras: Extras { is_cancelled: false, ..before.extras },
         }
     }
 

@@ -70,7 +70,7 @@ impl Steps {
         Self { is_incomplete: self.may_lack_some(globals, grant), ..self }
     }
 
-    fn may_lack_some(&self, globals: &Globals, grant: &Grant) -> bool {
+    pub(super) fn may_lack_some(&self, globals: &Globals, grant: &Grant) -> bool {
         self.is_incomplete || grant.attempt == 0 || grant.granted.position < globals.fence_floor
     }
 
