@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use clap::Args;
-use semel_api::settle::{self, Held, Selection, parse_time};
+use semel_api::settle::{self, Held, Quarantine, Selection, parse_time};
 use semel_core::{id::Time, json::Json, limits};
 
 use super::{
@@ -60,11 +60,12 @@ pub(super) fn page(
     Ok((records, answer.member("cursor").and_then(Json::as_str).map(str::to_owned)))
 }
 
-/// Whether the cluster is in quarantine. `query` is any that the token may list.
-pub(super) fn is_in_quarantine(node: &Node, mut query: Members) -> Result<bool, Failure> {
+/// The cluster's quarantine, if it is in one. `query` is any that the token may list.
+pub(super) fn quarantine(node: &Node, mut query: Members) -> Result<Option<Quarantine>, Failure> {
     query.number("page_size", 1_u32);
     let answer = node.post("/v1/list", &query.json(), 0)?.json;
-    Ok(answer.member("in_quarantine") == Some(&Json::Bool(true)))
+    let gap_start = answer.member("gap_start").and_then(Json::as_str).map(parse_time).transpose()?;
+    Ok((answer.member("in_quarantine") == Some(&Json::Bool(true))).then_some(Quarantine { gap_start }))
 }
 
 fn for_each(

@@ -436,7 +436,7 @@ def test_after_a_restore_a_file_must_start_with_the_gap(box):
         flags = ["--match=key", "--operation=pay", "--rest-no-effect", "--rows=2", "--evidence=e", *BODY]
         shown = box.run("resolve", "--file=f.csv", f"--since={retried_at}", f"--as-of={plan['start_by']}", *flags)
         assert f"no later than {gap_start}" in shown.stdout
-        assert ("Lost requests: 1, such as key not-retried of pay" in shown.stdout) == is_in_quarantine
+        assert ("\n  key not-retried of pay\n" in shown.stdout) == is_in_quarantine
         assert totals(queue.rest(text, "key", since=gap_start)) == (1, 2, 0)
         box.run("cluster", "end-quarantine", *new.admin_flags())
 
@@ -621,8 +621,8 @@ class Shop:
         self.box, self.queue, self.operation, self.effects = box, Queue(box, node, "acme"), operation, []
         self.principal = user and hashlib.sha256(user.encode()).hexdigest()
 
-    def pay(self, key):
-        name = key, self.operation, self.principal
+    def pay(self, key, *rest_of_name):
+        name = key, *(rest_of_name or (self.operation, self.principal))
         claim = self.queue.call("claim", *name, request={"order": key}, lease_ms=1000, labels={"order": key})
         if claim["answer"] == "new":
             self.effects.append(key)
@@ -657,7 +657,7 @@ def test_a_lost_request_that_nobody_has_retried_does_not_run_after_the_quarantin
     assert queue.call("cancel", "half-done", "POST /orders", "ann")["state"] == "indeterminate"
     text = "key,principal\n" + "".join(f"{key},ann\n" for key in [*shop.effects, "lost-1"])
     if through == "cli":
-        plan = shop.dry_run(text)
+        plan = shop.dry_run(text, f"--since={LONG_AGO}")
         assert (totals(plan), plan["lost"], plan["unknown"]) == ((1, 0, 0), 3, 0)
         assert queue.held() == ["half-done", "retried"]
         for _ in range(2):
@@ -669,6 +669,7 @@ def test_a_lost_request_that_nobody_has_retried_does_not_run_after_the_quarantin
         assert "Lost requests: 3" in person.get(page).text
         person.post("/console/plan", f"csrf={person.csrf}&id={page.rpartition('=')[2]}")
         until(lambda: "Applied 4 of 4" in person.get(page).text, "the plan to be applied")
+        assert "Do not end the quarantine" in person.get(page).text
     assert queue.held() == []
     assert "the bank [line 4 of f.csv" in json.dumps(queue.call("history", "lost-1", "POST /orders", "ann"))
     assert [shop.dry_run(text)[name] for name in ("lost", "unknown", "plan")] == [0, 0, None]
@@ -684,7 +685,6 @@ def test_rows_that_lack_a_part_of_their_name_are_counted(box):
     kept = queue.call("get", "kept", "pay", shop.principal)["downstream_key"]
     for text, match in [
         ("key\nkept\nlost\n", "key"),
-        ("key,principal\nkept,ann\nlost,\n", "key"),
         ("order\nkept\nlost\n", "label.order=order"),
         (f"ref\n{kept}\n{uuid.uuid4()}\n", "downstream_key=ref"),
     ]:
@@ -722,6 +722,88 @@ def test_a_lost_request_is_recorded_only_on_sound_evidence(box):
     shop.end_quarantine()
     assert "the quarantine has ended" in queue.apply(status=1)["refused"][0]["detail"]
     assert queue.call("key-status", "late")["state"] == "not_started"
+
+
+def test_a_lost_key_that_looks_unlike_the_others_is_not_recorded(box):
+    shop = Shop(box)
+    shop.pay("00122")
+    shop.pay("123456789012345678")
+    queue = shop.lose("00123", "r4", "00124", "X9")
+    text = "key\nkept\n123\nR4\n00124\nX9\n223456789012345000\n"
+    plan = shop.dry_run(text, status=1)
+    assert (plan["lost"], lines(plan)) == (1, [3, 4, 6, 7])
+    assert "`00122`" in plan["problems"][0]["problem"] and "letter case" in plan["problems"][1]["problem"]
+    box.run("cancel", "pay", "X9", status=1)
+    assert shop.dry_run("key\nkept\n00123\nr4\n00124\nX9\n")["lost"] == 4
+    queue.apply()
+    shop.end_quarantine()
+    assert {shop.pay(key) for key in ("00123", "r4", "00124", "X9")} == {"expired"}
+
+
+def test_a_dry_run_lists_the_lost_keys_and_warns_of_a_late_export(box):
+    shop = Shop(box)
+    shop.pay("98")
+    queue = shop.lose()
+    gap_start, late = queue.node.status()["quarantine"]["gap_start"], now()
+    # A counter may get longer.
+    box.file("f.csv", "key\n" + "".join(f"{n}\n" for n in range(99, 201)))
+    command = ["resolve", "--file=f.csv", "--match=key", "--operation=pay", "--evidence=e"]
+    for since, is_covered in [([f"--since={gap_start}"], True), ([], False), ([f"--since={late}"], False)]:
+        shown = box.run(*command, *since).stdout
+        assert f"must start no later than {gap_start}" in shown
+        assert ("Do not end the quarantine" not in shown) == is_covered
+    assert "Check the spelling" in shown and "2 more, at the end of f.csv.plan" in shown
+    assert re.findall(r"  key (\d+) of pay", shown) == [str(n) for n in range(99, 199)]
+    for text in (shown, box.run("resolve", "--apply=f.csv.plan").stdout, queue.apply()["warning"]):
+        assert re.search(r"before --since \S+ are not covered. Do not end the quarantine", text)
+
+
+def test_a_guests_lost_request_is_recorded(box):
+    shop = Shop(box, user="ann")
+    shop.pay("kept", "mixed", "ann")
+    shop.pay("kept-too", "mixed", "")
+    queue = shop.lose()
+    text = "key,principal\nkept,ann\nlost,\n"
+    plan = shop.dry_run(text, status=1)
+    assert (plan["lost"], lines(plan)) == (0, [3]) and "--principal ''" in plan["problems"][0]["problem"]
+    assert shop.dry_run(text, "--principal=")["lost"] == queue.apply()["lost"] == 1
+    assert [shop.dry_run(text)[name] for name in ("lost", "unknown", "problem_count")] == [0, 0, 0]
+    shop.operation = "mixed"
+    assert shop.dry_run(text)["lost"] == queue.apply()["lost"] == 1
+    shop.end_quarantine()
+    assert [shop.pay("lost", operation, "") for operation in ("pay", "mixed")] == ["expired"] * 2
+
+
+def test_the_dry_run_of_a_step_leads_to_its_lost_requests(box):
+    shop = Shop(box, "mail")
+    shop.queue.hold_mail("held", "POST /buy", "ann")
+    queue = shop.lose()
+    text = "key,principal\nheld,ann\nlost,ann\n"
+    plan = shop.dry_run(text)
+    assert (totals(plan), plan["lost"], plan["unknown"]) == ((1, 0, 0), 0, 1)
+    assert "with --operation 'POST /buy'." in " ".join(plan["notes"])
+    queue.apply()
+    shop.operation = "POST /buy"
+    assert shop.dry_run(text)["lost"] == queue.apply()["lost"] == 1
+    shop.operation = "mail"
+    assert shop.dry_run(text)["unknown"] == 0
+
+
+def test_a_column_names_the_operation_of_each_lost_request(box):
+    shop = Shop(box, "POST /orders/1/pay", "ann")
+    queue = shop.lose()
+    shop.operation = "POST /orders/{n}/pay"
+    plan = shop.dry_run("key,principal\nlost,ann\n", status=1)
+    assert (plan["lost"], lines(plan)) == (0, [2]) and "column `operation`" in plan["problems"][0]["problem"]
+    rows = [("kept", 1), ("lost", 2), ("lost", 3), ("LOST", 4)]
+    text = "key,principal,operation\n" + "".join(f"{key},ann,POST /orders/{n}/pay\n" for key, n in rows)
+    box.file("f.csv", text + "other,ann,\n")
+    plan = queue.dry_run("--match=key", status=1)
+    assert (plan["lost"], plan["unknown"], lines(plan)) == (2, 0, [5, 6])
+    assert queue.apply()["lost"] == 2
+    shop.end_quarantine()
+    answers = [shop.pay("lost", f"POST /orders/{n}/pay", shop.principal) for n in (2, 3, 4)]
+    assert answers == ["expired", "expired", "new"]
 
 
 @pytest.mark.slow

@@ -3,7 +3,9 @@
 use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 
 use clap::Args;
-use semel_api::settle::{self, Draft, Matching, Options, Outcome, Page, Plan, Selection, Source, parse_time};
+use semel_api::settle::{
+    self, Draft, LOST_SHOWN_MAX, Matching, Options, Outcome, Page, Plan, Selection, Source, parse_time,
+};
 use semel_core::{
     id::{Operation, Time},
     json::Json,
@@ -95,7 +97,7 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
     };
     let held = || query("indeterminate", command.many.only_operation.as_deref());
     let records = queue::all(&node, held, &Selection::default())?;
-    let mut draft = Draft::new(source, records, queue::is_in_quarantine(&node, held())?).map_err(in_file)?;
+    let mut draft = Draft::new(source, records, queue::quarantine(&node, held())?).map_err(in_file)?;
     while let Some((wanted, cursor)) = draft.wanted_page() {
         let query = match wanted {
             Page::Completed(operation) => query("completed", Some(operation.as_str())),
@@ -182,10 +184,18 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
         lines.push(format!("Held ({}): {}: {}{more}", records.len(), why.text(), keys.join(", ")));
     }
     lines.extend(plan.notes());
+    lines.extend(plan.lost.iter().take(LOST_SHOWN_MAX).map(|lost| match lost.principal.as_str() {
+        "" => format!("  key {} of {}", lost.key, lost.operation),
+        principal => format!("  key {} of {} (principal {principal})", lost.key, lost.operation),
+    }));
+    if let Some(plan_path) = plan_path.as_ref().filter(|_| plan.lost.len() > LOST_SHOWN_MAX) {
+        lines.push(format!("  and {} more, at the end of {plan_path}", plan.lost.len() - LOST_SHOWN_MAX));
+    }
     lines.extend(plan.problems.iter().map(|(line, problem)| format!("{path}, line {line}: {problem}")));
     if plan.problem_count > plan.problems.len() {
         lines.push(format!("There are {} more problems.", plan.problem_count - plan.problems.len()));
     }
+    lines.extend(plan.warning.iter().map(|warning| format!("Warning: {warning}")));
     lines.push(match plan_path {
         Some(plan_path) => {
             format!(
@@ -222,6 +232,8 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
         ("start_by", plan.start_by.map_or(Json::Null, |at| Json::String(at.text()))),
         ("lost", number(plan.lost.len())),
         ("unknown", number(plan.unknown.unnamed + plan.unknown.unsure)),
+        ("notes", Json::Array(plan.notes().into_iter().map(Json::String).collect())),
+        ("warning", plan.warning.clone().map_or(Json::Null, Json::String)),
         ("plan", plan_path.map_or(Json::Null, Json::String)),
     ])
 }

@@ -14,7 +14,7 @@ const KEYS_MAX: usize = 256;
 pub(super) fn name(lost: &Lost, tenant: Option<&str>) -> Json {
     let mut members = Members::default();
     members.opt_text("tenant", lost.tenant.as_ref().map(|tenant| tenant.as_str()).or(tenant));
-    members.opt_text("principal", lost.principal.as_deref());
+    members.text("principal", &lost.principal);
     members.text("operation", lost.operation.as_str());
     members.text("key", lost.key.as_str());
     members.json()

@@ -1,8 +1,8 @@
 //! The file between a dry run and `semel resolve --apply`.
 //!
-//! It has one JSON object on each line. The first names the format, the cluster and the number of verdicts. Each other
-//! is the body of a `/v1/resolve` call with its own `request_id`, so applying a plan again changes nothing twice. That of
-//! a lost request has no `version`, because its record is made when the plan is applied.
+//! It has one JSON object on each line. The first names the format, the cluster, the number of verdicts and any warning.
+//! Each other is the body of a `/v1/resolve` call with its own `request_id`, so applying a plan again changes nothing
+//! twice. That of a lost request has no `version`, because its record is made when the plan is applied.
 
 use std::{
     collections::BTreeMap,
@@ -47,7 +47,8 @@ pub(super) fn write(path: &str, cluster_id: &str, tenant: Option<&str>, plan: &P
     let directory = Path::new(path).parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(directory).with_context(failed)?;
     let count = Json::u64_text(plan.verdicts() as u64);
-    let head = Json::object([("semel_plan", 1_u32.into()), ("cluster_id", cluster_id.into()), ("verdicts", count)]);
+    let head = [("semel_plan", 1_u32.into()), ("cluster_id", cluster_id.into()), ("verdicts", count)];
+    let head = Json::object(head.into_iter().chain(plan.warning.as_deref().map(|text| ("warning", text.into()))));
     let mut out = BufWriter::new(&mut file);
     let held = plan
         .entries
@@ -95,8 +96,8 @@ pub(super) fn quoted(path: &str) -> String {
     if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
-/// The cluster and the requests, each in the actor's name.
-fn read(path: &str, actor: &str) -> Result<(String, Vec<Json>), Failure> {
+/// The first line and the requests, each in the actor's name.
+fn read(path: &str, actor: &str) -> Result<(Json, Vec<Json>), Failure> {
     let bytes = read_input(path)?;
     if !bytes.starts_with(START) {
         return Err(Failure::Usage(format!("{path} is not a plan; make one with `semel resolve --file`")));
@@ -112,11 +113,12 @@ fn read(path: &str, actor: &str) -> Result<(String, Vec<Json>), Failure> {
     if show::member(&head, "verdicts") != lines.len().to_string() {
         return Err(damaged(lines.len() + 1));
     }
-    Ok((show::member(&head, "cluster_id"), lines))
+    Ok((head, lines))
 }
 
 pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) -> Result<(), Failure> {
-    let (cluster_id, requests) = read(path, &actor.unwrap_or_else(local_actor))?;
+    let (head, requests) = read(path, &actor.unwrap_or_else(local_actor))?;
+    let (cluster_id, warning) = (show::member(&head, "cluster_id"), head.member("warning").and_then(Json::as_str));
     let node = Node::of(connection)?.stateless();
     // A restored cluster has the same versions, and has lost what happened to the records since.
     match node.cluster_id() {
@@ -158,10 +160,14 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
         if !is_whole {
             println!("The refused records were not changed. --json lists them all; a new dry run plans them again.");
         }
+        if let Some(warning) = warning {
+            println!("Warning: {}", printable(warning));
+        }
     } else if result.is_ok() {
         let members =
             [("completed", completed.into()), ("no_effect", no_effect.into()), ("refused", Json::Array(refused))];
         let members = members.into_iter().chain(recorded.map(|count| ("lost", count.into())));
+        let members = members.chain(warning.map(|text| ("warning", text.into())));
         println!("{}", show::json(&Json::object(members).to_text()));
     }
     if result.is_err() {

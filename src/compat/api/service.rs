@@ -124,7 +124,7 @@ pub mod answer {
         } added {}
         ListAnswer {
             records: Vec<Record> => each, cursor: Option<String>, index: Position,
-        } added { is_in_quarantine }
+        } added { is_in_quarantine, gap_start }
         WatchAnswer {
             index: Position, reset: bool, indeterminate: Vec<Record> => each, gone: Vec<(RecordId, StateWord)>,
             more: bool,

@@ -26,7 +26,7 @@ use crate::{
     auth::{Caller, Method},
     http::admin::Observed,
     service::{Calls, key_status::KeyRequest},
-    settle::{Entry, Lost, Outcome, Plan, Recording},
+    settle::{Entry, LOST_SHOWN_MAX, Lost, Outcome, Plan, Recording},
 };
 
 /// Plans on a node, and of one tenant.
@@ -286,7 +286,7 @@ pub(super) fn is_final(refusal: &Refusal) -> bool {
 pub(super) fn key_request(tenant: &Tenant, lost: &Lost) -> KeyRequest {
     KeyRequest {
         tenant: Some(tenant.clone()),
-        principal: lost.principal.clone(),
+        principal: Some(lost.principal.clone()),
         operations: vec![lost.operation.to_string()],
         key: lost.key.clone(),
         reason: None,
@@ -332,6 +332,7 @@ fn summary(plan: &Plan) -> Markup {
                 ul { @for (line, problem) in &plan.problems { li.prose { "Line " (line) ": " (problem) } } }
             }
         }
+        @if let Some(warning) = &plan.warning { div.card.refused role="alert" { (warning) } }
         p id="rows" { "Rows: " strong { (count(plan.rows)) } ", of which " strong { (count(plan.unmatched)) } " match no held record." }
         @for note in plan.notes() { p { (note) } }
         div id="totals" { (table(["Operation", "Completed", "No effect", "Stay held"], groups)) }
@@ -345,8 +346,8 @@ fn details(plan: &Plan) -> Markup {
         entries.extend((entries.len() < SHOWN_MAX).then_some(entry));
     }
     let [completed, no_effect, _] = plan.totals();
-    let of = |all: usize| {
-        if all > SHOWN_MAX { format!(" (the first {SHOWN_MAX} of {})", count(all)) } else { String::new() }
+    let of = |all: usize, shown: usize| {
+        if all > shown { format!(" (the first {shown} of {})", count(all)) } else { String::new() }
     };
     let replay = |entry: &&Entry| {
         let (status, body) = entry.outcome.as_ref().map_or((0, &[][..]), |outcome| (outcome.status, &outcome.body));
@@ -366,15 +367,15 @@ fn details(plan: &Plan) -> Markup {
             }
         }
         @if let Some(entries) = shown.get(&false) {
-            h2 { "Completed" (of(completed)) }
+            h2 { "Completed" (of(completed, SHOWN_MAX)) }
             (table(["Key", "Status", "Body that retries get"], entries.iter().map(replay)))
         }
         @if !plan.lost.is_empty() {
-            h2 { "Lost requests" (of(plan.lost.len())) }
-            (table(["Key", "Operation"], plan.lost.iter().take(SHOWN_MAX).map(lost_cells)))
+            h2 { "Lost requests" (of(plan.lost.len(), LOST_SHOWN_MAX)) }
+            (table(["Key", "Operation"], plan.lost.iter().take(LOST_SHOWN_MAX).map(lost_cells)))
         }
         @if let Some(entries) = shown.get(&true) {
-            h2 { "No effect" (of(no_effect)) }
+            h2 { "No effect" (of(no_effect, SHOWN_MAX)) }
             (table(["Key", "Operation"], entries.iter().map(|entry| [key_link(&entry.id), operation(&entry.id.operation)])))
         }
     }

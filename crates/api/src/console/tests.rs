@@ -109,6 +109,7 @@ impl Calls for Fake {
             cursor: is_endless.then(|| "more".to_owned()),
             index: Position(12),
             is_in_quarantine: false,
+            gap_start: None,
         })
     }
     async fn investigate(&self, _: &Caller, _: InvestigateRequest) -> Result<Record, Refusal> {

@@ -19,7 +19,7 @@ use crate::{
     auth::Method,
     http::admin::Observed,
     service::{Calls, request::ListRequest},
-    settle::{self, Draft, Held, Options, Outcome, Plan, Selection, Source, Status},
+    settle::{self, Draft, Held, Options, Outcome, Plan, Quarantine, Selection, Source, Status},
 };
 
 impl<C: Calls, O: Observed> Console<C, O> {
@@ -52,9 +52,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let options = Options { file_name: name, written_at: self.node.time(), ..options(form)? };
         let source = off_thread(move || Source::read(&bytes, options)).await??;
         let held = self.all_held(caller, request.clone(), &Selection::default()).await?;
-        let is_in_quarantine =
-            self.calls.list(caller, ListRequest { page_size: 1, ..request.clone() }).await?.is_in_quarantine;
-        let mut draft = off_thread(move || Draft::new(source, held, is_in_quarantine)).await??;
+        let first = self.calls.list(caller, ListRequest { page_size: 1, ..request.clone() }).await?;
+        let quarantine = first.is_in_quarantine.then_some(Quarantine { gap_start: first.gap_start });
+        let mut draft = off_thread(move || Draft::new(source, held, quarantine)).await??;
         while let Some((wanted, cursor)) = draft.wanted_page() {
             let request = ListRequest { cursor, older_than_ms: None, ..request.clone() };
             let request = match wanted {

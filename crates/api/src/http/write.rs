@@ -260,7 +260,8 @@ impl ToJson for wire::ListAnswer {
     fn to_json(&self) -> Json {
         let members =
             [("records", list(&self.records)), ("cursor", text(self.cursor.as_ref())), ("index", number(self.index))];
-        Json::object(members.into_iter().chain(if_set([("in_quarantine", self.in_quarantine.into())])))
+        let quarantine = [("in_quarantine", self.in_quarantine.into()), ("gap_start", time(self.gap_start.as_ref()))];
+        Json::object(members.into_iter().chain(if_set(quarantine)))
     }
 }
 

@@ -282,7 +282,8 @@ impl From<ListAnswer> for wire::ListAnswer {
     fn from(page: ListAnswer) -> Self {
         let records = page.records.into_iter().map(Into::into).collect();
         let in_quarantine = page.is_in_quarantine.then_some(true);
-        wire::ListAnswer { records, cursor: page.cursor, index: page.index.0, in_quarantine }
+        let gap_start = page.gap_start.map(time);
+        wire::ListAnswer { records, cursor: page.cursor, index: page.index.0, in_quarantine, gap_start }
     }
 }
 

@@ -259,6 +259,8 @@ pub struct ListAnswer {
     pub index: Position,
     /// Whether requests may have run that have no record. Only a list says so.
     pub is_in_quarantine: bool,
+    /// In a quarantine: from when on they may have run, if that is known.
+    pub gap_start: Option<Time>,
 }
 
 /// A page of a record's history, oldest first.

@@ -56,11 +56,23 @@ pub(super) async fn list(
         if request.cursor.is_some() {
             return Err(invalid());
         }
-        let is_in_quarantine = replica.records.read().globals().doubt.is_some();
-        return Ok(ListAnswer { records: Vec::new(), cursor: None, index: replica.position(), is_in_quarantine });
+        let (is_in_quarantine, gap_start) = quarantine(&*replica.records.read());
+        return Ok(ListAnswer {
+            records: Vec::new(),
+            cursor: None,
+            index: replica.position(),
+            is_in_quarantine,
+            gap_start,
+        });
     };
     sweep_what_is_due(replica).await?;
     page(replica, caller, &request, &tenant, &names).await
+}
+
+/// Whether the cluster is in quarantine, and the start of its gap.
+fn quarantine(state: &impl State) -> (bool, Option<Time>) {
+    let is_on = state.globals().doubt.is_some();
+    (is_on, state.gap_start().filter(|_| is_on))
 }
 
 /// Has everything written down that was due when this was asked: the since index then holds states as read.
@@ -84,9 +96,9 @@ async fn page(
 ) -> Result<ListAnswer, Refusal> {
     let filter = question_bytes(request);
     let cursor = request.cursor.as_ref().map(|text| Cursor::parse(text, names, &filter)).transpose()?;
-    let (index, now, is_in_quarantine) = {
+    let (index, now, (is_in_quarantine, gap_start)) = {
         let state = replica.records.read();
-        (state.globals().position, state.globals().time, state.globals().doubt.is_some())
+        (state.globals().position, state.globals().time, quarantine(&*state))
     };
     let question = Question {
         caller,
@@ -105,7 +117,7 @@ async fn page(
         for (record, head, place) in examined {
             if records.len() >= request.page_size as usize {
                 let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
-                return Ok(ListAnswer { records, cursor, index, is_in_quarantine });
+                return Ok(ListAnswer { records, cursor, index, is_in_quarantine, gap_start });
             }
             last = Some(place);
             let (Some(head), of) = (head, (names, &record)) else { continue };
@@ -122,7 +134,7 @@ async fn page(
         }
     }
     let cursor = last.map(|place| Cursor { place, filter: &filter }.encode(names));
-    Ok(ListAnswer { records, cursor, index, is_in_quarantine })
+    Ok(ListAnswer { records, cursor, index, is_in_quarantine, gap_start })
 }
 
 /// The next records behind a place as they are now, and where it goes on, if it does. What is sealed is opened without the

@@ -1,7 +1,7 @@
 //! What spreadsheets do to a cell: how to prevent it, and how to recognize it.
 
 /// The digits that a spreadsheet keeps of a number.
-const DIGITS_KEPT: usize = 15;
+pub(super) const DIGITS_KEPT: usize = 15;
 /// How month names start in English, German, French, Spanish, Italian, Portuguese and Dutch.
 const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec mrz mai okt dez fev avr jui aou ene abr ago dic gen \
                       mag giu lug set ott out mrt maa mei";
@@ -52,7 +52,7 @@ pub(super) fn word(cell: &str) -> String {
     cell.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-fn is_digits(text: &str) -> bool {
+pub(super) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 

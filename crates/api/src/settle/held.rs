@@ -57,6 +57,14 @@ impl From<&Record> for Held {
     }
 }
 
+/// An operation with `*` for the ids in a route's path.
+pub(super) fn kind_of(operation: &str) -> String {
+    let is_version = |part: &str| part.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
+    let is_id = |at: usize, part: &str| at > 0 && part.contains(|c: char| c.is_ascii_digit()) && !is_version(part);
+    let parts = operation.split('/').enumerate().map(|(at, part)| if is_id(at, part) { "*" } else { part });
+    parts.collect::<Vec<_>>().join("/")
+}
+
 fn id_from_json(id: &Json) -> Option<RecordId> {
     let part = |name: &str| id.member(name)?.as_str();
     Some(RecordId {
@@ -133,11 +141,7 @@ impl Held {
 
     /// The operation of a step's request, with `*` for the ids in a route's path.
     pub(super) fn request_kind(&self) -> String {
-        let operation = self.request.as_ref().map_or("", |request| request.operation.as_str());
-        let is_version = |part: &str| part.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
-        let is_id = |at: usize, part: &str| at > 0 && part.contains(|c: char| c.is_ascii_digit()) && !is_version(part);
-        let parts = operation.split('/').enumerate().map(|(at, part)| if is_id(at, part) { "*" } else { part });
-        parts.collect::<Vec<_>>().join("/")
+        kind_of(self.request.as_ref().map_or("", |request| request.operation.as_str()))
     }
 
     pub(super) fn downstream_uuid(&self) -> String {

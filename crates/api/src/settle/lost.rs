@@ -1,17 +1,19 @@
 //! Rows that no record knows. In a quarantine they may be requests that the restore has lost and that nobody has retried
 //! yet, and the end of the quarantine would let that retry run (S9).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use semel_core::{
-    id::{Key, Operation, Position, RecordId, Tenant},
+    id::{Key, Operation, Position, RecordId, Tenant, Time},
     json::Json,
 };
 
 use super::{
     Error, Held, RECORDS_MAX, Source,
     cell::quoted,
+    held::kind_of,
     matching::Problems,
+    shape::Shapes,
     source::{Claim, Field},
     table::Row,
 };
@@ -22,6 +24,42 @@ use crate::service::{
 
 /// Pages of records that are searched for the rows that can't be looked up by key.
 const PAGES_MAX: usize = 200;
+/// Operations of a step's requests under which its rows are looked up.
+const REQUEST_OPERATIONS_MAX: usize = 8;
+
+/// The quarantine after a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quarantine {
+    /// From when on requests may be lost, if that is known.
+    pub gap_start: Option<Time>,
+}
+
+impl Quarantine {
+    pub(super) fn note(self) -> String {
+        let start = self.gap_start.map_or(
+            "before the restored backup's last write; the cluster does not know when its gap starts".to_owned(),
+            |at| format!("no later than {}, the start of the gap", at.text()),
+        );
+        format!("The cluster is in quarantine. To list every lost request, the export must start {start}.")
+    }
+
+    /// None if a file that starts at `since` covers the start of the gap.
+    pub(super) fn warning(self, since: Option<Time>) -> Option<String> {
+        let (since, gap) = match (since, self.gap_start) {
+            (Some(since), Some(gap)) if since <= gap => return None,
+            (since, gap) => (since.map(Time::text), gap.map(Time::text)),
+        };
+        let uncovered =
+            since.map_or("the file's start, which --since does not give,".to_owned(), |at| format!("--since ({at})"));
+        let advice = gap.map_or(
+            ", unless you know that the file starts before the restored backup's last write".to_owned(),
+            |at| format!("; first settle an export that starts with the gap, with --since {at}"),
+        );
+        Some(format!(
+            "Lost requests before {uncovered} are not covered. Do not end the quarantine on this evidence{advice}."
+        ))
+    }
+}
 
 /// A request that ran and has no record, named as `Cancel` takes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +68,8 @@ pub struct Lost {
     pub tenant: Option<Tenant>,
     /// The operation.
     pub operation: Operation,
-    /// None if the operation's keys have no principals.
-    pub principal: Option<String>,
+    /// Empty for a guest, and if the operation's keys have no principals.
+    pub principal: String,
     /// The key.
     pub key: Key,
     /// The justification.
@@ -115,16 +153,29 @@ pub struct Unknown {
     pub is_upper_bound: bool,
     /// Whether requests will be recorded although no row matches any record.
     pub is_unconfirmed: bool,
+    /// An operation under which requests will be recorded although it has no record.
+    pub unseen: Option<Operation>,
+    /// If the unnamed rows are about a step: an operation for each route or kind of request that has the step.
+    pub requests: Vec<Operation>,
 }
 
 impl Unknown {
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         let at_most = if self.is_upper_bound { "at most " } else { "" };
+        let ways: Vec<String> = self.requests.iter().map(way_to_name).collect();
+        let advice = if ways.is_empty() {
+            "match by key, with the requests' --operation or a column `operation`".to_owned()
+        } else {
+            let rows = if ways.len() > 1 { ", each time with only that operation's rows" } else { "" };
+            format!(
+                "repeat this dry run for the step's requests, matching by key, with {}{rows}",
+                ways.join(" and with ")
+            )
+        };
         let unnamed = format!(
             "Rows that ran and are unknown to the cluster: {at_most}{}. They may be requests that the restore has lost, \
-             and ending the quarantine lets their retries run again. To record them, match by key, with the requests' \
-             --operation, and --principal or a column `principal` if their keys have one. Otherwise keep the \
-             quarantine until nobody retries them.",
+             and ending the quarantine lets their retries run again. To record them, {advice}. Give --principal or a \
+             column `principal` if their keys have one. Otherwise keep the quarantine until nobody retries them.",
             self.unnamed
         );
         let unsure = format!(
@@ -135,27 +186,55 @@ impl Unknown {
         let unconfirmed = "No row matches any record, so check the operation, the principal and the column. A lost \
                            request that is recorded under a wrong name can still run again.";
         let notes = [(self.unnamed > 0, unnamed), (self.unsure > 0, unsure), (self.is_unconfirmed, unconfirmed.into())];
-        notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
+        let unseen = self.unseen.iter().map(|operation| {
+            format!("No request of {operation} was found. Check that it is the requests' operation, and not a step's.")
+        });
+        notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).chain(unseen)
     }
 }
 
-/// What the operation's records show of its keys.
+fn has_id(operation: &Operation) -> bool {
+    kind_of(operation.as_str()) != operation.as_str()
+}
+
+/// How a dry run is told the operation of requests like this one.
+fn way_to_name(operation: &Operation) -> String {
+    let word = format!("'{}'", operation.as_str().replace('\'', r"'\''"));
+    if has_id(operation) {
+        format!("each row's own operation, such as {word}, in a column `operation` and no --operation")
+    } else {
+        format!("--operation {word}")
+    }
+}
+
+/// What the records of an operation, or of a route with any id in its path, show of their keys.
 #[derive(Default)]
 struct Sample {
-    tenant: Option<Tenant>,
     records: usize,
+    /// For a step, its request's principal counts.
     with_principal: usize,
     has_step: bool,
+    /// The operations of the steps' requests, one of each kind.
+    requests: BTreeMap<String, Operation>,
+    shapes: Shapes,
+    /// Whether a row has an empty cell for its principal.
+    has_empty_cell: bool,
 }
 
 impl Sample {
     fn add(&mut self, record: &Held) {
-        self.tenant.get_or_insert_with(|| record.id.tenant.clone());
-        if !record.lacks_request {
-            self.records += 1;
-            self.with_principal += usize::from(!record.id.principal.as_str().is_empty());
-            self.has_step |= record.step_count.is_some();
+        self.records += 1;
+        self.with_principal +=
+            usize::from(!record.request.as_ref().unwrap_or(&record.id).principal.as_str().is_empty());
+        self.has_step |= record.step_count.is_some();
+        self.shapes.add(record.id.key.as_str());
+        if let Some(request) = record.request.as_ref().filter(|_| self.requests.len() < REQUEST_OPERATIONS_MAX) {
+            self.requests.entry(record.request_kind()).or_insert_with(|| request.operation.clone());
         }
+    }
+
+    fn has_guests(&self) -> bool {
+        self.with_principal < self.records
     }
 }
 
@@ -166,18 +245,28 @@ pub(super) struct Search {
     rows: BTreeMap<usize, Claim>,
     /// The same rows by the readings of their matched cell, and their operation if the file has that column.
     by_name: HashMap<(String, String), Vec<usize>>,
-    sample: Sample,
+    /// For the operations of the rows, by [`kind_of`].
+    samples: BTreeMap<String, Sample>,
+    tenant: Option<Tenant>,
     cursor: Option<String>,
     pages: usize,
     has_read_all: bool,
     has_found_one: bool,
     /// The lost requests with their lines.
     lost: Vec<(usize, Lost)>,
+    /// The lines whose keys may be damaged.
+    damaged: Vec<(usize, Error)>,
+    may_be_rounded: bool,
 }
 
 impl Source {
     fn principal_of<'a>(&'a self, row: &'a Row) -> Option<&'a str> {
         self.principal.map(|column| row.value(Some(column))).or(self.options.principal.as_deref())
+    }
+
+    /// Empty if the file is matched by downstream key, and no operation is chosen.
+    fn operation_of<'a>(&'a self, row: &'a Row) -> &'a str {
+        self.options.operation.as_ref().map_or(row.value(self.operation), Operation::as_str)
     }
 
     /// Whether a row is about the selected operation and principal.
@@ -191,28 +280,46 @@ impl Source {
 
 impl Search {
     pub(super) fn new(source: &Source, held: &[Held], rows: impl Iterator<Item = (usize, Claim)>) -> Self {
-        let mut search = Self::default();
-        held.iter().for_each(|record| search.sample.add(record));
+        let mut search = Self { may_be_rounded: source.may_be_rounded(), ..Self::default() };
         for (at, claim) in rows.filter(|(at, _)| source.selects(&source.table.rows[*at])) {
             let row = &source.table.rows[at];
             search.rows.insert(at, claim);
+            let sample = search.samples.entry(kind_of(source.operation_of(row))).or_default();
+            sample.has_empty_cell |= source.options.principal.is_none() && source.principal_of(row) == Some("");
             for name in HashSet::from(source.readings(row)) {
                 search.by_name.entry((name, row.value(source.operation).to_owned())).or_default().push(at);
             }
         }
+        held.iter().for_each(|record| search.learn(record));
         search
+    }
+
+    fn learn(&mut self, record: &Held) {
+        self.tenant.get_or_insert_with(|| record.id.tenant.clone());
+        if let Some(sample) =
+            self.samples.get_mut(&kind_of(record.id.operation.as_str())).filter(|_| !record.lacks_request)
+        {
+            sample.add(record);
+        }
+    }
+
+    fn sample(&self, source: &Source, at: usize) -> &Sample {
+        &self.samples[&kind_of(source.operation_of(&source.table.rows[at]))]
     }
 
     /// The cursor of the next page. One page is enough to learn what keys look like, if they can then be looked up.
     pub(super) fn wanted_page(&self, source: &Source) -> Option<Option<String>> {
-        let is_enough = self.pages > 0 && self.sample.records > 0 && self.operation(source).is_some();
+        let is_known = |it: &Sample| {
+            it.records > 0 && !it.has_step && self.has_keys(source, it) && (it.has_guests() || !it.has_empty_cell)
+        };
+        let is_enough = self.pages > 0 && self.samples.values().all(is_known);
         let is_done = self.rows.is_empty() || self.has_read_all || is_enough || self.pages == PAGES_MAX;
         (!is_done).then(|| self.cursor.clone())
     }
 
     pub(super) fn take_page(&mut self, source: &Source, records: &[Held], cursor: Option<String>) {
         for record in records {
-            self.sample.add(record);
+            self.learn(record);
             // An interrupted run has left it, so it still needs its verdict.
             if record.lacks_request && record.state == "indeterminate" {
                 continue;
@@ -235,54 +342,107 @@ impl Search {
         (self.pages, self.has_read_all, self.cursor) = (self.pages + 1, cursor.is_none(), cursor);
     }
 
-    /// The operation, if the rows give the rest of their requests' names. A step's key can't be derived here.
-    fn operation<'a>(&self, source: &'a Source) -> Option<&'a Operation> {
-        let Sample { records, with_principal, has_step, .. } = self.sample;
+    /// Whether the rows of a sample give their requests' keys and principals.
+    fn has_keys(&self, source: &Source, sample: &Sample) -> bool {
         let is_given = source.principal.is_some() || source.options.principal.is_some();
-        let knows_principal = is_given || records > 0 && with_principal == 0;
-        let is_named = source.field == Field::Key && knows_principal && !has_step && self.rows.len() <= RECORDS_MAX;
-        source.options.operation.as_ref().filter(|_| is_named)
+        let knows_principal = is_given || sample.records > 0 && sample.with_principal == 0;
+        source.field == Field::Key && knows_principal && self.rows.len() <= RECORDS_MAX
+    }
+
+    /// The requests that a row may be about: several only for a step, and none if the file does not tell.
+    fn requests(&self, source: &Source, at: usize) -> Result<Vec<Lost>, Error> {
+        let (row, sample) = (&source.table.rows[at], self.sample(source, at));
+        let key = Key::parse(row.value(Some(source.column))).ok().filter(|_| self.has_keys(source, sample));
+        let Some(key) = key else { return Ok(Vec::new()) };
+        let problem = |text: &str| Error(format!("{} has no record, and {text}", quoted(key.as_str())));
+        let operations = if sample.has_step {
+            sample.requests.values().filter(|operation| !has_id(operation)).cloned().collect()
+        } else {
+            let unusable = |error| problem(&format!("its operation is unusable ({error}); correct the row"));
+            vec![Operation::parse(source.operation_of(row)).map_err(unusable)?]
+        };
+        let principal = source.principal_of(row).unwrap_or_default();
+        if principal.is_empty() && source.options.principal.is_none() && !sample.has_guests() && !sample.has_step {
+            return Err(problem(
+                "its principal is empty, but no guest's key of its operation was found; fill in the cell, or record the \
+                 guests' rows first, by repeating the dry run with --principal ''",
+            ));
+        }
+        let lost = |operation| Lost {
+            tenant: self.tenant.clone(),
+            operation,
+            principal: principal.to_owned(),
+            key: key.clone(),
+            evidence: String::new(),
+        };
+        Ok(operations.into_iter().map(lost).collect())
     }
 
     /// The rows to look up, each with its request.
     pub(super) fn wanted_keys(&self, source: &Source) -> Vec<(usize, Lost)> {
-        let Some(operation) = self.operation(source) else { return Vec::new() };
-        let has_guests = self.sample.records == 0 || self.sample.with_principal < self.sample.records;
-        let named = |at: &usize| {
-            let row = &source.table.rows[*at];
-            let principal = source.principal_of(row);
-            // An empty cell is a missing value, unless some keys have no principal.
-            if source.principal.is_some() && principal == Some("") && !has_guests {
-                return None;
-            }
-            let lost = Lost {
-                tenant: self.sample.tenant.clone(),
-                operation: operation.clone(),
-                principal: principal.map(str::to_owned),
-                key: Key::parse(row.value(Some(source.column))).ok()?,
-                evidence: String::new(),
-            };
-            Some((*at, lost))
-        };
-        self.rows.keys().filter_map(named).collect()
+        let named = |at: usize| self.requests(source, at).unwrap_or_default().into_iter().map(move |lost| (at, lost));
+        self.rows.keys().copied().flat_map(named).collect()
+    }
+
+    /// Why the key of a row that has no record may be damaged (S10).
+    fn damage(&self, source: &Source, at: usize, key: &Key) -> Option<Error> {
+        let (difference, other) = self.sample(source, at).shapes.difference(key.as_str(), self.may_be_rounded)?;
+        Some(Error(format!(
+            "{} has no record, and its {difference} is unlike that of the other keys, such as {}. A spreadsheet may \
+             have changed it; use the original file. If the key is right, hold it with `semel cancel`, and repeat the \
+             dry run",
+            quoted(key.as_str()),
+            quoted(other)
+        )))
     }
 
     /// Takes the answers for [`Search::wanted_keys`], in its order. An error is the detail of a refusal.
     pub(super) fn take_keys(&mut self, source: &Source, answers: Vec<Result<Status, String>>, problems: &mut Problems) {
-        for ((at, lost), answer) in self.wanted_keys(source).into_iter().zip(answers) {
+        let wanted = self.wanted_keys(source);
+        let ran = self.rows.iter().filter(|(_, claim)| **claim == Claim::Completed);
+        let unusable: Vec<_> = ran.filter_map(|(at, _)| Some((*at, self.requests(source, *at).err()?))).collect();
+        for (at, problem) in unusable {
+            self.rows.remove(&at);
+            problems.add(source.table.rows[at].line, problem);
+        }
+        let found = answers.iter().flatten().filter_map(|status| status.record.as_ref());
+        for record in found.filter(|record| !record.lacks_request) {
+            if let Some(sample) = self.samples.get_mut(&kind_of(record.id.operation.as_str())) {
+                sample.shapes.add(record.id.key.as_str());
+            }
+        }
+        for ((at, lost), answer) in wanted.into_iter().zip(answers) {
+            // The row does not say which operation a step's request had, so it is never recorded on a guess.
+            if self.sample(source, at).has_step {
+                let stops_retry = |it: Status| it.record.is_some() && it.state != KeyState::NotStarted;
+                if answer.is_ok_and(stops_retry) {
+                    self.rows.remove(&at);
+                }
+                continue;
+            }
             let (row, has_run) = (&source.table.rows[at], self.rows[&at] == Claim::Completed);
             let has_request = answer.as_ref().is_ok_and(|it| it.record.as_ref().is_some_and(|it| !it.lacks_request));
             let state = answer.as_ref().map(|status| status.state).ok();
             let problem = |text: &str| Err(Error(format!("{}: {text}", quoted(lost.key.as_str()))));
             let found = match answer.map(|status| Recording::Ask.after(status)) {
-                Ok(Recording::Cancel) if !has_run => continue,
+                Ok(Recording::Cancel) | Err(_) if !has_run => continue,
                 _ if !has_run => Ok(None),
                 Ok(Recording::Cancel) if source.may_be_cut_off(row) => problem(
                     "the file ends there without a line break, so the key may be cut off; check it, and add one",
                 ),
-                Ok(Recording::Cancel | Recording::Resolve(..)) => source.evidence(Some(row)).map(Some),
+                Ok(Recording::Cancel) => match self.damage(source, at, &lost.key) {
+                    Some(damage) => {
+                        self.damaged.push((row.line, damage));
+                        Ok(None)
+                    }
+                    None => source.evidence(Some(row)).map(Some),
+                },
+                Ok(Recording::Resolve(..)) => source.evidence(Some(row)).map(Some),
                 Ok(Recording::Refused(why)) if state == Some(KeyState::NotStarted) => problem(why),
                 Ok(_) => Ok(None),
+                Err(detail) if source.operation.is_none() && self.sample(source, at).records == 0 => {
+                    problem(&format!("{detail}. Without --operation, a column `operation` can give each row its own"))
+                }
                 Err(detail) => problem(&detail),
             };
             self.rows.remove(&at);
@@ -294,14 +454,16 @@ impl Search {
         }
     }
 
-    /// Makes a problem of a lost request whose row resembles a held record, even one outside the selection. Its key may be
-    /// a damaged one.
+    /// Makes a problem of each lost request whose key may be a damaged one: it is unlike the other keys, or its row
+    /// resembles a held record, even one outside the selection. A line is named once.
     pub(super) fn doubt(&mut self, lines: &HashSet<usize>, problems: &mut Problems) {
-        for (line, lost) in self.lost.extract_if(.., |(line, _)| lines.contains(line)) {
+        let resembling = self.lost.extract_if(.., |(line, _)| lines.contains(line)).map(|(line, lost)| {
+            let key = quoted(lost.key.as_str());
+            (line, Error(format!("{key} has no record, but its row may mean a held one; correct the row")))
+        });
+        for (line, problem) in resembling.chain(self.damaged.drain(..)) {
             if problems.first.iter().all(|(known, _)| *known != line) {
-                let key = quoted(lost.key.as_str());
-                problems
-                    .add(line, Error(format!("{key} has no record, but its row may mean a held one; correct the row")));
+                problems.add(line, problem);
             }
         }
     }
@@ -309,13 +471,23 @@ impl Search {
     /// The lost requests, each once, and what remains.
     pub(super) fn finish(&self, source: &Source, has_match: bool) -> (Vec<Lost>, Unknown) {
         let (all, mut seen) = (self.lost.iter().map(|(_, lost)| lost), HashSet::new());
-        let lost: Vec<Lost> = all.filter(|lost| seen.insert((&lost.principal, lost.key.as_str()))).cloned().collect();
-        let unnamed = self.rows.values().filter(|claim| **claim == Claim::Completed).count();
+        let lost: Vec<Lost> = all
+            .filter(|lost| seen.insert((lost.operation.as_str(), &lost.principal, lost.key.as_str())))
+            .cloned()
+            .collect();
+        let ran = self.rows.iter().filter(|(_, claim)| **claim == Claim::Completed);
+        let samples: Vec<&Sample> = ran.map(|(at, _)| self.sample(source, *at)).collect();
+        let requests: BTreeSet<&Operation> = samples.iter().flat_map(|sample| sample.requests.values()).collect();
+        let is_looked_up = |sample: &Sample| self.has_keys(source, sample) && !sample.has_step;
+        let is_unseen = |operation: &&Operation| self.samples[&kind_of(operation.as_str())].records == 0;
         let unknown = Unknown {
-            unnamed,
-            unsure: self.rows.len() - unnamed,
-            is_upper_bound: !self.has_read_all && self.operation(source).is_none(),
+            unnamed: samples.len(),
+            unsure: self.rows.len() - samples.len(),
+            is_upper_bound: !self.has_read_all && !self.samples.values().all(is_looked_up)
+                || requests.iter().copied().any(has_id),
             is_unconfirmed: !lost.is_empty() && !self.has_found_one && !has_match,
+            unseen: lost.iter().map(|lost| &lost.operation).find(is_unseen).cloned(),
+            requests: requests.into_iter().take(REQUEST_OPERATIONS_MAX).cloned().collect(),
         };
         (lost, unknown)
     }

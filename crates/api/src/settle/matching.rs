@@ -100,6 +100,12 @@ impl Source {
         is_last && self.table.ends_abruptly && self.column + 1 == row.cells.len()
     }
 
+    /// False if the matched column has a long number that was not rounded.
+    pub(super) fn may_be_rounded(&self) -> bool {
+        let mut values = self.table.rows.iter().map(|row| row.value(Some(self.column)));
+        !values.any(|value| cell::long_number(value).is_some() && !value.ends_with('0'))
+    }
+
     /// The ways to read a row's matched cell, the most literal first.
     pub(super) fn readings(&self, row: &Row) -> [String; 2] {
         let (raw, value) = (row.raw(self.column), row.value(Some(self.column)));
@@ -163,8 +169,7 @@ impl<'a> Matcher<'a> {
             longest: source.table.rows.iter().map(|row| row.value(Some(source.column)).len()).max().unwrap_or(0),
             matches: Matches { findings: vec![Finding::default(); records.len()], ..Matches::default() },
         };
-        let mut values = source.table.rows.iter().map(|row| row.value(Some(source.column)));
-        let may_be_rounded = !values.any(|value| cell::long_number(value).is_some() && !value.ends_with('0'));
+        let may_be_rounded = source.may_be_rounded();
         for (at, record) in records.iter().enumerate() {
             let operation = source.operation.map_or("", |_| record.id.operation.as_str());
             for name in downstream_names(record) {

@@ -16,6 +16,7 @@
 //! - S7 absence counts only if the file starts no later than the first moment at which the request could have been sent
 //! - S8 a step goes by its request's key and labels only where they can't mean another step
 //! - S9 in a quarantine, a row that ran and has no record is recorded if the file gives its whole name, and else counted
+//! - S10 such a row is not recorded if its key looks unlike the operation's other keys
 
 mod cell;
 mod export;
@@ -24,6 +25,7 @@ mod lost;
 mod matching;
 mod outcome;
 mod plan;
+mod shape;
 mod source;
 mod table;
 #[cfg(test)]
@@ -31,7 +33,7 @@ mod tests;
 
 pub use export::export;
 pub use held::{Group, Held, Selection, parse_time};
-pub use lost::{Lost, Recording, Status, Unknown};
+pub use lost::{Lost, Quarantine, Recording, Status, Unknown};
 pub use outcome::Outcome;
 pub use plan::{Draft, Entry, Left, Page, Plan};
 pub use source::{Matching, Options, Source};
@@ -40,6 +42,8 @@ pub use source::{Matching, Options, Source};
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 /// Most records that are exported or planned at once.
 pub const RECORDS_MAX: usize = 100_000;
+/// Most lost requests that a dry run lists.
+pub const LOST_SHOWN_MAX: usize = 100;
 
 /// Why nothing can be planned. The text says what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use semel_core::id::{Operation, Position, RecordId, Time};
 
 use super::{
-    Error, Group, Held, Lost, Outcome, Source, Status, Unknown, fail,
+    Error, Group, Held, Lost, Outcome, Quarantine, Source, Status, Unknown, fail,
     lost::Search,
     matching::{self, Finding, Matches},
     source::{Claim, Field},
@@ -133,6 +133,10 @@ pub struct Plan {
     pub lost: Vec<Lost>,
     /// The rows that may be lost requests too, but can't be recorded.
     pub unknown: Unknown,
+    /// None outside a quarantine.
+    pub quarantine: Option<Quarantine>,
+    /// Why the quarantine must not be ended on this file. It is shown again when the plan has been applied.
+    pub warning: Option<String>,
 }
 
 impl Plan {
@@ -146,16 +150,16 @@ impl Plan {
         });
         let end =
             self.conclusive_at.map(|at| format!("A file that is complete up to {} would be new enough.", at.text()));
-        let lost = self.lost.first().map(|first| {
+        let lost = (!self.lost.is_empty()).then(|| {
             format!(
-                "Lost requests: {}, such as key {} of {}. They ran, and the restore has lost their records. They will be \
-                 recorded as completed, so their retries get 410 and don't run.",
-                self.lost.len(),
-                first.key,
-                first.operation
+                "Lost requests: {}. They ran, and the restore has lost their records. They will be recorded as \
+                 completed, so their retries get 410 and don't run. Check the spelling of each key below against your \
+                 application's: one that is recorded under another spelling can still run again.",
+                self.lost.len()
             )
         });
-        [start, end, lost].into_iter().flatten().chain(self.unknown.notes()).collect()
+        let gap = self.quarantine.map(Quarantine::note);
+        [start, end, gap].into_iter().flatten().chain(self.unknown.notes()).chain(lost).collect()
     }
 
     /// How many verdicts there are, with those on lost requests.
@@ -192,6 +196,7 @@ pub struct Draft {
     pages: [usize; 2],
     /// Empty outside a quarantine.
     search: Search,
+    quarantine: Option<Quarantine>,
 }
 
 enum Decision {
@@ -213,9 +218,9 @@ impl Draft {
     ///
     /// # Errors
     /// If another column fits better than the matched one.
-    pub fn new(source: Source, records: Vec<Held>, is_in_quarantine: bool) -> Result<Self, Error> {
+    pub fn new(source: Source, records: Vec<Held>, quarantine: Option<Quarantine>) -> Result<Self, Error> {
         let mut matches = matching::find(&source, &records)?;
-        let without_record = std::mem::take(&mut matches.without_record).into_iter().filter(|_| is_in_quarantine);
+        let without_record = std::mem::take(&mut matches.without_record).into_iter().filter(|_| quarantine.is_some());
         let search = Search::new(&source, &records, without_record);
         let selection = &source.options.selection;
         let listed =
@@ -232,7 +237,18 @@ impl Draft {
                 values.extend(source.readings(row).map(|name| (name, row.value(source.operation).to_owned())));
             }
         }
-        Ok(Self { source, records, matches, covered, unproven, values, cursor: None, pages: [0; 2], search })
+        Ok(Self {
+            source,
+            records,
+            matches,
+            covered,
+            unproven,
+            values,
+            cursor: None,
+            pages: [0; 2],
+            search,
+            quarantine,
+        })
     }
 
     /// The next page and its cursor, to pass to [`Draft::take_page`].
@@ -305,7 +321,8 @@ impl Draft {
         let (lost, unknown) = search.finish(&self.source, !self.covered.is_empty());
         let is_useless = unmatched == rows && self.covered.is_empty() && lost.is_empty();
         if is_useless && !decisions.is_empty() && problems.count == 0 {
-            let note: String = unknown.notes().map(|note| format!(". {}", note.trim_end_matches('.'))).collect();
+            let notes = unknown.notes().chain(self.quarantine.map(Quarantine::note));
+            let note: String = notes.map(|note| format!(". {}", note.trim_end_matches('.'))).collect();
             return fail(format!(
                 "none of the {rows} rows names a selected record in column {}; check the file, the column and the \
                  filters. If none of these requests ran, export them and fill in their verdicts{note}",
@@ -322,6 +339,8 @@ impl Draft {
             start_by: planner.start_by,
             lost,
             unknown,
+            quarantine: self.quarantine,
+            warning: self.quarantine.and_then(|it| it.warning(self.source.options.selection.since)),
             ..Plan::default()
         };
         for (record, decision) in decisions {
@@ -474,7 +493,7 @@ impl<'a> Planner<'a> {
         }
         if record.lacks_request {
             let RecordId { tenant, principal, operation, key } = record.id.clone();
-            let (tenant, principal) = (Some(tenant), Some(principal.to_string()));
+            let (tenant, principal) = (Some(tenant), principal.to_string());
             return Ok(Decision::Lost(Lost { tenant, operation, principal, key, evidence }));
         }
         // The row may be about an earlier request with the same key or label.

@@ -33,7 +33,7 @@ fn held(number: usize, key: &str) -> Held {
 
 fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> {
     let options = Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), ..options };
-    Draft::new(Source::read(file, options)?, records.to_vec(), false)?.plan()
+    Draft::new(Source::read(file, options)?, records.to_vec(), None)?.plan()
 }
 
 fn rest(matching: &str, rows: usize, as_of: u64) -> Options {

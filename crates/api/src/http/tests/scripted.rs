@@ -249,7 +249,7 @@ impl Calls for Scripted {
             Some("second") => (Vec::new(), None),
             Some(_) => return Err(Refusal::invalid("cursor: it was not given out by this cluster")),
         };
-        Ok(ListAnswer { records, cursor, index: Position(101), is_in_quarantine: false })
+        Ok(ListAnswer { records, cursor, index: Position(101), is_in_quarantine: false, gap_start: None })
     }
 
     async fn investigate(&self, _: &Caller, request: InvestigateRequest) -> Result<Record, Refusal> {
