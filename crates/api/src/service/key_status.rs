@@ -349,7 +349,12 @@ impl<'a, L: Log> Named<'a, L> {
             let under = |name: &Target| {
                 Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
             };
-            if misspelling::resembles(given, operation.as_str()) && Sample::of(replica, &[under(own)])?.sampled > 0 {
+            let folded = |operation| route(operation).map(|(method, path)| routes::canonical_operation(method, path));
+            let is_same_route = path.is_some() && folded(given) == folded(operation.as_str());
+            if !is_same_route
+                && misspelling::resembles(given, operation.as_str())
+                && Sample::of(replica, &[under(own)])?.sampled > 0
+            {
                 return Err(Refusal::invalid(format!(
                     "no record has this operation, but some have `{}`; check its spelling",
                     operation.as_str()
