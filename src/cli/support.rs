@@ -161,7 +161,7 @@ impl Cancel {
             "cancelled" => return Ok(()),
             "completed" => "its request has run",
             "in_progress" => "its request is running; ask again when that has ended",
-            _ => "its request may have taken effect; find out, resolve it, and cancel again",
+            _ => "its request may have taken effect; `semel get` shows what it waits for",
         };
         Err(anyhow!("the key is not cancelled, because {why}").into())
     }

@@ -119,9 +119,15 @@ def test_a_mistake_in_the_name_is_not_reported_as_a_cancellation(node):
     assert "space" in cancel("POST /shop/orders", key, principal="ann ")
     assert "belong to users" in cancel("POST /invoices/77/pay", key)
     assert cancel("POST /invoices/77/pay", key, principal="ann") == "cancelled"
-    for slip in ["POST  /shop/orders", "POST shop/orders", "shop.orders", "POST /shop/ordres"]:
+    for slip in ["POST  /shop/orders", "POST shop/orders", "shop.orders"]:
         assert "some have `POST /shop/orders`" in cancel(slip, "new", principal="ann")
-    for other in ["DELETE /shop/orders", "POST /shop/refunds", "POST /invoices/78/pay"]:
+    for slip in ["POST /shop/ordres", "POST /api/shop/orders"]:
+        assert "`POST /shop/orders`" in cancel(slip, key, principal="ann")
+    for number, operation in enumerate(["POST /buy", "POST /carts/abcd/pay", *["POST /v1/refunds"] * 4]):
+        node.api("claim", {"record": {"operation": operation, "key": f"k{number}", "principal": "ann"}, "request": 1})
+    for slip in ["POST /biy", "POST /v1/refund"]:
+        assert "check its spelling" in cancel(slip, "new", principal="ann")
+    for other in ["DELETE /shop/orders", "POST /shop/refunds", "POST /invoices/78/pay", "POST /carts/abce/pay"]:
         assert cancel(other, "new", principal="ann") == "cancelled"
 
     node.api("claim", {"record": {"operation": "checkout", "key": "guest"}, "request": 1})

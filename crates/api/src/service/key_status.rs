@@ -351,9 +351,9 @@ impl<'a, L: Log> Named<'a, L> {
             };
             let folded = |operation| route(operation).map(|(method, path)| routes::canonical_operation(method, path));
             let is_same_route = path.is_some() && folded(given) == folded(operation.as_str());
-            if !is_same_route
-                && misspelling::resembles(given, operation.as_str())
-                && Sample::of(replica, &[under(own)])?.sampled > 0
+            let has_key = || self.names.iter().any(|name| has_run(replica, &under(name)));
+            if let Some(records) = misspelling::records_to_suspect(given, operation.as_str()).filter(|_| !is_same_route)
+                && (Sample::of(replica, &[under(own)])?.sampled >= records || has_key())
             {
                 return Err(Refusal::invalid(format!(
                     "no record has this operation, but some have `{}`; check its spelling",
@@ -363,8 +363,9 @@ impl<'a, L: Log> Named<'a, L> {
             let Some(path) = &path else { continue };
             // The route may have an `operation` of its own, or be mounted under a prefix.
             let other_path = route(operation.as_str()).map(|(_, other)| other);
-            let may_be_meant = other_path.is_none_or(|other| is_pattern(other) || other.ends_with(path));
-            if may_be_meant && self.names.iter().any(|name| has_run(replica, &under(name))) {
+            let may_be_meant =
+                other_path.is_none_or(|other| is_pattern(other) || other.ends_with(path) || path.ends_with(other));
+            if may_be_meant && has_key() {
                 return Err(Refusal::invalid(format!(
                     "no record has this operation, but the key has one under `{}`; give that as the operation",
                     operation.as_str()
