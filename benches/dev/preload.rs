@@ -23,6 +23,7 @@ use semel::{
         records::OpenEngine,
     },
 };
+use semel_core::records::search::INDEX;
 
 use super::{
     Asked,
@@ -67,14 +68,16 @@ pub async fn preload(asked: &Asked, dir: &Path, records: u64) {
     }
 }
 
-/// Copies every record of a stopped node's store until it has at least `records`. All must be of one operation.
+/// Copies every record of a stopped node's store until it has at least `records`, and their search index entries with them.
 pub fn load_copies(store: &Path, records: u64) {
     let engines = EngineDirectory::new(store, EngineKind::Fjall);
     let old = OpenEngine::open(&engines).expect("the store opens");
     let rows: Vec<Row> = old.scan(&KeyRange::all()).and_then(Iterator::collect).expect("the store is read");
-    let heads: Vec<_> = rows.iter().filter(|(key, _)| key[0] == HEADS).collect();
-    assert!(!heads.is_empty(), "the store should be fjall's and hold records");
-    let times = records.div_ceil(heads.len() as u64).max(1);
+    let mut heads: Vec<_> = rows.iter().filter(|(key, _)| key[0] == HEADS).collect();
+    heads.sort_by_key(|(key, _)| split(key).1);
+    let originals = heads.iter().filter(|(key, _)| !split(key).0.ends_with(&INDEX.0)).count() as u64;
+    assert!(originals > 0, "the store should be fjall's and hold records");
+    let times = records.div_ceil(originals).max(1);
     let spacing = u128::MAX / u128::from(times) / heads.len() as u128;
     // Hashes ascend with the round and the original's number, and their low bits don't compress.
     let copy = &|(key, value): &Row, round: u64, original: usize| {
