@@ -134,7 +134,12 @@ def test_a_mistake_in_the_name_is_not_reported_as_a_cancellation(node):
     assert "a guest has" in cancel("checkout", "guest", principal="ann")
 
     request = {"operation": "shop.pay", "key": "k", "principal": "ann"}
-    claim = {"record": request, "request": 1, "steps": True, "formerly": [request | {"operation": "POST /pay"}]}
+    claim = {
+        "record": request,
+        "request": 1,
+        "steps": True,
+        "formerly": [request | {"operation": "POST /pay", "shared": True, "optional": True}],
+    }
     grant = node.api("claim", claim)
     assert "stored under `shop.pay`" in cancel("POST /pay", "new", principal="ann")
     step = {"record": {"operation": "debit", "key": grant["downstream_key"]}, "request": 1, "on_failure": "hold"}

@@ -384,7 +384,12 @@ impl<'a, L: Log> Named<'a, L> {
         let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
         let operations: BTreeMap<_, _> = self.names.iter().map(|one| (one.record.operation, one)).collect();
         for (operation, Target { names, record, .. }) in operations {
-            for (name, head) in state.heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found {
+            let pointers = state.heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found;
+            // Only an operation that is being renamed has an empty reservation. Requests look under that name too.
+            if pointers.iter().any(|(_, head)| Reservation::of(head) == Some(Reservation::default())) {
+                continue;
+            }
+            for (name, head) in pointers {
                 let holders = Reservation::of(&head).unwrap_or_default().holders(&*state, &name, state.globals().time);
                 for (holder, head) in holders.iter().filter(|(holder, _)| !is_own(holder)) {
                     let other = names.opened_id(holder, &head.id)?.operation;
