@@ -21,7 +21,7 @@ mod store;
 mod verdict;
 mod wire;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
@@ -31,6 +31,7 @@ use self::{
     report::Report,
     runner::Runner,
     settings::{Options, Settings},
+    store::Store,
 };
 use super::{client::StopSignals, failure::Failure};
 
@@ -66,6 +67,7 @@ pub(super) struct CrashTest {
 
 /// The range of seeds that are drawn: short enough to type.
 const SEED_MAX: u64 = 999_999;
+const NODE_STOP_MAX: Duration = Duration::from_secs(10);
 
 impl CrashTest {
     pub(super) fn run(self) -> Result<(), Failure> {
@@ -76,13 +78,18 @@ impl CrashTest {
             let runtime = tokio::runtime::Runtime::new().context("could not start the async runtime")?;
             let result = runtime.block_on(async {
                 let mut stop = StopSignals::install()?;
-                let run =
-                    async { Runner::new(&settings, &scratch.path).await?.run(&self.only, seed, &mut report).await };
+                let (store, node) = Store::start(&scratch.path.join("data")).await?;
+                let run = async {
+                    Runner::new(&settings, &scratch.path, store).await?.run(&self.only, seed, &mut report).await
+                };
                 // Dropping the runner stops its processes.
-                tokio::select! {
+                let result = tokio::select! {
                     result = Box::pin(run) => result,
                     _ = stop.next() => Err(anyhow::anyhow!("interrupted")),
-                }
+                };
+                // The result is known, so a node that is slow to stop must not delay it.
+                let _ = tokio::time::timeout(NODE_STOP_MAX, node.stop()).await;
+                result
             });
             runtime.shutdown_background();
             result

@@ -73,8 +73,7 @@ pub(super) struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub(super) async fn new(settings: &'a Settings, scratch: &'a Path) -> Result<Self> {
-        let store = Store::start(&scratch.join("data")).await?;
+    pub(super) async fn new(settings: &'a Settings, scratch: &'a Path, store: Store) -> Result<Self> {
         let first = Instance::new(settings, &store.endpoint(), scratch).await?;
         let counter = Counter { settings, shell: first.entrance().shell };
         Ok(Self {

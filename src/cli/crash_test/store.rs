@@ -75,11 +75,11 @@ pub(super) struct Store {
     clock: Arc<TestClock>,
     /// The unsettled records of earlier scenarios.
     earlier: HashSet<Record>,
-    _node: Node,
 }
 
 impl Store {
-    pub(super) async fn start(directory: &Path) -> Result<Self> {
+    /// Stop the node before removing `directory`, or its threads may create files there again.
+    pub(super) async fn start(directory: &Path) -> Result<(Self, Node)> {
         let any_port = || Some("127.0.0.1:0".to_owned());
         let source = Source::default().with(Overrides {
             data_dir: Some(directory.display().to_string()),
@@ -94,7 +94,7 @@ impl Store {
         let node = Node::start_in(config, world).await.context("could not start the temporary node")?;
         let api = connection(node.listen(), CALL_TIMEOUT)?;
         let relay = Relay::start(node.listen(), &api).await?;
-        Ok(Self { wire: Wire::new(relay.address).await?, relay, api, clock, earlier: HashSet::new(), _node: node })
+        Ok((Self { wire: Wire::new(relay.address).await?, relay, api, clock, earlier: HashSet::new() }, node))
     }
 
     pub(super) fn endpoint(&self) -> String {
