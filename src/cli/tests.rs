@@ -38,7 +38,7 @@ fn node(answers: &'static [(u16, &'static str)]) -> (String, thread::JoinHandle<
     (endpoint, served)
 }
 
-/// Node 4, which shows its status and readiness to whoever asks. It gives each POST this answer, and passes it on.
+/// A mock of node 4. It serves its status and readiness, and forwards each POST to the test after giving it this answer.
 fn ready_node(answer: &'static str) -> (String, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());

@@ -1,4 +1,4 @@
-//! What a held record shows to whoever wants to free it: the period that evidence must cover, and whether it can be freed.
+//! The fields of a held record that bulk settling reads: when it may have taken effect, and whether `no_effect` is refused.
 
 use std::collections::BTreeMap;
 
