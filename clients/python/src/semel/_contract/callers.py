@@ -13,6 +13,8 @@ from .settings import Settings
 
 SCHEME = 3
 
+_GUEST = values(b"guest")
+
 
 def bind(settings: Settings, request: Request, resolved: Resolved, identity: Identity) -> Identity:
     """Adds scheme 3 where the principal depends on the request. Raises `Problem`."""
@@ -23,7 +25,7 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
     if settings.steps and (is_placeholder or not principal):
         raise Problem(rules.PROBLEM_PRINCIPAL_MISSING)
     if not principal:
-        caller = values(b"guest")
+        caller = _GUEST
     elif is_placeholder:
         caller = values(b"placeholder") + fields(credentials(settings, request))
     else:
@@ -39,5 +41,12 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
             is_own = (prefix == rules.CALLER_USER_KEY_PREFIX) == bool(principal)
             side = name._replace(principal=None, key=prefix + suffix)
             formerly.append(Former(side, reserve=is_own, shared=is_own, optional=True))
-    bound = Fingerprint(SCHEME, digest(b"c", values(identity.fingerprint.digest), caller))
-    return identity._replace(formerly=formerly, bound=bound)
+    return identity._replace(formerly=formerly, bound=_bound(identity.fingerprint, caller))
+
+
+def bound_to_guest(fingerprint: Fingerprint) -> Fingerprint:
+    return _bound(fingerprint, _GUEST)
+
+
+def _bound(fingerprint: Fingerprint, caller: bytes) -> Fingerprint:
+    return Fingerprint(SCHEME, digest(b"c", values(fingerprint.digest), caller))

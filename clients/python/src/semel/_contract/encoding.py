@@ -33,6 +33,8 @@ def _items(headers: Headers, name: str) -> list[str]:
 
 def codings(headers: Headers) -> list[str]:
     """In the order in which they were applied."""
+    if "content-encoding" not in headers and "grpc-encoding" not in headers:
+        return []
     is_grpc = headers.media_type.partition("+")[0] == "application/grpc"
     inner = [_PER_MESSAGE + name for name in _items(headers, "grpc-encoding") if is_grpc and name != "identity"]
     return inner + [name for name in _items(headers, "content-encoding") if name != "identity"]
@@ -40,11 +42,17 @@ def codings(headers: Headers) -> list[str]:
 
 def accepts(request: Headers, response: Headers) -> bool:
     """Whether the client can read the response. Without Accept-Encoding it accepts no coding."""
+    applied = codings(response)
+    return not applied or accepted(request, applied) == applied
+
+
+def accepted(request: Headers, offered: Sequence[str]) -> list[str]:
+    """Those of the codings that the client can read."""
     listed: dict[str, bool] = {_PER_MESSAGE + name: True for name in _items(request, "grpc-accept-encoding")}
     for item in _items(request, "accept-encoding"):
         name, _, weight = item.partition(";")
         listed.setdefault(name.strip(), not re.fullmatch(r"q=(0+(\.0*)?|\.0+)", weight.strip()))
-    return all(listed.get(name, listed.get("*") and not name.startswith(_PER_MESSAGE)) for name in codings(response))
+    return [name for name in offered if listed.get(name, listed.get("*") and not name.startswith(_PER_MESSAGE))]
 
 
 def read_body(headers: Headers, raw: bytes, bytes_max: int) -> Body:

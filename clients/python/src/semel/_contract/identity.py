@@ -16,7 +16,7 @@ from .forms import Field
 from .message import Request, is_printable
 from .options import TENANT, OptionError
 from .problems import Problem
-from .scheme2 import digest, fingerprinter, header_fields
+from .scheme2 import Fingerprinter, digest, fingerprinter, header_fields
 from .settings import Settings
 from .subscriber import scoped_key
 
@@ -64,6 +64,8 @@ class Identity(NamedTuple):
     formerly: Sequence[Former]
     #: The fingerprint without any credentials.
     content: Fingerprint
+    #: Gives the fingerprint with other credentials, and does not read the body again.
+    fingerprint_with: Fingerprinter
     #: What the claim compares in place of `fingerprint`, if anything. Receipts keep that one.
     bound: Fingerprint | None = None
 
@@ -140,7 +142,13 @@ def identify(
         for one in legacy:
             keep = reserve and bool(one.fingerprints) and needed <= set(one.covers)
             formerly.append(Former(one.name, one.fingerprints, reserve, keep, shared=True, optional=True))
-    return Identity(resolved.tenant or None, name, fingerprint, formerly, fingerprint_with([]))
+    return Identity(resolved.tenant or None, name, fingerprint, formerly, fingerprint_with([]), fingerprint_with)
+
+
+def without_principal(settings: Settings, request: Request, identity: Identity) -> tuple[Name, Fingerprint]:
+    """The name and fingerprint that `identify` gives the same request if it has no principal."""
+    found = [] if settings.shared else credentials(settings, request)
+    return identity.name._replace(principal=None), identity.fingerprint_with(found)
 
 
 def _derived_operations(settings: Settings, request: Request, current: str) -> list[str]:

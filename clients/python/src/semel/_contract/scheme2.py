@@ -16,6 +16,8 @@ from .settings import Settings
 
 SCHEME = 2
 
+Fingerprinter = Callable[[Sequence[Field]], Fingerprint]
+
 
 def digest(form: bytes, *content: bytes) -> bytes:
     return hashlib.sha256(b"".join((b"semel-fp\x02", form, *content))).digest()
@@ -33,7 +35,7 @@ def header_fields(headers: Headers, names: Iterable[str]) -> bytes:
     return fields([(name.encode(), headers.joined(name)) for name in sorted(names) if name in headers])
 
 
-def fingerprinter(settings: Settings, request: Request, body: Body) -> Callable[[Sequence[Field]], Fingerprint]:
+def fingerprinter(settings: Settings, request: Request, body: Body) -> Fingerprinter:
     """Hashes the body once, and returns the request's fingerprint as a function of its credentials."""
     if settings.fingerprint == "none":
         return lambda credentials: Fingerprint(SCHEME, digest(b"k", fields(credentials)))
@@ -47,7 +49,12 @@ def fingerprinter(settings: Settings, request: Request, body: Body) -> Callable[
     )
     head += header_fields(request.headers, chosen) + header_fields(request.headers, rules.SCHEME2_SELECTORS)
     tail = values(_body_digest(settings, request.headers, body))
-    return lambda credentials: Fingerprint(SCHEME, digest(b"h", head, fields(credentials), tail))
+
+    def fingerprint_with(credentials: Sequence[Field]) -> Fingerprint:
+        return Fingerprint(SCHEME, digest(b"h", head, fields(credentials), tail))
+
+    content = fingerprint_with(())
+    return lambda credentials: fingerprint_with(credentials) if credentials else content
 
 
 def form_digest(text: bytes) -> bytes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
 import hashlib
 import inspect
 import io
@@ -20,7 +19,17 @@ from .._claims import writes
 from .._claims.owner import Owner
 from .._contract import answers, callers, claims, first_sent, keys, message, paths, redirects, rules
 from .._contract.encoding import Body, codings, read_body
-from .._contract.identity import Former, Identity, Legacy, Name, Resolved, binds_credentials, identify, principal_text
+from .._contract.identity import (
+    Former,
+    Identity,
+    Legacy,
+    Name,
+    Resolved,
+    binds_credentials,
+    identify,
+    principal_text,
+    without_principal,
+)
 from .._contract.options import OptionError
 from .._contract.problems import Problem
 from .._telemetry import continuing
@@ -223,15 +232,13 @@ class Engine:
         identity = callers.bind(settings, request, scope, identity)
         if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
             return identity
-        anonymous = scope._replace(principal=None)
-        outer = identify(settings, request, body, key, anonymous)
+        outer, fingerprint = without_principal(settings, request, identity)
         # A route with steps refuses guests, but the middleware that it replaces did not.
-        bound = callers.bind(dataclasses.replace(settings, steps=False), request, anonymous, outer).bound
-        digests = [outer.fingerprint, *([bound] if bound else ())]
-        [released] = self._legacy(incoming, body.raw, key, anonymous)
+        digests = [fingerprint, callers.bound_to_guest(fingerprint)] if identity.bound else [fingerprint]
+        [released] = self._legacy(incoming, body.raw, key, scope._replace(principal=None))
         added = [
             Former(name, fingerprints, settings.upgrade == "rolling", shared=True, optional=True)
-            for name, fingerprints in ((outer.name, digests), (released.name, released.fingerprints))
+            for name, fingerprints in ((outer, digests), (released.name, released.fingerprints))
         ]
         return identity._replace(formerly=[*identity.formerly, *added])
 
@@ -344,8 +351,17 @@ def _sendable(response: message.Response) -> Response:
 
 
 def _to_wire(former: Former, default_principal: str | None) -> Answer:
-    name = former.name._replace(principal=former.name.principal or default_principal)
-    return given(**{**former._asdict(), **name._asdict(), "name": None, "fingerprints": prints(former.fingerprints)})
+    return given(
+        operation=former.name.operation,
+        principal=former.name.principal or default_principal,
+        key=former.name.key,
+        fingerprints=prints(former.fingerprints),
+        reserve=former.reserve,
+        keep_fingerprints=former.keep_fingerprints,
+        shared=former.shared,
+        optional=former.optional,
+        window_s=former.window_s,
+    )
 
 
 def _from_wire(answer: Answer) -> answers.Answer:

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote_to_bytes
 from .._claims.commits import Commits
 from .._claims.owner import Owner
 from .._contract import paths, rules
-from .._contract.encoding import accepts
+from .._contract.encoding import accepted
 from .._contract.message import Headers, Request, wire_bytes
 from . import legacy
 from .gateway import Message, asgi_headers, asgi_lines, to_asgi_lines, wsgi_headers
@@ -43,8 +43,7 @@ class Incoming(ABC):
         headers = self.sent.headers
         if rules.HEADER_CLAIM in headers:
             self._set_header(rules.HEADER_CLAIM, None)
-        offered = [name for name in ("gzip", "deflate") if accepts(headers, Headers([("content-encoding", name)]))]
-        self._set_header("accept-encoding", ", ".join(offered) or "identity")
+        self._set_header("accept-encoding", ", ".join(accepted(headers, ("gzip", "deflate"))) or "identity")
 
     @abstractmethod
     def _read(self) -> Request: ...

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from email.message import Message
 from email.parser import HeaderParser
 from email.utils import collapse_rfc2231_value
+from functools import cached_property
 from urllib.parse import parse_qsl, quote, urlencode
 
 from ..fingerprint import Fingerprint, FingerprintError, Part
@@ -42,8 +43,10 @@ class Request:
     root: str
     query: bytes
     headers: dict[str, str]
+    #: The latest arguments and result of `_body_fingerprint`. A request is named with and without its principal.
+    _hashed: tuple[object, Fingerprint] | None = None
 
-    @property
+    @cached_property
     def operation(self) -> str:
         """The same for every spelling of a path. The fingerprint has the exact path, so another spelling conflicts."""
         name = f"{self.method} {quote(canonical_path(self.path), errors='backslashreplace')}"
@@ -63,7 +66,9 @@ class Request:
         if "cookie" in chosen:
             cookies = (cookie.strip() for cookie in chosen["cookie"].split(";"))
             chosen["cookie"] = "; ".join(sorted(cookies, key=lambda cookie: cookie.partition("=")[0]))
-        content = self._body_fingerprint(body, ignore, limit)
+        if self._hashed is None or self._hashed[0] != (body, ignore, limit):
+            self._hashed = (body, ignore, limit), self._body_fingerprint(body, ignore, limit)
+        _, content = self._hashed
         return Fingerprint.http(self.method, self.quoted_path, normal_form(self.query) or None, chosen.items(), content)
 
     def _body_fingerprint(self, body: bytes, ignore: Sequence[str], limit: int) -> Fingerprint:
