@@ -16,6 +16,7 @@ from typing import Any, Callable, Dict, Iterator, Mapping, Optional, Tuple, Unio
 from ..errors import ClusterChanged, ConfigurationError, Lost, ProtocolError, Refused, SemelError, TimedOut, Unreachable
 from ..errors import refused as refusal_of
 from .cluster import Cluster
+from .connections import Connection, TlsConnection
 from .groups import Group
 from .nodes import Node, Nodes
 from .settings import Tls, Token
@@ -179,11 +180,11 @@ class Transport:
         timeout = max(0.001, min(CONNECT_S, until - time.monotonic()))
         if node.scheme == "https":
             assert self._tls is not None
-            connection: http.client.HTTPConnection = http.client.HTTPSConnection(
+            connection: http.client.HTTPConnection = TlsConnection(
                 node.host, node.port, timeout=timeout, context=self._tls.current()
             )
         else:
-            connection = http.client.HTTPConnection(node.host, node.port, timeout=timeout)
+            connection = Connection(node.host, node.port, timeout=timeout)
         try:
             connection.connect()
             assert connection.sock is not None
