@@ -121,6 +121,15 @@ class Aio(ClientTest, unittest.IsolatedAsyncioTestCase):
             cancelled.set()
         self.assertEqual((fake.paths, fake.connections), (["claim", "begin", "complete", "complete"], 2))
 
+    async def test_closing_waits_for_a_cancelled_report_of_a_shared_client(self):
+        fake = self.serve(lambda before, path, body: LOSE if before in (2, 3) else granted(body))
+        with semel.Client(fake.endpoint) as blocking:
+            async with semel.AsyncClient(blocking) as client:
+                task = asyncio.create_task(client.run("op", "k", lambda _: task.cancel(), request=1))
+                with self.assertRaises(asyncio.CancelledError):
+                    await task
+            self.assertEqual(fake.paths, ["claim", "begin", "complete", "complete", "complete"])
+
     async def test_an_unanswered_call_is_unknown_and_an_unsent_one_is_not(self):
         for reply in [SILENCE, LOSE, HALF]:
             async with semel.AsyncClient(self.serve(lambda *_, reply=reply: reply).endpoint, deadline_s=0.7) as client:

@@ -43,6 +43,8 @@ class AsyncClient(AsyncRunner):
         await self._finish_tasks()
         if self._owns_blocking:
             await asyncio.to_thread(self.blocking._close, since)
+        else:
+            await self.blocking._reports.wait_until_empty(since, asyncio.sleep)
         await self._transport.close()
 
     async def _drain(self) -> None:

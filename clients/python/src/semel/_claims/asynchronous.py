@@ -154,11 +154,11 @@ class AsyncOnce:
 
 
 class AsyncClaim(Owner):
-    """A record that this attempt owns. See `semel.Claim`. Cancellation does not interrupt its final report."""
+    """A record that this attempt owns. See `semel.Claim`. A cancelled report goes on in the background."""
 
     def __init__(self, client: AsyncRunner, record: dict[str, Any], grant: Answer, sent_at: float) -> None:
         super().__init__(client.blocking, client.records, asyncio.Lock(), record, grant, sent_at)
-        self._runner, self._spawn = client, client._spawn
+        self._runner = client
 
     async def begin(self) -> None:
         """Says that an effect is about to start. If this raises, start nothing."""
@@ -202,17 +202,6 @@ class AsyncClaim(Owner):
             self._stop_renewing()  # The coroutine is being destroyed and cannot await.
         else:
             await self._exit(error)
-
-    async def _report(self, verb: str, **fields: Any) -> None:
-        task = self._spawn(super()._report(verb, **fields))
-        # A loop that shuts down may cancel the task before its first step.
-        task.add_done_callback(lambda _: self._queue(verb, fields) if task.cancelled() else task.exception())
-        try:
-            await asyncio.shield(task)
-        except asyncio.CancelledError:
-            # The report goes on in the background, and no other may be sent in its place.
-            self._stop_renewing()
-            raise
 
 
 class AsyncRecords(Commands[Coroutine[Any, Any, Answer]]):

@@ -181,6 +181,11 @@ class ReportQueue:
             for fields in owner._log_fields():
                 log.error("shutting down before an attempt is recorded: %s", fields)
 
+    async def wait_until_empty(self, since: float, sleep: Sleep) -> None:
+        """Waits as long as `drain` would, and leaves the remaining reports in the queue."""
+        while self._sizes and time.monotonic() < since + self.drain_timeout_s:
+            await resolved(sleep(PAUSE_S_MIN))
+
     def _others_running(self) -> list[Running]:
         return [owner for owner, thread in self.running.copy().items() if thread != threading.get_ident()]
 
