@@ -7,7 +7,7 @@
     <version>0.4.0</version>
   </parent>
   <artifactId>semel-bench</artifactId>
-  <description>Compares the SDK with PostgreSQL and Redis clients. Run it with ./compare.</description>
+  <description>The application that benches/routes/run measures</description>
 
   <properties>
     <module.name>dev.semel.bench</module.name>
@@ -17,24 +17,20 @@
   <dependencies>
     <dependency>
       <groupId>dev.semel</groupId>
-      <artifactId>semel-client</artifactId>
+      <artifactId>semel-spring-boot-starter</artifactId>
       <version>${project.version}</version>
     </dependency>
     <dependency>
-      <groupId>com.zaxxer</groupId>
-      <artifactId>HikariCP</artifactId>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-jdbc</artifactId>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
     </dependency>
     <dependency>
-      <groupId>redis.clients</groupId>
-      <artifactId>jedis</artifactId>
-    </dependency>
-    <dependency>
-      <groupId>org.slf4j</groupId>
-      <artifactId>slf4j-nop</artifactId>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-web</artifactId>
     </dependency>
   </dependencies>
 
@@ -50,7 +46,6 @@
               <goal>copy-dependencies</goal>
             </goals>
             <configuration>
-              <excludeGroupIds>dev.semel</excludeGroupIds>
               <stripVersion>true</stripVersion>
               <overWriteReleases>true</overWriteReleases>
             </configuration>
