@@ -305,7 +305,8 @@ fn an_unavailable_service_is_asked_again_and_then_given_up() {
 
 #[test]
 fn nobody_there_is_exit_status_3() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = semel_testkit::Port::local();
+    let free = closed.address();
     assert_eq!(status(&["get", "charge", "k", "--endpoint", &format!("http://{free}")]), 3);
     let (endpoint, served) = node(&[(200, "<html>")]);
     assert_eq!(status(&["get", "charge", "k", "--endpoint", &endpoint]), 3);
@@ -424,7 +425,8 @@ fn a_change_waits_for_a_leader_and_a_refusal_ends_it() {
 
 #[test]
 fn the_first_endpoint_that_answers_says_how_the_cluster_stands() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = semel_testkit::Port::local();
+    let free = closed.address();
     let (endpoint, served) = node(&[(200, r#"{"node_id":1,"cluster_id":null,"role":"unformed","members":[]}"#)]);
     let both = format!("http://{free},{endpoint}");
     assert_eq!(status(&["cluster", "status", "--admin-endpoint", &both]), 0);

@@ -353,7 +353,7 @@ def plain(line: str) -> str:
 
 
 #: Where pages look for ports next: each somewhere else, those of other processes too.
-BASES = iter(range(20_000 + os.getpid() * 37 % 20_000, 60_000, 41))
+BASES = iter(range(12_000 + os.getpid() * 37 % 10_000, 31_000, 41))
 
 
 def free_ports() -> int:

@@ -29,11 +29,13 @@ os.environ["SEMEL_BIN"] = str(BINARY)
 
 
 def port() -> int:
-    """A port that was free a moment ago."""
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        found: int = one.getsockname()[1]
-        return found
+    """A port that refuses connections until a test listens on it. The system gives it to no other process."""
+    holder = socket.socket()
+    atexit.register(holder.close)
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    found: int = holder.getsockname()[1]
+    return found
 
 
 def scratch(prefix: str) -> str:

@@ -118,8 +118,9 @@ async fn items_in_flight_at_a_broken_stream_are_repeated_on_the_next() {
 
 #[tokio::test]
 async fn a_server_that_comes_back_is_found_again() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let port = semel_testkit::Port::local();
+    let address = port.address();
+    let listener = TcpListener::bind(address).await.unwrap();
     let first = serve_on(listener, |call, _| usual(call)).await;
     let client = first.client().await;
     client.get(get("before")).await.unwrap();
@@ -147,7 +148,8 @@ async fn a_server_that_comes_back_is_found_again() {
 
 #[tokio::test]
 async fn a_node_that_is_down_is_left_for_the_next() {
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = semel_testkit::Port::local();
+    let nobody = closed.address();
     let server = serve(|call, _| usual(call)).await;
     let endpoints = format!("http://{nobody},{}", server.endpoint());
     Client::connect(endpoints).await.unwrap().get(get("k")).await.unwrap();
@@ -159,7 +161,8 @@ async fn a_node_that_is_down_is_left_for_the_next() {
 
 #[tokio::test]
 async fn what_was_never_sent_has_no_effect() {
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = semel_testkit::Port::local();
+    let nobody = closed.address();
     let builder = Client::builder().endpoint(format!("http://{nobody}")).deadline(Duration::from_secs(1));
     let client = builder.connect_lazy().unwrap();
     for error in [
@@ -323,7 +326,8 @@ async fn while_no_leader_is_known_any_node_will_do() {
 
 #[tokio::test]
 async fn a_leader_out_of_reach_is_reached_through_the_others() {
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = semel_testkit::Port::local();
+    let nobody = closed.address();
     let server = serve(|call, _| usual(call)).await;
     server.follow(Some(format!("http://{nobody}")));
     let client = server.client().await;

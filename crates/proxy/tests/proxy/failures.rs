@@ -21,9 +21,8 @@ async fn stays_open(setting: &Setting, key: &str) {
 
 #[tokio::test]
 async fn without_a_connection_the_key_is_free() {
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = closed.local_addr().unwrap();
-    drop(closed);
+    let closed = semel_testkit::Port::local();
+    let address = closed.address();
     let setting = Setting::at("", Upstream::counting().await, &format!("http://{address}")).await;
     let reply = setting.order("k").await;
     assert_eq!(reply.refusal(), (502, "upstream_unreachable".to_owned()));

@@ -231,9 +231,8 @@ async fn everything_goes_in_http_2_where_the_file_says_so() {
 
 #[tokio::test]
 async fn without_a_connection_a_call_says_so_as_grpc_does() {
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", closed.local_addr().unwrap());
-    drop(closed);
+    let closed = semel_testkit::Port::local();
+    let url = format!("http://{}", closed.address());
     let setting = Setting::at("", Upstream::counting().await, &url).await;
     let listen = setting.serving.listen();
     for key in [Some("k"), None] {
