@@ -8,28 +8,43 @@ import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A client's daemon threads. They end when idle, so claims that outlive {@code close} are still renewed. */
 final class Background {
     private static final int MAX_RENEWALS = 32;
     private static final int IDLE_SECONDS = 10;
     private static final long MIN_RENEWAL_NANOS = 30_000_000;
+    private static final ScheduledThreadPoolExecutor TIMER =
+            new ScheduledThreadPoolExecutor(1, task -> detached(task, "semel-timer"));
+    private static final AtomicBoolean HAS_TICK = new AtomicBoolean();
 
-    private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(1, Background::daemon);
     // Each open claim has at most one entry in this queue.
     private final ThreadPoolExecutor renewals = new ThreadPoolExecutor(MAX_RENEWALS, MAX_RENEWALS,
             IDLE_SECONDS, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), Background::daemon);
 
+    static {
+        TIMER.setRemoveOnCancelPolicy(true);
+        TIMER.setKeepAliveTime(IDLE_SECONDS, TimeUnit.SECONDS);
+        TIMER.allowCoreThreadTimeOut(true);
+    }
+
     Background() {
-        timer.setRemoveOnCancelPolicy(true);
-        timer.setKeepAliveTime(IDLE_SECONDS, TimeUnit.SECONDS);
-        timer.allowCoreThreadTimeOut(true);
         renewals.allowCoreThreadTimeOut(true);
     }
 
     Future<?> scheduleRenewal(Lease lease, Runnable renew) {
         long delay = Math.max(lease.nanosUntilRenewal(), MIN_RENEWAL_NANOS);
-        return timer.schedule(() -> renewals.execute(renew), delay, TimeUnit.NANOSECONDS);
+        return schedule(() -> renewals.execute(renew), delay);
+    }
+
+    /** The task must not block, because all clients share the timer's thread. */
+    static Future<?> schedule(Runnable task, long delayNanos) {
+        // A task that becomes the earliest wakes that thread. Nearly all are due after this tick, and get cancelled.
+        if (HAS_TICK.compareAndSet(false, true)) {
+            TIMER.schedule(() -> HAS_TICK.set(false), 1, TimeUnit.SECONDS);
+        }
+        return TIMER.schedule(task, delayNanos, TimeUnit.NANOSECONDS);
     }
 
     /** Sends a report whose failure is safe, and must not hide the exception that led to it. */
@@ -41,14 +56,17 @@ final class Background {
         }
     }
 
-    /** Starts each task at once, on a thread that inherits no caller's thread-local values. */
+    /** Starts each task at once. */
     static ExecutorService cachedPool() {
-        return new ThreadPoolExecutor(
-                0, Integer.MAX_VALUE, IDLE_SECONDS, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> {
-                    Thread thread = new Thread(null, task, "semel-sender", 0, false);
-                    thread.setDaemon(true);
-                    return thread;
-                });
+        return new ThreadPoolExecutor(0, Integer.MAX_VALUE, IDLE_SECONDS, TimeUnit.SECONDS, new SynchronousQueue<>(),
+                task -> detached(task, "semel-sender"));
+    }
+
+    /** A thread that inherits no caller's thread-local values. */
+    private static Thread detached(Runnable task, String name) {
+        Thread thread = new Thread(null, task, name, 0, false);
+        thread.setDaemon(true);
+        return thread;
     }
 
     static Thread daemon(Runnable task) {

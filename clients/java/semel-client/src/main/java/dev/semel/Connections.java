@@ -3,27 +3,22 @@ package dev.semel;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
+import java.net.ProxySelector;
 import java.nio.file.Path;
-import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
-import java.util.Optional;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 
-/** The connection pool. It is replaced when a PEM file changes, which is checked at most once a second. */
+/** Replaces the connection pool when a PEM file changes, which is checked at most once a second. */
 final class Connections {
-    private static final Duration CONNECT_TIMEOUT = Duration.ofSeconds(3);
     private static final long REFRESH_NANOS = 1_000_000_000;
 
     private final List<Path> files;
     private final Supplier<SSLContext> tls;
     private List<Fingerprint> contents;
-    private HttpClient http;
+    private ConnectionPool pool;
     private long checkedAt = System.nanoTime();
 
     private Connections(List<Path> files, Supplier<SSLContext> tls) {
@@ -42,12 +37,11 @@ final class Connections {
                 () -> CredentialFiles.sslContext(ca, certificate, key));
     }
 
-    HttpResponse<byte[]> send(HttpRequest.Builder request, long deadline) throws IOException, InterruptedException {
-        request.timeout(Duration.ofNanos(Math.max(1, deadline - System.nanoTime())));
-        return get().send(request.build(), head -> new BoundedBody(deadline));
+    Response send(Outgoing.Request request, long deadline) throws IOException, InterruptedException {
+        return get().send(request, deadline);
     }
 
-    private synchronized HttpClient get() {
+    private synchronized ConnectionPool get() {
         if (System.nanoTime() - checkedAt > REFRESH_NANOS) {
             checkedAt = System.nanoTime();
             try {
@@ -56,17 +50,14 @@ final class Connections {
                 Log.warn("Keeping the previous certificates. " + e.getMessage());
             }
         }
-        return http;
+        return pool;
     }
 
     private void load() {
         List<Fingerprint> current =
                 files.stream().map(file -> Fingerprint.ofBytes(CredentialFiles.text(file).getBytes(UTF_8))).toList();
         if (!current.equals(contents)) {
-            HttpClient.Builder builder =
-                    HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).connectTimeout(CONNECT_TIMEOUT);
-            Optional.ofNullable(tls.get()).ifPresent(builder::sslContext);
-            http = builder.build();
+            pool = new ConnectionPool(tls.get(), ProxySelector.getDefault());
             contents = current;
         }
     }

@@ -2,7 +2,7 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.net.URI;
-import java.net.http.HttpRequest;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.function.Supplier;
 
@@ -10,21 +10,27 @@ import java.util.function.Supplier;
 record Outgoing(Target target, String verb, Supplier<JsonNode> body, Map<String, String> trace, long deadline) {
     /** Everything that calls must have in common to share a request. The token may be null. */
     record Target(URI node, String token, boolean noForward) {
-        HttpRequest.Builder request(String verb, String contentType, byte[] body) {
-            HttpRequest.Builder request = HttpRequest.newBuilder(node.resolve("/v1/" + verb))
-                    .header("Content-Type", contentType)
-                    .POST(HttpRequest.BodyPublishers.ofByteArray(body));
+        Request request(String verb, String contentType, byte[] body) {
+            Map<String, String> headers = new HashMap<>();
+            headers.put("Content-Type", contentType);
             if (token != null) {
-                request.header("Authorization", "Bearer " + token);
+                headers.put("Authorization", "Bearer " + token);
             }
-            return noForward ? request.header("Semel-No-Forward", "1") : request;
+            if (noForward) {
+                headers.put("Semel-No-Forward", "1");
+            }
+            return new Request(node, "/v1/" + verb, headers, body);
         }
     }
 
+    /** A POST request. Its headers are sent as they are: {@link Token} and {@link Telemetry} have validated them. */
+    record Request(URI node, String path, Map<String, String> headers, byte[] body) {
+    }
+
     /** The request for this call's own route. */
-    HttpRequest.Builder request() {
-        HttpRequest.Builder request = target.request(verb, "application/json", Wire.bytes(body.get()));
-        trace.forEach(request::header);
+    Request request() {
+        Request request = target.request(verb, "application/json", Wire.bytes(body.get()));
+        request.headers().putAll(trace);
         return request;
     }
 

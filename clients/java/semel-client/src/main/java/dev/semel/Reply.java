@@ -5,7 +5,6 @@ import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.net.ProtocolException;
 import java.net.http.HttpHeaders;
-import java.net.http.HttpResponse;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
@@ -15,8 +14,8 @@ import java.util.regex.Pattern;
 record Reply(int status, HttpHeaders headers, JsonNode json) {
     private static final Pattern LINE_START = Pattern.compile("[1-5][0-9][0-9] \\{");
 
-    static Reply of(HttpResponse<byte[]> response) {
-        return new Reply(response.statusCode(), response.headers(), Wire.parse(response.body()));
+    static Reply of(Response response) {
+        return new Reply(response.status(), response.headers(), Wire.parse(response.body()));
     }
 
     /** Whether it is an error from a node, and not from something in front of it. */

@@ -9,8 +9,6 @@ import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.net.ProtocolException;
 import java.net.URI;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
 import java.net.http.HttpTimeoutException;
 import java.time.Duration;
 import java.util.ArrayDeque;
@@ -53,7 +51,7 @@ final class Sharing {
     private final Timing timing;
     /**
      * At most one busy thread for each waiting caller. A caller cannot send for the others, because its interrupt would
-     * fail them all. {@code sendAsync} would complete in the common pool, or on two cores in a new thread each time.
+     * fail them all.
      */
     private final ExecutorService senders = Background.cachedPool();
     // By configured endpoint.
@@ -118,7 +116,7 @@ final class Sharing {
             }
             requireWanted(call);
         }
-        return Reply.of(exchange(call.target().node(), call.request(), call.deadline()));
+        return Reply.of(exchange(call.request(), call.deadline()));
     }
 
     private int maxCalls(URI node) {
@@ -253,9 +251,9 @@ final class Sharing {
             body.writeBytes(held.line());
             longest = Math.max(longest, held.call().nanosLeft());
         }
-        HttpRequest.Builder request = target.request("calls", "application/vnd.semel.calls", body.toByteArray());
-        HttpResponse<byte[]> response = exchange(target.node(), request, System.nanoTime() + longest);
-        int status = response.statusCode();
+        Outgoing.Request request = target.request("calls", "application/vnd.semel.calls", body.toByteArray());
+        Response response = exchange(request, System.nanoTime() + longest);
+        int status = response.status();
         boolean isFromNode = status == 200 || Reply.of(response).isRefusal();
         if (isFromNode) {
             failures.remove(target.node());
@@ -284,12 +282,12 @@ final class Sharing {
         }
     }
 
-    private HttpResponse<byte[]> exchange(URI node, HttpRequest.Builder request, long deadline)
-            throws IOException, InterruptedException {
+    private Response exchange(Outgoing.Request request, long deadline) throws IOException, InterruptedException {
+        URI node = request.node();
         long start = started();
         try {
-            HttpResponse<byte[]> response = connections.send(request, deadline);
-            if (response.statusCode() == 200) {
+            Response response = connections.send(request, deadline);
+            if (response.status() == 200) {
                 failing.remove(node);
                 String count = response.headers().firstValue("Semel-Calls").orElse("");
                 advertised.put(node, COUNT.matcher(count).matches() ? Integer.parseInt(count) : 0);

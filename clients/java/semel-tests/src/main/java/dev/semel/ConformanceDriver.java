@@ -124,10 +124,17 @@ public final class ConformanceDriver {
 
     /** Returns once the thread waits for an answer, or has ended. */
     static Thread untilWaiting(Thread thread) throws InterruptedException {
-        while (thread.isAlive() && !String.valueOf(LockSupport.getBlocker(thread)).contains("CompletableFuture")) {
+        while (thread.isAlive() && !isWaiting(thread)) {
             thread.join(1);
         }
         return thread;
+    }
+
+    /** A shared call waits for a future, and any other reads its own response. */
+    private static boolean isWaiting(Thread thread) {
+        String reader = Response.class.getName();
+        return String.valueOf(LockSupport.getBlocker(thread)).contains("CompletableFuture")
+                || List.of(thread.getStackTrace()).stream().anyMatch(frame -> frame.getClassName().equals(reader));
     }
 
     private Transport transport() throws ReflectiveOperationException {

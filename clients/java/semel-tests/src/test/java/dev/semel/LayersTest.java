@@ -14,8 +14,8 @@ class LayersTest {
             RecoveryOptions RunRequest RunResult StateFields UntypedValues ValueCodec ValueComparison Wire exception.*
             """;
     private static final String TRANSPORT = """
-            Api Background BoundedBody ClusterPin Connections CredentialFiles Endpoints Outage Outgoing Reply
-            SemelEvent Sharing Telemetry Token Transport
+            Api Background ClusterPin ConnectionPool Connections CredentialFiles Endpoints NodeConnection Outage
+            Outgoing Reply Response SemelEvent Sharing Telemetry Token Transport
             """;
     private static final String CLAIMS = """
             AmbientConnections AmbientTransaction Claim ClaimAnswer ClaimBatch ClaimResult Handler JoinedSteps
