@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, TypeVar
 
 from .._results import Done
@@ -19,6 +20,7 @@ from ..outcome import Outcome
 from ..records import MISSING, Answer, Commands, _services, given, record_id
 from . import finishing
 from .answers import replayed_outcome
+from .completions import Completions
 from .decorator import F, decorator, refuse_generator
 from .owner import Owner
 from .session import ClaimSession
@@ -52,11 +54,14 @@ class AsyncRunner:
     ) -> AsyncOnce:
         """Claims a key to drive by hand. See `Client.claim` for the options."""
         fingerprints, kept = identify(request, fingerprint, ignore, keep_request)
+        completions = options.pop("_completions", None)
         record, answer, sent_at = await self.blocking._claim(
             self.records, record_id(operation, key, principal, tenant), fingerprints, kept_request=kept, **options
         )
         if answer.get("answer") == "new":
-            return AsyncOnce(AsyncClaim(self, record, answer, sent_at))
+            claim = AsyncClaim(self, record, answer, sent_at)
+            claim._completions = claim._completions or completions
+            return AsyncOnce(claim)
         return AsyncOnce(outcome=replayed_outcome(answer))
 
     @asynccontextmanager
@@ -159,6 +164,8 @@ class AsyncClaim(Owner):
     def __init__(self, client: AsyncRunner, record: dict[str, Any], grant: Answer, sent_at: float) -> None:
         super().__init__(client.blocking, client.records, asyncio.Lock(), record, grant, sent_at)
         self._runner = client
+        #: A request with steps has these, and shares them with its required steps.
+        self._completions = Completions(self._progress, client._transport) if self._progress else None
 
     async def begin(self) -> None:
         """Says that an effect is about to start. If this raises, start nothing."""
@@ -202,6 +209,50 @@ class AsyncClaim(Owner):
             self._stop_renewing()  # The coroutine is being destroyed and cannot await.
         else:
             await self._exit(error)
+
+    async def _start(self) -> None:
+        if self._completions and self._is_step:
+            try:
+                await self._completions.before_effect()
+            except GeneratorExit:
+                self._stop_renewing()
+                raise
+            except BaseException:
+                await self._try_free("the step was never started, because an earlier step is not recorded")
+                raise
+        await super()._start()
+
+    async def _complete_or_omit(self, outcome: Outcome) -> None:
+        # After a lapse, the store refuses the next claim until it has this result.
+        may_overlap = self._is_step and self.on_failure in ("receipt", "resend") and self.is_live
+        if self._completions and may_overlap and self._runner._transport.can_share:
+            self._completions.start(self, outcome, super()._complete_or_omit)
+        else:
+            await super()._complete_or_omit(outcome)
+
+    async def _complete(self, *arguments: Any, **options: Any) -> Outcome:
+        return await self._after_steps(partial(super()._complete, *arguments, **options))
+
+    async def _report(self, verb: str, **fields: Any) -> None:
+        await self._after_steps(partial(super()._report, verb, **fields))
+
+    async def _after_steps(self, report: Callable[[], Awaitable[T]]) -> T:
+        """Reports a request's ending once its steps' completions are answered, even if the caller is cancelled."""
+        completions = self._completions
+        if self._is_step or not (completions and completions.pending):
+            return await report()
+
+        async def wait_and_report() -> T:
+            await completions.answered()
+            return await report()
+
+        task = self._runner._spawn(wait_and_report())
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            self._stop_renewing()  # No other report may be sent in its place.
+            raise
 
 
 class AsyncRecords(Commands[Coroutine[Any, Any, Answer]]):

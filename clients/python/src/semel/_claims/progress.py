@@ -23,11 +23,13 @@ class Progress:
         self._taken: set[tuple[str, str]] = set()
         #: The steps that have failed, each with whether its function started. If not, the store may not know.
         self._failed: dict[tuple[str, str], bool] = {}
+        #: The error of a completion that failed after its step had returned. That step stays open in this attempt.
+        self.unrecorded: BaseException | None = None
 
     def obstacle(self, status: int) -> str | None:
         """Why this attempt may not record an outcome, as far as it knows without the store."""
         with self._lock:
-            if any(status < 400 or not has_started for has_started in self._failed.values()):
+            if self.unrecorded or any(status < 400 or not has_started for has_started in self._failed.values()):
                 return rules.STEP_OPEN
             return next((rules.STEP_SKIPPED.replace("{value}", name) for name, _ in self._unreached), None)
 

@@ -16,6 +16,7 @@ from .._values.recovery import resend_seconds
 from .._values.step_names import StepId, step_key
 from ..errors import ConfigurationError, Indeterminate, InProgress, NotStored, OwnershipLost
 from ..fingerprint import Fingerprint
+from .completions import Completions
 from .owner import Owner
 
 T = TypeVar("T")
@@ -90,6 +91,15 @@ class _Steps:
 
             yield key, options, start
 
+    async def _before_claim(self, options: dict[str, Any], is_optional: bool = False) -> None:
+        """Puts a step after the earlier completions. If it may overlap with them, its claim gets them as an option."""
+        completions: Completions | None = getattr(self._claim, "_completions", None)
+        if completions and self._is_async and completions.is_in_own_loop:
+            await completions.before_claim(is_optional)
+            options["_completions"] = None if is_optional else completions
+        elif completions:
+            await completions.repeat(self._client.records)
+
     async def _run(
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool, **method: Any
     ) -> Any:
@@ -106,6 +116,7 @@ class _Steps:
             return _result(name, await resolved(value) if self._is_async else value)
 
         with self._step(name, item, function, is_optional) as (key, options, start):
+            await self._before_claim(options, is_optional)
             try:
                 once = await resolved(self._client.claim(name, key, **options, **method))
                 done = Done(once.outcome, True) if once.claim is None else await _own(once.claim, call)
@@ -136,6 +147,7 @@ class _Steps:
             kind = "AsyncReceipts" if self._is_async else "Receipts"
             raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
         with self._step(name, item, function) as (key, options, start):
+            await self._before_claim(options)
             try:
                 return _value(await receipts._step(self._client, name, key, start, {**options, "session": session}))
             except OwnershipLost as error:
