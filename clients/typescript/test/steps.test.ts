@@ -17,7 +17,7 @@ import { Receipts } from 'semel/pg';
 import { dropping, fresh, gate, intercept, mustNotRun, timeOut } from './faults.js';
 import { caller, JSON_TYPE, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
-import { listen, startKit } from './server.js';
+import { listen, startKit, startNode, until } from './server.js';
 
 type Handler = (steps: Steps) => Promise<object>;
 type Options = Omit<IdempotencyOptions, 'principal' | 'tenant'>;
@@ -115,6 +115,22 @@ describe('a checkout', { skip: skipWithoutPostgres }, async () => {
       }
     });
   }
+
+  it('sends a completion with the next claim, or alone if none follows', async () => {
+    const sent: string[] = [];
+    const fetch = intercept((method, send, body) => {
+      if (method !== 'renew') sent.push(method === 'calls' ? String(body.match(/^\w+/gm)) : method);
+      return send();
+    });
+    const client = (await startNode()).client({ fetch, shareRequests: true });
+    await client.run(request(), async ({ steps }) => {
+      await steps.transaction('order', new Receipts(client, pool), () => 1);
+      await steps.resend('charge', () => 2, { withinSeconds: 3600 });
+      await steps.resend('ship', () => 3, { withinSeconds: 3600 });
+      await until(() => sent.at(-1) === 'complete');
+    });
+    assert.equal(sent.join(' '), 'claim claim complete,claim complete,claim complete complete');
+  });
 
   it('reads a step from its receipt after a crash', async () => {
     const params = request();

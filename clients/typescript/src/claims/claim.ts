@@ -20,6 +20,7 @@ import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
 import { fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
+import type { Completions } from './completions.js';
 import { type Instant, Lease, now } from './lease.js';
 import type { Steps } from './steps.js';
 
@@ -65,6 +66,8 @@ export class Claim {
   #hasReceipt = false;
   #omittedResult = false;
   #steps: Steps | undefined;
+  /** Set for a step that need not wait for its own completion. */
+  #completions: Completions | undefined;
   #gaveUp: 'released' | 'suspended' | undefined;
   #recorded: Outcome | undefined;
 
@@ -139,6 +142,20 @@ export class Claim {
   /** @internal */
   attach(steps: Steps): void {
     this.#steps = steps;
+  }
+
+  /** @internal Holds a required step back until the earlier ones are recorded, and releases it if they are not. */
+  async follow(completions: Completions): Promise<void> {
+    try {
+      await completions.recorded();
+      this.#cancel?.throwIfAborted();
+      this.check();
+    } catch (error) {
+      // If the release fails, it is repeated in the background.
+      await this.release('the step was never started').catch(() => {});
+      throw error;
+    }
+    if (this.onFailure === 'receipt' || this.onFailure === 'resend') this.#completions = completions;
   }
 
   /** @internal Whether `complete` could not store the result. */
@@ -240,9 +257,11 @@ export class Claim {
   async complete(result: unknown): Promise<Outcome | undefined> {
     this.#decided = true;
     if (this.#steps) {
-      const { progress } = this.#steps;
+      const { progress, completions } = this.#steps;
       await progress.claimed();
+      await completions.answered();
       await this.throwIfCancelled();
+      if (completions.failure) return this.#leaveUnfinished(rules.STEP_OPEN);
       const obstacle = progress.obstacle(result instanceof Outcome ? result.status : 200);
       if (obstacle) return this.#leaveUnfinished(obstacle);
     }
@@ -274,14 +293,20 @@ export class Claim {
         stored = omitResult(error);
         return complete(call);
       });
+    const bytes =
+      (outcome?.body.length ?? 0) +
+      JSON.stringify(stored.headers).length +
+      (labels ? JSON.stringify(labels).length : 0);
+    const record = () => this.#record({ method: 'complete', status: String(stored.status), bytes, send }, outcome);
+    // After a lapse, the store refuses the next claim until it has this result.
+    await (this.#completions && this.#lease.isLive ? this.#completions.start(record) : record());
+    return outcome;
+  }
+
+  async #record(report: Omit<Report, 'record' | 'fence'>, outcome: Outcome | undefined): Promise<void> {
     try {
-      const bytes =
-        (outcome?.body.length ?? 0) +
-        JSON.stringify(stored.headers).length +
-        (labels ? JSON.stringify(labels).length : 0);
-      await this.#report({ method: 'complete', status: String(stored.status), bytes, send });
+      await this.#report(report);
       this.#recorded = outcome;
-      return outcome;
     } catch (error) {
       if (this.#cancelled) throw error;
       if (this.#steps && hasCode(error, 'wrong_state')) return await this.#leaveUnfinished(rules.STEP_OPEN);
@@ -362,6 +387,7 @@ export class Claim {
     this.#untrack?.();
     const limit = this.#hasReceipt ? { onceMs: Math.min(SINGLE_TRY_MS, timeoutMs) } : { timeoutMs };
     try {
+      if (this.#steps) await this.#steps.completions.answered();
       if (!this.nested && !this.#cancelled) await this.#inOrder(() => reports.submit(report, limit));
     } catch (error) {
       await this.throwIfCancelled(error);

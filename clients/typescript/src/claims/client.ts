@@ -41,6 +41,7 @@ import type {
   WireFingerprint,
 } from '../values/wire.js';
 import { Claim } from './claim.js';
+import type { Completions } from './completions.js';
 import { type Finisher, type FinishOptions, finish } from './finishing.js';
 import { now } from './lease.js';
 import { Steps } from './steps.js';
@@ -87,6 +88,8 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
   steps?: boolean;
   /** @internal Makes the claim a step. */
   stepOf?: StepOf;
+  /** @internal Those of a required step's request. */
+  completions?: Completions;
   /** @internal Those of another claim or a record. They replace that of `request`. */
   fingerprints?: WireFingerprint[];
 }
@@ -287,7 +290,10 @@ export class Semel {
     if (params.steps) Object.assign(command, { staged: false, steps: true });
     if (params.stepOf) Object.assign(command, { staged: false, step_of: params.stepOf });
     const answer = await this.acquire({ ...command, ...members }, params);
-    if (answer instanceof Claim) return { claim: answer };
+    if (answer instanceof Claim) {
+      if (params.completions) await answer.follow(params.completions);
+      return { claim: answer };
+    }
     if (answer.answer !== 'completed') throw claimError(answer);
     if (answer.not_stored) throw new NotStoredError();
     return { outcome: fromWire(answer.outcome), completedAt: new Date(answer.completed_at), stale: answer.stale };

@@ -49,8 +49,12 @@ export class Lease {
     this.#schedule(RENEWAL_PAUSE_MS_MIN);
   }
 
+  get isLive(): boolean {
+    return !this.#stopped && this.#msUntil(USABLE_SHARE) > 0;
+  }
+
   check(): void {
-    if (this.#stopped || this.#msUntil(USABLE_SHARE) <= 0) throw new LeaseLostError();
+    if (!this.isLive) throw new LeaseLostError();
   }
 
   /** Renews the lease if it may have run out by either clock, and throws `LeaseLostError` if that fails. */

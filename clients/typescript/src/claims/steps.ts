@@ -9,6 +9,7 @@ import { type StepId, stepKey } from '../values/step-names.js';
 import type { ClaimCommand, Grant } from '../values/wire.js';
 import type { Claim } from './claim.js';
 import type { RunParams, RunResult, Semel } from './client.js';
+import { Completions } from './completions.js';
 import { Progress } from './progress.js';
 
 export interface StepOptions {
@@ -61,6 +62,8 @@ type Result<T, Optional extends boolean> = Jsonified<T> | (Optional extends true
 export class Steps {
   /** @internal */
   readonly progress: Progress;
+  /** @internal */
+  readonly completions: Completions;
   readonly #semel: Semel;
   readonly #request: Claim;
   readonly #shared: Omit<RunParams, 'operation' | 'key'>;
@@ -69,6 +72,7 @@ export class Steps {
   /** @internal */
   constructor(semel: Semel, request: Claim, command: ClaimCommand, grant: Grant, call: CallOptions) {
     this.progress = new Progress(grant.earlier_steps);
+    this.completions = new Completions(semel.transport);
     this.#semel = semel;
     this.#request = request;
     const { fingerprints, service } = command;
@@ -91,6 +95,7 @@ export class Steps {
     if (optional) throw new ConfigurationError(`The step "${name}" is a transaction, so it cannot be optional.`);
     const params = { ...this.#params(name, work, { id }), strict: true };
     return this.#step(name, params.key, async (granted) => {
+      await this.completions.beforeClaim(false);
       const result = await receipts.run(params as never, async (tx) => {
         granted();
         return refuseHiddenFields(name, await work(tx));
@@ -155,12 +160,15 @@ export class Steps {
       );
     }
     const stepOf = { record, fence, optional: Boolean(optional) };
-    return { ...this.#shared, operation: name, key: stepKey(downstreamKey, id), stepOf };
+    // The test kit has to know at once whether the store has taken a result.
+    const completions = optional || this.#isTesting ? undefined : this.completions;
+    return { ...this.#shared, operation: name, key: stepKey(downstreamKey, id), stepOf, completions };
   }
 
   #run(params: RunParams, effect: (claim: Claim) => unknown): Promise<unknown> {
     const { operation: name, key, stepOf } = params;
     return this.#step(name, key, async (granted) => {
+      await this.completions.beforeClaim(Boolean(stepOf?.optional));
       let own: Claim | undefined;
       let result: RunResult<unknown>;
       try {
