@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from .cluster import Json
-from .gateway import always, in_turn, refusal
+from .gateway import Handler, Request, Response, always, in_turn, refusal
 from .outages import LOST, NO_LEADER, USUAL_DEADLINE_MS
 from .session import Scenarios, Session, command
 from .steps import expect
@@ -19,6 +20,9 @@ scenarios = Scenarios("steps", needs=())
 
 KEYS = json.loads((Path(__file__).resolve().parents[3] / "tests/vectors/step-keys.json").read_bytes())["cases"]
 THROW: Json = {"kind": "throw"}
+#: The client repeats the call after a pause, in which one that does not wait for the answer would go on.
+NOT_YET = refusal(503, "unavailable", retryable=True, retry_after_ms=100)
+REFUSED = refusal(409, "wrong_state")
 
 
 def once(name: str, then: str = "return", **members: Any) -> Json:
@@ -56,6 +60,30 @@ async def complete_step(s: Session, name: str, value: Any) -> None:
         (await asyncio.to_thread(s.node.api, "resolve", {"record": step, **verdict}))["state"],
         "completed",
     )
+
+
+def script_completions(s: Session, name: str, handler: Handler) -> list[str]:
+    """Gives one step's completions to the handler, also in shared requests. The list gets each report that succeeds."""
+    reports: list[str] = []
+
+    async def single(request: Request) -> Response:
+        operation = request.calls[0]["record"]["operation"]
+        response = await (handler if (request.verb, operation) == ("complete", name) else s.gateway.forward)(request)
+        assert response is not None
+        if response.status == 200 and request.verb in ("complete", "release", "suspend"):
+            reports.append("request" if operation == s.operation else operation)
+        return response
+
+    async def shared(request: Request) -> Response:
+        whole, headers = Response(200), {"content-type": "application/json"}
+        for verb, _, body in (line.split(b" ", 2) for line in request.body.splitlines()):
+            response = await single(replace(request, verb=verb.decode(), headers=headers, body=body))
+            whole.body += b"%d %b\n" % (response.status, response.body.strip())
+            whole.headers |= response.headers
+        return whole
+
+    s.gateway.default, s.gateway.routes["calls"] = single, shared
+    return reports
 
 
 @scenarios.add("steps")
@@ -192,6 +220,53 @@ async def a_step_whose_result_is_not_recorded_stops_its_request(s: Session) -> N
     await s.connect(None, share_requests=False, report_ms=100)
     s.gateway.routes["complete"] = always(refusal(503, "unavailable", retryable=True))
     await attempt(s, [once("row"), once("mail")], "unrecorded", "row")
+
+
+@scenarios.add("steps", "connect")
+async def no_step_or_ending_overtakes_an_earlier_completion(s: Session) -> None:
+    await s.connect()
+    for key, rest, result, effects in [
+        ("step", [once("mail")], "ran", "charge mail"),
+        ("outcome", [], "ran", "charge"),
+        ("failure", [THROW], "threw", "charge"),
+    ]:
+        reports = script_completions(s, "charge", in_turn(always(NOT_YET), s.gateway.forward))
+        await attempt(s, [resend("charge"), *rest], result, effects, key=key)
+        expect("the reports", reports, [*effects.split(), "request"])
+
+
+@scenarios.add("steps", "connect")
+async def a_failed_completion_leaves_no_later_step_behind(s: Session) -> None:
+    await s.connect()
+    script_completions(s, "charge", always(REFUSED))
+    for key, later in [("once", once("mail")), ("resend", resend("mail")), ("optional", once("mail", optional=True))]:
+        await attempt(s, [resend("charge"), later], "unrecorded", "charge", key=key)
+        record = await s.record(key)
+        steps = [step["record"]["operation"] for step in record["steps"]]
+        expect(f"the request {key!r}", (record["state"], steps), ("indeterminate", ["charge"]))
+
+
+@scenarios.add("steps", "connect")
+async def no_outcome_is_recorded_after_a_failed_completion(s: Session) -> None:
+    async def apply_and_refuse(request: Request) -> Response:
+        """The store would then take the outcome, so the client has to hold it back."""
+        await s.gateway.forward(request)
+        return REFUSED
+
+    await s.connect()
+    script_completions(s, "charge", apply_and_refuse)
+    await attempt(s, [resend("charge", catch=True)], "indeterminate", "charge", key="last")
+    await attempt(s, [resend("charge"), once("mail", catch=True)], "unrecorded|indeterminate", "charge")
+    expect("the requests", await s.states("last", "k"), ["indeterminate"] * 2)
+    await attempt(s, [resend("charge"), once("mail")], "ran", "mail")
+
+
+@scenarios.add("steps", "connect")
+async def a_once_step_or_optional_step_is_recorded_before_it_returns(s: Session) -> None:
+    await s.connect()
+    await attempt(s, [resend("text", optional=True), once("row"), once("mail")], "ran", "text row mail")
+    calls = [one.verb for one in s.gateway.take() if one.verb != "renew"]
+    expect("the calls", calls, ["claim", *["claim", "complete"] * 3, "complete"])
 
 
 @scenarios.add("steps", "threads")
