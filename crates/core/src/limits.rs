@@ -314,8 +314,8 @@ pub const PEER_APPENDS_BYTES_MAX: usize = 16 << 20;
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// For so long heartbeats share a stream, ms: a member judges who speaks when one is opened.
 pub const HEARTBEAT_STREAM_MS: u64 = 1000;
-/// How long word of a commit waits for an entry to travel with, ms.
-pub const COMMIT_HELD_MS: u64 = 2;
+/// How long the announcement of a commit waits for an entry to carry it, ms. It spans a short handler.
+pub const COMMIT_HELD_MS: u64 = 20;
 /// For how long it does not, after a member has asked the leader for something, ms.
 pub const COMMITS_AWAITED_MS: u64 = 1000;
 /// Largest frame of HTTP/2 between nodes, bytes: each is a system call, and an entry should be one.

@@ -142,8 +142,7 @@ impl NetworkClient {
         let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
         let vote = first.vote;
         let last = first.entries.last().map(|entry| entry.log_id).or(first.prev_log_id);
-        let (asked, to) = (Arc::clone(&self.peers), self.client.to.node_id);
-        let rest = commits::folded(input, move || asked.awaiting.includes(to));
+        let rest = commits::folded(input, self.peers.awaiting.subscribe(), self.client.to.node_id);
         // The member responds only once it has the whole first message, which is large if it is far behind.
         let first = encode_append(&first);
         let at_most = self.election_max + send_time_max(first.len());

@@ -1,54 +1,69 @@
-//! The core tells every member of every commit by an append of its own: as many messages again as the entries take. Where the next
-//! entry follows at once, it tells of the commit as well. So such an append is held for a moment, and left out where another comes.
+//! openraft announces every commit in an append of its own, which would double the number of messages. The next entry carries
+//! the commit index too, so such an append is held for a moment, and dropped if another follows.
 //!
-//! Nothing is held for a member that has asked the leader for anything lately: it answers its callers only once it has applied that.
+//! Nothing is held for a member that has recently asked the leader for something, because its callers wait for the commit.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{Stream, StreamExt, stream};
-use parking_lot::Mutex;
 use semel_core::{id::NodeId, limits};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::Append;
 
-/// When each member has last asked for something whose commit it waits for.
+const HOLD: Duration = Duration::from_millis(limits::COMMIT_HELD_MS);
+
+/// When each member last asked for something whose commit it waits for.
+type Asked = BTreeMap<NodeId, Instant>;
+
+/// The members that wait for commits.
 #[derive(Default)]
-pub(crate) struct Awaiting(Mutex<BTreeMap<NodeId, Instant>>);
+pub(crate) struct Awaiting(watch::Sender<Asked>);
 
 impl Awaiting {
-    /// It asks now.
+    /// Notes a member's request, and releases a commit that is held for it.
     pub(crate) fn asks(&self, member: NodeId) {
-        let mut members = self.0.lock();
-        members.retain(|_, asked| is_lately(asked));
-        members.insert(member, Instant::now());
+        self.0.send_if_modified(|members| {
+            members.retain(|_, asked| is_recent(asked));
+            members.insert(member, Instant::now()).is_none()
+        });
     }
 
-    pub(super) fn includes(&self, member: NodeId) -> bool {
-        self.0.lock().get(&member).is_some_and(is_lately)
+    pub(super) fn subscribe(&self) -> watch::Receiver<Asked> {
+        self.0.subscribe()
     }
 }
 
-fn is_lately(asked: &Instant) -> bool {
+fn is_recent(asked: &Instant) -> bool {
     asked.elapsed() < Duration::from_millis(limits::COMMITS_AWAITED_MS)
 }
 
-/// The appends of one stream behind its first, without those that a later one makes needless. In a stream each goes on where the one
-/// before has ended, and tells of no earlier commit.
+/// Drops the appends of a stream that a later one replaces. Each continues where the previous one ended, and its commit index
+/// is no lower.
 pub(super) fn folded(
     appends: impl Stream<Item = Append> + Unpin,
-    is_awaited: impl Fn() -> bool,
+    asked: watch::Receiver<Asked>,
+    member: NodeId,
 ) -> impl Stream<Item = Append> {
-    stream::unfold((appends.fuse(), is_awaited), |(mut appends, is_awaited)| async move {
+    // One timer serves the whole stream: postponing it is free, while starting one wakes the thread that waits for I/O.
+    let state = (appends.fuse(), asked, Box::pin(sleep(HOLD)));
+    stream::unfold(state, move |(mut appends, mut asked, mut timer)| async move {
         let mut append = appends.next().await?;
-        let until = Instant::now() + Duration::from_millis(limits::COMMIT_HELD_MS);
-        while append.entries.is_empty()
-            && !is_awaited()
-            && let Ok(Some(next)) = timeout_at(until, appends.next()).await
-        {
+        timer.as_mut().reset(Instant::now() + HOLD);
+        while append.entries.is_empty() {
+            let next = tokio::select! {
+                biased;
+                _ = asked.wait_for(|asked| asked.get(&member).is_some_and(is_recent)) => None,
+                next = appends.next() => next,
+                () = &mut timer => None,
+            };
+            let Some(next) = next else { break };
             append = next;
         }
-        Some((append, (appends, is_awaited)))
+        Some((append, (appends, asked, timer)))
     })
 }
 
@@ -67,7 +82,7 @@ mod tests {
             entries: (0..*entries).map(|_| RaftEntry::new_blank(log_id::<Types>(1, 1, 9))).collect(),
             leader_commit: Some(log_id::<Types>(1, 1, commit)),
         });
-        let sent = folded(stream::iter(appends).chain(stream::pending()), || awaiting.includes(2));
+        let sent = folded(stream::iter(appends).chain(stream::pending()), awaiting.subscribe(), 2);
         sent.take(count).map(|append| append.leader_commit.unwrap().index).collect().await
     }
 
@@ -78,5 +93,16 @@ mod tests {
         assert_eq!(told(&entries, &awaiting, 3).await, [1, 2, 4]);
         awaiting.asks(2);
         assert_eq!(told(&entries, &awaiting, 3).await, [0, 1, 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_held_commit_is_sent_as_soon_as_its_member_asks_for_something() {
+        let (awaiting, started) = (Awaiting::default(), Instant::now());
+        let asking = async {
+            sleep(HOLD / 4).await;
+            awaiting.asks(2);
+        };
+        assert_eq!(tokio::join!(biased; told(&[0], &awaiting, 1), asking).0, [0]);
+        assert_eq!(started.elapsed(), HOLD / 4);
     }
 }
