@@ -26,7 +26,7 @@ use semel_runtime::work;
 use super::{
     filter::{self, Filter, FilterBuilder, Probe, Sample},
     manifest::{self, ENCODING, RunInfo},
-    not_written, tiers,
+    not_written,
 };
 use crate::{
     disk::{self, Disk, OsDisk},
@@ -109,9 +109,7 @@ impl Run {
         entries: Source<'_>,
     ) -> Result<Self, EngineError> {
         let dir = manifest::run_dir(root, id);
-        // Younger runs are rewritten too soon to be worth the CPU time.
-        let compression = if tier == tiers::BASE { CompressionType::Lz4 } else { CompressionType::None };
-        let writable = config(&dir, cache).data_block_compression_policy(CompressionPolicy::all(compression));
+        let writable = config(&dir, cache).data_block_compression_policy(CompressionPolicy::all(CompressionType::Lz4));
         let tree = writable.open().map_err(not_written)?;
         let mut ingestion = tree.ingestion().map_err(not_written)?;
         let (mut filter, mut syncer) = (FilterBuilder::default(), IncrementalSync::default());

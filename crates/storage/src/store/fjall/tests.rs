@@ -13,9 +13,9 @@ use semel_fuzz::Target;
 use super::{manifest::RunInfo, *};
 use crate::store::engine::Row;
 
-/// A batch whose 64 keys lie among those of all others.
+/// A batch whose 64 keys lie among those of all others. Its value does not compress.
 fn batch(number: usize, bytes: usize) -> Batch {
-    let value = Bytes::from(vec![7; bytes / 64]);
+    let value: Bytes = (0..bytes / 64).map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) as u8).collect();
     let mut batch = Batch::new();
     (0..64).for_each(|row| batch.put(format!("{row:02}-{number:04}"), value.clone()));
     batch
@@ -93,9 +93,18 @@ fn a_store_that_is_compacted_to_nothing_opens_again() {
 fn the_store_shrinks_by_itself_when_large_values_are_replaced_by_small_ones() {
     let (dir, engine) = opened();
     engine.write(batch(0, 2 << 20)).unwrap();
+    assert!(engine.disk_bytes().unwrap() > 2 << 20);
     engine.write(batch(0, 64)).unwrap();
     eventually(|| OsDisk.bytes_below(dir.path()).unwrap() < 64 << 10);
     assert_eq!(rows(&engine).len(), 64);
+}
+
+#[test]
+fn a_batch_is_compressed_when_it_is_first_written() {
+    let ((_dir, engine), value) = (opened(), Bytes::from(vec![7; 1 << 20]));
+    engine.write(vec![("a".into(), Some(value.clone()))].into()).unwrap();
+    assert!(engine.disk_bytes().unwrap() < 64 << 10);
+    assert_eq!(engine.get(b"a").unwrap(), Some(value));
 }
 
 #[test]
