@@ -25,7 +25,7 @@ const BURST: Duration = Duration::from_millis(limits::FLOOD_BURST_MS);
 /// The throttle's longest delay. A request that reaches it is not counted.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(limits::FLOOD_WAIT_MS_MAX);
 
-/// Room for the buckets of credentials, of tenants and of the throttle.
+/// Room for the buckets of credentials and of tenants.
 const BUCKETS_MAX: usize = 3 * limits::RATED_CALLERS_KEPT_MAX;
 
 const TOKEN_EXCEEDED: &str =
@@ -41,10 +41,21 @@ enum Meter {
     Credential(Box<str>),
     /// Claims of one operation, or of all that have no limit of their own. A new rate starts a new bucket.
     Claims(Option<KeyedHash>, u32),
-    /// Requests at this node, for the throttle.
-    Local,
-    /// Commands in the log, which show the throttle the tenants at other nodes.
-    Logged,
+}
+
+/// What the throttle knows of a tenant.
+#[derive(Clone, Copy, Default)]
+struct Traffic {
+    /// Requests at this node.
+    local: Bucket,
+    /// Commands in the log, which include the requests at other nodes.
+    logged: Bucket,
+}
+
+impl Traffic {
+    fn is_quiet(&self, now: Instant) -> bool {
+        self.local.level(now) < BURST / 2 && self.logged.level(now) < BURST / 2
+    }
 }
 
 /// The request rates of credentials and tenants, and the tenant throttle.
@@ -55,6 +66,7 @@ pub struct RateLimiter {
 
 struct State {
     buckets: RecentMap<(Option<Tenant>, Meter), Bucket>,
+    traffic: RecentMap<Tenant, Traffic>,
     /// The last two quiet tenants and when they were seen. Two, so that one differs from the tenant that asks.
     quiet: [Option<(Tenant, Instant)>; 2],
     throttled: u64,
@@ -63,8 +75,8 @@ struct State {
 impl RateLimiter {
     /// A limiter that slows a flood to this many calls a second.
     pub fn new(throttle_per_s: NonZeroU32) -> Self {
-        let buckets = RecentMap::new(BUCKETS_MAX);
-        Self { throttle_per_s, state: Mutex::new(State { buckets, quiet: [None, None], throttled: 0 }) }
+        let (buckets, traffic) = (RecentMap::new(BUCKETS_MAX), RecentMap::new(BUCKETS_MAX / 2));
+        Self { throttle_per_s, state: Mutex::new(State { buckets, traffic, quiet: [None, None], throttled: 0 }) }
     }
 
     /// Counts a request against its credential's limit, then against its tenant's. An open node has neither.
@@ -129,17 +141,19 @@ impl RateLimiter {
         let mut state = self.state.lock();
         let recently = Duration::from_millis(limits::FLOOD_SLOWED_MS);
         let contended = state.quiet.iter().flatten().any(|(other, at)| other != tenant && now < *at + recently);
-        let bucket = state.bucket(tenant, Meter::Local);
+        let traffic = state.traffic.entry(tenant.clone());
         // Traffic that disturbed nobody is not held against the tenant later.
-        let level = bucket.level(now).min(if contended { Duration::MAX } else { BURST });
+        let level = traffic.local.level(now).min(if contended { Duration::MAX } else { BURST });
         let wait = level.saturating_sub(BURST).min(WAIT_MAX);
         if wait > longest {
             return Some(wait);
         }
         if wait < WAIT_MAX {
-            bucket.set(level + self.time_of(requests), now);
+            traffic.local.set(level + self.time_of(requests), now);
         }
-        state.note_if_quiet(tenant, now);
+        if traffic.is_quiet(now) {
+            state.note_quiet(tenant, now);
+        }
         state.throttled += u64::from(!wait.is_zero());
         (!wait.is_zero()).then_some(wait)
     }
@@ -149,9 +163,11 @@ impl RateLimiter {
         let mut state = self.state.lock();
         for commands in entry.commands.chunk_by(|one, next| one.tenant() == next.tenant()) {
             let Some(tenant) = commands[0].tenant() else { continue };
-            let bucket = state.bucket(tenant, Meter::Logged);
-            bucket.set(bucket.level(now).min(BURST) + self.time_of(commands.len()), now);
-            state.note_if_quiet(tenant, now);
+            let traffic = state.traffic.entry(tenant.clone());
+            traffic.logged.set(traffic.logged.level(now).min(BURST) + self.time_of(commands.len()), now);
+            if traffic.is_quiet(now) {
+                state.note_quiet(tenant, now);
+            }
         }
     }
 
@@ -162,17 +178,11 @@ impl RateLimiter {
 }
 
 impl State {
-    fn bucket(&mut self, tenant: &Tenant, meter: Meter) -> &mut Bucket {
-        self.buckets.entry((Some(tenant.clone()), meter))
-    }
-
-    fn note_if_quiet(&mut self, tenant: &Tenant, now: Instant) {
-        if [Meter::Local, Meter::Logged].into_iter().all(|meter| self.bucket(tenant, meter).level(now) < BURST / 2) {
-            if self.quiet[0].as_ref().is_some_and(|(last, _)| last != tenant) {
-                self.quiet.swap(0, 1);
-            }
-            self.quiet[0] = Some((tenant.clone(), now));
+    fn note_quiet(&mut self, tenant: &Tenant, now: Instant) {
+        if self.quiet[0].as_ref().is_some_and(|(last, _)| last != tenant) {
+            self.quiet.swap(0, 1);
         }
+        self.quiet[0] = Some((tenant.clone(), now));
     }
 }
 

@@ -1,9 +1,10 @@
 //! From names to what is proposed: keyed hashes and digests under a tenant's index key, downstream keys, sealed fields.
 //! Nothing is hashed under a key whose entry isn't applied.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{self, Fence, KeyedHash, Operation, RecordId, Tenant, Time},
@@ -24,6 +25,9 @@ use super::{
     request::{self, Headers, Labels},
 };
 
+/// How many of a tenant's operations have their hash cached.
+const OPERATIONS_CACHED_MAX: usize = 16;
+
 /// A tenant's keys: the index key, ready to hash with, and what seals its fields.
 pub(super) struct Names {
     /// The one copy that all records of the tenant are named with: it is compared by its address.
@@ -32,6 +36,8 @@ pub(super) struct Names {
     /// Under the cluster's secret behind downstream keys.
     downstream: KeyedMac,
     cipher: Arc<Cipher>,
+    /// The newest first.
+    operations: Mutex<VecDeque<(Operation, KeyedHash)>>,
 }
 
 fn subject(record: &RecordRef) -> Subject {
@@ -42,7 +48,7 @@ impl Names {
     pub(crate) fn of(tenant: Tenant, index_key: &[u8], downstream_secret: &[u8], cipher: Arc<Cipher>) -> Self {
         let index_key = if planted!(TenantLeftOut) { b"of all tenants" } else { index_key };
         let (mac, downstream) = (KeyedMac::new(index_key), KeyedMac::new(downstream_secret));
-        Self { tenant, mac, downstream, cipher }
+        Self { tenant, mac, downstream, cipher, operations: Mutex::default() }
     }
 
     /// What seals what stands in no record.
@@ -61,9 +67,16 @@ impl Names {
 
     /// Keyed hash of an operation.
     pub(crate) fn operation(&self, operation: &Operation) -> KeyedHash {
+        if let Some((_, hash)) = self.operations.lock().iter().find(|(cached, _)| cached == operation) {
+            return *hash;
+        }
         let mut joined = Vec::with_capacity(operation.as_str().len() + 4);
         id::join(&mut joined, operation.as_str().as_bytes());
-        self.hash(b"op", &joined)
+        let hash = self.hash(b"op", &joined);
+        let mut operations = self.operations.lock();
+        operations.truncate(OPERATIONS_CACHED_MAX - 1);
+        operations.push_front((operation.clone(), hash));
+        hash
     }
 
     /// Where a record stands, and its joined identity.
@@ -264,12 +277,12 @@ pub(super) fn decoded<T: bincode::Decode<()>>(field: Field, opened: &[u8]) -> Re
 /// RFC 4648, lower case, without padding; the length is a multiple of five.
 fn base32(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-    let mut text = String::with_capacity(bytes.len() * 8 / 5);
-    for group in bytes.chunks(5) {
-        let bits = group.iter().fold(0u64, |bits, byte| (bits << 8) | u64::from(*byte)) << (8 * (5 - group.len()));
-        text.extend((0..8).map(|n| ALPHABET[(bits >> (35 - 5 * n)) as usize & 31] as char));
+    let mut text = Vec::with_capacity(bytes.len() * 8 / 5);
+    for &[a, b, c, d, e] in bytes.as_chunks().0 {
+        let bits = u64::from_be_bytes([0, 0, 0, a, b, c, d, e]);
+        text.extend([35, 30, 25, 20, 15, 10, 5, 0].map(|shift| ALPHABET[(bits >> shift) as usize & 31]));
     }
-    text
+    String::from_utf8(text).expect("the alphabet is ASCII")
 }
 
 /// Headers as they were checked when they were recorded.
@@ -297,6 +310,17 @@ mod tests {
         let outcome = request::Outcome { status: 201, headers, content_type: None, body, valid_until: None };
         assert_eq!(names.fingerprint(&Fingerprint::new(1, [9; 32])).1[..8], 0xf45a_9e4a_b31f_c2c1_u64.to_be_bytes());
         assert_eq!(names.outcome(&record, Fence(1), &outcome).digest[..8], 0x18a6_541d_95e6_4ce7_u64.to_be_bytes());
+    }
+
+    #[test]
+    fn the_cache_of_operations_is_bounded_and_changes_no_hash() {
+        let fresh = || Names::of(Tenant::parse("acme").unwrap(), &[3; 32], &[7; 32], Arc::new(Cipher::null()));
+        let names = fresh();
+        for number in (0..2 * OPERATIONS_CACHED_MAX).flat_map(|number| [number, 0, number]) {
+            let operation = Operation::parse(&number.to_string()).unwrap();
+            assert_eq!(names.operation(&operation), fresh().operation(&operation));
+        }
+        assert_eq!(names.operations.lock().len(), OPERATIONS_CACHED_MAX);
     }
 
     #[test]

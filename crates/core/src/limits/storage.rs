@@ -6,8 +6,15 @@ use super::{CHECKPOINT_BYTES_MAX, OUTCOME_BYTES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
 
 /// How long the allocator keeps what was freed before it goes back to the system, ms.
 pub const FREED_KEPT_MS: std::ffi::c_long = 50;
-/// Bytes of the stack that are overwritten behind a keyed hash. Optimized, it leaves copies of its key in the first 1,200.
-pub const STACK_WIPED_BYTES: usize = if cfg!(debug_assertions) { 16 << 10 } else { 4 << 10 };
+/// Bytes of the stack that are overwritten after a keyed hash. Optimized for x86-64, a hash uses about 1,700 bytes, and leaves copies
+/// of its key in the first 1,200.
+pub const STACK_WIPED_BYTES: usize = if cfg!(debug_assertions) {
+    16 << 10
+} else if cfg!(target_arch = "x86_64") {
+    2 << 10
+} else {
+    4 << 10
+};
 
 // Long work.
 
