@@ -202,6 +202,10 @@ func (t *transport) interpret(endpoint string, result reply, answer any) *Error 
 	}
 	var p problem
 	if json.Unmarshal(body, &p) != nil || p.Code == "" || p.Effect == "" {
+		if status == http.StatusRequestEntityTooLarge {
+			advice := fmt.Sprintf("a proxy at %s answered HTTP 413; raise its limit on request bodies", endpoint)
+			return &Error{Code: "request_too_large", Message: advice}
+		}
 		// A load balancer's 404 says nothing about the record, and its 502 nothing about the call.
 		t.nodes.leave(endpoint, true)
 		err := unavailable(fmt.Errorf("%s answered HTTP %d, but not as Semel's client port does", endpoint, status))

@@ -14,7 +14,7 @@ from typing import Any
 import kit
 
 from .driver import DEADLINE_MS
-from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal
+from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal, stay_silent
 from .session import Scenarios, Session, about, until
 from .steps import expect
 
@@ -136,6 +136,28 @@ async def a_late_outcome_that_is_too_large_completes_its_key_without_a_body(s: S
     expect("the events and the record", (await s.close(), await s.states("k")), (["queued", "recorded"], ["completed"]))
     outcome = s.gateway.take()[-1].calls[0]["outcome"]
     expect("the marker", outcome["headers"].get("semel-not-stored"), "true")
+
+
+@scenarios.add()
+async def an_outcome_that_is_too_large_for_a_gateway_completes_its_key_without_a_body(s: Session) -> None:
+    await connect(s)
+
+    async def refuse_a_body(request: Request) -> Response | None:
+        return Response(413) if request.calls[0]["outcome"].get("body") else await s.gateway.forward(request)
+
+    s.gateway.routes["complete"] = refuse_a_body
+    await s.perform_run("k", result="ran")
+    expect("the events and the record", (await s.close(), await s.states("k")), ([], ["completed"]))
+
+
+@scenarios.add(slow=True, timing=True)
+async def an_unanswered_renewal_is_repeated_before_the_lease_ends(s: Session) -> None:
+    await connect(s)
+    s.gateway.routes["renew"] = in_turn(stay_silent, s.gateway.forward)
+    owner = await s.entered(s.send(s.run("k", lease_ms=7000)))
+    await until("a second renewal", lambda: sum(one.verb == "renew" for one in s.gateway.requests) > 1)
+    expect("the record", await s.states("k"), ["in_progress"])
+    await s.end(owner, "return", "ran")
 
 
 @scenarios.add()

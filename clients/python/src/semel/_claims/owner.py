@@ -41,6 +41,7 @@ from .session import ClaimSession
 log = logging.getLogger("semel")
 
 RENEWAL_PAUSE_S_MIN = 0.1 / 3
+RENEWAL_TIMEOUT_S_MIN = 1.0
 
 _RESULTS = {"complete": "ran", "release": "no_effect", "suspend": "failed"}
 
@@ -224,9 +225,9 @@ class Owner:
                 await self._try_free("the handler was never started")
             raise
 
-    async def _renew(self, records: Commands[Any]) -> None:
+    async def _renew(self, records: Commands[Any], **limits: float) -> None:
         sent_at = time.monotonic()
-        self._extend(sent_at, await self._send(records, "renew"))
+        self._extend(sent_at, await self._send(records, "renew", **limits))
 
     async def _checkpoint(self, name: str, data: bytes) -> None:
         async with self._order:
@@ -487,8 +488,10 @@ class Owner:
                 self._client._reports.running.pop(self, None)
             return
         if now >= self._lease.renew_at:
+            # A node that does not answer must leave time to try another.
+            timeout_s = min(max(self._lease.granted_s / 4, RENEWAL_TIMEOUT_S_MIN), self._client.deadline_s)
             try:
-                run_blocking(self._renew(self._client.records))
+                run_blocking(self._renew(self._client.records, give_up=now + timeout_s))
             except SemelError as error:
                 log.debug("could not renew a lease: %s", error)
         self._schedule()

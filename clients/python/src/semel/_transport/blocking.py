@@ -257,6 +257,9 @@ class Transport:
         if status >= 500 or status in (408, 429):
             self.nodes.failed(node)
             raise Lost(node.endpoint, f"HTTP {status} from a proxy or load balancer")
+        if status == 413:
+            detail = f"a proxy at {node.endpoint} answered HTTP 413; raise its limit on request bodies"
+            raise Refused({"code": "request_too_large", "detail": detail, "effect": "none"})
         raise ProtocolError(f"{node.endpoint} answered HTTP {status} without a Semel response; check the endpoint")
 
 

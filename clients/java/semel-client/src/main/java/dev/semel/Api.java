@@ -20,6 +20,7 @@ import java.util.stream.IntStream;
 
 /** Retries calls with backoff. Every attempt carries the same attempt id, fence or request id, so this is safe. */
 final class Api {
+    private static final long MIN_RENEWAL_TRY_MILLIS = 1000;
     /** The retry budget: a success earns one token, so a failing cluster gets at most a fifth more load. */
     private static final int RETRY_COST = 5;
     private static final int MAX_BUDGET = 1000 * RETRY_COST;
@@ -91,6 +92,12 @@ final class Api {
 
     JsonNode call(String verb, JsonNode body) {
         return observed(verb, callNanos, Kind.CALL, post(verb, body));
+    }
+
+    /** Each try gets only a part of the lease, which leaves time to try another node. */
+    JsonNode renew(JsonNode body, long leaseMillis) {
+        long tryNanos = Math.max(leaseMillis / 4, MIN_RENEWAL_TRY_MILLIS) * 1_000_000;
+        return observed("renew", callNanos, Kind.CALL, left -> post("renew", body).send(Math.min(left, tryNanos)));
     }
 
     /** Like a claim, this fails at once while the store is down. */

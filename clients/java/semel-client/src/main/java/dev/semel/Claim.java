@@ -553,7 +553,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private void extend(String verb) {
         long sentAt = System.nanoTime();
         try {
-            extended(sentAt, api.call(verb, extendCommand()));
+            JsonNode command = extendCommand();
+            extended(sentAt, verb.equals("renew") ? api.renew(command, lease().millis()) : api.call(verb, command));
         } catch (SemelException e) {
             failed(e);
             throw e;

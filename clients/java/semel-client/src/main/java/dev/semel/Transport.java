@@ -90,6 +90,10 @@ final class Transport {
             }
             throw error;
         }
+        if (status == 413) {
+            String advice = "A proxy at " + node + " answered HTTP 413. Raise its limit on request bodies.";
+            throw new SemelException("request_too_large", advice, Effect.NONE, null, null);
+        }
         // An intermediary answered. Its status says nothing about whether Semel applied the call.
         String detail = node + " answered HTTP " + status + ", which is not a Semel response. Check the endpoint.";
         if (status >= 500 || status == 408 || status == 429) {
