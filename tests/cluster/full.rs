@@ -95,7 +95,10 @@ impl Large {
         if granted.status != 200 {
             return Some(granted);
         }
-        let text = format!("{key}/").repeat(OUTCOME_BYTES / (key.len() + 1));
+        // Random, because the store would compress a pattern and never fill its disk.
+        let mut noise = vec![0; OUTCOME_BYTES / 4 * 3];
+        getrandom::fill(&mut noise).unwrap();
+        let text = STANDARD.encode(noise);
         let outcome = json!({"status": 200, "body": STANDARD.encode(&text)});
         let complete = json!({"record": record(&key), "fence": granted.json["fence"], "outcome": outcome});
         let completed = cluster.caller.post(to, "/v1/complete", &complete, WITHIN).await.unwrap();
