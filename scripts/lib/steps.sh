@@ -9,11 +9,12 @@ tools=${SEMEL_TOOLS:-$HOME/.cache/semel-tools}
 PATH=$tools/venv/bin:$PATH:$tools/conda/bin:$tools/ops/bin:$tools/go/bin:$tools/kubernetes/bin:$tools/debian/usr/bin:/usr/sbin
 passed=0 failed=() skipped=() durations=() early=()
 
-# These cluster tests take 40 s or more each, so scripts/test leaves them to scripts/test-long.
+# These cluster tests run alone and take 20 s or more each, so scripts/test leaves them to scripts/test-long.
 # shellcheck disable=SC2034
 long_cluster_tests=(behind::a_node_that_the_log full::one_full_disk restore::what_was_completed_before
     kills::nothing_acknowledged_is_lost_when_nodes_are_killed_in_turn members::a_member_is_added_promoted
-    members::a_member_with_yesterdays_disk disks::a_damaged_snapshot)
+    members::a_member_with_yesterdays_disk disks::a_damaged_snapshot partitions::a_slow_and_flapping
+    partitions::a_leader_that_hears_but members::a_member_whose_disk_is_gone shredding::three_nodes_shred)
 
 # step COMMAND…: a failure is recorded, and later steps still run.
 step() {
