@@ -489,9 +489,9 @@ class Owner:
             return
         if now >= self._lease.renew_at:
             # A node that does not answer must leave time to try another.
-            timeout_s = min(max(self._lease.granted_s / 4, RENEWAL_TIMEOUT_S_MIN), self._client.deadline_s)
+            give_up = min(now + max(self._lease.granted_s / 4, RENEWAL_TIMEOUT_S_MIN), self._client.give_up())
             try:
-                run_blocking(self._renew(self._client.records, give_up=now + timeout_s))
+                run_blocking(self._renew(self._client.records, give_up=give_up))
             except SemelError as error:
                 log.debug("could not renew a lease: %s", error)
         self._schedule()
