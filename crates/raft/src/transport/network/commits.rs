@@ -1,4 +1,4 @@
-//! openraft announces every commit in an append of its own, which would double the number of messages. The next entry carries
+//! openraft announces every commit in a separate append, which would double the number of messages. The next entry carries
 //! the commit index too, so such an append is held for a moment, and dropped if another follows.
 //!
 //! Nothing is held for a member that has recently asked the leader for something, because its callers wait for the commit.

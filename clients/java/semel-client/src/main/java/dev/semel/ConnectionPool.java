@@ -15,14 +15,14 @@ import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingDeque;
 import javax.net.ssl.SSLContext;
 
-/** Gives each request a connection of its own, and keeps that for a while. It follows the JVM's proxy settings. */
+/** A pool of keep-alive connections with an idle timeout. It follows the JVM's proxy settings. */
 final class ConnectionPool {
     private static final int MAX_IDLE_PER_ROUTE = 256;
     private static final long IDLE_NANOS = 60_000_000_000L;
 
     private final SSLContext tls;
     private final ProxySelector proxies;
-    /** The most recently used come first. Whoever removes an entry owns its connection. */
+    /** Idle connections in LIFO order. The thread that removes an entry owns its connection. */
     private final Map<Route, Deque<Idle>> idleByRoute = new ConcurrentHashMap<>();
 
     private record Idle(NodeConnection connection, Future<?> expiry) {
