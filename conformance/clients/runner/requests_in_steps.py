@@ -133,8 +133,16 @@ async def an_optional_step_waits_alone_but_is_never_lost(s: Session) -> None:
     await attempt(s, [*plan, THROW], "threw", "mail text")
     refused = once("x" * 129, optional=True)
     await attempt(s, [refused], "error", "")
-    expect("the results", (await attempt(s, plan, "ran", ""))["value"], [None, None])
+    expect("the results", (await attempt(s, plan, "ran", "text"))["value"], [None, None])
     expect("the steps", await step_states(s), [("mail", "indeterminate"), ("text", "indeterminate")])
+
+
+@scenarios.add("steps")
+async def a_retry_runs_an_optional_step_that_had_no_effect(s: Session) -> None:
+    await s.connect(None, share_requests=False)
+    await attempt(s, [once("mail", "no_effect", optional=True), THROW], "threw", "mail")
+    expect("the results", (await attempt(s, [once("mail", optional=True)], "ran", "mail"))["value"], ["MAIL"])
+    expect("the steps", await step_states(s), [("mail", "completed")])
 
 
 @scenarios.add("steps")

@@ -119,11 +119,11 @@ pub(super) fn record(
     let shown: Vec<(u32, [u8; 32])> = names.opened(Field::Fingerprints, of, &grant.fingerprints.sealed)?;
     let labels = names.opened_labels(of, extension::content(grant.labels.as_ref()).as_ref())?;
     let terms = Terms::of(grant);
-    let was_released = terms.recovery.is_some_and(|recovery| recovery.ending == Ending::Released);
+    let released = terms.recovery.filter(|recovery| recovery.ending == Ending::Released);
     let (doubt, why) = match standing {
         Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
-        Standing::Indeterminate { stored, .. } if was_released => {
-            let is_own_doubt = terms.steps.is_none() && (terms.step_of.is_none() || grant.begun_before);
+        Standing::Indeterminate { stored, .. } if let Some(recovery) = released => {
+            let is_own_doubt = terms.steps.is_none() && (terms.step_of.is_none() || recovery.may_have_acted());
             (stored, Some(Reason(if is_own_doubt { "earlier_attempt" } else { "unfinished" }.to_owned())))
         }
         Standing::Indeterminate { tag, stored, .. } => {

@@ -44,7 +44,7 @@
 //!
 //! - R15 a further attempt is a takeover: same record, request and checkpoint, and a larger fence. Under `resend` it
 //!   fits into `resend_for` from the first attempt; under `retry` it waits for the handler before it, though not for
-//!   that handler's calls; under `hold` there is none
+//!   that handler's calls; under `hold` there is none, except by R34
 //! - R16 once an attempt or a resolver's resend may have acted, another attempt's release frees nothing
 //! - R17 an attempt is recovered only by the method that it declared, and not by another service;
 //!   a missing receipt frees only `receipt` attempts
@@ -78,7 +78,8 @@
 //! - R32 a finished step keeps its result for as long as its request is open
 //! - R33 while a required step is running or held, the request gets no further attempt. An attempt in which one has failed
 //!   starts no new step until that one has a result
-//! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed
+//! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed.
+//!   While the request is open, an optional step that has only been released may run, under `hold` too
 //! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
 //!
 //! From feature level 6, for cancellation and search:

@@ -253,23 +253,23 @@ impl Step<'_> {
         let terms = Terms::of(grant);
         let stays = |recovery: &Recovery| match &terms.steps {
             Some(steps) => steps.may_have_acted(state.globals(), grant) && !planted!(StepsReleased),
-            // Nobody else will run an optional step again, so it waits in the queue.
+            // Its request may complete without an optional step, which must then be in the queue.
             None if steps::is_optional(state, self.record(), &terms, self.now()) => true,
             // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
             None if is_fenced && terms.step_of.is_some() && recovery.on_failure == OnFailure::Receipt => false,
             None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(DoubtReleased),
         };
         if let Some(recovery) = terms.recovery.filter(stays) {
-            return Ok(match recovery.ending {
-                Ending::Released => self.unchanged(state),
-                _ => self.release_attempt(state, grant, evidence),
-            });
+            return match recovery.ending {
+                Ending::Released => Ok(self.unchanged(state)),
+                // R34: this release lets the step run again, as freeing it would.
+                _ if recovery.on_failure == OnFailure::Hold && evidence.is_none() => Err(evidence_missing()),
+                _ => Ok(self.release_attempt(state, grant, evidence)),
+            };
         }
         let begun = grant.ever_begun();
         if begun && evidence.is_none() {
-            let detail =
-                "evidence is required to release a begun record; describe how you know that there was no effect";
-            return Err(Refusal::invalid(detail));
+            return Err(evidence_missing());
         }
         if begun {
             let note = audit::Note {
@@ -411,6 +411,10 @@ pub(super) fn stale() -> Refusal {
     let detail = "the fence is stale: the record was taken over, resolved or released; stop this \
          attempt and claim again";
     Refusal::new(Code::StaleFence, detail)
+}
+
+fn evidence_missing() -> Refusal {
+    Refusal::invalid("evidence is required to release a begun record; describe how you know that there was no effect")
 }
 
 /// `wrong_state`, naming the state.

@@ -197,6 +197,9 @@ impl Model {
             if method.ending == Ending::Released {
                 return self.changed(&record);
             }
+            if method.on_failure == OnFailure::Hold && !has_evidence {
+                return Said::Refused(Code::InvalidArgument);
+            }
             grant.method = Some(Method { ending: Ending::Released, ..method });
             record.note(self.now, "released", None);
             return self

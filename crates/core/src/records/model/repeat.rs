@@ -85,7 +85,8 @@ impl Model {
             |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
         let is_job = method.on_failure == OnFailure::Retry && grant.steps.is_none();
         let has_finished_step = self.has_finished_step(grant);
-        if method.on_failure == OnFailure::Hold
+        let never_ran = failures == 0 && method.others_sent_until.is_none() && grant.fence >= self.floor;
+        if (method.on_failure == OnFailure::Hold && !(never_ran && self.is_needed(of, grant)))
             || (grant.is_barred && !has_finished_step)
             || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
             || (grant.steps.is_none() && operations.iter().any(|operation| failures >= limit(*operation)))

@@ -19,6 +19,7 @@ use crate::{
         reconcile::{last_sent, restored_at},
         record::{Grant, Head, ReasonTag, Standing},
         state::State,
+        steps,
     },
     refusal::{Code, Refusal},
     services,
@@ -151,7 +152,8 @@ impl<'a> Sender<'a> {
         if (method, has_steps) != (recorded, terms.steps.is_some()) && !planted!(MethodLoosened) {
             return Held::MethodChanged.into();
         }
-        let Some((declared, recovery)) = self.declared.zip(terms.recovery).filter(|_| method != OnFailure::Hold) else {
+        let may_repeat = |_: &_| method != OnFailure::Hold || steps::awaits_first_run(state, self.record, grant, now);
+        let Some((declared, recovery)) = self.declared.zip(terms.recovery).filter(may_repeat) else {
             return Held::Hold.into();
         };
         if services::differ(self.service, terms.service.as_deref()) {

@@ -246,6 +246,11 @@ impl Recovery {
         }
     }
 
+    /// False if every attempt was released, and no resolver has sent the request.
+    pub fn may_have_acted(&self) -> bool {
+        self.failures() > 0 || self.sent_until.is_some()
+    }
+
     /// Attempts that may have acted, including the current one.
     pub(super) fn failures(&self) -> u32 {
         self.earlier_failures.saturating_add(u32::from(self.ending != Ending::Released))

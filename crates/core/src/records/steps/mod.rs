@@ -215,6 +215,15 @@ pub(super) fn is_needed(state: &impl State, step: &RecordRef, terms: &Terms, now
     }
 }
 
+/// R34: whether a step is still wanted and has only been released, so that running it repeats nothing, even under `hold`.
+/// A release from a backup doesn't count, because the lost cluster may have run the step afterwards.
+pub(super) fn awaits_first_run(state: &impl State, step: &RecordRef, grant: &Grant, now: Time) -> bool {
+    let terms = Terms::of(grant);
+    terms.recovery.is_some_and(|recovery| !recovery.may_have_acted())
+        && grant.granted.position >= state.globals().fence_floor
+        && is_needed(state, step, &terms, now)
+}
+
 /// Whether a record is a step that its request may finish without.
 pub fn is_optional(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
     let request = terms.step_of.and_then(|request| state.head(&request.within(&step.tenant)));
