@@ -142,11 +142,11 @@ impl Owner {
     }
 
     /// One command of the owner. A refusal that ends the ownership is remembered.
-    async fn send(&self, command: Command, give_up: Instant) -> Result<wire::OwnerAnswer, Error> {
+    async fn send(&self, kind: Kind, command: Command, give_up: Instant) -> Result<wire::OwnerAnswer, Error> {
         if self.nested && !matches!(command, Command::Checkpoint(_)) {
             return Ok(wire::OwnerAnswer::default());
         }
-        let answer = self.link.owner(command, give_up).await;
+        let answer = self.link.owner_as(kind, command, give_up).await;
         if answer.as_ref().is_err_and(Error::ends_ownership) {
             self.ended.send_replace(true);
         }
@@ -154,9 +154,13 @@ impl Owner {
     }
 
     async fn renew(&self) -> Result<(), Error> {
+        self.renew_as(Kind::Owner, self.link.deadline()).await
+    }
+
+    async fn renew_as(&self, kind: Kind, give_up: Instant) -> Result<(), Error> {
         let sent_at = Instant::now();
         let request = wire::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
-        let answer = self.send(Command::Renew(request), self.link.deadline()).await?;
+        let answer = self.send(kind, Command::Renew(request), give_up).await?;
         self.extend(sent_at, answer.lease_ms);
         Ok(())
     }
@@ -170,7 +174,8 @@ impl Owner {
         }
         loop {
             sleep_until(self.lease().renew_at()).await;
-            match self.renew().await {
+            let give_up = self.link.deadline().min(Instant::now() + self.lease().renewal_timeout());
+            match self.renew_as(Kind::Renewal, give_up).await {
                 Ok(()) => {}
                 Err(error) if error.ends_ownership() => return,
                 Err(error) => tracing::debug!(%error, "a lease was not renewed yet"),
@@ -370,7 +375,7 @@ impl Claim {
         // Where the claim has waited long, most of the lease has passed by our count: one command does both.
         let lease_ms = (sent_at >= lease.renew_at()).then(|| lease.granted_ms());
         let request = wire::BeginRequest { record: self.named(), fence: Some(self.owner.fence), lease_ms };
-        let begin = self.owner.send(Command::Begin(request), self.owner.link.deadline());
+        let begin = self.owner.send(Kind::Owner, Command::Begin(request), self.owner.link.deadline());
         let answer = match begin.instrument(self.run.span()).await {
             Err(error) if may_be_cancelled => return Err(self.explain_loss(error).await),
             answer => answer?,
@@ -479,7 +484,7 @@ impl Claim {
             name: name.into(),
             data: Some(data.into()),
         };
-        self.owner.send(Command::Checkpoint(request), self.owner.link.deadline()).await.map(drop)
+        self.owner.send(Kind::Owner, Command::Checkpoint(request), self.owner.link.deadline()).await.map(drop)
     }
 
     /// Records the outcome and returns once it is durable. It is sent even if the lease seems lost, because a
@@ -586,7 +591,7 @@ impl Claim {
     pub async fn suspend_and_keep(&self, reason: &str) -> Result<(), Error> {
         self.renewal.abort();
         self.end_steps();
-        match self.owner.send(self.in_flight(reason, false), self.owner.link.deadline()).await {
+        match self.owner.send(Kind::Owner, self.in_flight(reason, false), self.owner.link.deadline()).await {
             Err(error) if self.may_be_cancelled() => return Err(self.explain_loss(error).await),
             answer => answer?,
         };

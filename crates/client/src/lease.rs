@@ -10,6 +10,9 @@ use std::time::Duration;
 use semel_core::limits;
 use tokio::time::Instant;
 
+/// However short a lease is, a renewal gets this long to cross a slow network.
+const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// A lease as its owner counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
@@ -46,6 +49,11 @@ impl Lease {
     /// When to renew it.
     pub(super) fn renew_at(&self) -> Instant {
         self.counted_from + self.granted / limits::CLIENT_RENEWALS_PER_LEASE
+    }
+
+    /// How long one renewal may take, so that another node can still be tried within the lease.
+    pub(super) fn renewal_timeout(&self) -> Duration {
+        (self.granted / limits::CLIENT_RENEWALS_PER_LEASE).max(RENEWAL_TIMEOUT_MIN)
     }
 
     /// Whether an effect may be started now.

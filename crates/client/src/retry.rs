@@ -23,6 +23,8 @@ pub(super) enum Kind {
     BeforeClaim,
     /// Complete, release, suspend, renew, begin: something that others wait for.
     Owner,
+    /// A renewal in the background. It is an owner's, and a node that stays silent until it is given up is left.
+    Renewal,
     /// One try of a queued report. The queue does its own pacing.
     Probe,
 }
@@ -61,7 +63,7 @@ impl Budget {
     pub(super) fn withdraw(&self, kind: Kind) -> bool {
         let floor = match kind {
             Kind::Ordinary | Kind::Claim => PARTS_RESERVED,
-            Kind::Owner | Kind::BeforeClaim => 0,
+            Kind::Owner | Kind::BeforeClaim | Kind::Renewal => 0,
             Kind::Probe => return false,
         };
         let less = |parts: u32| parts.checked_sub(PARTS).filter(|left| *left >= floor);

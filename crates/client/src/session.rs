@@ -51,7 +51,7 @@ use super::{
 /// `1`: whoever doesn't lead refuses and names the leader, instead of forwarding.
 const NO_FORWARD_METADATA: &str = "semel-no-forward";
 
-/// A node is not left for its silence sooner than this, however short an attempt is.
+/// Unless a lease is at risk, a node is not left for its silence sooner than this, however short an attempt is.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// Claims and gets that may be queued or unanswered at once. A node may delay them for seconds, so the rest of the
@@ -74,6 +74,8 @@ struct Queued {
     trace: Option<String>,
     ticket: Arc<Ticket>,
     fails_fast: bool,
+    /// For a renewal: the node is left if it has answered nothing by then.
+    leave_at: Option<Instant>,
     /// Its share of [`CLAIMS_AND_GETS_MAX`], held until it is answered.
     permit: Option<OwnedSemaphorePermit>,
     answer: oneshot::Sender<Result<Bytes, Error>>,
@@ -123,6 +125,7 @@ impl Session {
             leader_wanted_at: Instant::now(),
             redirects: 0,
             answered_at: None,
+            leave_at: None,
         };
         tokio::spawn(driver.run());
         Self { queue, claims_and_gets: Arc::new(Semaphore::new(CLAIMS_AND_GETS_MAX)), nodes, attempt: options.attempt }
@@ -151,6 +154,7 @@ impl Session {
             trace: telemetry.traceparent(),
             ticket: ticket.clone(),
             fails_fast: kind.fails_fast(),
+            leave_at: (kind == Kind::Renewal).then_some(give_up),
             permit,
             answer: sender,
         };
@@ -205,6 +209,8 @@ struct Driver {
     redirects: u32,
     /// When the last answer came. None after leaving a silent node, so that a slow upload gets the full time at the next.
     answered_at: Option<Instant>,
+    /// The earliest [`Queued::leave_at`] of the commands sent since then.
+    leave_at: Option<Instant>,
 }
 
 /// An open stream.
@@ -386,10 +392,10 @@ impl Driver {
     ) -> Result<(), Error> {
         let lost = |detail: &str| Error::Lost { endpoint: node.endpoint().to_owned(), detail: detail.to_owned() };
         let silence = self.options.attempt.max(SILENCE_MIN).min(self.options.stall);
-        let mut ticks = interval(silence / 8);
+        let mut ticks = interval(silence.min(SILENCE_MIN) / 8);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut all_sent, mut token_renewed) = (false, false);
-        self.redirects = 0;
+        (self.redirects, self.leave_at) = (0, None);
         loop {
             // A leader was named elsewhere, or there may be one by now: what is in flight here is waited for, nothing new
             // is sent here.
@@ -407,7 +413,7 @@ impl Driver {
                         let is_success = frame.items.iter().any(|item| item.refused().is_none());
                         self.cluster.check(&stream.origin, is_success, node.endpoint())?;
                         backoff.reset();
-                        self.answered_at = Some(Instant::now());
+                        (self.answered_at, self.leave_at) = (Some(Instant::now()), None);
                         self.route(node, stream.at_leader, frame, in_flight);
                     }
                     Ok(None) => return Err(lost("the server ended the session")),
@@ -428,9 +434,12 @@ impl Driver {
                     let oldest = in_flight.first_key_value().map(|(_, waiting)| waiting.sent_at);
                     let Some(sent_at) = oldest else { continue };
                     // A lost region closes no connection, and retries on this stream would get no further.
-                    let is_silent = self.answered_at.is_some_and(|at| at.max(sent_at).elapsed() > silence);
+                    let risks_lease = self.leave_at.is_some_and(|at| at <= Instant::now());
+                    let is_silent = self.answered_at.is_some_and(|at| risks_lease || at.max(sent_at).elapsed() > silence);
                     if (is_silent && self.nodes.len() > 1) || sent_at.elapsed() > self.options.stall {
                         self.answered_at = None;
+                        // Until they have elected another, the other nodes would name this one as their leader.
+                        self.leader_wanted_at = Instant::now() + Duration::from_millis(limits::CLIENT_LEADER_AGAIN_MS);
                         return Err(lost("the server stopped responding"));
                     }
                 }
@@ -466,6 +475,7 @@ impl Driver {
                 continue;
             }
             self.next_id += 1;
+            self.leave_at = self.leave_at.into_iter().chain(queued.leave_at).min();
             items.push(Command { id: self.next_id, item: queued.item, traceparent: queued.trace });
             in_flight.insert(self.next_id, Waiting { sent_at, _permit: queued.permit, answer: queued.answer });
         }

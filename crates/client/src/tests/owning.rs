@@ -174,6 +174,31 @@ async fn the_lease_is_renewed_while_the_handler_runs() {
 }
 
 #[tokio::test]
+async fn a_node_that_does_not_answer_a_renewal_is_left_although_the_client_is_patient() {
+    let frozen = serve(|call, _| match call {
+        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 3_000))),
+        Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(3_000))),
+        _ => Reply::Silence,
+    })
+    .await;
+    let other = serve(|call, _| usual(call)).await;
+    other.follow(Some(frozen.endpoint()));
+    let patience = Duration::from_secs(60);
+    let client = Client::builder().endpoint(frozen.endpoint()).endpoint(other.endpoint());
+    let client = client.deadline(patience).attempt_deadline(patience).connect().await.unwrap();
+    let handler = async |_: &crate::Claim| {
+        while !other.names().contains(&"renew") {
+            sleep(Duration::from_millis(5)).await;
+        }
+        other.lead();
+        Verdict::completed(201, "")
+    };
+    // Any other call would wait this long before it leaves the node.
+    let stall = Duration::from_millis(semel_core::limits::CLIENT_STALL_MS);
+    timeout(stall, charge(&client).run(handler)).await.expect("the other node is asked").unwrap();
+}
+
+#[tokio::test]
 async fn an_owner_that_was_overtaken_learns_it_and_still_reports() {
     let server = serve(|call, _| match call {
         Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
