@@ -1,7 +1,8 @@
 # The same image as `scripts/package image` builds. From the root of a checkout:
 #   docker build --file deploy/Dockerfile --tag localhost/semel:0.4.0 .
 FROM docker.io/library/rust:1.95-slim-bookworm AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends binutils ca-certificates python3
+RUN apt-get update && apt-get install --yes --no-install-recommends binutils ca-certificates nginx-light python3
+RUN rustup component add llvm-tools
 WORKDIR /src
 COPY . .
 RUN scripts/package --out packages rootfs && mkdir rootfs && tar -xf packages/*.rootfs.tar -C rootfs

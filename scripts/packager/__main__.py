@@ -23,7 +23,7 @@ BUILDERS = {
 DEFAULT_FORMATS = ["tar", "deb", "wheel", "npm", "image"]
 
 
-def package(formats: list[str], binary: Path | None, out: Path, fast: bool) -> None:
+def package(formats: list[str], binary: Path | None, pgo: str | None, out: Path, fast: bool) -> None:
     if sys.platform != "linux":
         raise PackageError("packages are built on Linux; elsewhere, use `cargo install --path . --locked`")
     # Checked first, because the compilation takes minutes.
@@ -34,7 +34,7 @@ def package(formats: list[str], binary: Path | None, out: Path, fast: bool) -> N
         image.check_host()
     out.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".partial-", dir=out) as scratch:
-        program, notices = (binary, None) if binary else cargo.build()
+        program, notices = (binary, None) if binary else cargo.build(pgo)
         release = Release(program.resolve(), Path(scratch).resolve(), fast)
         if notices:
             release.licenses["LICENSE-THIRD-PARTY"] = File(notices)
@@ -55,7 +55,13 @@ def main() -> None:
         metavar="FORMAT",
         help="tar, deb, wheel, npm, image (the default is these five), or rootfs",
     )
-    parser.add_argument("--binary", type=Path, metavar="FILE", help="package this instead of building --profile dist")
+    source = parser.add_mutually_exclusive_group()
+    source.add_argument("--binary", type=Path, metavar="FILE", help="package this instead of building")
+    source.add_argument(
+        "--pgo",
+        metavar="off|FILE",
+        help="build without profile-guided optimization, or from this profile (default: train on the benchmarks)",
+    )
     parser.add_argument("--out", type=Path, metavar="DIR", help="output directory (default: target/packages)")
     parser.add_argument("--fast", action="store_true", help="don't compress; for tests")
     options = parser.parse_intermixed_args()
@@ -64,7 +70,7 @@ def main() -> None:
             parser.error(f"unknown format {name!r}; choose from {', '.join(BUILDERS)}")
     out = options.out or ROOT / "target/packages"
     try:
-        package(options.formats or DEFAULT_FORMATS, options.binary, out, options.fast)
+        package(options.formats or DEFAULT_FORMATS, options.binary, options.pgo, out, options.fast)
     except (PackageError, OSError) as error:
         sys.exit(f"scripts/package: {error}")
 
