@@ -18,7 +18,7 @@ NOT_SET_UP = 3
 
 
 def build(pgo: str | None) -> tuple[Path, bytes]:
-    """Returns the binary and its notices. `pgo` is "off", the file of a profile, or None to train if that is possible."""
+    """Returns the binary and its notices. `pgo` is "off", the file of a profile, or None to train if possible."""
     if pgo is None and os.environ.get("SOURCE_DATE_EPOCH"):
         reason = "training is not reproducible; run scripts/guided-build, and pass its profile with --pgo FILE"
     elif pgo == "off":

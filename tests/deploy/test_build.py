@@ -1,4 +1,4 @@
-"""Which build goes into the packages. A real one takes an hour, so a script stands in for Cargo and logs its arguments."""
+"""Which build goes into the packages. A real one takes an hour, so a script stands in for Cargo."""
 
 import json
 import os
