@@ -12,7 +12,7 @@ from shell import attempt, environment
 @pytest.fixture
 def package(checkout, tmp_path):
     """Returns scripts/package's exit status and stderr, and Cargo's arguments."""
-    binary, crate = tmp_path / "target/guided/work/build/host/dist/semel", tmp_path / "crate-1"
+    binary, crate = tmp_path.joinpath("target/guided", "work", "build/host/dist/semel"), tmp_path / "crate-1"
     crate.mkdir()
     (crate / "Cargo.toml").write_text('license = "MIT"\n')
     message = {"reason": "compiler-artifact", "package_id": "registry+crate", "manifest_path": f"{crate}/Cargo.toml"}
