@@ -172,13 +172,16 @@ def test_a_principal_does_not_hide_the_keys_of_an_operation_that_has_none(node):
     assert node.claim("late")["reason"] == node.claim("later")["reason"] == "cancelled"
 
 
-def test_of_a_cancellation_and_a_claim_exactly_one_wins(node):
-    def race(key):
-        claim, cancel = pool.submit(node.claim, key), pool.submit(node.call, "cancel", key)
-        return claim.result().get("reason") or claim.result()["answer"], cancel.result()["state"]
+@pytest.mark.parametrize("operation", ["pay", "first-of-{}"])
+def test_of_a_cancellation_and_a_claim_exactly_one_wins(node, operation):
+    def race(number):
+        body = {"record": {"operation": operation.format(number), "key": f"key-{number}"}}
+        calls = pool.submit(node.api, "claim", body | {"request": {}}), pool.submit(node.api, "cancel", body)
+        claim, cancel = (call.result() for call in calls)
+        return claim.get("reason") or claim["answer"], cancel.get("state") or cancel["detail"]
 
     with ThreadPoolExecutor(2) as pool:
-        assert {race(f"key-{number}") for number in range(30)} <= {("new", "in_progress"), ("cancelled", "cancelled")}
+        assert set(map(race, range(40))) <= {("new", "in_progress"), ("cancelled", "cancelled")}
 
 
 def test_cancelling_needs_a_permission_and_shows_outcomes_only_with_theirs(node):

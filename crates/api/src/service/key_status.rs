@@ -344,7 +344,9 @@ impl<'a, L: Log> Named<'a, L> {
         }
         let mut other_routes = Vec::new();
         let operations = lookup::operations(replica, &own.id.tenant, &own.names).await?;
-        for operation in operations.into_iter().filter(|operation| self.caller.allows(operation)) {
+        // The operation itself is listed if its first request has come since the sample was taken.
+        let is_other = |operation: &Operation| self.names.iter().all(|name| name.id.operation != *operation);
+        for operation in operations.into_iter().filter(|one| is_other(one) && self.caller.allows(one)) {
             let _turn = work::exclusive().await;
             let under = |name: &Target| {
                 Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
