@@ -59,7 +59,10 @@ impl Recovery {
 pub(super) fn next_step(record: &Json) -> String {
     let member = |name| show::member(record, name);
     match (member("state").as_str(), member("next").as_str()) {
-        (_, "retry") if member("has_steps") == "true" => format!("go on from {}", member("next_at")),
+        // Under `hold`, only an optional step that never ran gets another attempt.
+        (_, "retry") if member("has_steps") == "true" || member("on_failure") == "hold" => {
+            format!("go on from {}", member("next_at"))
+        }
         (_, "resolve") if member("has_steps") == "true" => "resolve a step".to_owned(),
         (_, "retry") => format!("{} from {}", member("on_failure"), member("next_at")),
         ("indeterminate", _) => "resolve".to_owned(),

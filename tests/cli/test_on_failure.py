@@ -6,6 +6,7 @@ import re
 import uuid
 
 import pytest
+from kit import request
 
 RESEND = ["--on-failure=resend", "--resend-for=24h"]
 FAILS_ONCE = "echo $SEMEL_ATTEMPT $SEMEL_RECOVERING $SEMEL_DOWNSTREAM_UUID >> ran; $SEMEL_RECOVERING"
@@ -95,6 +96,22 @@ def test_get_and_list_say_what_happens_next(cli):
         assert re.search(cells, row)
     assert "wrong_state" in cli("investigate", "--service=other", status=1).stderr
     assert cli.json("investigate", "--service=shop", "--resend")["resend_ms_left"] > 0
+
+
+def test_an_optional_step_that_never_ran_waits_for_a_retry_until_its_request_completes(cli, node):
+    def shown():
+        page = request(f"{node.admin}/console/record?operation={cli.operation}&key={mail['key']}").text
+        return cli.box.run("list", "--operation", cli.operation).stdout + page
+
+    order = {"operation": f"order-{uuid.uuid4()}", "key": "k"}
+    grant = node.api("claim", {"record": order, "request": {}, "steps": True, "lease_ms": 600_000})
+    mail = {"operation": cli.operation, "key": grant["downstream_key"]}
+    step_of = {"record": order, "fence": grant["fence"]}
+    claim = {"record": mail, "request": {}, "on_failure": "hold", "step_of": step_of | {"optional": True}}
+    node.api("release", {"record": mail, "fence": node.api("claim", claim)["fence"], "evidence": "not sent"})
+    assert "A retry can run" in shown() and "go on from" in shown()
+    node.api("complete", step_of | {"outcome": {"status": 200}})
+    assert "Needs a resolver or a person" in shown() and "go on from" not in shown()
 
 
 def test_a_missing_receipt_frees_a_record_of_the_named_service(cli):

@@ -18,7 +18,7 @@ pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
         StateWord::Indeterminate => {}
         _ => return None,
     }
-    let outlook = record.recovery.outlook.filter(|outlook| outlook.on_failure != OnFailure::Hold);
+    let outlook = record.recovery.outlook.filter(|it| it.on_failure != OnFailure::Hold || it.runs_at.is_some());
     let step = match outlook.map(|outlook| (outlook.runs_at, outlook.resend_until)) {
         Some((Some(at), Some(until))) => {
             format!("A retry can run {}; the resend window closes {}", when(at), when(until))
