@@ -60,8 +60,8 @@ def main() -> None:
     source.add_argument(
         "--pgo",
         metavar="off|FILE",
-        help="build without profile-guided optimization, or from this profile. The default trains one, which takes three "
-        "builds, if nginx and llvm-profdata are installed and SOURCE_DATE_EPOCH is not set",
+        help="build without profile-guided optimization, or from this profile. The default trains one, which takes "
+        "three builds, if nginx and llvm-profdata are installed and SOURCE_DATE_EPOCH is not set",
     )
     parser.add_argument("--out", type=Path, metavar="DIR", help="output directory (default: target/packages)")
     parser.add_argument("--fast", action="store_true", help="don't compress; for tests")
