@@ -1,7 +1,8 @@
 """Prints Rust that compiles only while the API of the `semel` crate stays compatible. At a release, run:
 
-RUSTDOC=$PWD/scripts/rust_api/rustdoc-json cargo doc --no-deps --lib
-python3 -m scripts.rust_api target/doc >tests/compat/COMMIT/api.rs
+RUSTDOC=$PWD/scripts/rust_api/rustdoc-json cargo doc --no-deps --lib --features serde,testing \\
+    --workspace --exclude semel-testkit --exclude semel-simulation
+python3 -m scripts.rust_api target/doc tests/compat/*/api.rs >tests/compat/COMMIT/api.rs
 """
 
 import argparse
@@ -10,10 +11,14 @@ from pathlib import Path
 
 from .checks import Checks
 from .rustdoc import Api
+from .snapshots import CLOSING, OPENING, new_checks
 from .syntax import IMPORTS
 
+# The tests always have the client's other features. `otel` lets them name the crate's types.
+WITH_OPENTELEMETRY = '#[cfg(all(feature = "opentelemetry", feature = "otel"))]'
 
-def source(api: Api) -> Iterator[str]:
+
+def source(api: Api, earlier: list[Path]) -> Iterator[str]:
     modules: dict[str, set[str]] = {}
     for paths in api.paths.values():
         for path in paths:
@@ -26,17 +31,19 @@ def source(api: Api) -> Iterator[str]:
     yield from (f"use {module}::{name};" for name, module in IMPORTS.items())
     yield imports[0]
     yield "struct User<T>(T);"
-    yield "scoped! {"
-    yield from imports[1:]
-    lines = []
+    yield OPENING
+    lines = imports[1:]
     for key, paths in sorted(api.paths.items(), key=lambda entry: entry[1]):
         if key in api.items:
             lines += Checks(api, api.items[key], paths).generate()
-    yield from dict.fromkeys(lines)
-    yield "}"
+    lines = [f"{WITH_OPENTELEMETRY} {line}" if "::opentelemetry::" in line else line for line in lines]
+    yield from new_checks(lines, earlier)
+    yield CLOSING
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("directory", type=Path, help="where rustdoc wrote its JSON files")
-    print("\n".join(source(Api(parser.parse_args().directory))))
+    parser.add_argument("earlier", type=Path, nargs="*", help="snapshots whose checks are left out")
+    arguments = parser.parse_args()
+    print("\n".join(source(Api(arguments.directory), arguments.earlier)))

@@ -1,4 +1,5 @@
 //! Compiles only while the Rust API of every release is intact. `scripts/rust_api` generates the calls of these macros.
+//! Each `api.rs` has only the checks that the earlier ones lack.
 #![cfg(feature = "server")]
 #![allow(unused, deprecated)]
 
@@ -82,6 +83,11 @@ mod release_0_2_0 {
 #[allow(warnings, clippy::all)]
 mod release_0_3_0 {
     include!("9dd30155/api.rs");
+}
+
+#[allow(warnings, clippy::all)]
+mod release_0_4_0 {
+    include!("ac250e3c/api.rs");
 }
 
 #[test]
