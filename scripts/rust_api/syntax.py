@@ -38,6 +38,7 @@ PUBLIC_MODULES = {
     "http_body": "hyper::body",
     "hyper::body": "hyper::body",
     "hyper::error": "hyper",
+    "opentelemetry::metrics": "opentelemetry::metrics",
     "prost::encoding": "prost::encoding",
     "prost": "prost",
     "prost_types": "prost_types",

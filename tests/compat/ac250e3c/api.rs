@@ -27,7 +27,7 @@ fn f<'this>(a: &'this client::Abandoned) -> &'this str { <client::Abandoned>::re
 fn f(a: &client::Abandoned) -> Option<String> { <client::Abandoned>::principal(a) }
 fn f(a: &client::Abandoned) -> Option<Vec<u8>> { <client::Abandoned>::body(a) }
 fn f(v: client::Abandoned) -> impl Auto + Clone + Debug { v }
-#[cfg(all(feature = "opentelemetry", feature = "otel"))] fn f(a: client::Builder, b: &::opentelemetry::metrics::meter::Meter) -> client::Builder { <client::Builder>::opentelemetry(a, b) }
+#[cfg(all(feature = "opentelemetry", feature = "otel"))] fn f(a: client::Builder, b: &::opentelemetry::metrics::Meter) -> client::Builder { <client::Builder>::opentelemetry(a, b) }
 fn f(a: &client::Claim) -> Option<client::Steps> { <client::Claim>::steps(a) }
 fn f(a: &client::Claim) -> bool { <client::Claim>::is_cancelled(a) }
 async fn f(a: &client::Claim) -> Result<Vec<proto::v1::Fingerprint>, client::Error> { send(<client::Claim>::earlier_fingerprints(a)).await }
