@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
+import { releases, USER } from './releases.js';
 import { held, Servers, until, WAIT_MS } from './servers.js';
 
 const FLAGS = [
@@ -27,6 +28,17 @@ window.show = async ({ state, key, reason = null, response }) =>
 window.send = (url, options) => create(options).send(url, url, { body: 'tea', credentials: 'include' }).then(show);
 window.resume = async () => Promise.all((await create().pending()).map((one) => create().resume(one).then(show)));
 </script>`;
+// Writes a new database with the names and the version in FORMAT.md.
+const STORE_AS_RELEASED = `return new Promise((resolve, reject) => {
+  indexedDB.deleteDatabase('semel-fetch');
+  const open = indexedDB.open('semel-fetch', 1);
+  open.onupgradeneeded = () => {
+    const store = open.result.createObjectStore('intents');
+    for (const [key, text] of Object.entries(arguments[0])) store.put(text, key);
+  };
+  open.onsuccess = () => resolve(open.result.close());
+  open.onerror = () => reject(open.error);
+})`;
 const read = (path) => readFileSync(new URL(path, import.meta.url), 'utf8');
 
 const servers = new Servers();
@@ -71,6 +83,14 @@ describe('in Chromium', () => {
     ]);
   });
   after(() => command('', {}, 'DELETE').finally(() => servers.stop()));
+
+  for (const { commit, items, cases } of releases) {
+    test(`the intents of ${commit} are found in IndexedDB`, async () => {
+      const pending = cases.filter(({ state }) => state === 'pending').map(({ name, key }) => ({ name, key }));
+      await run(STORE_AS_RELEASED, items);
+      assert.deepEqual(await run('return create({ user: arguments[0] }).pending()', USER), pending);
+    });
+  }
 
   test('a lost response is replayed', async () => {
     const route = servers.route({ faults: ['lose'] });
