@@ -23,6 +23,18 @@ def refusal(node, key):
     return until(refused, f"{node.name} to be inactive")
 
 
+def step_claim(key, parent, name):
+    """The claim of a `once` step, in the attempt at `key` that got the grant `parent`."""
+    step_of = {"record": {"operation": "pay", "key": key}, "fence": parent["fence"]}
+    record = {"operation": name, "key": parent["downstream_key"]}
+    return {"record": record, "request": {}, "on_failure": "hold", "step_of": step_of}
+
+
+def resolve(node, key, verdict, **fields):
+    version = node.call("get", key)["version"]
+    return node.call("resolve", key, version=version, verdict=verdict, evidence="the provider says so", **fields)
+
+
 class SetupNode(Node):
     """The one node of `semel setup --out cluster`, with its own configuration but for the ports and the data."""
 

@@ -7,8 +7,8 @@ import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from clusters import CONTINUOUS, RESEND, SetupNode, refusal
-from harness import HERE, scratch
+from clusters import CONTINUOUS, RESEND, SetupNode, refusal, resolve, step_claim
+from harness import HERE, b64, scratch
 from kit import Node, Sandbox, form, until, write_tokens
 from writing import LEASE_MS, LONGEST, good, pack
 
@@ -55,6 +55,41 @@ def quarantine(box):
     for name in ("original", "backup"):
         shutil.rmtree(box.dir / name)
     return {"gap": node.status()["quarantine"], "downstream_keys": keys}
+
+
+def lost_requests(box):
+    """A restore that has lost steps and claims. Cancellations are pending, and some owners have reported since."""
+    original, ages = start_original(box), ("early", "late")
+    for age in ages:
+        original.claim(f"open-{age}", on_failure="receipt")
+    parents = {key: original.claim(key, steps=True, lease_ms=LEASE_MS) for key in ("steps-retried", "steps-unseen")}
+    for key, parent in parents.items():
+        claim = step_claim(key, parent, "backed-up")
+        report = {"record": claim["record"], "fence": original.api("claim", claim)["fence"]}
+        good(original.api("complete", report | {"outcome": {"status": 200}}))
+    box.run("backup", "--out=backup", *original.admin_flags())
+    for key, parent in parents.items():
+        assert original.api("claim", step_claim(key, parent, "lost"))["answer"] == "new"
+    reports = {}
+    for key in (f"reported-{age}" for age in (*ages, "unseen")):
+        claim = {"record": {"operation": "pay", "key": key}, "request": {}}
+        grant, outcome = original.api("claim", claim), {"status": 200, "body": b64(f"receipt-{key}".encode())}
+        reports[key] = {"claim": claim, "fence": grant["fence"], "proof": grant["proof"], "outcome": outcome}
+    original.kill()
+
+    node = restore(box, "backup", "restored").wait_ready()
+    retry = node.claim("steps-retried", steps=True)
+    good(node.call("suspend", "steps-retried", fence=retry["fence"], in_flight=True, ended=True))
+    for age in ages:
+        box.run("cluster", "snapshot", *node.admin_flags())
+        good(node.call("complete", f"reported-{age}", **reports[f"reported-{age}"]))
+        node.claim(f"retried-{age}")
+        for kind in ("open", "retried", "unknown", "ran"):
+            assert node.call("cancel", f"{kind}-{age}", reason="paid by invoice")["state"] == "indeterminate"
+        good(resolve(node, f"ran-{age}", "completed", outcome={"status": 200}))
+    for name in ("original", "backup"):
+        shutil.rmtree(box.dir / name)
+    return {"report": reports["reported-unseen"]}
 
 
 def superseded(box):
@@ -110,7 +145,7 @@ def main():
     folder = HERE / parser.parse_args().commit
     if (folder / "clusters.tar.xz").exists():
         sys.exit(f"{folder.name} has its clusters already, and a release's fixtures are never made twice")
-    makers = (quarantine, superseded, rolled_back, setup)
+    makers = (quarantine, lost_requests, superseded, rolled_back, setup)
     with scratch() as root:
 
         def write(make):

@@ -71,6 +71,8 @@ class RetryCases:
                 self.failed(f"{age}-{method}-{ending}", method, ending)
         self.by_policy(f"{age}-policy")
         self.released_recovery(f"{age}-released-recovery")
+        self.late_report(f"{age}-late-report")
+        self.waiting_report(f"{age}-waiting-report")
         for state in ("completed", "held", "failed"):
             for title, principal in {"nobody": None, "readable": READABLE, "hashed": HASHED}.items():
                 self.renamed(f"{age}-renamed-{title}-{state}", principal, state)
@@ -165,6 +167,23 @@ class RetryCases:
         self.report("release", claim, grant := self.grant(claim), evidence="nothing was sent")
         other = claim | {"request": OTHER_REQUEST}
         self.add(key, get(own), step(other, {"answer": "conflict"}), recovery(claim, grant))
+
+    def late_report(self, key):
+        """The first of two failed attempts reports its success after the upgrade."""
+        claim, outcome = claim_of(own := name("slow", key), **METHODS["retry"]), {"status": 201, "body": b64(b"late")}
+        report = {"record": claim["record"], "fence": self.fail(claim)["fence"], "outcome": outcome}
+        self.fail(claim)
+        replay = {"answer": "completed", **digested({"outcome": outcome})}
+        self.add(key, get(own), step(report, {"state": "completed"}, verb="complete"), step(claim, replay))
+
+    def waiting_report(self, key):
+        """The first attempt's success waits for the second attempt, which fails after the upgrade."""
+        claim, outcome = claim_of(name("slow", key), **METHODS["retry"]), {"status": 201, "body": b64(b"waited")}
+        first = {"record": claim["record"], "fence": self.fail(claim)["fence"]}
+        second = first | {"fence": self.grant(claim)["fence"]}
+        within({"code": "stale_fence"}, self.node.call("complete", first | {"outcome": outcome}))
+        failure = step(second, {"state": "completed"}, verb="suspend", until=stamp(LEASE_MS / 1000))
+        self.add(key, failure, step(claim, {"answer": "completed", **digested({"outcome": outcome})}))
 
     @staticmethod
     def terms(state):
