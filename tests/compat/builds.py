@@ -36,7 +36,7 @@ def build_typescript(sdk, out, program):
 
 
 def build_go(sdk, out, program):
-    module = "internal/integration" if program == "shop" else "internal/frameworks"
+    module = "internal/frameworks" if program == "adapters" else "internal/integration"
     build(sdk / module, "go", "build", "-o", out / program, SOURCES / f"{program}.go")
     return [out / program]
 
@@ -44,7 +44,7 @@ def build_go(sdk, out, program):
 def build_java(sdk, out, program):
     # Every module writes this file. The last one has the tests, and depends on all that the program needs.
     goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
-    flags = [f"-Dmdep.outputFile={out}/classpath", *([] if program == "shop" else ["--activate-profiles=long"])]
+    flags = [f"-Dmdep.outputFile={out}/classpath", *(["--activate-profiles=long"] if program == "adapters" else [])]
     build(sdk, "mvn", "--batch-mode", "--quiet", "compile", goal, *flags)
     jars = (out / "classpath").read_text().split(os.pathsep)
     path = os.pathsep.join([f"{out}/classes", *(jar for jar in jars if not UNUSED_JARS.search(os.path.basename(jar)))])

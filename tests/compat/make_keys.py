@@ -4,7 +4,6 @@
 import argparse
 import json
 import shutil
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -14,8 +13,8 @@ from databases import start_databases
 from entry_points import KEPT_FILES, PROGRAMS, attempt
 from harness import DAY_S, HERE, WINDOW_S, Running, left_s, request, scratch, service
 from key_cases import UNREPORTED, cases_of
-from kit import ROOT, Sandbox, until
-from writing import LONGEST, good, pack
+from kit import Sandbox, until
+from writing import LONGEST, good, pack, released_clients
 
 PROGRAMS_AT_ONCE = 4
 
@@ -82,10 +81,7 @@ def main():
     if (folder / f"{arguments.name}.tar.xz").exists():
         sys.exit(f"{folder.name} has {arguments.name}.tar.xz already, and a release's fixtures are never made twice")
     with scratch() as root:
-        clients = arguments.clients.resolve() if arguments.clients else root / "clients"
-        if not arguments.clients:
-            archive = subprocess.check_output(["git", "archive", folder.name, "clients"], cwd=ROOT)
-            subprocess.run(["tar", "-x"], cwd=root, input=archive, check=True)
+        clients = (arguments.clients or released_clients(folder.name, root)).resolve()
         (root / "keys").mkdir()
         with Running(root, []) as node:
             good(node.call("policy/set", {"tenant": "default", "policy": LONGEST}))

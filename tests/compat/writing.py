@@ -2,10 +2,12 @@
 
 import datetime
 import os
+import subprocess
 import tarfile
 import time
 
 from harness import DAY_S, WINDOW_S, need
+from kit import ROOT
 
 LEASE_MS, TOKEN_S = 30 * DAY_S * 1000, 366 * DAY_S  # the longest that the product allows
 LONGEST = {"replay_s_max": WINDOW_S, "evidence_s_max": WINDOW_S, "replay_s": WINDOW_S, "evidence_s": WINDOW_S}
@@ -21,6 +23,13 @@ def stamp(in_s=0):
 def good(answer):
     need("code" not in answer, f"refused: {answer}")
     return answer
+
+
+def released_clients(commit, root):
+    """Extracts a release's SDKs from Git, and returns their directory."""
+    archive = subprocess.check_output(["git", "archive", commit, "clients"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=root, input=archive, check=True)
+    return root / "clients"
 
 
 def pack(out, name, root, *members):

@@ -1,0 +1,100 @@
+package checkout;
+
+import dev.semel.AbandonedRequest;
+import dev.semel.JdbcReceipts;
+import dev.semel.SemelClient;
+import dev.semel.Steps;
+import dev.semel.spring.IdempotencyFilterCustomizer;
+import dev.semel.spring.Idempotent;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.UncheckedIOException;
+import java.net.URI;
+import java.nio.charset.StandardCharsets;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.UUID;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestBody;
+import org.springframework.web.bind.annotation.RequestHeader;
+import org.springframework.web.bind.annotation.RestController;
+
+/** Steps and typed requests in the Java SDK: {@code checkout.Checkout PORT}. See ../README.md. */
+@RestController
+@SpringBootApplication(proxyBeanMethods = false)
+public class Checkout {
+    public record Cart(String name, String note, int count, List<String> tags) {}
+
+    private final SemelClient semel;
+    private final JdbcReceipts receipts;
+
+    Checkout(SemelClient semel) throws SQLException {
+        this.semel = semel;
+        URI url = URI.create(System.getenv("DATABASE_URL"));
+        String jdbc = "jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath();
+        receipts = JdbcReceipts.create(semel, new DriverManagerDataSource(jdbc, url.getUserInfo(), ""));
+        receipts.createTable();
+    }
+
+    @Bean
+    static IdempotencyFilterCustomizer login() {
+        return filter -> filter.principal(request -> request.getHeader("X-User"));
+    }
+
+    static String call(Cart cart, String point, String argument) {
+        URI url = URI.create(String.join("/", System.getenv("PROVIDER_URL"), cart.name(), point, argument));
+        try (InputStream body = url.toURL().openStream()) {
+            return new String(body.readAllBytes(), StandardCharsets.UTF_8);
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
+    }
+
+    String[] place(Cart cart, Steps steps) throws SQLException {
+        String[] results = {
+            steps.transaction("order", receipts, String.class, db -> call(cart, "order", "")),
+            steps.resend("charge", Duration.ofDays(90), String.class, key -> call(cart, "charge", key)),
+            steps.forItem(7).once("ship", String.class, () -> call(cart, "parcel", "")),
+            steps.forItem("\u00e9/\ud83d\ude00", new UUID(0, 0xAB))
+                    .once("ship", String.class, () -> call(cart, "pallet", "")),
+            steps.optional().once("mail", String.class, () -> call(cart, "mail", "")).orElse(""),
+        };
+        steps.label("order", results[0]);
+        call(cart, "end", "");
+        return results;
+    }
+
+    String[] resume(Cart cart, AbandonedRequest left, Steps steps) throws SQLException {
+        call(cart, "user", left.principal().orElse(left.id().principal()));
+        return place(cart, steps);
+    }
+
+    @PostMapping("/route")
+    @Idempotent(steps = true, keepRequest = true)
+    String[] route(@RequestBody Cart cart, Steps steps) throws SQLException {
+        return place(cart, steps);
+    }
+
+    @PostMapping("/run")
+    String[] run(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+            @RequestHeader("X-User") String user) throws SQLException {
+        return semel.runOnce(
+                run -> run.operation("checkout").key(key).principal(user).payload(cart).steps(true).keepRequest(true),
+                String[].class, claim -> place(cart, Steps.of(claim))).value();
+    }
+
+    @PostMapping("/finish")
+    int finish() {
+        return Steps.finish(semel, "checkout", (left, steps) -> resume(left.payload(Cart.class), left, steps))
+                + Steps.finish(semel, "POST /route", (left, steps) -> resume(left.body(Cart.class), left, steps));
+    }
+
+    public static void main(String[] args) {
+        SpringApplication.run(Checkout.class, "--server.address=127.0.0.1", "--server.port=" + args[0]);
+    }
+}

@@ -1,0 +1,116 @@
+// Steps and typed requests in the Go SDK: `checkout PORT`. See ../README.md.
+package main
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"os"
+	"time"
+
+	_ "github.com/jackc/pgx/v5/stdlib"
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/semelhttp"
+	"github.com/semel-db/semel/clients/go/semelsql"
+)
+
+type Cart struct {
+	Name  string   `json:"name"`
+	Note  string   `json:"note"`
+	Count int      `json:"count"`
+	Tags  []string `json:"tags"`
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
+
+func parse(text []byte) (cart Cart, err error) {
+	err = json.Unmarshal(text, &cart)
+	return cart, err
+}
+
+func (c Cart) call(point, argument string) (string, error) {
+	response := must(http.Get(fmt.Sprintf("%s/%s/%s/%s", os.Getenv("PROVIDER_URL"), c.Name, point, argument)))
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("the provider answered %s", response.Status)
+	}
+	return string(must(io.ReadAll(response.Body))), nil
+}
+
+func place(ctx context.Context, receipts *semelsql.Receipts, cart Cart) (results [5]string, err error) {
+	order := func(context.Context, semelsql.Tx) (string, error) { return cart.call("order", "") }
+	charge := func(_ context.Context, key string) (string, error) { return cart.call("charge", key) }
+	effect := func(point string) func(context.Context) (string, error) {
+		return func(context.Context) (string, error) { return cart.call(point, "") }
+	}
+	if results[0], err = semelsql.Transaction(ctx, receipts, "order", order); err != nil {
+		return results, err
+	}
+	if results[1], err = semel.Resend(ctx, "charge", 90*24*time.Hour, charge); err != nil {
+		return results, err
+	}
+	if results[2], err = semel.Once(ctx, "ship", effect("parcel"), semel.StepID("7")); err != nil {
+		return results, err
+	}
+	if results[3], err = semel.Once(ctx, "ship", effect("pallet"), semel.StepID("é/😀", "")); err != nil {
+		return results, err
+	}
+	if results[4], err = semel.Once(ctx, "mail", effect("mail"), semel.Optional()); err != nil {
+		return results, err
+	}
+	semel.Label(ctx, "order", results[0])
+	_, err = cart.call("end", "")
+	return results, err
+}
+
+func serve(handler func(*http.Request, Cart) (any, error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if value, err := handler(r, must(parse(must(io.ReadAll(r.Body))))); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+		} else {
+			w.Write(must(json.Marshal(value)))
+		}
+	})
+}
+
+func main() {
+	client := must(must(semel.New(semel.Config{})).WithRecovery(semel.Recovery{KeepRequest: true}))
+	receipts := &semelsql.Receipts{Client: client, DB: must(sql.Open("pgx", os.Getenv("DATABASE_URL")))}
+	must(receipts.DB.Exec(semelsql.Schema))
+	user := func(r *http.Request) string { return r.Header.Get("X-User") }
+
+	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}, semelhttp.WithSteps("POST /route")))
+	http.Handle("POST /route", idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
+		return place(r.Context(), receipts, cart)
+	})))
+	http.Handle("POST /run", serve(func(r *http.Request, cart Cart) (any, error) {
+		params := semel.Params{Operation: "checkout", Key: r.Header.Get("Idempotency-Key"), Principal: user(r), Request: cart}
+		result, err := semel.RunSteps(r.Context(), client, params, func(ctx context.Context) ([5]string, error) {
+			return place(ctx, receipts, cart)
+		})
+		return result.Value, err
+	}))
+	http.Handle("POST /finish", serve(func(r *http.Request, _ Cart) (any, error) {
+		resume := func(ctx context.Context, left *semel.Abandoned) ([5]string, error) {
+			text := left.Body
+			if text == nil {
+				text = left.Request
+			}
+			cart := must(parse(text))
+			must(cart.call("user", left.Principal))
+			return place(ctx, receipts, cart)
+		}
+		calls := must(semel.Finish(r.Context(), client, "checkout", resume))
+		return calls + must(semel.Finish(r.Context(), client, "POST /route", resume)), nil
+	}))
+	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], nil))
+}

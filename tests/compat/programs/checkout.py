@@ -1,0 +1,88 @@
+"""Steps and typed requests in the Python SDK: `checkout.py PORT`. See ../README.md."""
+
+import os
+import sys
+import uuid
+from dataclasses import dataclass, field
+from datetime import timedelta
+from urllib.request import urlopen
+
+import semel
+import uvicorn
+from fastapi import Depends, FastAPI, Header
+from semel.fastapi import idempotent, install
+from semel.receipts import Psycopg, Receipts
+
+client = semel.Client()
+receipts = Receipts(client, Psycopg(os.environ["DATABASE_URL"]))
+app = FastAPI()
+install(app, client)
+
+
+@dataclass
+class Cart:
+    name: str
+    note: str = ""
+    count: int = 0
+    tags: list[str] = field(default_factory=list)
+
+
+def call(cart: Cart, point: str, argument: object = "") -> str:
+    with urlopen(f"{os.environ['PROVIDER_URL']}/{cart.name}/{point}/{argument}") as response:
+        return str(response.read().decode())
+
+
+def place(cart: Cart, steps: semel.Steps) -> list[str]:
+    results = [
+        steps.transaction("order", receipts, lambda _: call(cart, "order")),
+        steps.resend("charge", lambda key: call(cart, "charge", key), within=timedelta(days=90)),
+        steps.once("ship", lambda: call(cart, "parcel"), id=7),
+        steps.once("ship", lambda: call(cart, "pallet"), id=("é/😀", uuid.UUID(int=0xAB))),
+        steps.once("mail", lambda: call(cart, "mail"), optional=True) or "",
+    ]
+    steps.label("order", results[0])
+    call(cart, "end")
+    return results
+
+
+def current_user(x_user: str = Header()) -> str:
+    return x_user
+
+
+@app.post("/route")
+@idempotent(principal=Depends(current_user), steps=True, keep_request=True)
+def route(cart: Cart, steps: semel.Steps) -> list[str]:
+    return place(cart, steps)
+
+
+@app.post("/run")
+def run(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
+    def handler(steps: semel.Steps) -> list[str]:
+        return place(cart, steps)
+
+    key = idempotency_key
+    return client.run("checkout", key, handler, principal=x_user, request=cart, steps=True, keep_request=True).value
+
+
+@app.post("/decorator")
+def decorator(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
+    @client.idempotent("buy", key=lambda *_, **__: idempotency_key, principal=x_user, steps=True)
+    def buy(cart: Cart, steps: semel.Steps, coupon: str = "", currency: str = "EUR") -> list[str]:
+        return place(cart, steps)
+
+    return buy(cart)
+
+
+@app.post("/finish")
+def finish() -> int:
+    def resume(cart: Cart, left: semel.Abandoned, steps: semel.Steps) -> list[str]:
+        call(cart, "user", left.principal or left.record["principal"])
+        return place(cart, steps)
+
+    calls = client.finish("checkout", lambda left, steps: resume(Cart(**left.request), left, steps))
+    return calls + client.finish("POST /route", lambda left, steps: resume(Cart(**left.json()), left, steps))
+
+
+if __name__ == "__main__":
+    receipts.create_table()
+    uvicorn.run(app, port=int(sys.argv[1]), access_log=False)

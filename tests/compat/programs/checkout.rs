@@ -1,0 +1,109 @@
+//! Steps and typed requests in Rust: `compat_checkout PORT`. See ../README.md.
+
+use std::{env, error::Error, fmt::Debug, time::Duration};
+
+use axum::{
+    Extension, Router,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    routing::post,
+};
+use semel::{
+    Client,
+    client::{Abandoned, Builder, Outcome, StepFailure, Steps, receipts::Receipts},
+    proxy::{
+        IdempotencyLayer,
+        engine::Who,
+        layer::{Options, Recovery},
+    },
+};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+
+type Failure = (StatusCode, String);
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Cart {
+    name: String,
+    note: String,
+    count: u32,
+    tags: Vec<String>,
+}
+
+fn failure(error: impl Debug) -> Failure {
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:?}"))
+}
+
+fn header(headers: &HeaderMap, name: &str) -> String {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+}
+
+async fn database() -> Result<tokio_postgres::Client, tokio_postgres::Error> {
+    let url = env::var("DATABASE_URL").unwrap_or_default();
+    let (db, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    Ok(db)
+}
+
+async fn call(cart: &Cart, point: &str, argument: String) -> Result<String, StepFailure> {
+    let url = format!("{}/{}/{point}/{argument}", env::var("PROVIDER_URL")?, cart.name);
+    let client = reqwest::Client::builder().tls_certs_only([]).build()?;
+    Ok(client.get(url).send().await?.error_for_status()?.text().await?)
+}
+
+async fn place(cart: &Cart, steps: Steps) -> Result<[String; 5], StepFailure> {
+    let effect = |point| call(cart, point, String::new());
+    let order = effect("order");
+    let results = [
+        steps.transaction("order", &Receipts::default(), &mut database().await?, async |_| order.await).await?,
+        steps.resend("charge", Duration::from_hours(90 * 24), |key| call(cart, "charge", key)).await?,
+        steps.item(7).once("ship", || effect("parcel")).await?,
+        steps.item("é/😀").item("").once("ship", || effect("pallet")).await?,
+        steps.optional().once("mail", || effect("mail")).await?.unwrap_or_default(),
+    ];
+    steps.label("order", &results[0]);
+    effect("end").await?;
+    Ok(results)
+}
+
+async fn resume(left: Abandoned, steps: Steps) -> Result<Outcome, StepFailure> {
+    let cart = serde_json::from_slice(&left.body().unwrap_or_else(|| left.request().into()))?;
+    call(&cart, "user", left.principal().or_else(|| left.record().principal.clone()).unwrap_or_default()).await?;
+    Ok(Outcome::from_value(&place(&cart, steps).await?))
+}
+
+async fn route(Extension(steps): Extension<Steps>, body: String) -> Result<String, Failure> {
+    let cart = serde_json::from_str(&body).map_err(failure)?;
+    serde_json::to_string(&place(&cart, steps).await.map_err(failure)?).map_err(failure)
+}
+
+async fn run(State(semel): State<Client>, headers: HeaderMap, body: String) -> Result<String, Failure> {
+    let cart: Cart = serde_json::from_str(&body).map_err(failure)?;
+    let (key, user) = (header(&headers, "idempotency-key"), header(&headers, "x-user"));
+    let checkout = semel.operation("checkout").key(key).principal(user).request_value(&cart).map_err(failure)?;
+    let results = checkout.keep_request(true).run_steps(|steps| place(&cart, steps)).await.map_err(failure)?;
+    serde_json::to_string(&results).map_err(failure)
+}
+
+async fn finish(State(semel): State<Client>) -> Result<String, Failure> {
+    let calls = semel.finish("checkout", resume).await.map_err(failure)?;
+    Ok((calls + semel.finish("POST /route", resume).await.map_err(failure)?).to_string())
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let port = env::args().nth(1).ok_or("expected PORT")?;
+    rustls::crypto::ring::default_provider().install_default().map_err(|_| "a TLS provider is already installed")?;
+    Receipts::default().create_table(&database().await?).await?;
+    let idempotent = IdempotencyLayer::connect(Builder::from_env()?)?
+        .who(|head| Ok(Who { tenant: None, principal: Some(header(&head.headers, "x-user")) }))
+        .options(Options::default().steps(["POST /route"]))?
+        .recovery(Recovery::default().keep_request(true))?;
+    let app = Router::new()
+        .route("/route", post(route).layer(idempotent))
+        .route("/run", post(run))
+        .route("/finish", post(finish))
+        .with_state(Builder::from_env()?.connect_lazy()?);
+    Ok(axum::serve(TcpListener::bind(format!("127.0.0.1:{port}")).await?, app).await?)
+}
