@@ -127,7 +127,10 @@ impl Deref for TestNode {
 /// The configuration of `semel dev` in this directory.
 pub fn dev_config(data_dir: &Path) -> Config {
     let overrides = Overrides { data_dir: Some(data_dir.display().to_string()), ..Overrides::default() };
-    Source::default().with(overrides).check(Purpose::Dev, Exposure::default()).unwrap()
+    let mut config = Source::default().with(overrides).check(Purpose::Dev, Exposure::default()).unwrap();
+    // A node fills its first segments with zeros and syncs them. At the default size, that takes longer than most tests.
+    config.limits.wal_segment_bytes = semel_core::limits::DEV_WAL_SEGMENT_BYTES;
+    config
 }
 
 /// Sends one HTTP request, and returns the status and the body. The status is 0 if no whole response came.
