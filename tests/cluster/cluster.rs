@@ -1,6 +1,6 @@
 //! Several nodes, the network between them, and what must hold of them once they are quiet.
 
-use std::{net::SocketAddr, process::Output, sync::Arc, time::Duration};
+use std::{net::SocketAddr, process::Output, sync::Arc, thread, time::Duration};
 
 use semel_testkit::{PATIENCE, Port};
 use serde_json::Value;
@@ -179,9 +179,8 @@ impl Cluster {
                 assert_eq!(status, Some(0), "node {}: {}", node.id, node.log_tail());
             }
         }
-        let mut positions = Vec::new();
-        for node in &self.nodes {
-            positions.push(position(&dump(node, None)));
+        let positions = self.on_each_node(|node| {
+            let newest = position(&dump(node, None));
             let index = dump_index(node);
             let log = dump(node, Some(position(&index)));
             assert!(
@@ -190,14 +189,23 @@ impl Cluster {
                 node.id,
                 first_difference(&index, &log)
             );
-        }
+            newest
+        });
         let common = *positions.iter().min().expect("there are nodes");
-        let first = dump(&self.nodes[0], Some(common));
-        for node in &self.nodes[1..] {
-            let other = dump(node, Some(common));
-            let difference = || first_difference(&first, &other);
+        let dumps = self.on_each_node(|node| dump(node, Some(common)));
+        let first = &dumps[0];
+        for (node, other) in self.nodes.iter().zip(&dumps).skip(1) {
+            let difference = || first_difference(first, other);
             assert!(first == other, "nodes 1 and {} differ at position {common}: {}", node.id, difference());
         }
+    }
+
+    /// Runs blocking work for all nodes in parallel.
+    fn on_each_node<T: Send>(&self, work: impl Fn(&Node) -> T + Sync) -> Vec<T> {
+        thread::scope(|scope| {
+            let threads: Vec<_> = self.nodes.iter().map(|node| scope.spawn(|| work(node))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        })
     }
 }
 

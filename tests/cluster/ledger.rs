@@ -14,6 +14,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures_util::{StreamExt, stream};
 use semel_testkit::PATIENCE;
 use serde_json::{Value, json};
 use tokio::{
@@ -27,6 +28,8 @@ use crate::caller::{Caller, Reply, record};
 const CALL: Duration = Duration::from_secs(12);
 /// Between two tries of one call, over all nodes.
 const AGAIN: Duration = Duration::from_millis(30);
+/// Concurrent calls share their round trips between the nodes.
+const VERIFIED_AT_ONCE: usize = 24;
 
 /// What is known of one key.
 #[derive(Clone, Debug, Default)]
@@ -262,10 +265,13 @@ impl Worker {
 /// Asks the cluster about everything that was acknowledged.
 pub async fn verify(ledger: &Ledger, caller: &Caller, nodes: &[SocketAddr]) {
     let keys = ledger.keys.lock().unwrap().clone();
-    for (number, (key, known)) in keys.iter().enumerate() {
+    let claims = keys.iter().enumerate().map(|(number, (key, known))| async move {
         let node = nodes[number % nodes.len()];
         let claim = json!({"record": record(key), "request": {"key": key}});
-        let reply = settled(caller, node, "/v1/claim", &claim).await;
+        (key, known, settled(caller, node, "/v1/claim", &claim).await)
+    });
+    let mut replies = stream::iter(claims).buffer_unordered(VERIFIED_AT_ONCE);
+    while let Some((key, known, reply)) = replies.next().await {
         match (&known.completed, known.released) {
             (Some((body, true)), _) => {
                 assert_eq!(reply.word(), "completed", "{key} was completed: {reply:?}");

@@ -2,6 +2,7 @@
 
 import re
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from deployment import eventually
@@ -76,7 +77,9 @@ def test_an_election_and_a_lost_quorum(shop):
     claim = {"record": {"operation": "pay", "key": "k"}, "request": {}}
     assert request(f"{watcher.client}/v1/claim", claim, shop.secret, headers={"semel-no-forward": "1"}).status == 503
     until(lambda: watcher.metric(refused) > before)
-    assert not any(shop.order() for _ in range(50))
+    # Each order waits for the proxy's store timeout.
+    with ThreadPoolExecutor(17) as pool:
+        assert not any(pool.map(lambda _: shop.order(), range(50)))
     ready = request(f"{shop.metrics}/readyz")
     assert ready.status == 200 and "requests with a key fail" in ready.text
     other.start()
