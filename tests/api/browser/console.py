@@ -8,6 +8,7 @@ Where Chromium or chromedriver is missing it says so and does nothing.
 """
 
 import base64
+import contextlib
 import json
 import os
 import re
@@ -26,6 +27,8 @@ import settling
 
 NASTY = '<img src=x onerror="document.title=1">'
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
+#: Only a failing run waits this long.
+WAIT_S = 120
 
 
 #: The texts whose colour differs too little from what is behind them (WCAG 2, AA: 4.5 to 1).
@@ -50,16 +53,20 @@ return [...document.querySelectorAll('body *')].filter(shown).filter(element => 
 """
 
 
-def ask(url, body=None, method=None, seconds=30, token=None, trust=None):
+def ask(url, body=None, method=None, seconds=WAIT_S, token=None, trust=None):
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, {"content-type": "application/json"}, method=method)
     if token:
         request.add_header("authorization", f"Bearer {token}")
-    with urllib.request.urlopen(request, timeout=seconds, context=trust) as answer:
-        return json.loads(answer.read() or b"null")
+    try:
+        with urllib.request.urlopen(request, timeout=seconds, context=trust) as answer:
+            return json.loads(answer.read() or b"null")
+    except urllib.error.HTTPError as error:
+        error.add_note(f"{url}: {error.read(500).decode(errors='replace')}")
+        raise
 
 
-def until(what, found, seconds=30):
+def until(what, found, seconds=WAIT_S):
     ends = time.monotonic() + seconds
     while time.monotonic() < ends:
         try:
@@ -73,7 +80,7 @@ def until(what, found, seconds=30):
         if value:
             return value
         time.sleep(0.05)
-    raise SystemExit(f"no {what} within {seconds} s")
+    raise AssertionError(f"no {what} within {seconds} s")
 
 
 class Browser:
@@ -309,6 +316,12 @@ def main():
                         settling.check(tenant("bank"), count, Path(directory), shots, FAINT)
                     else:
                         check_signed_in(*addresses(name)[:2], browser, shots, directory)
+                except Exception as error:
+                    error.add_note(f"--- the node's log\n{read(f'{name}.log')[-3000:]}")
+                    with contextlib.suppress(OSError):
+                        error.add_note(f"--- {browser.do('/url', method='GET')}\n{browser.text('body')[:3000]}")
+                        browser.shot(f"{shots}/failure.png")
+                    raise
                 finally:
                     browser.end()
         finally:

@@ -2,9 +2,8 @@
 
 import csv
 import io
-import time
 import urllib.request
-from datetime import UTC, datetime
+from datetime import datetime, timedelta
 
 from records import CANCEL, CHARGES
 
@@ -98,8 +97,8 @@ def check(bank, count, directory, shots, faint):
     """`count` is a multiple of 100."""
     browser, path = bank.browser, directory / "export.csv"
     charges = fill(bank, count)
-    # The form's times are whole seconds.
-    as_of = int(time.time()) + 1
+    # The node compares this with cluster time, which can differ from this machine's clock. The form has whole seconds.
+    as_of = datetime.fromisoformat(bank.call("get", f"order-{count - 1}", CANCEL)["since"]) + timedelta(seconds=1)
     exported = check_overview(bank, count, shots, faint)
 
     bank.follow("a.button[href^='/console/settle']")
@@ -108,12 +107,11 @@ def check(bank, count, directory, shots, faint):
     apply(bank, 1)
     assert bank.claim(exported[0]["key"])["answer"] == "completed"
 
-    bank.until("the next second", lambda: time.time() > as_of)
     bank.open("settle", operation=CHARGES, since="2020-01-01T00:00")
     look(bank, shots, "settle", faint)
     text = f"id,reference\npo_1,{charges[0]}\npo_2,{charges[1]}\npo_3,somebody else's\n"
     fields = {"evidence": "<b>the bank</b>", "column": "reference", "status": "201", "body": '{"id":"{{id}}"}'}
-    fields["as_of"] = datetime.fromtimestamp(as_of, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+    fields["as_of"] = as_of.strftime("%Y-%m-%dT%H:%M:%S")
     browser.click("[name=rest]")
     upload(bank, path, text, **fields, rows="4")
     assert "has 3 rows" in browser.text("[role=alert]")
