@@ -7,46 +7,83 @@ export SEMEL_BIN=${SEMEL_BIN:-$target/debug/semel}
 # .ci/install puts here what it doesn't install system-wide.
 tools=${SEMEL_TOOLS:-$HOME/.cache/semel-tools}
 PATH=$tools/venv/bin:$PATH:$tools/conda/bin:$tools/ops/bin:$tools/go/bin:$tools/kubernetes/bin:$tools/debian/usr/bin:/usr/sbin
-passed=0 failed=() skipped=() durations=() early=()
+# Suites start hundreds of interpreters, which would each compile the SDK and the test kit.
+unset PYTHONDONTWRITEBYTECODE
+# Go's compiler, staticcheck and promtool take less CPU time with a larger heap.
+export GOGC=${GOGC:-400}
 
 # These cluster tests run alone and take 20 s or more each, so scripts/test leaves them to scripts/test-long.
 # shellcheck disable=SC2034
 long_cluster_tests=(behind::a_node_that_the_log full::one_full_disk restore::what_was_completed_before
-    kills::nothing_acknowledged_is_lost_when_nodes_are_killed_in_turn members::a_member_is_added_promoted
-    members::a_member_with_yesterdays_disk disks::a_damaged_snapshot partitions::a_slow_and_flapping
-    partitions::a_leader_that_hears_but members::a_member_whose_disk_is_gone shredding::three_nodes_shred)
+    kills::nothing_acknowledged_is_lost_when_nodes_are_killed_in_turn disks::a_damaged_snapshot
+    partitions::a_slow_and_flapping partitions::a_leader_that_hears_but shredding::three_nodes_shred)
+
+# Parts can run in background processes, so their results are files in the directory $results:
+#   PART/N.log, PART/steps    the output of each step, and their times
+#   PART/time                 written when the part ends
+#   started, passed, failed, skipped    a line for each part or step
+results='' workers=() is_worker=0
+
+# timed FILE LABEL COMMAND…: appends the command's elapsed, user and system seconds to FILE.
+timed() {
+    local TIMEFORMAT="%0R %0U %0S ${2//%/%%}"
+    { time "${@:3}" 2>&3 3>&-; } 3>&2 2>>"$1"
+}
+
+# logged FILE COMMAND…: saves the output. A worker does not print it, because it would mix with that of the others.
+logged() {
+    if ((is_worker)); then ("${@:2}") >"$1" 2>&1; else "${@:2}" 2>&1 | tee "$1"; fi
+    return "${PIPESTATUS[0]}"
+}
 
 # step COMMAND…: a failure is recorded, and later steps still run.
 step() {
-    local started=$SECONDS
-    printf '\n== %s (after %d s)\n' "$*" "$SECONDS"
-    if "$@"; then passed=$((passed + 1)); else failed+=("$*"); fi
-    durations+=("$(printf '%5d s  %.110s' $((SECONDS - started)) "$*")")
+    local log=$results/$part/$((++step_count)).log verdict=passed
+    printf '== %s: %s (after %d s)\n' "$part" "$*" "$SECONDS"
+    timed "$results/$part/steps" "  $*" logged "$log" "$@" || verdict=failed
+    printf '%s\t%s\n' "$log" "$part: $*" >>"$results/$verdict"
+    if [[ $verdict == failed ]]; then echo "== $part: failed, see $log"; fi
 }
 
-# start_early FUNCTION [NICENESS]: runs it in the background, by default with the CPU time that other steps leave.
-start_early() {
-    mkdir -p "$target"
-    # A process group of its own, so that its compilers stop with it.
+# run_part NAME: calls the function part_NAME, unless the part has already been started.
+run_part() {
+    local part=$1 step_count=0
+    mkdir "$results/$part" 2>/dev/null || return 0
+    echo "$part" >>"$results/started"
+    touch "$results/$part/steps"
+    timed "$results/$part/time" "$part" call_part
+}
+
+# In a subshell, so that a part which exits early is a failure and does not end its worker.
+call_part() {
+    ("part_$part"; touch "$results/$part/complete")
+}
+
+# start_worker NICENESS PART…: runs the parts in order in the background. Workers with the same list share it as a queue.
+start_worker() {
+    # A process group, so that its compilers and servers stop with it.
     set -m
-    { sh -c 'renice -n "$0" -p $PPID' "${2:-19}" >/dev/null; "$1"; } </dev/null >"$target/$1.log" 2>&1 &
-    early[$!]=$1
+    {
+        is_worker=1
+        sh -c 'renice -n "$0" -p $PPID' "$1" >/dev/null
+        for name in "${@:2}"; do run_part "$name"; done
+    } </dev/null &
+    workers+=("-$!")
     set +m
-    trap 'for pid in "${!early[@]}"; do kill -- "-$pid"; done 2>/dev/null' EXIT
+    trap 'kill -- "${workers[@]}" 2>/dev/null' EXIT
 }
 
-# finish FUNCTION: gives its output and status if it was started early, and otherwise runs it.
-finish() {
-    local pid status
-    for pid in "${!early[@]}"; do
-        [[ ${early[pid]} == "$1" ]] || continue
-        wait "$pid"
-        status=$?
-        unset 'early[pid]'
-        cat "$target/$1.log"
-        return "$status"
+wait_for_workers() {
+    wait
+    workers=()
+}
+
+# after PART…: waits for those of the parts that are running. They must come earlier in the queue.
+after() {
+    local name
+    for name; do
+        while [[ -d $results/$name && ! -s $results/$name/time ]]; do sleep 1; done
     done
-    "$1"
 }
 
 has() {
@@ -94,23 +131,15 @@ needs() {
     shift
     for tool; do has "$tool" || missing+=" $tool"; done
     [[ -z $missing ]] && return
-    skipped+=("$what: needs$missing")
+    echo "$what: needs$missing" >>"$results/skipped"
     return 1
-}
-
-# skips_of FILE: adopts the skips that another run wrote to its SKIPS_FILE.
-skips_of() {
-    local line
-    [[ -f $1 ]] || return 0
-    while read -r line; do skipped+=("$line"); done <"$1"
-    rm "$1"
 }
 
 # Lists the skips, and then the missing tools, grouped by how to get them.
 print_skips() {
     local tool
-    printf 'SKIPPED %s\n' "${skipped[@]}"
-    for tool in $(printf '%s\n' "${skipped[@]##*: needs }" | tr ' ' '\n' | sort -u); do
+    sed 's/^/SKIPPED /' "$results/skipped"
+    for tool in $(sed 's/.*: needs //' "$results/skipped" | tr ' ' '\n' | sort -u); do
         printf '%s\t%s\n' "$tool" "$(remedy "$tool")"
     done | awk -F '\t' '{ tools[$2] = tools[$2] " " $1 } END { for (how in tools) print "MISSING" tools[how] ": " how }'
 }
@@ -120,27 +149,57 @@ with_databases() { scripts/with-postgres scripts/with-mysql "$@"; }
 # One optimized build serves seeds and planted bugs: a planted bug is inactive unless it is chosen.
 simulate() { cargo run --profile simulation --locked --package semel-simulation --features planted -- "$@"; }
 
-# run_parts "ALL PARTS" [CHOSEN…]: calls the function part_NAME for each, then prints the summary.
+print_times() {
+    local part
+    printf '\n== finished after %d s; the logs are in %s\n elapsed      CPU\n' "$SECONDS" "$results"
+    while read -r part; do cat "$results/$part"/{time,steps}; done <"$results/started" |
+        awk '{ times = sprintf("%6d s %6d s", $1, $2 + $3); sub(/^[0-9]+ [0-9]+ [0-9]+/, ""); printf "%s %.110s\n", times, $0 }'
+}
+
+print_failures() {
+    local log name
+    while IFS=$'\t' read -r log name; do
+        if [[ -s $log ]]; then printf '\n== output of %s\n%s\n' "$name" "$(<"$log")"; fi
+    done <"$results/failed"
+    awk -F '\t' '{ print "FAILED " $2 }' "$results/failed"
+}
+
+fail() { printf '/dev/null\t%s\n' "$1" >>"$results/failed"; }
+
+count() { awk 'END { print NR }' "$results/$1"; }
+
+# How a run without arguments runs its parts. A script can redefine it to use workers.
+run_all() {
+    local name
+    for name; do run_part "$name"; done
+}
+
+# run_parts "ALL PARTS" [CHOSEN…]: runs the chosen parts in order, or else all, and prints the summary.
 run_parts() {
-    local all=$1 part
+    local all name
+    read -ra all <<<"$1"
     shift
-    for part; do
-        if [[ " $all " != *" $part "* ]]; then
-            echo "usage: $0 [PART…], where a part is one of: $all" >&2
+    for name; do
+        if [[ " ${all[*]} " != *" $name "* ]]; then
+            echo "usage: $0 [PART…], where a part is one of: ${all[*]}" >&2
             exit 2
         fi
     done
-    local chosen=${*:-$all}
-    for part in $chosen; do "part_$part"; done
-
-    printf '\n== finished after %d s\n' "$SECONDS"
-    if ((${#durations[@]})); then printf '%s\n' "${durations[@]}"; fi
-    if ((${#skipped[@]})); then
-        print_skips
-        if [[ -n ${SKIPS_FILE:-} ]]; then printf '%s\n' "${skipped[@]}" >"$SKIPS_FILE"; fi
-        if [[ ${CI:-} == true ]]; then failed+=("nothing may be skipped when CI=true"); fi
+    mkdir -p "$target/test-logs" && results=$(mktemp -d "$target/test-logs/XXXXXX") || exit
+    touch "$results"/{started,passed,failed,skipped}
+    if (($#)); then
+        for name; do run_part "$name"; done
+    else
+        set -- "${all[@]}"
+        run_all "$@"
     fi
-    if ((${#failed[@]})); then printf 'FAILED %s\n' "${failed[@]}"; fi
-    echo "steps: $passed passed, ${#failed[@]} failed, ${#skipped[@]} skipped"
-    ((${#failed[@]} == 0))
+    wait_for_workers
+
+    for name; do [[ -f $results/$name/complete ]] || fail "$name: did not run to its end"; done
+    if [[ ${CI:-} == true && -s $results/skipped ]]; then fail "nothing may be skipped when CI=true"; fi
+    print_times
+    print_skips
+    print_failures
+    echo "steps: $(count passed) passed, $(count failed) failed, $(count skipped) skipped"
+    [[ ! -s $results/failed ]]
 }
