@@ -7,6 +7,7 @@ from functools import partial
 
 from builds import build, build_lock
 from harness import WINDOW_S, b64
+from key_cases import MOVED
 from proxies import send_to
 
 USER = {"principal": {"header": "X-User"}}
@@ -36,6 +37,7 @@ FRAMEWORKS = {
     "java": ["servlet"],
 }
 SCRIPT = json.dumps({"id": "1", "status": 201, "headers": [["content-type", "text/plain"]], "body": b64(b"created")})
+REDIRECT = json.dumps({"id": "1", "status": 307, "headers": [["location", "/orders"]], "body": ""})
 
 
 class ContractApp:
@@ -59,7 +61,8 @@ class ContractApp:
 
     def send(self, entry, case):
         url = f"http://127.0.0.1:{self.ports[entry.partition('/')[0]]}"
-        return send_to(url, case | {"headers": case["headers"] | {"X-Script": SCRIPT}})
+        script = REDIRECT if case["path"] == MOVED else SCRIPT
+        return send_to(url, case | {"headers": case["headers"] | {"X-Script": script}})
 
     def effects(self):
         return len(re.findall(rb"effect 1 ", self.process.log.read_bytes()))

@@ -38,6 +38,8 @@ BODIES = [
 ]
 # In the key of a call whose receipt commits, but whose outcome never reaches the store.
 UNREPORTED = "unreported"
+# This path redirects to /orders with a 307.
+MOVED = "/moved"
 # The subject and the alternative names of each client certificate.
 CERTIFICATES = {
     "dns": ("/CN=shop", "DNS:Shop.example,DNS:other.example,URI:spiffe://example/shop"),
@@ -164,6 +166,20 @@ def graphql_cases(program):
         yield [post("/graphql", {}, body)]
 
 
+def mcp_cases(program):
+    """Tool calls, each followed by a retry in which the host has changed its ids."""
+
+    def call(reference, headers, has_key, attempt):
+        meta = {"progressToken": attempt, "host/callId": f"c{attempt}", "host/threadId": "t1"}
+        params = {"name": "pay", "arguments": {"ref": reference}, "_meta": meta}
+        headers = headers | ({"Idempotency-Key": reference} if has_key else {})
+        return post("/json-rpc", headers, {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params})
+
+    for number, headers in enumerate([{"Mcp-Session-Id": "s1"}, CREDENTIALS[0], {}]):
+        for has_key in (True, False):
+            yield [call(f"mcp.{program}.{number}{has_key:d}", headers, has_key, attempt) for attempt in (1, 2)]
+
+
 def principal_cases(program, entry):
     def jwt(subject, expires):
         claims = base64.urlsafe_b64encode(json.dumps({"sub": subject, "exp": expires}).encode()).decode().rstrip("=")
@@ -201,6 +217,11 @@ def profile_cases(program, entry):
         changes = [[{"headers": user}], *([{"headers": user_header(name)}] for name in PRINCIPALS[1:7])]
         changes += [[{"headers": user, "path": "/Customers/007/pay/"}], [{}]]
         changes = [[first, {"profile": under}] for [first] in changes]
+        # Scheme 3 tells accounts and placeholders apart, and a user's key also has a name for a guest's retry.
+        changes += [[{"headers": user | CREDENTIALS[3]}], [{"headers": user_header("Anonymous") | CREDENTIALS[0]}]]
+        changes += [[{"headers": user}, {"headers": {}}], [{}, {"headers": user}]]
+        if profile == "named":
+            changes.append([{"headers": user, "path": MOVED}, {"path": "/orders"}])
     elif profile == "header-key":
         changes += [[{"headers": user_header(name)}] for name in PRINCIPALS]
     elif profile.endswith("window"):
@@ -229,7 +250,7 @@ def cases_of(program, entry, takes_http):
         return principal_cases(program, entry)
     if entry == "presets":
         return preset_cases()
-    if special := {"subscribers": subscriber_cases, "graphql": graphql_cases}.get(entry):
+    if special := {"subscribers": subscriber_cases, "graphql": graphql_cases, "mcp": mcp_cases}.get(entry):
         return special(program)
     if entry == "step" or entry.endswith("-receipt"):
         return open_route_cases(program, entry)

@@ -8,7 +8,7 @@ from contextlib import closing
 from http.client import HTTPSConnection
 
 from harness import WINDOW_S
-from key_cases import CERTIFICATES
+from key_cases import CERTIFICATES, MOVED
 from kit import WAIT_S, need_tools, request, start_mock, start_proxy
 
 ROUTES = """
@@ -55,6 +55,7 @@ SETTINGS = {
     "proxy-options": {
         "subscribers": presets(*PRESETS),
         "graphql": presets("graphql"),
+        "mcp": presets("json-rpc") + f"duplicate_window = {WINDOW_S}",
         # As in contract_apps.PROFILES.
         "proxy/user": USER + "hash_principal = true",
         "proxy/readable": USER,
@@ -97,7 +98,9 @@ def write_certificates(box):
 
 class Proxy:
     def __init__(self, box, name, endpoint, binary):
-        def respond(_):
+        def respond(path):
+            if path == MOVED:
+                return 307, "", ("location", "/orders")
             return 200, json.dumps({"id": 1, "result": uuid.uuid4().hex[:8]}), ("content-type", "application/json")
 
         if name == "proxy-principals" and not (box.dir / "ca.pem").exists():

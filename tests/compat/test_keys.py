@@ -17,6 +17,7 @@ from kit import ROOT, Sandbox, start_dev
 QUICK = {
     "042485f": ("proxy", "tower", "rust", "python", "wsgi"),
     "9dd30155": ("proxy-options", "rust-options"),
+    "ac250e3c": ("proxy-options",),
 }
 
 

@@ -9,8 +9,8 @@ from harness import EDGE_S, HERE, left_s, scratch
 from kit import ROOT, Sandbox, request, start_dev
 from writing import good
 
-# For scripts/test: the programs that need no build.
-QUICK = ("python", "rust")
+# For scripts/test.
+QUICK = ("python",)
 
 
 def recordings():
