@@ -32,7 +32,8 @@ def rotate(cluster, leader):
     def keys(verb, **body):
         return request(f"{node.admin}/v1/admin/keys/{verb}", body, node.token("admin")).json()
 
-    assert keys("rotate", data=True)["data_keys"]
+    answer = keys("rotate", data=True)
+    assert answer.get("data_keys"), answer
     until(
         lambda: all(one["done"] is not None and one["done"] == one["of"] for one in keys("status")["reseal"]),
         "re-encryption",
