@@ -61,7 +61,9 @@ def create(db, *_):
 
 class Shop:
     def __init__(self, client):
-        self.client, self.engine = client, create_engine(engine_url(database_on("SEMEL_TEST_POSTGRES")), pool_timeout=5)
+        self.client = client
+        # A burst is three times the pool's size, so its last request waits for most of the others.
+        self.engine = create_engine(engine_url(database_on("SEMEL_TEST_POSTGRES")), pool_timeout=LONG_S)
         SQLModel.metadata.drop_all(self.engine)
         SQLModel.metadata.create_all(self.engine)
         self.receipts = Receipts(client, SQLAlchemy(self.engine))
@@ -92,7 +94,7 @@ class Shop:
             return login(db, db.get(Owner, 1))
 
         @self.app.post("/items", response_model=ItemOut)
-        @idempotent(**{"principal": Depends(user), "on_failure": "receipt", **options})
+        @idempotent(**{"principal": Depends(user), "on_failure": "receipt", "lease_s": LONG_S, **options})
         def route(request: Request, db: Annotated[Session, Depends(session)]):
             return handler(request, db) if handler else self.receipts.commit(request, create, session=db).value
 
@@ -152,7 +154,7 @@ def test_requests_that_wait_for_the_store_give_their_connections_back(shop, seme
     shop.serve(login=lambda _, user: 1 / 0 if revoked.is_set() else user)
 
     async def play():
-        with failing(shop.client), semel_store.store_down():
+        with semel_store.store_down():
             burst = asyncio.ensure_future(shop.burst())
             await eventually(lambda: len(shop.logins) == BURST and shop.engine.pool.checkedout() <= 1)
             assert ((await shop.send()).json(), burst.done()) == (0, False)
@@ -160,7 +162,9 @@ def test_requests_that_wait_for_the_store_give_their_connections_back(shop, seme
                 revoked.set()
         return await burst
 
-    assert asyncio.run(play()) == ({200, 500} if is_revoked else {200})
+    # However long the outage takes, no claim may give up, not even one whose last refusal arrives after it.
+    with failing(shop.client), mock.patch.object(shop.client.budget, "withdraw", return_value=True):
+        assert asyncio.run(play()) == ({200, 500} if is_revoked else {200})
     revoked.clear()
     assert (asyncio.run(shop.burst()), shop.count()) == ({200}, BURST)
 
