@@ -2,7 +2,7 @@
 //! have no place here. Of the source text alone, and fast; what the compiler and its lints can say is left to them.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -50,6 +50,9 @@ const RAFT_LAYERS: &[&str] = &["base", "storage", "transport", "pipeline", "runn
 
 /// The same for the proxy.
 const PROXY_LAYERS: &[&str] = &["protocol", "engine", "server"];
+
+/// The same for the state machine.
+const RECORDS_LAYERS: &[&str] = &["data", "codec", "rules", "driver"];
 
 /// What the pure core may not name: clocks, randomness, I/O, threads, and maps without an order.
 const IMPURE: &[&str] = &[
@@ -125,10 +128,14 @@ fn code(path: &str, text: &str) -> String {
 
 /// The modules that a text names behind `crate::`, also inside braces.
 fn imports(code: &str) -> BTreeSet<String> {
+    names_after("crate::", code)
+}
+
+fn names_after(prefix: &str, code: &str) -> BTreeSet<String> {
     let word = |text: &str| text.chars().take_while(|c| c.is_ascii_alphabetic() || *c == '_').collect::<String>();
     let mut found = BTreeSet::new();
-    for (at, _) in code.match_indices("crate::") {
-        let rest = &code[at + "crate::".len()..];
+    for (at, _) in code.match_indices(prefix) {
+        let rest = &code[at + prefix.len()..];
         let Some(group) = rest.strip_prefix('{') else {
             found.insert(word(rest));
             continue;
@@ -286,5 +293,67 @@ fn some_words_stand_nowhere() {
 fn scenarios_begin_with_their_reason() {
     for (path, text) in sources(&["crates/core/src/records/testscripts"], &["txt"]) {
         assert!(text.starts_with("# ") && text.lines().next().is_some_and(|line| line.ends_with('.')), "{path}");
+    }
+}
+
+/// The source files of the state machine's layers, by module path below `records`.
+fn records_modules() -> BTreeMap<String, String> {
+    let folder = "crates/core/src/records/";
+    let module = |(path, text): (String, String)| {
+        let name = path.strip_prefix(folder)?.strip_suffix(".rs")?.replace('/', "::");
+        let code = code(&path, &text);
+        (name != "mod" && !name.starts_with("model::") && !code.is_empty()).then_some((name, code))
+    };
+    sources(&[folder], &["rs"]).into_iter().filter_map(module).collect()
+}
+
+#[test]
+fn records_import_downward_and_form_no_cycle() {
+    let modules = records_modules();
+    let mut graph = BTreeMap::new();
+    for (module, code) in &modules {
+        let (layer, file) = module.split_once("::").unwrap_or_else(|| panic!("{module} is in no layer"));
+        let rank = RECORDS_LAYERS.iter().position(|known| *known == layer).expect("a known layer");
+        let code = code.replace("$crate::records::", "");
+        for import in names_after("records::", &code) {
+            assert!(RECORDS_LAYERS[..rank].contains(&import.as_str()), "{module} imports records::{import}");
+        }
+        // Within a layer, an import names its file and no re-export, so this graph is complete.
+        let siblings: Vec<_> = names_after("super::", &code).iter().map(|name| format!("{layer}::{name}")).collect();
+        assert!(!code.contains("super::*"), "{module} imports all of its layer");
+        assert!(siblings.iter().all(|name| modules.contains_key(name)), "{module} imports {siblings:?}");
+        if file != "mod" {
+            graph.insert(module.clone(), siblings);
+        }
+    }
+    while let Some((leaf, _)) = graph.iter().find(|(_, uses)| uses.iter().all(|used| !graph.contains_key(used))) {
+        graph.remove(&leaf.clone());
+    }
+    assert!(graph.is_empty(), "these modules are in a cycle, or import one: {:?}", graph.keys());
+}
+
+/// A method in another file would be a dependency that no import shows.
+#[test]
+fn records_keep_each_type_with_its_methods() {
+    for (module, code) in records_modules() {
+        for line in code.lines().filter(|line| line.starts_with("impl") && !line.contains(" for ")) {
+            let name = line.trim_end_matches(" {").rsplit(' ').next().and_then(|last| last.split('<').next());
+            let name = name.expect("an impl names a type");
+            // The last form is that of the macros for tagged enums.
+            let forms = [format!("struct {name}"), format!("enum {name}"), format!("! {{\n    {name} {{")];
+            assert!(forms.iter().any(|form| code.contains(form)), "{module} adds methods to {name}");
+        }
+    }
+}
+
+/// The extension slot is private to the codec. This keeps the rules away from the packed values that contain it.
+#[test]
+fn rules_use_typed_values_and_the_feature_table() {
+    let rules = records_modules().into_iter().filter(|(module, _)| module.starts_with("rules::"));
+    for (module, code) in rules.filter(|(module, _)| module != "rules::state") {
+        for word in ["packed::", "pack_head", ".head(", ".put_head("] {
+            assert!(!code.contains(word), "{module} names {word}");
+        }
+        assert!(module == "rules::cluster" || !code.contains("feature_level"), "{module} must ask a Feature");
     }
 }

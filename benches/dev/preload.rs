@@ -23,7 +23,7 @@ use semel::{
         records::OpenEngine,
     },
 };
-use semel_core::records::search::INDEX;
+use semel_core::records::rules::search::INDEX;
 
 use super::{
     Asked,

@@ -26,8 +26,8 @@ use bytes::Bytes;
 use semel_core::{
     id::Uuid,
     records::{
-        answer::{Answer, Applied, Changed, ClaimAnswer, New},
-        command::{Command, RecordRef, Sealed},
+        codec::packed::{Answer, Applied, ClaimAnswer, Command, New},
+        data::{Changed, RecordRef, Sealed},
         model::record_of,
     },
 };
@@ -250,7 +250,7 @@ mod tests {
         made.claim(made::claim(&a, 3, 2), &a);
         let fence = made.claim(made::claim(&b, 4, 1), &b).expect("it is new");
         made.suspend(&b, fence);
-        made.resolve(&b, semel_core::records::command::Verdict::NoEffect(()), 1);
+        made.resolve(&b, semel_core::records::data::Verdict::NoEffect(()), 1);
         let fence = made.claim(made::claim(&b, 5, 1), &b).expect("it is new again");
         made.effect(&b, fence);
         made.complete(&b, fence, "done too");

@@ -8,10 +8,7 @@ use std::{
 
 use semel_core::{
     id::Position,
-    records::{
-        answer::Applied,
-        command::{Command, Entry},
-    },
+    records::codec::packed::{Applied, Command, Entry},
 };
 use semel_storage::store::records::Observer;
 
@@ -170,10 +167,7 @@ fn too_early(level: &mut u32, command: &Command) -> Option<String> {
 mod tests {
     use semel_core::{
         id::{Tenant, Time},
-        records::{
-            closing::TenantKeysDestroyed,
-            command::{FeatureRaised, Sealed},
-        },
+        records::data::{FeatureRaised, Sealed, TenantKeysDestroyed},
     };
 
     use super::*;

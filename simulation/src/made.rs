@@ -7,17 +7,14 @@ use bytes::Bytes;
 use semel_core::{
     id::{ClusterId, Fence, KeyedHash, LineageId, Position, Tenant, Time, Uuid},
     records::{
-        answer::{Answer, Applied, ClaimAnswer},
-        apply,
-        codec::Blob,
-        command::{
-            Claim, Command, Entry, Fingerprints, Forget, Init, Investigate, LapseRule, OwnerAction, OwnerCommand,
-            PolicySet, ProposedOutcome, ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed, TenantOpened,
-            Verdict, Wrapped,
+        codec::packed::{Answer, Applied, ClaimAnswer, Command, Entry},
+        data::{
+            Blob, Claim, Fingerprints, Forget, Init, Investigate, LapseRule, Limits, OwnerAction, OwnerCommand, Policy,
+            PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed,
+            TenantOpened, Verdict, Wrapped,
         },
-        memory::MemoryState,
-        policy::{Limits, Policy, PolicyPatch},
-        state::State,
+        driver::{MemoryState, apply},
+        rules::State,
     },
 };
 use semel_proto::v1;
@@ -209,7 +206,7 @@ impl Made {
     }
 
     pub fn resolve(&mut self, name: &Name, verdict: Verdict, request: u8) -> Applied {
-        let version = self.state.head(&reference(name)).map_or(Position(0), |head| head.version);
+        let version = self.state.load(&reference(name)).map_or(Position(0), |head| head.version);
         self.run(Command::Resolve(Box::new(Resolve {
             record: reference(name),
             version,
@@ -292,7 +289,7 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
         ClaimAnswer::New(new) => {
             told.set_answer(v1::Answer::New);
             (told.fence, told.attempt) = (Some(new.fence.0), Some(new.attempt));
-            let begun = new.phase == semel_core::records::answer::Phase::Begun;
+            let begun = new.phase == semel_core::records::data::Phase::Begun;
             told.set_phase(if begun { v1::Phase::Begun } else { v1::Phase::Staged });
             (told.version, told.repeated) = (Some(new.version.0), Some(new.repeated));
             (told.lease_ms, told.lease_deadline) = (Some(new.lease_ms), Some(time(new.lease_deadline)));
@@ -329,8 +326,8 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
     (Answered::Claim(Box::new(told)), fence)
 }
 
-fn shown(state: semel_core::records::record::StateWord) -> v1::State {
-    use semel_core::records::record::StateWord;
+fn shown(state: semel_core::records::data::StateWord) -> v1::State {
+    use semel_core::records::data::StateWord;
     match state {
         StateWord::Absent => v1::State::Absent,
         StateWord::InProgress => v1::State::InProgress,
@@ -346,7 +343,7 @@ fn changed_answered(applied: &Applied) -> Answered {
     }
     let Ok(Answer::Changed(changed)) = &applied.answer else { panic!("no owner's answer: {applied:?}") };
     let begun =
-        |phase| if phase == semel_core::records::answer::Phase::Begun { v1::Phase::Begun } else { v1::Phase::Staged };
+        |phase| if phase == semel_core::records::data::Phase::Begun { v1::Phase::Begun } else { v1::Phase::Staged };
     Answered::Owner(v1::OwnerAnswer {
         state: shown(changed.state).into(),
         phase: changed.phase.map(|phase| begun(phase).into()),

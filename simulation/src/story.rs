@@ -2,8 +2,8 @@
 //! what happened outside, in simulated time.
 
 use semel_core::records::{
-    answer::{Answer, ClaimAnswer},
-    command::{Command, OwnerAction, Verdict},
+    codec::packed::{Answer, ClaimAnswer, Command},
+    data::{OwnerAction, Verdict},
 };
 
 use crate::{

@@ -1,6 +1,9 @@
 //! Compares what a client was told with an answer in the log or of the reference model.
 
-use semel_core::records::{command::Sealed, model::Said, record::StateWord};
+use semel_core::records::{
+    data::{Sealed, StateWord},
+    model::Said,
+};
 use semel_proto::v1;
 
 /// Whether a client got this answer to a claim. Digests and sealed fields are not compared.

@@ -9,12 +9,11 @@ use std::collections::BTreeMap;
 use semel_core::{
     id::Uuid,
     records::{
-        command::{Command, RecordRef},
-        late_report,
-        memory::MemoryState,
+        codec::packed::Command,
+        data::{RecordRef, Standing},
+        driver::MemoryState,
         model::{Model, Said, State, record_of},
-        record::Standing,
-        state::State as _,
+        rules::{State as _, read},
     },
 };
 use semel_proto::v1;
@@ -118,7 +117,7 @@ impl<'a> Witness<'a> {
         &mut self,
         model: &mut Model,
         command: &Command,
-        applied: &semel_core::records::answer::Applied,
+        applied: &semel_core::records::codec::packed::Applied,
     ) -> Result<(), Broken> {
         let about = record_of(command).and_then(|record| self.names.name(record));
         let index = applied.index.0;
@@ -288,7 +287,7 @@ fn final_states(evidence: &Evidence, model: &Model, names: &Names) -> Result<(),
             .map_err(|error| Broken::of("log", None, format!("n{node} holds what can't be read: {error}")))?;
         let globals = state.globals();
         for record in model.records.keys() {
-            let head = late_report::read(&state, record, globals.time);
+            let head = read::head(&state, record, globals.time);
             let standing = Standing::of(head.as_deref(), globals.time, globals);
             let found = standing.present().map(|(head, _)| (standing.word(), head.version.0));
             let expected = model.read(record).map(|(word, record)| (word.state(), record.version));
@@ -369,14 +368,12 @@ mod tests {
         let mut evidence = good().evidence();
         let conflict = evidence.steps.iter_mut().find(|step| {
             matches!(step.commands.first(), Some((_, applied)) if matches!(&applied.answer,
-                Ok(semel_core::records::answer::Answer::Claim(semel_core::records::answer::ClaimAnswer::Conflict { .. }))))
+                Ok(semel_core::records::codec::packed::Answer::Claim(semel_core::records::codec::packed::ClaimAnswer::Conflict { .. }))))
         });
         let applied = &mut conflict.expect("a conflict").commands[0].1;
-        applied.answer =
-            Ok(semel_core::records::answer::Answer::Claim(semel_core::records::answer::ClaimAnswer::InProgress {
-                retry_after_ms: 1_000,
-                since: applied.now,
-            }));
+        applied.answer = Ok(semel_core::records::codec::packed::Answer::Claim(
+            semel_core::records::codec::packed::ClaimAnswer::InProgress { retry_after_ms: 1_000, since: applied.now },
+        ));
         assert!(checked(&evidence).is_err_and(|broken| broken.what == "contract"));
     }
 

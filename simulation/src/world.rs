@@ -34,10 +34,10 @@ use futures_util::future::try_join_all;
 use rand::{Rng, seq::IndexedRandom};
 use semel_client::Client;
 use semel_core::records::{
-    check::check,
-    command::FEATURE_LEVEL,
-    keys::{META_GLOBALS, StoreKey},
-    state::State as _,
+    codec::keys::{META_GLOBALS, StoreKey},
+    data::FEATURE_LEVEL,
+    driver::check::check,
+    rules::State as _,
 };
 use semel_raft::RoleWord;
 use semel_runtime::net::Net;

@@ -17,7 +17,7 @@ use semel_core::{
     id::{ClusterId, LineageId, Position},
     json::Json,
     limits,
-    records::state::State,
+    records::rules::State,
 };
 use semel_storage::{
     backup,

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use semel_core::{json::Json, records::token::NO_SUCH_TOKEN};
+use semel_core::{json::Json, records::rules::token::NO_SUCH_TOKEN};
 
 use super::show::{self, printable};
 

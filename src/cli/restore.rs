@@ -15,7 +15,7 @@ use semel_archive::{Scratch, Store, replay, revocations, snapshot, static_tokens
 use semel_core::{
     id::{ClusterId, DiskId, Time},
     json::Json,
-    records::{command::Sealed, sealing::OuterKey},
+    records::data::{OuterKey, Sealed},
 };
 use semel_raft::{
     Member as RaftMember, restore,

@@ -11,6 +11,8 @@ mod api;
 mod leaving;
 pub mod limits;
 #[cfg(feature = "server")]
+pub mod records;
+#[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
 pub use server::*;

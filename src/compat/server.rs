@@ -58,13 +58,6 @@ pub mod service {
     };
 }
 
-pub mod records {
-    pub use semel_core::records::{
-        Decision, answer, apply, audit, check, closing, codec, command, decide, effective, effective_of, history, keys,
-        memory, owner_may_act_ms, policy, record, rekey, reseal, sealing, state, token, would_change,
-    };
-}
-
 pub mod raft {
     pub use semel_raft::{
         Addresses, CORE_LOG, CommittedEntry, Consensus, DiskRoom, FormError, Forming, Keeping, LogCodecError, Member,

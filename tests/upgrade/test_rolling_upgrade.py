@@ -10,7 +10,7 @@ from kit import ROOT, SEMEL, WAIT_S, request, until
 from mixed_cluster import NODES, Cluster
 from traffic import TENANTS, Traffic
 
-COMMANDS = (ROOT / "crates/core/src/records/command.rs").read_text()
+COMMANDS = (ROOT / "crates/core/src/records/data/feature.rs").read_text()
 FEATURE_LEVEL = int(re.search(r"const FEATURE_LEVEL: u32 = (\d+)", COMMANDS)[1])
 IN_FLIGHT_LEVEL = 3
 SNAPSHOT_INSTALLED = "(the snapshot is installed there|the member installed the snapshot)"

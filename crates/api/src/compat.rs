@@ -5,7 +5,7 @@
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Time, Uuid},
-    records::command::LapseRule,
+    records::data::LapseRule,
     refusal::Refusal,
 };
 use semel_proto::{v1, wire};

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, NodeId, Position, Tenant, Time},
-    records::{sealing::RingEntry, state::State},
+    records::{data::RingEntry, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_raft::{Addresses, Consensus, Inactive};

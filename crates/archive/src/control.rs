@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use semel_core::{
     id::{ClusterId, Time},
-    records::state::State,
+    records::rules::State,
 };
 
 use super::{

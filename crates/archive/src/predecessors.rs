@@ -8,7 +8,7 @@ use std::{
 use anyhow::Result;
 use semel_core::{
     id::{ClusterId, LineageId, Position, Time},
-    records::quarantine::Gap,
+    records::rules::quarantine::Gap,
 };
 use semel_raft::{Gate, restore::POSITION_BITS};
 

@@ -6,12 +6,9 @@ use anyhow::Result;
 use semel_core::{
     id::{Tenant, Time},
     records::{
-        cancel, closing, codec,
-        command::{CallerCommand, Claim, Command, Forget, RecordRef, Token, TokenRevoked},
-        erase_outcome,
-        keys::StoreKey,
-        record::{Head, Stored},
-        state::State,
+        codec::{self, keys::StoreKey, packed::Command},
+        data::{self, Cancellation, Forget, Head, RecordRef, Request, Stored, Token, TokenRevoked},
+        rules::{State, cancel, closing, forget::erase_outcome},
     },
 };
 use semel_storage::{
@@ -30,28 +27,20 @@ use super::{
 
 const ROLLBACK_ACTOR: &[u8] = b"disk-rollback";
 
-enum Revocation {
+enum Revocation<'a> {
     /// A token's id, and the tenant that the caller was limited to.
     Token([u8; 10], Option<Tenant>),
     Outcome(RecordRef),
     /// A cancellation.
-    Key(Box<Claim>),
+    Key(Box<Request<'a>>, Box<Cancellation>),
 }
 
-impl Revocation {
-    fn of(command: &Command) -> Option<Self> {
-        let token = |revoked: &TokenRevoked| Some(Self::Token(revoked.id, revoked.tenant.clone()));
-        let key = |claim: &Claim| cancel::is_cancellation(claim).then(|| Self::Key(Box::new(claim.clone())));
-        match command {
-            Command::Claim(claim) => key(claim),
-            Command::TokenRevoked(revoked) => token(revoked),
-            Command::Forget(forget) => Some(Self::Outcome(forget.record.clone())),
-            Command::ByToken(by) => match &by.command {
-                CallerCommand::Claim(claim) => key(claim),
-                CallerCommand::TokenRevoked(revoked) => token(revoked),
-                CallerCommand::Forget(forget) => Some(Self::Outcome(forget.record.clone())),
-                _ => None,
-            },
+impl<'a> Revocation<'a> {
+    fn of(command: &'a Command) -> Option<Self> {
+        match codec::unpack(command) {
+            data::Command::Cancel(request, by) => Some(Self::Key(request.into(), by)),
+            data::Command::TokenRevoked(revoked) => Some(Self::Token(revoked.id, revoked.tenant.clone())),
+            data::Command::Forget(forget) => Some(Self::Outcome(forget.record.clone())),
             _ => None,
         }
     }
@@ -63,10 +52,10 @@ impl Revocation {
             Self::Token(id, tenant) => state
                 .token(id)
                 .is_some_and(|token| token.revoked_at.is_none() && (tenant.is_none() || token.tenant == *tenant)),
-            Self::Outcome(record) => state.head(record).is_some_and(|head| {
-                matches!(&head.stored, Stored::Completed((_, done)) if done.outcome.is_some() && done.completed.at <= time)
+            Self::Outcome(record) => state.load(record).is_some_and(|head| {
+                matches!(&head.stored, Stored::Completed(_, done) if done.outcome.is_some() && done.completed.at <= time)
             }),
-            Self::Key(claim) => cancel::can_repeat(state, claim),
+            Self::Key(request, _) => cancel::can_repeat(state, &request.claim),
         }
     }
 }
@@ -113,9 +102,12 @@ fn scan_snapshot(catalog: &Catalog, name: SnapshotName, found: Found) -> Result<
                 }
             }
             StoreKey::Head(record) => {
-                if let Stored::Completed((_, done)) = codec::decode::<Head>(&value)?.stored
-                    && let Some(time) = done.forgotten
-                {
+                let erased_at = match codec::decode::<Head>(&value)?.stored {
+                    Stored::Completed(_, done) => done.forgotten,
+                    Stored::Cancelled { grant, .. } => Some(grant.granted.at),
+                    _ => None,
+                };
+                if let Some(time) = erased_at {
                     found(Revocation::Outcome(record), time)?;
                 }
             }
@@ -158,15 +150,17 @@ pub fn carry_forward(
     let (mut carried, mut lost) = (Carried::default(), 0);
     let mut apply = |revocation: Revocation, time| {
         records.edit(|state| match &revocation {
-            Revocation::Key(_) if time < globals.time => {}
-            _ if !revocation.applies_to(state, time) => lost += usize::from(matches!(revocation, Revocation::Key(_))),
+            Revocation::Key(..) if time < globals.time => {}
+            _ if !revocation.applies_to(state, time) => lost += usize::from(matches!(revocation, Revocation::Key(..))),
             Revocation::Token(id, _) => {
                 let token = state.token(id).expect("the revocation applies");
                 state.put_token(Token { revoked_at: Some(globals.time), ..(*token).clone() });
                 carried.tokens.push(*id);
             }
             Revocation::Outcome(record) => carried.outcomes += usize::from(erase_outcome(state, record)),
-            Revocation::Key(claim) => carried.cancellations += usize::from(cancel::carry_forward(state, claim)),
+            Revocation::Key(request, by) => {
+                carried.cancellations += usize::from(cancel::carry_forward(state, request, by))
+            }
         });
         if !records.has_room() {
             records.flush()?;
@@ -198,8 +192,8 @@ pub fn carry_forward(
 /// Proposes again what a rolled-back or superseded cluster revoked after log entry `index`.
 pub(super) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Result<()> {
     let mut lost = 0;
-    let mut propose = |revocation, time| {
-        let is_key = matches!(revocation, Revocation::Key(_));
+    let mut propose = |revocation: Revocation, time| {
+        let is_key = matches!(revocation, Revocation::Key(..));
         let command = command_for(shared, revocation, time)?;
         lost += usize::from(is_key && command.is_none());
         if let Some(command) = command {
@@ -225,7 +219,8 @@ fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Op
     let tenant = match &revocation {
         Revocation::Token(id, _) => state.token(id).and_then(|token| token.tenant.clone()),
         Revocation::Outcome(record) => Some(record.tenant.clone()),
-        Revocation::Key(claim) => {
+        Revocation::Key(request, _) => {
+            let claim = &request.claim;
             // A tenant that was opened again after the loss hashes its names with another key.
             if state.tenant(&claim.record.tenant).is_none_or(|tenant| tenant.opened >= state.globals().fence_floor) {
                 return Ok(None);
@@ -247,6 +242,6 @@ fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Op
             let actor = cipher.seal(Field::Actor, Subject::Record(record.record), ROLLBACK_ACTOR.to_vec());
             Command::Forget(Box::new(Forget { record, actor, reason: None }))
         }
-        Revocation::Key(claim) => Command::Claim(claim),
+        Revocation::Key(request, by) => codec::pack(data::Command::Cancel(*request, by)),
     }))
 }

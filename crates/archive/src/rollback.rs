@@ -3,7 +3,7 @@
 use anyhow::Result;
 use semel_core::{
     id::{ClusterId, Position, Time},
-    records::state::State,
+    records::rules::State,
 };
 use semel_runtime::clock::{Clock, SystemClock};
 

@@ -7,9 +7,11 @@ use bytes::{Buf, BufMut, Bytes};
 use semel_core::{
     limits,
     records::{
-        codec,
-        codec::Blob,
-        command::{Command, Entry},
+        codec::{
+            self,
+            packed::{Command, Entry},
+        },
+        data::Blob,
     },
 };
 use semel_raft::CommittedEntry;

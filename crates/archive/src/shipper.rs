@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use semel_core::{id::ClusterId, records::state::State};
+use semel_core::{id::ClusterId, records::rules::State};
 use semel_raft::StaticTokens;
 
 use super::{

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use semel_core::{
     id::{ClusterId, LineageId, Position},
-    records::state::State,
+    records::rules::State,
 };
 use semel_raft::Inactive;
 

@@ -7,11 +7,11 @@ use proptest::prelude::*;
 use semel_core::{
     id::{ClusterId, LineageId, Position, Time},
     records::{
-        codec,
-        codec::Blob,
-        command::{Command, Entry, Sealed, Wrapped},
-        rekey::{Rewrapped, RootsRewrapped, SealingEnabled},
-        sealing::OuterKey,
+        codec::{
+            self,
+            packed::{Command, Entry},
+        },
+        data::{Blob, OuterKey, Rewrapped, RootsRewrapped, Sealed, SealingEnabled, Wrapped},
     },
 };
 use semel_fuzz::Target;

@@ -8,7 +8,7 @@
 
 use semel_core::{
     json::Json,
-    records::{record::Standing, state::State},
+    records::{data::Standing, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_raft::Consensus;
@@ -86,7 +86,7 @@ impl Actions {
         };
         let unowned = open.iter().filter(|record| {
             let state = records.read();
-            let head = state.head(record);
+            let head = state.load(record);
             !matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::InProgress { lapsed: false, .. })
         });
         total.saturating_sub(unowned.count() as u64)

@@ -29,8 +29,9 @@ use semel_core::{
     json::{Fields, Json},
     limits,
     records::{
-        command::{Command, Deed, WritesEnded},
-        state::State,
+        codec::packed::Command,
+        data::{Deed, WritesEnded},
+        rules::State,
     },
     refusal::{Code, Refusal},
 };

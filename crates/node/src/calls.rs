@@ -24,7 +24,10 @@ use semel_api::{
 use semel_core::{
     id::{ClusterId, Fence, LineageId, Position, RecordId, Time},
     limits,
-    records::{answer::Applied, command::Command, state::State},
+    records::{
+        codec::packed::{Applied, Command},
+        rules::State,
+    },
     refusal::{Code, Leader, Refusal},
 };
 use semel_raft::{Consensus, Topology};

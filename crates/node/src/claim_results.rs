@@ -10,7 +10,7 @@ use semel_api::{
     },
 };
 use semel_core::{
-    records::{record::ReasonTag, state::State},
+    records::{data::ReasonTag, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_raft::Consensus;

@@ -6,11 +6,7 @@ use semel_api::auth::{Permission, Permissions, TokenText, scope::TokenScope, tok
 use semel_core::{
     id::{ClusterId, LineageId, NodeId, Position, Time},
     limits,
-    records::{
-        codec::Blob,
-        command::{FEATURE_LEVEL, Init, Token, Wrapped},
-        policy::{Limits, Policy},
-    },
+    records::data::{Blob, FEATURE_LEVEL, Init, Limits, Policy, Token, Wrapped},
 };
 use semel_raft::{Addresses, Consensus, FormError};
 use semel_runtime::entropy;

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use semel_core::{id::NodeId, records::quarantine::Gap};
+use semel_core::{id::NodeId, records::rules::quarantine::Gap};
 use semel_raft::{Consensus, Status, Topology};
 use semel_runtime::failures::Cause;
 use tokio::time::{Instant, sleep};

@@ -14,11 +14,9 @@ use semel_core::{
     json::Json,
     limits,
     records::{
-        closing::TenantKeysDestroyed,
-        command::{Command, RecordRef, Sealed},
-        rekey::{DataKeyRemoved, RootsRewrapped},
-        reseal::Resealed,
-        state::{ChainHead, State},
+        codec::packed::Command,
+        data::{ChainHead, DataKeyRemoved, RecordRef, Resealed, RootsRewrapped, Sealed, TenantKeysDestroyed},
+        rules::State,
     },
     refusal::Refusal,
 };
@@ -247,7 +245,8 @@ impl Keeper {
     async fn look_at_records(&self, pass: &mut Pass) -> Result<Vec<Arc<Command>>, Refusal> {
         let records = self.consensus.records();
         let Some(tenant) = &pass.of else { return Ok(Vec::new()) };
-        let Stretch { found, reached } = records.read().heads(tenant, None, pass.after.as_ref(), limits::RESEALED_STEP);
+        let Stretch { found, reached } =
+            records.read().scan_heads(tenant, None, pass.after.as_ref(), limits::RESEALED_STEP);
         let (mut commands, mut bytes, mut looked, mut resumed) = (Vec::new(), 0, 0, Instant::now());
         for (record, _) in &found {
             if resumed.elapsed() >= TIME_SLICE {

@@ -11,12 +11,12 @@ use semel_core::{
     json::{Json, Number},
     limits,
     records::{
-        answer::Applied,
-        closing::{Closing, TenantClosed, TenantKeysDestroyed, is_closed},
-        command::Command,
-        rekey::{DataKeyAdded, KeyRotated},
-        sealing::{KeyTable, OuterKey},
-        state::State,
+        codec::{
+            KeyTable,
+            packed::{Applied, Command},
+        },
+        data::{Closing, DataKeyAdded, KeyRotated, OuterKey, TenantClosed, TenantKeysDestroyed},
+        rules::{State, closing::is_closed},
     },
     refusal::{Code, Refusal},
 };

@@ -18,7 +18,10 @@ use semel_core::{
     id::{Tenant, Time},
     json::Json,
     limits,
-    records::{command::Deed, quarantine::Gap, state::State},
+    records::{
+        data::Deed,
+        rules::{State, quarantine::Gap},
+    },
     refusal::Refusal,
 };
 use semel_raft::{Consensus, MemberStanding, Status, Topology, members_with_other_secrets};

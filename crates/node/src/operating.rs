@@ -10,10 +10,7 @@ use semel_core::{
     id::NodeId,
     json::{Fields, Json, Number},
     limits,
-    records::{
-        command::{Command, DoubtEnded},
-        state::State,
-    },
+    records::{codec::packed::Command, data::DoubtEnded, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding};

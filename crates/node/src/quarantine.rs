@@ -1,6 +1,6 @@
 //! Tells operators about a quarantine. `cluster status`, `doctor` and the console show the texts of [`status`].
 
-use semel_core::{id::Time, json::Json, records::quarantine::Gap};
+use semel_core::{id::Time, json::Json, records::rules::quarantine::Gap};
 
 /// The `quarantine` member of a node's status.
 pub(super) fn status(gap: Gap) -> Json {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use semel_api::auth::Authenticator;
-use semel_core::{id::NodeId, limits, records::command::Deed};
+use semel_core::{id::NodeId, limits, records::data::Deed};
 use semel_raft::Consensus;
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -12,9 +12,9 @@ use semel_core::{
     json::{Fields, Json},
     limits,
     records::{
-        command::Sealed,
-        memory::MemoryState,
-        state::{Globals, State},
+        data::{Globals, Sealed},
+        driver::MemoryState,
+        rules::State,
     },
     refusal::{Code, Refusal},
 };

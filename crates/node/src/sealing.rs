@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use semel_core::{limits, records::state::State};
+use semel_core::{limits, records::rules::State};
 use semel_raft::Consensus;
 
 /// Whether this node was given keys, and its cluster is one that seals nothing.

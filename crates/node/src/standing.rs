@@ -6,7 +6,7 @@ use semel_core::{
     id::{NodeId, hex},
     json::Json,
     limits,
-    records::{quarantine::Gap, sealing::OuterKey},
+    records::{data::OuterKey, rules::quarantine::Gap},
 };
 use semel_raft::{DiskRoom, MemberStanding, MemberStatus, RoleWord, Status, Topology};
 use semel_storage::{progress::Progress, store::directory::EngineKind};

@@ -14,9 +14,9 @@ use semel_core::{
     id::{Tenant, Time},
     limits,
     records::{
-        closing::is_closed,
-        command::{Command, Token, TokensDropped, Wrapped},
-        state::State,
+        codec::packed::Command,
+        data::{Token, TokensDropped, Wrapped},
+        rules::{State, closing::is_closed},
     },
 };
 use semel_raft::{Consensus, StaticTokens};

@@ -51,7 +51,10 @@ use futures_util::FutureExt;
 use semel_core::{
     id::Time,
     limits,
-    records::{answer::Applied, command::Command, state::State},
+    records::{
+        codec::packed::{Applied, Command},
+        rules::State,
+    },
     refusal::Refusal,
 };
 use semel_runtime::net::Listener;

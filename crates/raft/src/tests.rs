@@ -16,11 +16,11 @@ use semel_core::{
     id::{ClusterId, Fence, KeyedHash, LineageId, NodeId, Position, Tenant, Uuid},
     limits,
     records::{
-        answer::{Answer, ClaimAnswer},
-        codec::Blob,
-        command::{Claim, FEATURE_LEVEL, Fingerprints, Init, RecordRef, Sealed, TenantOpened, Wrapped},
-        policy::{Limits, Policy},
-        state::State,
+        codec::packed::{Answer, ClaimAnswer},
+        data::{
+            Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, Policy, RecordRef, Sealed, TenantOpened, Wrapped,
+        },
+        rules::State,
     },
     refusal::Code,
 };
@@ -280,8 +280,8 @@ async fn acknowledged_answers_survive_a_crash_with_and_without_the_store() {
         node.consensus.read_barrier().await.unwrap();
         for (key, fence) in &fences {
             let records = node.consensus.records();
-            let head = records.read().head(&record(*key)).expect("what was granted is remembered");
-            let semel_core::records::record::Stored::InProgress(owned) = &head.stored else { panic!("{head:?}") };
+            let head = records.read().load(&record(*key)).expect("what was granted is remembered");
+            let semel_core::records::data::Stored::InProgress(owned) = &head.stored else { panic!("{head:?}") };
             assert_eq!(owned.fence(), *fence);
         }
         assert!(is_in_progress(&node.claim(fences[0].0).await));

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use semel_core::records::{
-    command::{Command, LapseRule, OwnerAction, Verdict},
-    record::StateWord,
+    codec::packed::Command,
+    data::{LapseRule, OwnerAction, StateWord, Verdict},
 };
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
@@ -127,13 +127,13 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
     (grants, clear)
 }
 
-fn rule(head: &semel_core::records::record::Head) -> LapseRule {
+fn rule(head: &semel_core::records::codec::packed::Head) -> LapseRule {
     head.grant().map_or(LapseRule::Hold, |grant| grant.on_lapse)
 }
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::command::Claim;
+    use semel_core::records::data::Claim;
 
     use super::*;
     use crate::made::{self, Made};
@@ -196,7 +196,7 @@ mod tests {
         // As if nobody had been asked.
         made.evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
         assert!(checked(&made).is_err());
-        made.run(Command::DoubtEnded(semel_core::records::command::DoubtEnded { actor: made::sealed("ops") }));
+        made.run(Command::DoubtEnded(semel_core::records::data::DoubtEnded { actor: made::sealed("ops") }));
         assert_eq!(checked(&made), Ok(()), "somebody knew better");
     }
 

@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 
 use semel_core::{
     id::{Position, Uuid},
-    records::{
-        command::{Command, OwnerAction},
-        memory::MemoryState,
-        state::State,
-    },
+    records::{codec::packed::Command, data::OwnerAction, driver::MemoryState, rules::State},
 };
 
 use super::{Broken, Checked, Evidence, Names, changed};
@@ -51,10 +47,10 @@ fn in_final_states(evidence: &Evidence, names: &Names) -> Checked {
         let state = MemoryState::load(dump)
             .map_err(|error| Broken::of("R2", None, format!("n{node} holds what can't be read: {error}")))?;
         for (record, (index, digest)) in &completed {
-            let head = state.head(record);
+            let head = state.load(record);
             // A compact record keeps the first 16 bytes of the digest.
             let found = head.as_deref().and_then(|head| match &head.stored {
-                semel_core::records::record::Stored::Completed(both) => Some((head.version.0, &both.1.digest[..16])),
+                semel_core::records::data::Stored::Completed(_, done) => Some((head.version.0, &done.digest[..16])),
                 _ => None,
             });
             // Past its evidence it is gone, or began a new life: a later version then.

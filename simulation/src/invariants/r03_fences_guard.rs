@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::{
-    records::command::{Command, OwnerAction},
+    records::{codec::packed::Command, data::OwnerAction},
     refusal::Code,
 };
 
@@ -47,7 +47,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::command::OwnerAction;
+    use semel_core::records::data::OwnerAction;
 
     use super::*;
     use crate::made::{self, Made};

@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::command::{Command, OwnerAction, ProposedOutcome, Verdict};
+use semel_core::records::{
+    codec::packed::Command,
+    data::{OwnerAction, ProposedOutcome, Verdict},
+};
 
 use super::{
     Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_doubt, record_of, shown_outcome,
@@ -140,8 +143,8 @@ mod tests {
         let (mut evidence, names) = replayed();
         let refused = evidence.steps.iter_mut().find(|step| step.commands.iter().any(|(_, one)| one.answer.is_err()));
         let applied = &mut refused.expect("the other outcome").commands[0].1;
-        applied.answer = Ok(semel_core::records::answer::Answer::Changed(semel_core::records::answer::Changed {
-            state: semel_core::records::record::StateWord::Completed,
+        applied.answer = Ok(semel_core::records::codec::packed::Answer::Changed(semel_core::records::data::Changed {
+            state: semel_core::records::data::StateWord::Completed,
             phase: None,
             lease_ms: None,
             lease_deadline: None,

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use semel_core::records::{
-    command::{Command, PolicySet},
-    policy::{ExpiredClaims, Patch},
+    codec::packed::Command,
+    data::{ExpiredClaims, Patch, PolicySet},
 };
 
 use super::{Broken, Checked, Evidence, Names, granted};
@@ -75,7 +75,7 @@ fn note(set: &PolicySet, runs_again: &mut BTreeMap<Level, Option<bool>>) {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::command::Claim;
+    use semel_core::records::data::Claim;
 
     use super::*;
     use crate::made::{self, Made};
@@ -111,7 +111,7 @@ mod tests {
         let mut evidence = made.evidence();
         let names = Names::of(&evidence).expect("one record");
         let mut other = Made::new();
-        let patch = semel_core::records::policy::PolicyPatch {
+        let patch = semel_core::records::data::PolicyPatch {
             expired_claims: Patch::Set(ExpiredClaims::RunAsNew),
             ..Default::default()
         };

@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::records::{
-    answer::{Answer, ClaimAnswer},
-    command::Command,
-    record::{StateWord, Stored},
+    codec::packed::{Answer, ClaimAnswer, Command, Stored},
+    data::StateWord,
 };
 use semel_proto::v1;
 
@@ -92,7 +91,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::command::{Claim, DoubtEnded, Verdict};
+    use semel_core::records::data::{Claim, DoubtEnded, Verdict};
 
     use super::*;
     use crate::made::{self, Made};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use semel_core::records::{
-    answer::{Answer, ClaimAnswer, ExpiredReason},
-    command::{Command, Fingerprints, RecordRef},
+    codec::packed::{Answer, ClaimAnswer, Command},
+    data::{ExpiredReason, Fingerprints, RecordRef},
 };
 
 use super::{Broken, Checked, Evidence, Names, granted};
@@ -46,9 +46,9 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     Ok(())
 }
 
-pub(super) fn is_recorded_doubt(applied: &semel_core::records::answer::Applied) -> bool {
+pub(super) fn is_recorded_doubt(applied: &semel_core::records::codec::packed::Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { since, reason, .. }))
-        if *since == applied.now && reason.tag == semel_core::records::record::ReasonTag::Restored)
+        if *since == applied.now && reason.tag == semel_core::records::data::ReasonTag::Restored)
 }
 
 #[cfg(test)]

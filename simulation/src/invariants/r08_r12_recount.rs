@@ -2,7 +2,7 @@
 //! deadline entry, at it (records.md, Invariants). The recount is the product's own check of a whole state, which shares no
 //! code with what counts while applying; admission is judged by the witness.
 
-use semel_core::records::check;
+use semel_core::records::driver::check;
 
 use super::{Broken, Checked, Evidence, Names};
 
@@ -21,7 +21,7 @@ pub fn check(evidence: &Evidence, _: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::keys::StoreKey;
+    use semel_core::records::codec::keys::StoreKey;
 
     use super::*;
     use crate::made::{self, Made};

@@ -1,7 +1,7 @@
 //! R11: fences strictly increase; cluster time never decreases (records.md, Invariants). A fence is the position of its
 //! grant, over all records and lives of the cluster.
 
-use semel_core::records::command::Command;
+use semel_core::records::codec::packed::Command;
 
 use super::{Broken, Checked, Evidence, Names, granted, record_of};
 

@@ -1,7 +1,12 @@
 //! R14: from feature level 4, no replica holds an outcome long after its replay window. A body without an outcome
 //! that refers to it is found by the recount.
 
-use semel_core::records::{command::Command, memory::MemoryState, record::Stored, state::State};
+use semel_core::records::{
+    codec::packed::Command,
+    data::Stored,
+    driver::MemoryState,
+    rules::{State, unpacked},
+};
 
 use super::{Broken, Checked, Evidence, Names};
 
@@ -14,8 +19,8 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             .map_err(|error| Broken::of("R14", None, format!("n{node} holds what can't be read: {error}")))?;
         let has_level = state.globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= 4);
         let Some(swept) = swept_until(evidence, *position).filter(|_| has_level) else { continue };
-        for (record, head) in state.heads_after(None, usize::MAX) {
-            if let Stored::Completed((_, done)) = &head.stored
+        for (record, head) in unpacked(state.heads_after(None, usize::MAX)) {
+            if let Stored::Completed(_, done) = &head.stored
                 && done.outcome.is_some()
                 && done.replay_until.0 < swept
             {
@@ -37,7 +42,7 @@ fn swept_until(evidence: &Evidence, position: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::command::{Claim, FeatureRaised};
+    use semel_core::records::data::{Claim, FeatureRaised};
 
     use super::*;
     use crate::made::{self, Made};

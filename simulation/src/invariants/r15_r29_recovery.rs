@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::{
     records::{
-        answer::{Answer, Applied, ClaimAnswer},
-        command::{Command, OwnerAction, RecordRef},
-        extension::{Extension, Slot},
-        policy::Patch,
-        record::StateWord,
-        recovery::{OnFailure, Recovery},
+        codec::{
+            self,
+            packed::{Answer, Applied, ClaimAnswer, Command},
+        },
+        data::{self, OnFailure, OwnerAction, Patch, RecordRef, Recovery, StateWord},
     },
     refusal::Code,
 };
@@ -160,7 +159,7 @@ fn freed_without_effect(order: &Order, timeline: &Timeline) -> Judged {
 fn is_report(command: &Command) -> bool {
     match command {
         Command::Owner(owner) => matches!(owner.action, OwnerAction::Complete(_)) && owner.fence.0 != FORGED_FENCE,
-        _ => matches!(Slot::of(command).extension(), Some(Extension::Claim(options)) if options.report.is_some()),
+        _ => matches!(codec::unpack(command), data::Command::LateReport(..)),
     }
 }
 
@@ -193,15 +192,15 @@ fn outcome_kept(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judg
 fn policy_window(order: &Order, timeline: &Timeline, record: Option<&RecordRef>) -> Judged {
     let (mut window_ms, mut first_sent) = (None, None);
     for (command, applied, _) in timeline {
-        match (command, Slot::of(command).extension()) {
-            (Command::PolicySet(set), Some(Extension::Policy(patch))) => {
+        match codec::unpack(command) {
+            data::Command::PolicySet(set, patch) => {
                 if let (Patch::Set(window_s), true) =
                     (&patch.resend_for_s, set.operation == record.map(|one| one.operation))
                 {
                     window_ms = Some(u64::from(*window_s) * 1_000);
                 }
             }
-            (Command::Restored(_), _) => (window_ms, first_sent) = (None, None),
+            data::Command::Restored(..) => (window_ms, first_sent) = (None, None),
             _ if frees(applied) => first_sent = None,
             _ => {}
         }
@@ -237,7 +236,8 @@ fn lost_window(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judge
     for new in timeline.iter().filter_map(|(_, applied, _)| granted(applied)) {
         let Some((_, backup)) = evidence.restores.range(..new.fence.0).next_back() else { continue };
         let after_lost = new.head.grant().filter(|grant| grant.attempt == 1 && grant.begun_before);
-        if after_lost.and_then(|grant| Recovery::of(grant)).is_none_or(|terms| terms.on_failure != OnFailure::Resend) {
+        let recovery = after_lost.and_then(|_| codec::unpack_head(&new.head).terms.recovery);
+        if recovery.is_none_or(|recovery| recovery.on_failure != OnFailure::Resend) {
             continue;
         }
         let kept = evidence.steps.iter().filter(|step| step.position <= *backup).map(|step| step.time).max();

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use semel_core::records::{
-    command::{Command, RecordRef},
-    extension::{Extension, Slot},
-    record::StateWord,
+    codec::{self, packed::Command},
+    data::{self, RecordRef, StateWord},
 };
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
@@ -25,7 +24,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             Err(Broken::of(what, names.name(record), format!("{detail} at position {}", applied.index.0)))
         };
         if let Some(new) = granted(applied).filter(|new| !new.repeated)
-            && let Some(Extension::Claim(options)) = Slot::of(command).extension()
+            && let data::Command::Claim(data::Request { options, .. }) = codec::unpack(command)
         {
             if options.has_steps {
                 requests.entry(record.clone()).or_insert_with(Request::default).fence = new.fence.0;

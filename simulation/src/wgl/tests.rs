@@ -1,4 +1,4 @@
-use semel_core::records::command::{Claim, Verdict as Found};
+use semel_core::records::data::{Claim, Verdict as Found};
 use semel_proto::v1;
 
 use super::*;

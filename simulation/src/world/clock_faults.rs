@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::{Rng, seq::IndexedRandom};
-use semel_core::records::late_report::PROOF_LEVEL;
+use semel_core::records::data::Feature;
 use turmoil::Sim;
 
 use super::{
@@ -45,7 +45,7 @@ impl Faults {
 
     /// All nodes stand still, as when their virtual machines are suspended.
     pub(super) fn freeze(&mut self, sim: &mut Sim<'_>, now: u64) -> bool {
-        if self.log.level() < PROOF_LEVEL || self.slots.iter().any(|slot| !slot.clock.is_right()) {
+        if self.log.level() < Feature::ClockReadings.level() || self.slots.iter().any(|slot| !slot.clock.is_right()) {
             return false;
         }
         let for_ms = self.rng.random_range(1_000..=9_000);
@@ -81,6 +81,8 @@ impl Faults {
     fn may_be_wrong(&self, node: u64) -> bool {
         let are_others_right = self.slots.iter().all(|slot| slot.id == node || slot.clock.is_right());
         !self.keeps_right_clocks
-            || (are_others_right && self.members.ids().count() > 1 && self.log.level() >= PROOF_LEVEL)
+            || (are_others_right
+                && self.members.ids().count() > 1
+                && self.log.level() >= Feature::ClockReadings.level())
     }
 }

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, io::Write, rc::Rc, sync::Arc, time::Duration};
 use rand::{Rng, seq::IteratorRandom};
 use semel_core::{
     id::{LineageId, Tenant},
-    records::command::{Command, Sealed, Wrapped},
+    records::{
+        codec::packed::Command,
+        data::{Sealed, Wrapped},
+    },
 };
 use semel_storage::seal::{
     Cipher, Field, Subject,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use semel_api::auth::RequestRates;
-use semel_core::{limits, records::command::FEATURE_LEVEL};
+use semel_core::{limits, records::data::FEATURE_LEVEL};
 use semel_node::{
     Node, World,
     config::{Access, Config, Forming, NodeLimits, RaftTimes, Requests, StoreKind, Tls},

@@ -2,7 +2,7 @@
 //! only the newer one knows: were it to reach the log too early, an older node would end itself.
 
 use rand::seq::IteratorRandom;
-use semel_core::records::command::FEATURE_LEVEL;
+use semel_core::records::data::FEATURE_LEVEL;
 use semel_storage::disk::fault::Crash;
 use turmoil::Sim;
 

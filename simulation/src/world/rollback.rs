@@ -15,7 +15,7 @@ use std::{
 };
 
 use rand::{Rng, seq::SliceRandom};
-use semel_core::{json::Json, records::state::State as _};
+use semel_core::{json::Json, records::rules::State as _};
 use semel_storage::disk::fault::Crash;
 use tokio::sync::mpsc;
 

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use semel_archive::{Location, S3Options, Scratch, keyring};
-use semel_core::records::state::State;
+use semel_core::records::rules::State;
 use semel_raft::replay::salvage;
 use semel_storage::{disk::OsDisk, store::records::Records};
 

@@ -20,7 +20,7 @@ use semel_core::{
     id::{Operation, Tenant},
     json::Json,
     limits,
-    records::recovery::SERVICES_MAX,
+    records::data::SERVICES_MAX,
 };
 use semel_runtime::tls::Trust;
 

@@ -8,7 +8,10 @@ use semel_api::service::sealed_as;
 use semel_core::{
     id::{Tenant, hex},
     json::Json,
-    records::{codec, codec::Blob, command::Wrapped, state::AuditRow},
+    records::{
+        codec,
+        data::{AuditRow, Blob, Wrapped},
+    },
     text_position::line_and_column,
 };
 use semel_storage::{
@@ -238,7 +241,7 @@ mod tests {
     use semel_api::http::audit_line;
     use semel_core::{
         id::{LineageId, Position, Time},
-        records::{command::Sealed, sealing::RingState, state::AuditKind},
+        records::data::{AuditKind, RingState, Sealed},
     };
     use semel_storage::seal::{Field, Subject, key::Key, key_file::generate};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use semel_archive::{Catalog, Scratch, replay, verify};
-use semel_core::{id::Time, json::Json, records::state::State};
+use semel_core::{id::Time, json::Json, records::rules::State};
 use semel_storage::backup::manifest::time_text;
 
 use crate::cli::{backup::source::SourceArgs, failure::Failure};

@@ -31,7 +31,7 @@ pub mod request {
     pub use semel_api::{compat::ClaimRequest, service::request::*};
     use semel_core::{
         id::{Fence, Operation, Position, Principal, Tenant, Uuid},
-        records::{policy::PolicyPatch, record::StateWord},
+        records::data::{PolicyPatch, StateWord},
         refusal::Refusal,
     };
 
@@ -98,12 +98,7 @@ pub mod answer {
     use semel_core::{
         fingerprint::Fingerprint,
         id::{Fence, Position, RecordId, Time, Uuid},
-        records::{
-            answer::Phase,
-            command::LapseRule,
-            policy::{Overrides, Policy},
-            record::StateWord,
-        },
+        records::data::{LapseRule, Overrides, Phase, Policy, StateWord},
         refusal::Refusal,
     };
 

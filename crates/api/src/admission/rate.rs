@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{KeyedHash, Tenant},
     limits,
-    records::command::Entry,
+    records::codec::packed::Entry,
     refusal::{Code, Refusal},
 };
 use semel_runtime::{
@@ -192,7 +192,10 @@ mod tests {
 
     use semel_core::{
         id::Time,
-        records::command::{Command, TenantOpened, Wrapped},
+        records::{
+            codec::packed::Command,
+            data::{TenantOpened, Wrapped},
+        },
     };
 
     use super::*;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{Tenant, Time},
     limits,
-    records::command::Token,
+    records::data::Token,
     refusal::Refusal,
 };
 use semel_runtime::{

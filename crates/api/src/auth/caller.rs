@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 use semel_core::{
     id::{Operation, Tenant, Time},
     limits,
-    records::{command::Command, token},
+    records::{codec::packed::Command, rules::token},
     refusal::{Code, Refusal},
 };
 

@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use semel_core::records::{
     codec,
-    command::{Sealed, Token},
+    data::{Sealed, Token},
 };
 use semel_storage::seal::{Cipher, Field, Subject};
 

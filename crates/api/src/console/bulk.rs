@@ -7,7 +7,7 @@ use http::StatusCode;
 use maud::{Markup, html};
 use semel_core::{
     id::{Position, RecordId},
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::Refusal,
 };
 

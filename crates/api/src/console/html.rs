@@ -3,7 +3,7 @@
 use maud::{Markup, Render, html};
 use semel_core::{
     id::{Operation, RecordId, Time},
-    records::record::StateWord,
+    records::data::StateWord,
 };
 
 use super::{form::address, units};

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use semel_core::{
     id::{Tenant, Time},
     limits,
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::Refusal,
     services::selects,
 };

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use semel_core::{
     id::{Principal, Time},
     limits,
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::{Code, Refusal},
 };
 use tokio::{sync::SemaphorePermit, time::Instant};

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use semel_core::{
     id::{RecordId, Time},
     limits,
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::{Code, Refusal},
 };
 

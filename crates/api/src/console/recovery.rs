@@ -2,7 +2,7 @@
 
 use semel_core::{
     id::Time,
-    records::{record::StateWord, recovery::OnFailure},
+    records::data::{OnFailure, StateWord},
 };
 
 use super::{resolve::is_abandoned, units::relative};

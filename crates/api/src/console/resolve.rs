@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     limits,
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::Refusal,
 };
 use semel_runtime::entropy;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Time},
     limits,
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::{Code, Refusal},
 };
 use tokio::time::Instant;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     json::Json,
-    records::record::StateWord,
+    records::data::StateWord,
     refusal::{Code, Refusal},
 };
 use tower::ServiceExt;

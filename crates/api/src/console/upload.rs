@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use http::StatusCode;
 use maud::{Markup, html};
-use semel_core::{records::record::StateWord, refusal::Refusal};
+use semel_core::{records::data::StateWord, refusal::Refusal};
 
 use super::{
     Answer, Console,

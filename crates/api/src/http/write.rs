@@ -7,7 +7,7 @@ use prost_types::Timestamp;
 use semel_core::{
     id::{Time, hex},
     json::{Json, Number},
-    records::command::Wrapped,
+    records::data::Wrapped,
 };
 use semel_proto::wire;
 

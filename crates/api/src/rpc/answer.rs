@@ -4,12 +4,9 @@ use prost_types::Timestamp;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{RecordId, Time},
-    records::{
-        answer::Phase,
-        command::LapseRule,
-        policy::{ExpiredClaims, LowEntropyKeys, Overrides, Oversize, Policy},
-        record::StateWord,
-        recovery::{ATTEMPTS_MAX_DEFAULT, OnFailure, RecoveryPolicy},
+    records::data::{
+        ATTEMPTS_MAX_DEFAULT, ExpiredClaims, LapseRule, LowEntropyKeys, OnFailure, Overrides, Oversize, Phase, Policy,
+        RecoveryPolicy, StateWord,
     },
     refusal::Refusal,
 };

@@ -8,7 +8,7 @@ use semel_core::{
     fingerprint::{Body, Fingerprint, Ignore, SCHEME},
     id::{Fence, IdError, Key, Operation, Position, Principal, Tenant, Time, Uuid},
     limits,
-    records::{command::LapseRule, record::StateWord, recovery::ResolverOptions},
+    records::data::{LapseRule, ResolverOptions, StateWord},
     refusal::Refusal,
 };
 use semel_proto::wire;

@@ -6,13 +6,8 @@ use bytes::Bytes;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, KeyedHash, Position, RecordId, Tenant, Time, Uuid},
-    records::{
-        answer::{ExpiredReason, Phase},
-        command::{LapseRule, Wrapped},
-        policy::{Overrides, Policy},
-        record::StateWord,
-        recovery::RecoveryPolicy,
-        state::AuditKind,
+    records::data::{
+        AuditKind, ExpiredReason, LapseRule, Overrides, Phase, Policy, RecoveryPolicy, StateWord, Wrapped,
     },
     refusal::Refusal,
 };

@@ -3,9 +3,9 @@
 use semel_core::{
     id::{Tenant, Time},
     records::{
-        audit, codec,
-        command::Sealed,
-        state::{AuditKind, AuditRow, ChainHead, State},
+        codec,
+        data::{AuditKind, AuditRow, ChainHead, Sealed},
+        rules::{State, audit},
     },
     refusal::Refusal,
 };

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use semel_core::{
     id::{Position, Uuid},
     limits,
-    records::{self, answer::Applied, former::is_moved},
+    records::{self, codec::packed::Applied, rules::names::is_moved},
     refusal::{Code, Refusal},
 };
 use tokio::{task::yield_now, time::Instant};
@@ -35,7 +35,7 @@ enum Item {
 #[allow(clippy::large_enum_variant, reason = "one at a time, and taken apart at once")]
 enum Step {
     Answer(ItemAnswer),
-    Propose(Item, records::command::Command),
+    Propose(Item, records::codec::packed::Command),
 }
 
 /// A batch under way.
@@ -46,7 +46,7 @@ pub(super) struct Batch<'a, L> {
     /// Of the items so far; none for those in `waiting`.
     answers: Vec<Option<Result<ItemAnswer, Refusal>>>,
     /// What is to be proposed together, each with its place among the answers.
-    waiting: Vec<(usize, Item, Arc<records::command::Command>)>,
+    waiting: Vec<(usize, Item, Arc<records::codec::packed::Command>)>,
     /// Since it last proposed.
     passed: Passed,
 }
@@ -131,7 +131,7 @@ impl<'a, L: Log> Batch<'a, L> {
                     &target,
                     self.claims.replica.may_bundle(&target),
                 );
-                let command = records::command::Command::Claim(claim);
+                let command = records::codec::pack(records::data::Command::Claim(claim));
                 return Ok(Step::Propose(Item::Claim(request, target, attempt_id), command));
             }
             Ok(Look::Answer(decided)) => Ok(decided),

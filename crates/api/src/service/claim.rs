@@ -6,15 +6,15 @@ use semel_core::{
     id::{Position, RecordId, Time, Uuid, is_guessable_key},
     limits, planted,
     records::{
-        Decision,
-        answer::{self, Answer, Applied},
-        command::{Command, RecordRef},
-        former::is_moved,
-        policy::{Effective, LowEntropyKeys},
-        quarantine::shown_reason,
-        record::{ReasonTag, Standing, StateWord},
-        recovery::{Held, Recovery},
-        state::State,
+        codec::{
+            self,
+            packed::{Answer, Applied},
+        },
+        data::{
+            self, Effective, ExpiredReason, Grant, Head, LowEntropyKeys, Phase, ReasonTag, RecordRef, Standing,
+            StateWord,
+        },
+        rules::{State, claim::Decision, names::is_moved, quarantine::shown_reason, repeat::Held},
     },
     refusal::{Code, Refusal},
 };
@@ -50,14 +50,16 @@ pub(super) enum Address {
 pub(super) struct Decided {
     pub index: Position,
     pub now: Time,
-    pub answer: answer::ClaimAnswer,
+    pub answer: data::ClaimAnswer,
 }
 
 impl Decided {
     /// What the log has answered.
     pub(crate) fn of(applied: Applied) -> Result<Self, Refusal> {
         match applied.answer? {
-            Answer::Claim(answer) => Ok(Self { index: applied.index, now: applied.now, answer }),
+            Answer::Claim(answer) => {
+                Ok(Self { index: applied.index, now: applied.now, answer: codec::unpack_claim_answer(answer) })
+            }
             other => Err(mismatch(&other)),
         }
     }
@@ -202,7 +204,7 @@ impl<L: Log> Claims<L> {
             let state = self.replica.records.read();
             let applied = state.globals().time;
             let holder = claim.holder(&*state, now.max(applied));
-            (holder.clone(), state.head(&holder), holder != claim.holder(&*state, applied))
+            (holder.clone(), state.load(&holder), holder != claim.holder(&*state, applied))
         };
         if needs_tick {
             self.replica.log.tick_to(now).await?;
@@ -227,14 +229,14 @@ impl<L: Log> Claims<L> {
     async fn is_recorded(&self, claim: &Draft<'_>) -> Result<bool, Refusal> {
         self.replica.settle(claim.record(), &mut Passed::default()).await?;
         let state = self.replica.records.read();
-        let head = state.head(&claim.holder(&*state, state.globals().time));
+        let head = state.load(&claim.holder(&*state, state.globals().time));
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
     async fn claim_at_once(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
         if planted!(ReplayFromStaleFollower) {
             let state = self.replica.records.read();
-            if let Ok(Decision::Answer(answer @ answer::ClaimAnswer::Completed(_))) = claim.decide(&*state) {
+            if let Ok(Decision::Answer(answer @ data::ClaimAnswer::Completed(_))) = claim.decide(&*state) {
                 return Ok(Decided { index: state.globals().position, now: state.globals().time, answer });
             }
         }
@@ -252,9 +254,9 @@ impl<L: Log> Claims<L> {
     }
 
     async fn claim_in_log(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
-        let claim =
-            claim.searchable(&self.replica, target, None).sealed(caller, target, self.replica.may_bundle(target));
-        let applied = self.replica.propose_by(caller, Command::Claim(claim)).await?;
+        let (claim, may_bundle) = (claim.searchable(&self.replica, target, None), self.replica.may_bundle(target));
+        let command = codec::pack(data::Command::Claim(claim.sealed(caller, target, may_bundle)));
+        let applied = self.replica.propose_by(caller, command).await?;
         Decided::of(applied)
     }
 
@@ -273,7 +275,7 @@ impl<L: Log> Claims<L> {
             return None;
         }
         let Ok(Look::Answer(decided)) = self.look_here(caller, claim, now).await else { return None };
-        (decided.index > seen && matches!(decided.answer, answer::ClaimAnswer::Completed(_))).then_some(decided)
+        (decided.index > seen && matches!(decided.answer, data::ClaimAnswer::Completed(_))).then_some(decided)
     }
 
     /// Decides a claim from the state as it is here.
@@ -309,7 +311,7 @@ impl<L: Log> Claims<L> {
             }
             let wake_by = match Box::pin(self.try_in_turn(caller, target, claim, waiter.as_ref())).await {
                 Ok(Some(decided)) => {
-                    let answer::ClaimAnswer::InProgress { retry_after_ms, .. } = decided.answer else {
+                    let data::ClaimAnswer::InProgress { retry_after_ms, .. } = decided.answer else {
                         return Ok(decided);
                     };
                     if !self.may_wait(until) {
@@ -430,7 +432,7 @@ impl<L: Log> Claims<L> {
         attempt_id: Uuid,
         decided: Result<Decided, Refusal>,
     ) -> Result<ClaimAnswer, Refusal> {
-        let is_held = matches!(decided, Ok(Decided { answer: answer::ClaimAnswer::Indeterminate { .. }, .. }));
+        let is_held = matches!(decided, Ok(Decided { answer: data::ClaimAnswer::Indeterminate { .. }, .. }));
         let held = if is_held { Box::pin(self.held_because(caller, request, target)).await } else { None };
         let answer = decided.and_then(|Decided { index, now, mut answer }| {
             let (named, id) = (&request.record, &target.id);
@@ -439,28 +441,27 @@ impl<L: Log> Claims<L> {
             let record = (is_moved && !is_other_user && caller.allows(&id.operation)).then(|| Box::new(id.clone()));
             let mut recovery = AnswerRecovery { record, ..AnswerRecovery::default() };
             match &mut answer {
-                answer::ClaimAnswer::Completed(replay) if is_other_user => {
-                    answer = answer::ClaimAnswer::Conflict { state: StateWord::Completed, since: replay.completed_at };
+                data::ClaimAnswer::Completed(replay) if is_other_user => {
+                    answer = data::ClaimAnswer::Conflict { state: StateWord::Completed, since: replay.completed_at };
                 }
-                answer::ClaimAnswer::Indeterminate { reason, .. } if is_other_user => reason.text = None,
-                answer::ClaimAnswer::Indeterminate { .. } if !is_moved || request.recovery.follows_answer() => {
+                data::ClaimAnswer::Indeterminate { reason, .. } if is_other_user => reason.text = None,
+                data::ClaimAnswer::Indeterminate { .. } if !is_moved || request.recovery.follows_answer() => {
                     recovery.held = held.and_then(Held::word);
                     if let Some(Held::Step(step)) = held {
                         recovery.step = self.replica.step_id(caller, target, step).map(Box::new);
                     }
                 }
-                answer::ClaimAnswer::Expired { completed_at: None, evidence_until: Some(_), .. } => {
-                    recovery.is_cancelled = true;
-                }
-                answer::ClaimAnswer::New(new) => {
-                    recovery.nested = new.repeated && request.recovery.within == Some(new.attempt_id);
-                    recovery.on_failure = new.head.grant().and_then(|grant| Some(Recovery::of(grant)?.on_failure));
+                data::ClaimAnswer::Cancelled { .. } => recovery.is_cancelled = true,
+                data::ClaimAnswer::New { head, repeated } => {
+                    let grant = grant_of(head)?;
+                    recovery.nested = *repeated && request.recovery.within == Some(grant.attempt_id);
+                    recovery.on_failure = head.terms.recovery.map(|recovery| recovery.on_failure);
                     recovery.has_steps = request.recovery.has_steps;
                     if recovery.has_steps {
-                        self.replica.add_earlier_steps(caller, target, &new.head, &mut recovery);
+                        self.replica.add_earlier_steps(caller, target, head, &mut recovery);
                     }
-                    recovery.recovering = new.head.grant().is_some_and(|grant| grant.begun_before);
-                    recovery.proof = (!recovery.nested).then(|| target.names.proof(request, new.fence));
+                    recovery.recovering = grant.begun_before;
+                    recovery.proof = (!recovery.nested).then(|| target.names.proof(request, grant.fence()));
                 }
                 _ => {}
             }
@@ -481,62 +482,65 @@ impl<L: Log> Claims<L> {
         claim.held_because(&*self.replica.records.read()).filter(|_| request.on_lapse.is_none())
     }
 
-    fn found(
-        &self,
-        caller: &Caller,
-        target: &Target,
-        now: Time,
-        answer: answer::ClaimAnswer,
-    ) -> Result<Found, Refusal> {
+    fn found(&self, caller: &Caller, target: &Target, now: Time, answer: data::ClaimAnswer) -> Result<Found, Refusal> {
         let Target { names, record, .. } = target;
         let retry_after_ms = |ms: u64| u32::try_from(ms).unwrap_or(u32::MAX);
         Ok(match answer {
-            answer::ClaimAnswer::New(new) => Found::New(Box::new(granted(target, *new)?)),
-            answer::ClaimAnswer::InProgress { retry_after_ms: ms, since } => {
+            data::ClaimAnswer::New { head, repeated } => Found::New(Box::new(granted(target, &head, repeated)?)),
+            // The API reports a cancelled key as expired, and `is_cancelled` replaces this reason.
+            data::ClaimAnswer::Cancelled { until } => {
+                Found::Expired { reason: ExpiredReason::Forgotten, completed_at: None, evidence_until: Some(until) }
+            }
+            data::ClaimAnswer::InProgress { retry_after_ms: ms, since } => {
                 Found::InProgress { retry_after_ms: retry_after_ms(ms), since }
             }
-            answer::ClaimAnswer::Conflict { state, since } => {
+            data::ClaimAnswer::Conflict { state, since } => {
                 self.seen.conflict(target.id.clone(), now, caller.actor(None));
                 Found::Conflict { state, since }
             }
-            answer::ClaimAnswer::Indeterminate { since, reason, retry_after_ms: ms } => {
+            data::ClaimAnswer::Indeterminate { since, reason, retry_after_ms: ms } => {
                 self.seen.blocked(&target.id);
                 if reason.tag == ReasonTag::Restored {
                     self.seen.count_quarantined();
                 }
                 let state = self.replica.records.read();
-                let shown = state.head(record).and_then(|head| shown_reason(&*state, &head, now));
+                let shown = state.load(record).and_then(|head| shown_reason(&*state, &head, now));
                 drop(state);
                 let tag = shown.filter(|tag| *tag == ReasonTag::Restored && reason.tag == ReasonTag::LeaseLapsed);
                 let reason = view::reason(names, record, tag.unwrap_or(reason.tag), reason.text.as_ref())?;
                 Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: retry_after_ms(ms) }
             }
-            answer::ClaimAnswer::Completed(replay) => Found::Completed(Box::new(replayed(target, &replay, now)?)),
-            answer::ClaimAnswer::Expired { reason, completed_at, evidence_until } => {
+            data::ClaimAnswer::Completed(replay) => Found::Completed(Box::new(replayed(target, &replay, now)?)),
+            data::ClaimAnswer::Expired { reason, completed_at, evidence_until } => {
                 Found::Expired { reason, completed_at, evidence_until }
             }
         })
     }
 }
 
-fn granted(target: &Target, new: answer::New) -> Result<New, Refusal> {
+fn grant_of(head: &Head) -> Result<&Arc<Grant>, Refusal> {
+    head.grant().ok_or_else(|| Refusal::new(Code::Internal, "the claim was not recorded"))
+}
+
+fn granted(target: &Target, head: &Head, repeated: bool) -> Result<New, Refusal> {
+    let grant = grant_of(head)?;
     let Target { names, record, id, .. } = target;
     let checkpoint: Option<Checkpoint> =
-        new.checkpoint.as_ref().map(|point| view::checkpoint(names, record, point)).transpose()?;
+        grant.checkpoint.as_ref().map(|point| view::checkpoint(names, record, point)).transpose()?;
     Ok(New {
-        fence: new.fence,
-        attempt: new.attempt,
-        phase: new.phase,
-        version: new.version,
-        repeated: new.repeated,
-        lease_ms: new.lease_ms,
-        lease_deadline: new.lease_deadline,
+        fence: grant.fence(),
+        attempt: grant.attempt,
+        phase: if grant.begun.is_some() { Phase::Begun } else { Phase::Staged },
+        version: head.version,
+        repeated,
+        lease_ms: grant.lease_ms,
+        lease_deadline: grant.deadline,
         downstream_key: names.downstream_key(id),
         checkpoint,
     })
 }
 
-fn replayed(target: &Target, replay: &answer::Replay, now: Time) -> Result<Replay, Refusal> {
+fn replayed(target: &Target, replay: &data::Replay, now: Time) -> Result<Replay, Refusal> {
     let outcome = view::outcome(&target.names, &target.record, &replay.outcome, replay.sealed_body())?;
     let stale = outcome.valid_until.is_some_and(|until| now >= until);
     Ok(Replay { stale, outcome, completed_at: replay.completed_at })

@@ -1,11 +1,10 @@
-//! When a request was created. The rule that uses it is in [`semel_core::records::quarantine`].
+//! When a request was created. The rule that uses it is in [`semel_core::records::rules::quarantine`].
 
 use semel_core::{
     id::{Time, Uuid},
     records::{
-        command::RecordRef,
-        recovery::{RECOVERY_LEVEL, RecoveryPolicy},
-        state::State,
+        data::{Feature, RecordRef},
+        rules::{State, policy::effective_recovery},
     },
     refusal::Refusal,
 };
@@ -22,11 +21,11 @@ impl<L: Log> Replica<L> {
     pub(super) async fn created_at(&self, record: &RecordRef, request: &ClaimRequest) -> Result<Option<Time>, Refusal> {
         let time = {
             let state = self.records.read();
-            let policy = RecoveryPolicy::effective(&*state, &record.tenant, Some(record.operation));
+            let policy = effective_recovery(&*state, &record.tenant, Some(record.operation));
             let of_key = if policy.key_time == Some(true) { key_time(request.record.key.as_str()) } else { None };
             let time = request.recovery.created_at.into_iter().chain(of_key).min();
             let globals = state.globals();
-            if time.is_none() || globals.formed.as_ref().is_some_and(|formed| formed.feature_level >= RECOVERY_LEVEL) {
+            if time.is_none() || Feature::LostAttempts.is_on(globals) {
                 return Ok(time);
             }
             if globals.doubt.is_none() {
@@ -35,7 +34,7 @@ impl<L: Log> Replica<L> {
             time
         };
         // A cluster that was restored from an older backup is about to raise its level.
-        Ok(if Box::pin(self.reaches_level(RECOVERY_LEVEL)).await? { time } else { None })
+        Ok(if Box::pin(self.supports(Feature::LostAttempts)).await? { time } else { None })
     }
 }
 

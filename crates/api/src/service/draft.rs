@@ -5,17 +5,17 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Time, Uuid},
     records::{
-        Decision, Request,
-        answer::ClaimAnswer,
-        bundle::reference,
-        cancel::{self, Cancellation, Fate},
-        codec,
-        command::{Claim, Fingerprints, RecordRef, Sealed},
-        former::{Identities, Identity},
-        late_report::LostReport,
-        recovery::{ClaimOptions, Held},
-        state::State,
-        steps::StepOf,
+        codec::{self, bundle::reference},
+        data::{
+            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Identities, Identity, RecordRef, Request, Sealed, StepOf,
+        },
+        rules::{
+            State,
+            cancel::{self, Fate},
+            claim::{self, Decision},
+            late_report,
+            repeat::Held,
+        },
     },
     refusal::Refusal,
 };
@@ -33,9 +33,9 @@ use crate::auth::Caller;
 /// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].
 #[derive(Clone)]
 pub(super) struct Draft<'a> {
-    claim: Box<Claim>,
+    unsealed: Box<Request<'static>>,
     request: &'a ClaimRequest,
-    options: ClaimOptions,
+    is_late_report: bool,
 }
 
 impl<'a> Draft<'a> {
@@ -55,7 +55,7 @@ impl<'a> Draft<'a> {
             read_only: false,
         };
         let options = ClaimOptions { identities, created_at, ..request.recovery.options() };
-        let claim = Box::new(Claim {
+        let claim = Claim {
             record: target.record.clone(),
             id: Sealed::default(),
             fingerprints: Fingerprints { keyed, sealed: Sealed::default() },
@@ -69,37 +69,33 @@ impl<'a> Draft<'a> {
             evidence_s: request.evidence_s,
             not_after,
             actor: Sealed::default(),
-        });
-        Self { claim, request, options }
+        };
+        Self { unsealed: Box::new(Request::new(claim, options)), request, is_late_report: false }
     }
 
     /// The record that the claim must be addressed to at `now`.
     pub(super) fn holder(&self, state: &impl State, now: Time) -> RecordRef {
-        self.decoded().holder(state, now)
+        if self.is_late_report {
+            late_report::holder(state, &self.unsealed, now)
+        } else {
+            claim::holder(state, &self.unsealed, now)
+        }
     }
 
-    fn decoded(&self) -> Request<'_> {
-        Request { claim: &self.claim, options: &self.options }
-    }
-
-    /// Makes it the report of a lost attempt, which asks for no grant.
-    pub(super) fn report(&mut self, report: LostReport) {
-        (self.options.report, self.options.identities.within) = (Some(Box::new(report)), None);
-    }
-
-    /// Makes it a cancellation, which asks for no grant.
-    pub(super) fn cancel(&mut self, by: Cancellation) {
-        self.options.cancellation = Some(Box::new(by));
+    /// Makes it the request of a late report, which asks for no grant.
+    pub(super) fn for_late_report(mut self) -> Self {
+        (self.is_late_report, self.unsealed.options.identities.within) = (true, None);
+        self
     }
 
     /// What has become of its key, at applied time.
     pub(super) fn fate(&self, state: &impl State) -> Fate {
-        cancel::fate(state, self.decoded(), state.globals().time)
+        cancel::fate(state, &self.unsealed, state.globals().time)
     }
 
     /// Whether cancelling its key would change anything.
     pub(super) fn would_cancel(&self, state: &impl State) -> bool {
-        cancel::would_change(state, self.decoded(), state.globals().time)
+        cancel::would_change(state, &self.unsealed, state.globals().time)
     }
 
     /// Adds the terms that find the addressed record. A claim that changes nothing is spared them.
@@ -109,44 +105,44 @@ impl<'a> Draft<'a> {
         target: &Target,
         outcome: Option<&Outcome>,
     ) -> Self {
-        self.options.search = replica.claim_terms(target, self.request, outcome);
+        self.unsealed.options.search = replica.claim_terms(target, self.request, outcome);
         self
     }
 
     /// Makes it a step of a request.
     pub(super) fn step_of(&mut self, request: Option<StepOf>) {
-        self.options.step_of = request;
+        self.unsealed.options.step_of = request;
     }
 
     /// Why it may not take the addressed record over.
     pub(super) fn held_because(&self, state: &impl State) -> Option<Held> {
-        self.decoded().held_because(state, state.globals().time)
+        claim::held_because(state, &self.unsealed, state.globals().time)
     }
 
     /// Addresses the claim to a record that one of its names led to.
     pub(super) fn address(&mut self, caller: &Caller, holder: &Target) {
-        let identities = &mut self.options.identities;
+        let identities = &mut self.unsealed.options.identities;
         if identities.all.is_empty() {
-            identities.all.push(Identity::current(&self.claim.record));
+            identities.all.push(Identity::current(&self.unsealed.claim.record));
         }
         // A lost report needs no further call, so older code may bring it too.
-        let can_report = self.request.recovery.follows_answer() || self.options.report.is_some();
+        let can_report = self.request.recovery.follows_answer() || self.is_late_report;
         identities.read_only = !(can_report && caller.allows(&holder.id.operation))
             || User::of(self.request).is_other(holder.id.principal.as_str());
-        self.claim.record = holder.record.clone();
+        self.unsealed.claim.to_mut().record = holder.record.clone();
     }
 
     pub(crate) fn record(&self) -> &RecordRef {
-        &self.claim.record
+        &self.unsealed.claim.record
     }
 
     pub(crate) fn attempt_id(&self) -> Uuid {
-        self.claim.attempt_id
+        self.unsealed.claim.attempt_id
     }
 
     /// What it would do to this state, at applied time.
     pub(crate) fn decide(&self, state: &impl State) -> Result<Decision, Refusal> {
-        self.decoded().decide(state, state.globals().time)
+        claim::decide(state, &self.unsealed, state.globals().time)
     }
 
     /// Brings an answer up to `now`, because on an idle node applied time is as old as the last write. Its retry hint
@@ -155,7 +151,7 @@ impl<'a> Draft<'a> {
         use ClaimAnswer::{InProgress, Indeterminate};
         let is_waiting = matches!(answer, InProgress { .. });
         if let InProgress { retry_after_ms: hint, .. } | Indeterminate { retry_after_ms: hint, .. } = &mut answer {
-            match self.decoded().decide(state, now) {
+            match claim::decide(state, &self.unsealed, now) {
                 Ok(Decision::Answer(InProgress { retry_after_ms, .. } | Indeterminate { retry_after_ms, .. })) => {
                     *hint = retry_after_ms.min(*hint);
                 }
@@ -168,12 +164,13 @@ impl<'a> Draft<'a> {
 
     /// Whether that is to change it.
     pub(crate) fn would_change(&self, state: &impl State) -> bool {
-        self.decoded().would_change(state, state.globals().time)
+        claim::would_change(state, &self.unsealed, state.globals().time)
     }
 
     /// The claim as it is proposed: under the data key of now, however long it has waited.
-    pub(crate) fn sealed(self, caller: &Caller, target: &Target, may_bundle: bool) -> Box<Claim> {
-        let (Self { mut claim, request, options }, Target { names, record, joined, id }) = (self, target);
+    pub(crate) fn sealed(self, caller: &Caller, target: &Target, may_bundle: bool) -> Request<'static> {
+        let (Self { mut unsealed, request, is_late_report }, Target { names, record, joined, id }) = (self, target);
+        let claim = unsealed.claim.to_mut();
         let shown: Vec<_> = request
             .fingerprints
             .iter()
@@ -189,11 +186,10 @@ impl<'a> Draft<'a> {
             claim.fingerprints.sealed = names.seal(Field::Fingerprints, record, shown);
             claim.actor = names.text(Field::Actor, record, actor);
         }
-        let labels = (!request.labels.is_empty()).then(|| names.labels(record, &request.labels));
+        claim.labels = (!request.labels.is_empty()).then(|| names.labels(record, &request.labels));
         let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
-        let kept = kept.filter(|_| options.report.is_none());
-        claim.labels = ClaimOptions { request: kept, ..options }.attach(labels);
-        claim
+        unsealed.options.request = kept.filter(|_| !is_late_report);
+        *unsealed
     }
 }
 

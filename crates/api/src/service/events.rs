@@ -6,11 +6,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::Position,
     limits,
-    records::{
-        command::{RecordRef, Sealed},
-        record::StateWord,
-        state::Event,
-    },
+    records::data::{Event, RecordRef, Sealed, StateWord},
 };
 use tokio::sync::watch;
 

@@ -1,14 +1,12 @@
 //! Former identities in requests: which of them a caller may use, and which record a call goes to. The rules are in
-//! [`semel_core::records::former`].
+//! [`semel_core::records::rules::names`].
 
 use semel_core::{
     fingerprint::Fingerprint,
     id::RecordId,
     records::{
-        former::{Identity, Reservation},
-        late_report::PROOF_LEVEL,
-        recovery::OnFailure,
-        state::State,
+        data::{Feature, Identity, OnFailure},
+        rules::{State, read},
     },
     refusal::Refusal,
 };
@@ -117,25 +115,24 @@ impl<L: Log> Replica<L> {
     /// Whether a claim may say whose its names are. A cluster that was restored from an older backup is about to allow
     /// that, and its quarantine depends on it.
     async fn knows_name_owners(&self) -> Result<bool, Refusal> {
-        let has_level =
-            || self.records.read().globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= PROOF_LEVEL);
+        let has_level = || Feature::NameOwners.is_on(self.records.read().globals());
         if has_level() {
             return Ok(true);
         }
         // A node that has just started may not have applied the level yet.
         Box::pin(self.log.barrier()).await?;
         let is_restored = self.records.read().globals().doubt.is_some();
-        if is_restored { Box::pin(self.reaches_level(PROOF_LEVEL)).await } else { Ok(has_level()) }
+        if is_restored { Box::pin(self.supports(Feature::NameOwners)).await } else { Ok(has_level()) }
     }
 
     /// The record that this name is reserved for, as far as this node knows, if there is one, it is the same user's, and
     /// the caller may use it.
     pub(super) fn reserved_for(&self, caller: &Caller, target: &Target) -> Result<Option<Target>, Refusal> {
         let state = self.records.read();
-        let Some(reservation) = state.head(&target.record).as_deref().and_then(Reservation::of) else {
+        let Some(reserved) = state.load(&target.record).filter(|head| head.holders().is_some()) else {
             return Ok(None);
         };
-        let holders = reservation.holders(&*state, &target.record, state.globals().time);
+        let holders = read::holders(&*state, &target.record.tenant, &reserved, state.globals().time);
         drop(state);
         let [(record, head)] = &holders[..] else { return Ok(None) };
         let id = target.names.opened_id(record, &head.id)?;

@@ -5,12 +5,8 @@ use std::collections::BTreeMap;
 use semel_core::{
     id::Time,
     records::{
-        command::RecordRef,
-        effective, owner_may_act_ms,
-        record::{Grant, Head, ReasonTag, Standing},
-        recovery::{Outlook, Terms},
-        state::State,
-        steps::is_optional,
+        data::{Grant, Head, ReasonTag, RecordRef, Standing, Terms},
+        rules::{State, in_flight::owner_may_act_ms, policy::effective, repeat::Outlook, steps},
     },
 };
 
@@ -31,10 +27,8 @@ impl Freeing {
         let Standing::Indeterminate { grant, since, tag, .. } = Standing::of(Some(head), now, globals) else {
             return Self::default();
         };
-        let terms = Terms::of(grant);
-        let request = terms.step_of.and_then(|request| state.head(&request.within(&record.tenant)));
-        let awaits_retry = matches!(Standing::of(request.as_deref(), now, globals), Standing::Indeterminate { .. });
-        let is_passed_over = !awaits_retry && is_optional(state, record, &terms, now);
+        let terms = &head.terms;
+        let is_passed_over = steps::is_passed_over(state, record, terms, now);
 
         // Otherwise the lease ended when the record became held, or its owner gave it up.
         let lease = (grant.attempt == 0 || tag == ReasonTag::Restored).then_some(grant.deadline);
@@ -49,7 +43,7 @@ impl Freeing {
         let waits = [since, now].map(|at| (at, owner_may_act_ms(state, record, head, at)));
         let ends = waits.into_iter().filter(|(_, ms)| *ms > 0).map(|(at, ms)| at.plus_ms(ms));
         Self {
-            may_act_from: first_sent(state, record, head, grant, &terms),
+            may_act_from: first_sent(state, record, head, grant, terms),
             may_act_until: Some(ends.fold(until, Time::max)),
             refuses_no_effect: is_passed_over || terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty()),
         }

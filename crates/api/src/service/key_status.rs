@@ -1,4 +1,4 @@
-//! Tells what has become of a key, and cancels it. The rules are in [`semel_core::records::cancel`].
+//! Tells what has become of a key, and cancels it. The rules are in [`semel_core::records::rules::cancel`].
 //!
 //! The caller names the key as its application knows it. The proxy and the middleware store a folded path and a hashed
 //! principal, so those spellings are derived here and count too.
@@ -9,13 +9,9 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
     records::{
-        cancel::{Cancellation, Fate, is_barred},
-        command::{Command, RecordRef},
-        former::{Identity, Reservation},
-        late_report::PROOF_LEVEL,
-        record::StateWord,
-        recovery::Terms,
-        state::State,
+        codec,
+        data::{Cancellation, Command, Feature, Head, Identity, RecordRef, StateWord},
+        rules::{State, cancel::Fate, read::holders},
     },
     refusal::{Code, Refusal},
     routes,
@@ -155,12 +151,12 @@ impl Sample {
         let operations: BTreeMap<_, _> = names.iter().map(|one| (one.record.operation, one)).collect();
         let mut sample = Self::default();
         for (operation, Target { names, record, .. }) in operations {
-            let heads = replica.records.read().heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
-            for (other, head) in heads.iter().filter(|(_, head)| head.grant().is_some_and(|it| !is_barred(it))) {
+            let heads = replica.records.read().scan_heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
+            for (other, head) in heads.iter().filter(|(_, head)| is_request(head)) {
                 let id = names.opened_id(other, &head.id)?;
                 sample.sampled += 1;
                 sample.with_principal += usize::from(!id.principal.as_str().is_empty());
-                sample.steps += usize::from(head.grant().is_some_and(|grant| Terms::of(grant).step_of.is_some()));
+                sample.steps += usize::from(head.terms.step_of.is_some());
                 sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
             }
         }
@@ -258,7 +254,7 @@ impl<'a, L: Log> Named<'a, L> {
             Fate::Staged(holder) | Fate::Recorded(holder) => holder,
         };
         let now = replica.settle(holder, &mut passed).await?;
-        let Some(head) = replica.records.read().head(holder).filter(|head| head.grant().is_some()) else {
+        let Some(head) = replica.records.read().load(holder).filter(|head| head.grant().is_some()) else {
             return Ok(None);
         };
         let keys = &self.names[0].names;
@@ -300,8 +296,8 @@ impl<'a, L: Log> Named<'a, L> {
         }
         let has_run_as_guest = |name: &Target| {
             let guest = Target::under(name.names.clone(), as_guest(&name.id));
-            let head = self.replica.records.read().head(&guest.record);
-            guest.id != name.id && head.is_some_and(|head| head.grant().is_some_and(|grant| !is_barred(grant)))
+            let head = self.replica.records.read().load(&guest.record);
+            guest.id != name.id && head.is_some_and(|head| is_request(&head))
         };
         if self.names.iter().any(has_run_as_guest) {
             return Err(Refusal::invalid(
@@ -386,18 +382,18 @@ impl<'a, L: Log> Named<'a, L> {
         let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
         let operations: BTreeMap<_, _> = self.names.iter().map(|one| (one.record.operation, one)).collect();
         for (operation, Target { names, record, .. }) in operations {
-            let pointers = state.heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found;
+            let pointers = state.scan_heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found;
             // Only an operation that is being renamed has an empty reservation. Requests look under that name too.
-            if pointers.iter().any(|(_, head)| Reservation::of(head) == Some(Reservation::default())) {
+            if pointers.iter().any(|(_, head)| head.holders() == Some(&[])) {
                 continue;
             }
             for (name, head) in pointers {
-                let holders = Reservation::of(&head).unwrap_or_default().holders(&*state, &name, state.globals().time);
+                let holders = holders(&*state, &name.tenant, &head, state.globals().time);
                 for (holder, head) in holders.iter().filter(|(holder, _)| !is_own(holder)) {
                     let other = names.opened_id(holder, &head.id)?.operation;
                     // Another spelling of the path reserves the folded one, so a cancellation reaches it.
                     let is_spelling = route(other.as_str()).is_some_and(|(_, path)| !is_pattern(path));
-                    if !is_spelling && self.caller.allows(&other) && head.grant().is_some_and(|it| !is_barred(it)) {
+                    if !is_spelling && self.caller.allows(&other) && is_request(head) {
                         return Ok(Some(other));
                     }
                 }
@@ -409,13 +405,13 @@ impl<'a, L: Log> Named<'a, L> {
     async fn propose(&self, reason: Option<&Statement>) -> Result<(), Refusal> {
         let (caller, own) = (self.caller, &self.names[0]);
         let evidence = reason.map_or(CANCELLED.to_owned(), |reason| format!("{CANCELLED}: {}", reason.as_str()));
-        let mut draft = self.draft().await?;
-        draft.cancel(Cancellation {
+        let draft = self.draft().await?;
+        let by = Box::new(Cancellation {
             actor: own.names.text(Field::Actor, &own.record, caller.actor(None)),
             evidence: own.names.text(Field::Evidence, &own.record, &evidence),
         });
-        let claim = draft.sealed(caller, own, false);
-        self.replica.propose_by(caller, Command::Claim(claim)).await?.answer.map(drop)
+        let command = Command::Cancel(draft.sealed(caller, own, false), by);
+        self.replica.propose_by(caller, codec::pack(command)).await?.answer.map(drop)
     }
 }
 
@@ -433,10 +429,15 @@ fn check_not_a_pattern(given: &str) -> Result<(), Refusal> {
 /// Whether a name has or points to a record that is not a cancellation.
 fn has_run(replica: &Replica<impl Log>, name: &Target) -> bool {
     let state = replica.records.read();
-    let Some(head) = state.head(&name.record) else { return false };
-    let holders = Reservation::of(&head).unwrap_or_default().holders(&*state, &name.record, state.globals().time);
+    let Some(head) = state.load(&name.record) else { return false };
+    let holders = holders(&*state, &name.record.tenant, &head, state.globals().time);
     let mut heads = holders.into_iter().map(|(_, head)| head).chain([head]);
-    heads.any(|head| head.grant().is_some_and(|grant| !is_barred(grant)))
+    heads.any(|head| is_request(&head))
+}
+
+/// Whether a head is that of a request that nobody has tried to cancel.
+fn is_request(head: &Head) -> bool {
+    head.grant().is_some() && !head.terms.is_barred
 }
 
 fn unsteady() -> Refusal {
@@ -479,7 +480,7 @@ pub(super) async fn cancel(
 ) -> Result<StatusAnswer, Refusal> {
     let method = if caller.permit(Method::Claim).is_ok() { Method::Claim } else { Method::Resolve };
     let named = Named::of(replica, caller, &request, (method, true)).await?.ok_or_else(unsteady)?;
-    if !replica.reaches_level(PROOF_LEVEL).await? {
+    if !replica.supports(Feature::Cancellation).await? {
         return Err(Refusal::invalid("this cluster does not support cancel yet; upgrade every node to 0.4.0 first"));
     }
     for _ in 0..TRIES_MAX {

@@ -6,7 +6,10 @@
 use std::time::Duration;
 
 use semel_core::{
-    records::{command::RecordRef, record::Stored, state::State},
+    records::{
+        data::{RecordRef, Stored},
+        rules::State,
+    },
     refusal::Refusal,
 };
 use tokio::time::{Instant, sleep};
@@ -22,7 +25,7 @@ impl<L: Log> Replica<L> {
     /// If the record's lease had expired when an outage ended, waits for its owner until [`GRACE`] after that.
     pub(super) async fn wait_for_late_report(&self, record: &RecordRef) -> Result<(), Refusal> {
         let since_outage = || self.log.since_outage().filter(|since| *since < GRACE);
-        let lease_end = || match &self.records.read().head(record)?.stored {
+        let lease_end = || match &self.records.read().load(record)?.stored {
             Stored::InProgress(grant) if grant.begun.is_some() => Some(grant.deadline),
             _ => None,
         };

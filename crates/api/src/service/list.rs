@@ -4,13 +4,11 @@ use semel_core::{
     id::{KeyedHash, Principal, RecordId, Tenant, Time, join, join_absent},
     limits,
     records::{
-        command::RecordRef,
-        record::StateWord,
-        recovery::selects,
-        search::INDEX,
-        state::{Globals, SinceList, State},
+        data::{Globals, RecordRef, SinceList, StateWord},
+        rules::{State, search::INDEX},
     },
     refusal::Refusal,
+    services::selects,
 };
 use semel_storage::store::overlay::{Overlay, Stretch};
 
@@ -123,7 +121,7 @@ async fn page(
             let (Some(head), of) = (head, (names, &record)) else { continue };
             let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
             let Some(mut shown) = shown.filter(|shown| question.fits(shown)) else { continue };
-            if let Some(request) = head.terms().and_then(|terms| terms.step_of) {
+            if let Some(request) = head.terms().step_of {
                 replica.add_request(caller, of, request, &mut shown)?;
             }
             records.push(shown);
@@ -182,7 +180,7 @@ fn examine(
             Some(_) => return Err(invalid()),
             None => None,
         };
-        let heads = state.heads(tenant, question.operation, after.as_ref(), max);
+        let heads = state.scan_heads(tenant, question.operation, after.as_ref(), max);
         let place = |record: &RecordRef| Place::Head { operation: record.operation, record: record.record };
         // The search index comes after all records.
         let is_record = |record: &RecordRef| record.operation != INDEX;

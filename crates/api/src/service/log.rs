@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use semel_core::{
     id::Time,
-    records::{answer::Applied, command::Command},
+    records::codec::packed::{Applied, Command},
     refusal::{Code, Refusal},
 };
 

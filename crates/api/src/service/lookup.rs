@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use semel_core::{
     id::{Key, KeyedHash, Operation, Principal, RecordId, Tenant},
-    records::{command::RecordRef, former::Reservation, record::Standing, state::State},
+    records::{
+        data::{RecordRef, Standing},
+        rules::State,
+    },
     refusal::Refusal,
 };
 use tokio::time::Instant;
@@ -83,11 +86,11 @@ pub(super) async fn operations(
     let started = Instant::now();
     for _ in (0..SEEKS_MAX).take_while(|_| started.elapsed() < SEEK_TIME_MAX) {
         let _turn = work::exclusive().await;
-        let next = replica.records.read().heads(tenant, None, after.as_ref(), HEADS_PER_SEEK);
+        let next = replica.records.read().scan_heads(tenant, None, after.as_ref(), HEADS_PER_SEEK);
         after = match next.found.first() {
             Some((first, _)) => {
                 let mut heads = next.found.iter().take_while(|(record, _)| record.operation == first.operation);
-                if let Some((record, head)) = heads.find(|(_, head)| Reservation::of(head).is_none()) {
+                if let Some((record, head)) = heads.find(|(_, head)| head.holders().is_none()) {
                     operations.push(names.opened_id(record, &head.id)?.operation);
                 }
                 Some(RecordRef { record: KeyedHash([u8::MAX; 16]), ..first.clone() })
@@ -101,6 +104,6 @@ pub(super) async fn operations(
 
 fn has_history(replica: &Replica<impl Log>, record: &RecordRef) -> bool {
     let state = replica.records.read();
-    let (head, globals) = (state.head(record).filter(|head| head.rows > 0 || head.grant().is_some()), state.globals());
+    let (head, globals) = (state.load(record).filter(|head| head.rows > 0 || head.grant().is_some()), state.globals());
     !matches!(Standing::of(head.as_deref(), globals.time, globals), Standing::Absent { trace: None })
 }

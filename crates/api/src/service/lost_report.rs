@@ -6,10 +6,9 @@
 use semel_core::{
     id::Fence,
     records::{
-        command::Command,
-        former::is_moved,
-        late_report::{LostReport, PROOF_LEVEL},
-        state::State,
+        codec,
+        data::{Command, Feature, LostReport},
+        rules::{State, names::is_moved},
     },
     refusal::{Code, Refusal},
 };
@@ -63,24 +62,24 @@ impl<L: Log> Claims<L> {
         request: &ClaimRequest,
         outcome: &Outcome,
     ) -> Result<OwnerAnswer, Refusal> {
-        if !self.replica.reaches_level(PROOF_LEVEL).await? {
+        if !self.replica.supports(Feature::LateReports).await? {
             let detail = "the restored cluster can't record this outcome until every node runs 0.4.0 or later; retry";
             return Err(Refusal::new(Code::Unavailable, detail));
         }
         let mut moves = 0;
         loop {
             let (named, identities) = self.replica.identities(caller, request).await?;
-            let mut claim = Draft::of(&named, identities, request, None, None);
-            claim.report(LostReport { fence, outcome: named.names.outcome(&named.record, fence, outcome) });
-            let (target, mut claim) = self.address_to_holder(caller, named, claim).await?;
+            let claim = Draft::of(&named, identities, request, None, None).for_late_report();
+            let (target, claim) = self.address_to_holder(caller, named, claim).await?;
             // The outcome is encrypted for the record that gets it.
-            claim.report(LostReport { fence, outcome: target.names.outcome(&target.record, fence, outcome) });
+            let report = Box::new(LostReport { fence, outcome: target.names.outcome(&target.record, fence, outcome) });
             let claim = claim.searchable(&self.replica, &target, Some(outcome)).sealed(
                 caller,
                 &target,
                 self.replica.may_bundle(&target),
             );
-            match changed(self.replica.propose_by(caller, Command::Claim(claim)).await?) {
+            let command = codec::pack(Command::LateReport(claim, report));
+            match changed(self.replica.propose_by(caller, command).await?) {
                 Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
                 answer => return answer,
             }

@@ -10,10 +10,8 @@ use semel_core::{
     id::{self, Fence, KeyedHash, Operation, RecordId, Tenant, Time},
     planted,
     records::{
-        codec::{self, Blob},
-        command::{KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed},
-        recovery::KEPT_REQUEST_FENCE,
-        search::Term,
+        codec,
+        data::{Blob, KEPT_REQUEST_FENCE, KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed, SearchTerm},
     },
     refusal::{Code, Refusal},
 };
@@ -111,7 +109,7 @@ impl Names {
     }
 
     /// Keyed hash of a text that finds a record.
-    pub(crate) fn term(&self, text: &str) -> Term {
+    pub(crate) fn term(&self, text: &str) -> SearchTerm {
         *self.digest(b"se", text.as_bytes()).first_chunk().expect("10 of 32 bytes")
     }
 

@@ -9,8 +9,9 @@ use std::{
 use semel_core::{
     id::{Position, Tenant},
     records::{
-        command::{Entry, RecordRef},
-        state::{Event, State},
+        codec::packed::Entry,
+        data::{Event, RecordRef},
+        rules::State,
     },
 };
 use semel_storage::{

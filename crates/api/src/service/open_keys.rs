@@ -18,10 +18,8 @@ use semel_core::{
     id::{Position, Tenant},
     limits,
     records::{
-        closing::is_closed,
-        command::RecordRef,
-        record::{Standing, StateWord},
-        state::{SinceList, State},
+        data::{RecordRef, SinceList, Standing, StateWord},
+        rules::{State, closing::is_closed},
     },
     refusal::{Code, Refusal},
 };
@@ -142,7 +140,7 @@ impl<L: Log> Scan<'_, L> {
 
     fn examine(&mut self, record: &RecordRef) -> Result<(), Refusal> {
         let open = self.read(|state| {
-            let head = state.head(record).filter(|_| !is_closed(state, &record.tenant))?;
+            let head = state.load(record).filter(|_| !is_closed(state, &record.tenant))?;
             let word = Standing::of(Some(&head), state.globals().time, state.globals()).word();
             matches!(word, StateWord::InProgress | StateWord::Indeterminate).then_some(head)
         })?;

@@ -1,11 +1,15 @@
 //! The commands of an owner.
 
+use std::borrow::Cow;
+
 use semel_core::{
     planted,
     records::{
-        answer::{Answer, Applied, Changed},
-        command::{self, Command, IN_FLIGHT_LEVEL, OwnerCommand},
-        extension::Extension,
+        codec::{
+            self,
+            packed::{Answer, Applied, Command},
+        },
+        data::{self, Changed, Feature, OwnerCommand, OwnerOption},
     },
     refusal::{Code, Refusal},
 };
@@ -65,7 +69,7 @@ pub(super) async fn require_support(
     if ended {
         return replica.require_recovery("ended").await;
     }
-    if !matches!(action, OwnerAction::SuspendInFlight { .. }) || replica.reaches_level(IN_FLIGHT_LEVEL).await? {
+    if !matches!(action, OwnerAction::SuspendInFlight { .. }) || replica.supports(Feature::InFlightSuspend).await? {
         return Ok(());
     }
     Err(Refusal::invalid("in_flight is not supported until every node is upgraded; let the lease expire instead"))
@@ -80,27 +84,27 @@ pub(super) async fn owner_command(
 ) -> Result<Command, Refusal> {
     let Target { names, record, .. } = target;
     let actor = names.text(Field::Actor, record, caller.actor(None));
-    let actor = match &action {
+    let option = match &action {
         OwnerAction::Complete(outcome) => {
-            replica.labelling(target, (outcome, &labels), fence.0, (actor, Default::default())).await?
+            replica.outcome_labels(target, outcome, &labels, fence.0).await?.map(OwnerOption::Labels)
         }
-        _ if ended => Extension::Ended(()).attach(Some(actor)),
-        _ => actor,
+        _ => ended.then_some(OwnerOption::Ended),
     };
     let action = match action {
-        OwnerAction::Begin { lease_ms } => command::OwnerAction::Begin(lease_ms),
-        OwnerAction::Renew { lease_ms } => command::OwnerAction::Renew(lease_ms),
-        OwnerAction::Checkpoint(point) => command::OwnerAction::Checkpoint(names.point(record, fence, &point)),
-        OwnerAction::Complete(outcome) => command::OwnerAction::Complete(names.outcome(record, fence, &outcome)),
+        OwnerAction::Begin { lease_ms } => data::OwnerAction::Begin(lease_ms),
+        OwnerAction::Renew { lease_ms } => data::OwnerAction::Renew(lease_ms),
+        OwnerAction::Checkpoint(point) => data::OwnerAction::Checkpoint(names.point(record, fence, &point)),
+        OwnerAction::Complete(outcome) => data::OwnerAction::Complete(names.outcome(record, fence, &outcome)),
         OwnerAction::Release { evidence } => {
-            command::OwnerAction::Release(evidence.map(|text| names.text(Field::Evidence, record, text.as_str())))
+            data::OwnerAction::Release(evidence.map(|text| names.text(Field::Evidence, record, text.as_str())))
         }
         OwnerAction::SuspendInFlight { reason } if !planted!(InFlightDropped) => {
-            command::OwnerAction::SuspendInFlight(reason.map(|text| names.text(Field::Reason, record, text.as_str())))
+            data::OwnerAction::SuspendInFlight(reason.map(|text| names.text(Field::Reason, record, text.as_str())))
         }
         OwnerAction::Suspend { reason } | OwnerAction::SuspendInFlight { reason } => {
-            command::OwnerAction::Suspend(reason.map(|text| names.text(Field::Reason, record, text.as_str())))
+            data::OwnerAction::Suspend(reason.map(|text| names.text(Field::Reason, record, text.as_str())))
         }
     };
-    Ok(Command::Owner(Box::new(OwnerCommand { record: record.clone(), fence, action, actor })))
+    let command = OwnerCommand { record: record.clone(), fence, action, actor };
+    Ok(codec::pack(data::Command::Owner(Cow::Owned(command), option)))
 }

@@ -1,15 +1,13 @@
 //! Reading and changing policies.
 
-use std::fmt::Display;
+use std::{borrow::Cow, fmt::Display};
 
 use semel_core::{
     id::{KeyedHash, Position, Tenant},
     records::{
-        answer::Answer,
-        command::{Command, PolicySet},
-        policy::{Effective, Overrides, Patch},
-        recovery::{RecoveryPatch, RecoveryPolicy},
-        state::State,
+        codec::{self, packed::Answer},
+        data::{Command, Effective, Overrides, Patch, PolicySet, RecoveryPatch},
+        rules::{State, policy::effective_recovery},
     },
     refusal::{Code, Refusal},
 };
@@ -60,10 +58,11 @@ pub(super) async fn set_policy(
         tenant: tenant.clone(),
         operation,
         patch: request.patch,
-        actor: request.recovery.attach(actor),
+        actor,
         detail: names.cipher().seal(Field::AuditDetail, Subject::Audit, detail.into_bytes()),
     };
-    let applied = replica.propose_by(caller, Command::PolicySet(Box::new(set))).await?;
+    let applied =
+        replica.propose_by(caller, codec::pack(Command::PolicySet(Cow::Owned(set), request.recovery))).await?;
     // The answer is read from the local state, and a follower may be behind.
     if applied.answer.is_ok() && replica.position() < applied.index {
         let detail = "the policy was changed but could not be read back; send the request again";
@@ -89,7 +88,7 @@ fn policy_answer(
         policy: effective.policy,
         overrides,
         index,
-        recovery: RecoveryPolicy::effective(&*state, tenant, operation),
+        recovery: effective_recovery(&*state, tenant, operation),
         recovery_overrides: state.recovery_policy(tenant, operation),
     }
 }

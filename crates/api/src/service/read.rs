@@ -3,10 +3,9 @@
 use semel_core::{
     id::Position,
     planted,
-    records::{
-        history::{self, HistoryEvent as StoredEvent},
-        late_report,
-        state::State,
+    records::rules::{
+        State, read,
+        timeline::{self, HistoryEvent as StoredEvent},
     },
     refusal::Refusal,
 };
@@ -63,7 +62,7 @@ pub(super) async fn record(
     let _turn = if with_outcome { replica.turn_to_read(&target.record).await } else { None };
     let (globals, head, body) = {
         let state = replica.records.read();
-        let Some(head) = state.head(&target.record) else { return Err(not_found(state.globals().position)) };
+        let Some(head) = state.load(&target.record) else { return Err(not_found(state.globals().position)) };
         let body = if with_outcome && head.has_body() { state.body(&target.record) } else { None };
         (state.globals().clone(), view::Loaded::new(&*state, &target.record, head, state.globals().time), body)
     };
@@ -98,9 +97,10 @@ pub(super) async fn history(
     };
     let state = replica.records.read();
     let (index, now) = (state.globals().position, state.globals().time);
-    let head = late_report::read(&*state, &target.record, now);
-    let rows = head.as_ref().map_or_else(Vec::new, |head| state.rows(&target.record, head));
-    let events = history::history(head.as_deref(), &rows, now, state.globals());
+    let head = read::head(&*state, &target.record, now);
+    let rows =
+        Vec::from_iter(head.iter().flat_map(|head| 0..head.rows).filter_map(|slot| state.row(&target.record, slot)));
+    let events = timeline::history(head.as_deref(), &rows, now, state.globals());
     drop(state);
     let page = request.page_size as usize;
     let more = events.len() > skip.saturating_add(page);
@@ -110,7 +110,7 @@ pub(super) async fn history(
 }
 
 fn shown(of: &Target, event: &StoredEvent) -> Result<HistoryEvent, Refusal> {
-    let history::HistoryEvent { at, index, kind, actor, fence, detail, count, verdict } = event;
+    let timeline::HistoryEvent { at, index, kind, actor, fence, detail, count, verdict } = event;
     let actor = actor.as_ref().map(|actor| of.names.opened_text(Field::Actor, &of.record, actor)).transpose()?;
     let mut words = Vec::new();
     if let Some(verdict) = verdict {

@@ -1,15 +1,16 @@
 //! Investigate, resolve, forget.
 
+use std::{borrow::Cow, sync::Arc};
+
 use semel_core::{
     id::{Fence, Position, Time},
     records::{
-        answer::Answer,
-        command::{self, Command, Forget, Investigate, Resolve},
-        owner_may_act_ms,
-        recovery::{Basis, RECOVERY_LEVEL, Recovery, ResolverOptions, selects},
-        state::State,
+        codec::{self, packed::Answer},
+        data::{self, Basis, Command, Feature, Forget, Investigate, Resolve, ResolverOptions},
+        rules::{State, in_flight::owner_may_act_ms},
     },
     refusal::{Code, Refusal},
+    services::selects,
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
@@ -24,9 +25,9 @@ use super::{
 };
 use crate::auth::{Caller, Method, Scope};
 
-fn reconciler(target: &Target, actor: &str, options: ResolverOptions) -> command::Reconciler {
-    command::Reconciler {
-        actor: options.attach(target.names.text(Field::Actor, &target.record, actor)),
+fn reconciler(target: &Target, actor: &str) -> data::Reconciler {
+    data::Reconciler {
+        actor: target.names.text(Field::Actor, &target.record, actor),
         digest: target.names.actor(actor),
     }
 }
@@ -34,7 +35,7 @@ fn reconciler(target: &Target, actor: &str, options: ResolverOptions) -> command
 /// The options to propose. Until the cluster supports them, no record has a service or a recovery method. So they are
 /// evaluated here, and resolvers keep working during an upgrade.
 async fn supported(replica: &Replica<impl Log>, options: &ResolverOptions) -> Result<ResolverOptions, Refusal> {
-    if *options == ResolverOptions::default() || replica.reaches_level(RECOVERY_LEVEL).await? {
+    if *options == ResolverOptions::default() || replica.supports(Feature::Recovery).await? {
         return Ok(options.clone());
     }
     check_service(options, None)?;
@@ -60,7 +61,7 @@ fn resend_ms_left(record: &Record, sent_until: Option<Time>, now: Time) -> Optio
 /// The named record, or the one that its name is reserved for.
 async fn known(replica: &Replica<impl Log>, caller: &Caller, id: semel_core::id::RecordId) -> Result<Target, Refusal> {
     let named = replica.known_target(id).await?.ok_or_else(|| not_found(replica.position()))?;
-    if replica.records.read().head(&named.record).is_none_or(|head| head.grant().is_none()) {
+    if replica.records.read().load(&named.record).is_none_or(|head| head.grant().is_none()) {
         Box::pin(replica.log.barrier()).await?;
     }
     Ok(replica.reserved_for(caller, &named)?.unwrap_or(named))
@@ -81,17 +82,18 @@ pub(super) async fn investigate(
         record: target.record.clone(),
         lease_ms: request.lease_ms,
         version: request.version,
-        by: reconciler(&target, actor, options),
+        by: reconciler(&target, actor),
     };
-    let applied = replica.propose_by(caller, Command::Investigate(Box::new(investigate))).await?;
+    let applied =
+        replica.propose_by(caller, codec::pack(Command::Investigate(Cow::Owned(investigate), options))).await?;
     let (index, now) = (applied.index, applied.now);
     let head = match applied.answer? {
-        Answer::Investigated(head) => head,
+        Answer::Investigated(head) => Arc::new(codec::unpack_head(&head)),
         other => return Err(mismatch(&other)),
     };
     let state = replica.records.read();
     let (globals, wait_ms) = (state.globals().clone(), owner_may_act_ms(&*state, &target.record, &head, now));
-    let sent_until = head.grant().and_then(|grant| Recovery::of(grant)?.sent_until).filter(|_| may_resend);
+    let sent_until = head.terms.recovery.and_then(|recovery| recovery.sent_until).filter(|_| may_resend);
     let loaded = view::Loaded::new(&*state, &target.record, head, now);
     drop(state);
     let may_read = caller.permit(Method::GetOutcome).is_ok();
@@ -122,19 +124,17 @@ pub(super) async fn resolve(
         Verdict::Completed(outcome) => {
             replica.check_step_result(&target, outcome)?;
             let fence = fence_at(replica, &target, request.version).await?;
-            command::Verdict::Completed(target.names.outcome(&target.record, fence, outcome))
+            data::Verdict::Completed(target.names.outcome(&target.record, fence, outcome))
         }
-        Verdict::NoEffect => command::Verdict::NoEffect(()),
-        Verdict::Unknown { check_again_at } => command::Verdict::Unknown(*check_again_at),
+        Verdict::NoEffect => data::Verdict::NoEffect(()),
+        Verdict::Unknown { check_again_at } => data::Verdict::Unknown(*check_again_at),
     };
     let basis = request.resolver.basis.filter(|_| request.verdict == Verdict::NoEffect);
     let options = supported(replica, &ResolverOptions { basis, ..request.resolver }).await?;
-    let mut by = reconciler(&target, caller.actor(named), ResolverOptions::default());
-    by.actor = match &request.verdict {
-        Verdict::Completed(outcome) => {
-            replica.labelling(&target, (outcome, &Labels::default()), 0, (by.actor, options)).await?
-        }
-        _ => options.attach(by.actor),
+    let by = reconciler(&target, caller.actor(named));
+    let labels = match &request.verdict {
+        Verdict::Completed(outcome) => replica.outcome_labels(&target, outcome, &Labels::default(), 0).await?,
+        _ => None,
     };
     let resolve = Resolve {
         record: target.record.clone(),
@@ -144,7 +144,7 @@ pub(super) async fn resolve(
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };
-    changed(replica.propose_by(caller, Command::Resolve(Box::new(resolve))).await?)
+    changed(replica.propose_by(caller, codec::pack(Command::Resolve(Cow::Owned(resolve), options, labels))).await?)
 }
 
 pub(super) async fn forget(
@@ -159,14 +159,14 @@ pub(super) async fn forget(
         actor: target.names.text(Field::Actor, &target.record, caller.actor(None)),
         reason: request.reason.map(|reason| target.names.text(Field::Reason, &target.record, reason.as_str())),
     };
-    changed(replica.propose_by(caller, Command::Forget(Box::new(forget))).await?)
+    changed(replica.propose_by(caller, codec::pack(Command::Forget(&forget))).await?)
 }
 
 /// The record's fence as it is at a version: a verdict's outcome is sealed with it. At another version the verdict is
 /// refused where it is applied, whatever it is sealed with.
 async fn fence_at(replica: &Replica<impl Log>, target: &Target, version: Position) -> Result<Fence, Refusal> {
     let at_version = || {
-        let head = replica.records.read().head(&target.record);
+        let head = replica.records.read().load(&target.record);
         head.filter(|head| head.version == version).map(|head| head.grant().map_or(Fence(0), |grant| grant.fence()))
     };
     if let Some(fence) = at_version() {

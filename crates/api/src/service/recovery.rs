@@ -1,8 +1,11 @@
-//! The recovery parts of requests and answers. The rules are in [`semel_core::records::recovery`].
+//! The recovery parts of requests and answers. The rules are in [`semel_core::records::rules::repeat`].
 
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
-    records::recovery::{ClaimOptions, OnFailure, Outlook},
+    records::{
+        data::{ClaimOptions, OnFailure},
+        rules::repeat::Outlook,
+    },
 };
 
 use super::{

@@ -9,14 +9,9 @@ use semel_core::{
     id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time},
     limits, planted,
     records::{
-        answer::{Answer, Applied},
-        bundle,
-        closing::is_closed,
-        command::{Command, RecordRef},
-        effective_of, late_report,
-        policy::Effective,
-        recovery::{self, RECOVERY_LEVEL},
-        state::State,
+        codec::packed::{Answer, Applied, Command},
+        data::{Effective, Feature, RecordRef},
+        rules::{State, closing::is_closed, policy::effective_of, read, repeat},
     },
     refusal::{Code, Refusal},
 };
@@ -92,12 +87,12 @@ impl<L: Log> Replica<L> {
 
     /// Whether anything stands under this record's hash, as far as this node knows.
     pub(super) fn is_known(&self, target: &Target) -> bool {
-        self.records.read().head(&target.record).is_some()
+        self.records.read().load(&target.record).is_some()
     }
 
     /// Waits for the work budget if this record's outcome is large.
     pub(super) async fn turn_to_read(&self, record: &RecordRef) -> Option<work::Exclusive> {
-        let bytes = self.records.read().head(record)?.separate_body()?;
+        let bytes = self.records.read().load(record)?.separate_body()?;
         // Boxed to keep the future of every other read small.
         if bytes as usize > limits::WRITTEN_FREELY_BYTES_MAX { Some(Box::pin(work::exclusive()).await) } else { None }
     }
@@ -183,11 +178,12 @@ impl<L: Log> Replica<L> {
     pub(super) fn next_change(&self, record: &RecordRef) -> Option<Time> {
         let state = self.records.read();
         let applied = state.globals().time;
-        recovery::next_change(&*state, record, late_report::read(&*state, record, applied).as_deref(), applied)
+        repeat::next_change(&*state, record, read::head(&*state, record, applied).as_deref(), applied)
     }
 
-    /// Whether the cluster has reached a feature level. `false` is linearizable.
-    pub(super) async fn reaches_level(&self, wanted: u32) -> Result<bool, Refusal> {
+    /// Whether the cluster has a feature. `false` is linearizable.
+    pub(super) async fn supports(&self, feature: Feature) -> Result<bool, Refusal> {
+        let wanted = feature.level();
         let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
         if level() >= wanted {
             return Ok(true);
@@ -205,12 +201,12 @@ impl<L: Log> Replica<L> {
 
     /// Whether a claim on this record is encrypted as a bundle. A stale `false` only costs space.
     pub(super) fn may_bundle(&self, target: &Target) -> bool {
-        target.names.cipher().current() != 0 && bundle::is_supported(self.records.read().globals())
+        target.names.cipher().current() != 0 && Feature::Bundles.is_on(self.records.read().globals())
     }
 
     /// Rejects the named recovery options until every node supports them.
     pub(super) async fn require_recovery(&self, options: &str) -> Result<(), Refusal> {
-        if self.reaches_level(RECOVERY_LEVEL).await? {
+        if self.supports(Feature::Recovery).await? {
             return Ok(());
         }
         Err(Refusal::invalid(format!("this cluster does not support {options} yet; upgrade every node to 0.3.0 first")))

@@ -8,12 +8,7 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     limits,
-    records::{
-        command::LapseRule,
-        policy::PolicyPatch,
-        record::StateWord,
-        recovery::{RecoveryPatch, ResolverOptions},
-    },
+    records::data::{LapseRule, PolicyPatch, RecoveryPatch, ResolverOptions, StateWord},
     refusal::Refusal,
 };
 

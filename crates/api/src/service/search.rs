@@ -1,5 +1,5 @@
-//! Finds a request by what the business calls it. The index is in [`semel_core::records::search`]; this module decides
-//! which texts go into it, and reads it.
+//! Finds a request by what the business calls it. The index is in [`semel_core::records::rules::search`]; this
+//! module decides which texts go into it, and reads it.
 
 use std::time::Duration;
 
@@ -7,13 +7,11 @@ use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Uuid},
     limits,
     records::{
-        command::{RecordRef, Sealed},
-        extension::{self, Extension},
-        late_report::PROOF_LEVEL,
-        record::StateWord,
-        recovery::{OnFailure, ResolverOptions},
-        search::{self, INDEX, Labelled, Term},
-        state::State,
+        data::{Feature, OnFailure, OutcomeLabels, RecordRef, Sealed, SearchTerm, StateWord},
+        rules::{
+            State,
+            search::{self, INDEX},
+        },
     },
     refusal::{Code, Refusal},
 };
@@ -128,7 +126,7 @@ fn wanted(text: &str) -> Vec<String> {
 }
 
 /// The terms of labels and of an outcome's `Location`. A record that has any is found by its downstream key too.
-fn terms(target: &Target, labels: &Labels, outcome: Option<&Outcome>, sends_key: bool) -> Vec<Term> {
+fn terms(target: &Target, labels: &Labels, outcome: Option<&Outcome>, sends_key: bool) -> Vec<SearchTerm> {
     let own = labels.as_map().iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()));
     let mut texts: Vec<_> = own.flat_map(|(_, value)| texts_of(value)).collect();
     let location = outcome.and_then(|outcome| outcome.headers.as_map().get("location"));
@@ -145,11 +143,16 @@ fn terms(target: &Target, labels: &Labels, outcome: Option<&Outcome>, sends_key:
 impl<L: Log> Replica<L> {
     /// Whether every node keeps the index. A stale `false` only leaves a record to the scan.
     fn has_index(&self) -> bool {
-        self.records.read().globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= PROOF_LEVEL)
+        Feature::Search.is_on(self.records.read().globals())
     }
 
     /// The terms of a claim on this record. `outcome` is that of a lost report.
-    pub(super) fn claim_terms(&self, target: &Target, claim: &ClaimRequest, outcome: Option<&Outcome>) -> Vec<Term> {
+    pub(super) fn claim_terms(
+        &self,
+        target: &Target,
+        claim: &ClaimRequest,
+        outcome: Option<&Outcome>,
+    ) -> Vec<SearchTerm> {
         let sends_key = match claim.recovery.on_failure {
             Some(OnFailure::Resend) => true,
             method => claim.recovery.step_of.is_some() && method != Some(OnFailure::Receipt),
@@ -158,29 +161,29 @@ impl<L: Log> Replica<L> {
         if terms.is_empty() || self.has_index() { terms } else { Vec::new() }
     }
 
-    /// The actor of a command that brings an outcome, with what makes the record found. `fence` is the reporter's.
-    pub(super) async fn labelling(
+    /// The labels and search terms that an outcome adds to its record, if any. `fence` is the reporter's.
+    pub(super) async fn outcome_labels(
         &self,
         target: &Target,
-        (outcome, labels): (&Outcome, &Labels),
+        outcome: &Outcome,
+        labels: &Labels,
         fence: u64,
-        (actor, resolver): (Sealed, ResolverOptions),
-    ) -> Result<Sealed, Refusal> {
+    ) -> Result<Option<OutcomeLabels>, Refusal> {
         let terms = terms(target, labels, Some(outcome), false);
         if (terms.is_empty() && labels.is_empty()) || !self.has_index() {
-            return Ok(resolver.attach(actor));
+            return Ok(None);
         }
         let labels = if labels.is_empty() { None } else { Some(Box::pin(self.merged(target, labels, fence)).await?) };
-        Ok(Extension::Labelled(Labelled { labels, terms, resolver }).attach(Some(actor)))
+        Ok(Some(OutcomeLabels { labels, search: terms }))
     }
 
     /// The claim's labels together with those of its outcome, encrypted.
     async fn merged(&self, target: &Target, added: &Labels, fence: u64) -> Result<Sealed, Refusal> {
-        let grant = || self.records.read().head(&target.record)?.grant().cloned();
+        let grant = || self.records.read().load(&target.record)?.grant().cloned();
         if grant().is_none_or(|grant| grant.fence().0 < fence) {
             self.log.barrier().await?;
         }
-        let stored = grant().and_then(|grant| extension::content(grant.labels.as_ref()));
+        let stored = grant().and_then(|grant| grant.labels.clone());
         let labels = target.names.opened_labels(&target.record, stored.as_ref())?;
         Ok(target.names.labels(&target.record, &labels.with(added)))
     }
@@ -273,7 +276,7 @@ impl<L: Log> Search<'_, L> {
                 let records: Vec<_> = {
                     let _turn = work::exclusive().await;
                     let state = self.replica.records.read();
-                    let step = state.heads(&self.tenant, Some(INDEX), Some(&from), limits::PAGE_STEP_RECORDS);
+                    let step = state.scan_heads(&self.tenant, Some(INDEX), Some(&from), limits::PAGE_STEP_RECORDS);
                     after = step.reached;
                     let entries = step.found.iter().take_while(|(entry, _)| search::term_of(entry) == term);
                     entries

@@ -1,16 +1,11 @@
-//! Steps in requests and answers. The rules are in [`semel_core::records::steps`].
+//! Steps in requests and answers. The rules are in [`semel_core::records::rules::steps`].
 
 use semel_core::{
     id::{Fence, RecordId},
     json::Json,
     records::{
-        command::RecordRef,
-        former::Name,
-        late_report::PROOF_LEVEL,
-        record::Head,
-        recovery::{OnFailure, Terms},
-        state::State,
-        steps::{StepOf, Steps},
+        data::{Feature, Head, Name, OnFailure, RecordRef, StepOf},
+        rules::State,
     },
     refusal::{Code, Refusal},
 };
@@ -60,7 +55,7 @@ impl<L: Log> Replica<L> {
         claim: &ClaimRequest,
         target: &Target,
     ) -> Result<Option<StepOf>, Refusal> {
-        if (claim.recovery.has_steps || claim.recovery.step_of.is_some()) && !self.reaches_level(PROOF_LEVEL).await? {
+        if (claim.recovery.has_steps || claim.recovery.step_of.is_some()) && !self.supports(Feature::Steps).await? {
             return Err(Refusal::invalid("this cluster does not support steps yet; upgrade every node to 0.4.0 first"));
         }
         let Some(of) = &claim.recovery.step_of else { return Ok(None) };
@@ -79,8 +74,8 @@ impl<L: Log> Replica<L> {
 
     /// A handler goes on with a step's verdict, which can't be changed. So mistyped JSON must not pass as text.
     pub(super) fn check_step_result(&self, target: &Target, outcome: &Outcome) -> Result<(), Refusal> {
-        let head = self.records.read().head(&target.record);
-        let is_step = head.is_some_and(|head| head.grant().is_some_and(|grant| Terms::of(grant).step_of.is_some()));
+        let head = self.records.read().load(&target.record);
+        let is_step = head.is_some_and(|head| head.terms.step_of.is_some());
         let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
         if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
             return Err(Refusal::invalid(
@@ -93,8 +88,8 @@ impl<L: Log> Replica<L> {
 
     /// Adds a request's steps, or a step's request, as far as the caller may see their operations.
     pub(super) fn add_steps(&self, caller: &Caller, target: &Target, record: &mut Record) -> Result<(), Refusal> {
-        let head = self.records.read().head(&target.record);
-        let Some(terms) = head.and_then(|head| Some(Terms::of(head.grant()?))) else { return Ok(()) };
+        let head = self.records.read().load(&target.record);
+        let Some(terms) = head.as_ref().map(|head| &head.terms) else { return Ok(()) };
         let within = |name: Name| name.within(&target.record.tenant);
         for step in terms.steps.iter().flat_map(|steps| &steps.started) {
             let shown = self.related(caller, target, &within(step.name))?;
@@ -115,7 +110,8 @@ impl<L: Log> Replica<L> {
     ) -> Result<(), Refusal> {
         let found = self.read_other(names, &request.within(&step.tenant))?;
         // A later request with the same key is not this step's.
-        let steps = found.as_ref().and_then(|(_, loaded)| loaded.terms()?.steps).filter(|all| all.find(step).is_some());
+        let steps =
+            found.as_ref().and_then(|(_, loaded)| loaded.terms().steps.as_ref()).filter(|all| all.find(step).is_some());
         let started = steps.iter().flat_map(|steps| &steps.started);
         let count = started.filter(|other| other.name.within(&step.tenant).operation == step.operation).count();
         record.recovery.step_count = Some(u32::try_from(count).unwrap_or(u32::MAX));
@@ -138,7 +134,7 @@ impl<L: Log> Replica<L> {
         head: &Head,
         answer: &mut AnswerRecovery,
     ) {
-        let steps = head.grant().and_then(|grant| Steps::of(grant)).unwrap_or_default();
+        let Some(steps) = &head.terms.steps else { return };
         let required = steps.started.iter().filter(|step| !step.is_optional);
         answer.earlier_steps = required.filter_map(|step| self.step_id(caller, request, step.name)).collect();
         if steps.is_incomplete {

@@ -6,7 +6,10 @@ use parking_lot::RwLock;
 use semel_core::{
     id::Tenant,
     limits,
-    records::{closing::is_closed, command::Command, state::State},
+    records::{
+        codec::packed::Command,
+        rules::{State, closing::is_closed},
+    },
     refusal::{Code, Refusal},
 };
 use semel_storage::{

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, LineageId, Operation, Principal, Tenant, Uuid},
-    records::{codec, extension},
+    records::{codec, data},
 };
 use semel_storage::seal::{self, Cipher, Field};
 
@@ -53,13 +53,13 @@ fn assert_encrypted(may_bundle: bool) {
     };
     let caller = Caller::open();
     let target = Target::under(Arc::clone(&names), request.record.clone().within(tenant));
-    let claim = Draft::of(&target, Vec::new(), &request, None, None).sealed(&caller, &target, may_bundle);
-    let proposed = codec::encode(&claim);
+    let sealed = Draft::of(&target, Vec::new(), &request, None, None).sealed(&caller, &target, may_bundle);
+    let (claim, proposed) = (sealed.claim.clone(), codec::encode(&codec::pack(data::Command::Claim(sealed))));
     assert!(!String::from_utf8_lossy(&proposed).contains("kept-secret"));
     for (field, sealed, clear) in [
         (Field::Id, &claim.id, &target.joined[..]),
         (Field::Fingerprints, &claim.fingerprints.sealed, request.fingerprints[0].digest()),
-        (Field::Labels, &extension::content(claim.labels.as_ref()).unwrap(), b"for-nobody"),
+        (Field::Labels, claim.labels.as_ref().unwrap(), b"for-nobody"),
         (Field::Actor, &claim.actor, caller.actor(None).as_bytes()),
     ] {
         let sealed = if may_bundle && field != Field::Labels { &claim.id } else { sealed };

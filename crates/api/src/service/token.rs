@@ -6,10 +6,9 @@ use semel_core::{
     id::{Position, Tenant, Time},
     limits,
     records::{
-        answer::Answer,
-        closing::is_closed,
-        command::{Command, Token, TokenCreated, TokenRevoked},
-        state::State,
+        codec::packed::{Answer, Command},
+        data::{Token, TokenCreated, TokenRevoked},
+        rules::{State, closing::is_closed},
     },
     refusal::{Code, Refusal},
 };

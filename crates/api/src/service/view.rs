@@ -6,16 +6,16 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Position, Time},
     records::{
-        answer::Phase,
-        cancel::is_cancelled,
-        codec::Blob,
-        command::{RecordRef, Sealed},
-        extension, late_report,
-        quarantine::{may_have_run_elsewhere, shown_reason},
-        record::{self, BodyPlace, Head, Point, ReasonTag, Standing},
-        recovery::{self, Ending, KEPT_REQUEST_FENCE, Outlook, Terms},
-        state::{Globals, State},
-        steps::WHILE_OPEN,
+        data::{
+            self, Blob, BodyPlace, Ending, Globals, Head, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
+            Sealed, Standing, Terms, WHILE_OPEN,
+        },
+        rules::{
+            State,
+            quarantine::{may_have_run_elsewhere, shown_reason},
+            read,
+            repeat::{self, Outlook},
+        },
     },
     refusal::{Code, Refusal},
 };
@@ -41,9 +41,9 @@ pub(super) struct Loaded {
 
 impl Loaded {
     pub(super) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
-        let head = late_report::settled(state.globals(), head, now);
+        let head = read::as_of(state.globals(), head, now);
         let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
-        let outlook = recovery::outlook(state, record, &head, now);
+        let outlook = repeat::outlook(state, record, &head, now);
         Self {
             outlook,
             has_other_name,
@@ -54,13 +54,13 @@ impl Loaded {
     }
 
     /// What the record stores of its steps and of its request.
-    pub(super) fn terms(&self) -> Option<Terms> {
-        self.head.grant().map(|grant| Terms::of(grant))
+    pub(super) fn terms(&self) -> &Terms {
+        &self.head.terms
     }
 
     /// The record at the applied time.
     pub(super) fn read(state: &impl State, record: &RecordRef) -> Option<Self> {
-        Some(Self::new(state, record, state.head(record)?, state.globals().time))
+        Some(Self::new(state, record, state.load(record)?, state.globals().time))
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn checkpoint(names: &Names, of: &RecordRef, point: &Point) -> Result
 pub(super) fn outcome(
     names: &Names,
     of: &RecordRef,
-    stored: &record::Outcome,
+    stored: &data::Outcome,
     body: Option<&Sealed>,
 ) -> Result<Outcome, Refusal> {
     let opened = names.open_fenced(Field::OutcomeMeta, of, stored.fence, &stored.meta)?;
@@ -117,8 +117,8 @@ pub(super) fn record(
     let (Some((_, grant)), Some(since)) = (standing.present(), standing.since()) else { return Ok(None) };
     let id = names.opened_id(of, &head.id)?;
     let shown: Vec<(u32, [u8; 32])> = names.opened(Field::Fingerprints, of, &grant.fingerprints.sealed)?;
-    let labels = names.opened_labels(of, extension::content(grant.labels.as_ref()).as_ref())?;
-    let terms = Terms::of(grant);
+    let labels = names.opened_labels(of, grant.labels.as_ref())?;
+    let terms = &head.terms;
     let released = terms.recovery.filter(|recovery| recovery.ending == Ending::Released);
     let (doubt, why) = match standing {
         Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
@@ -130,7 +130,7 @@ pub(super) fn record(
             let text = stored.and_then(|stored| stored.reason.as_ref());
             (stored, Some(Reason(reason(names, of, shown_tag.unwrap_or(tag), text)?)))
         }
-        Standing::Completed { .. } if is_cancelled(head) => (None, Some(Reason(CANCELLED.to_owned()))),
+        Standing::Cancelled { .. } => (None, Some(Reason(CANCELLED.to_owned()))),
         _ if standing.is_abandoned(globals) => (None, Some(Reason("abandoned".to_owned()))),
         _ => (None, None),
     };
@@ -151,7 +151,7 @@ pub(super) fn record(
         }
         _ => (None, None),
     };
-    let owned = done.is_none();
+    let owned = standing.is_open();
     let investigation = doubt.and_then(|doubt| doubt.investigation.as_ref()).filter(|running| now < running.deadline);
     let investigation = investigation.map(|running| {
         let actor = names.opened_text(Field::Actor, of, &running.by.actor)?;
@@ -173,12 +173,9 @@ pub(super) fn record(
         checkpoint: grant.checkpoint.as_ref().map(|point| checkpoint(names, of, point)).transpose()?,
         labels,
         outcome: shown_outcome,
-        completed_at: done.filter(|_| !is_cancelled(head)).map(|done| done.completed.at),
-        replay_until: done
-            .filter(|_| !is_cancelled(head))
-            .map(|done| done.replay_until)
-            .filter(|end| *end < WHILE_OPEN),
-        evidence_until: done.map(|done| done.evidence_until).filter(|end| *end < WHILE_OPEN),
+        completed_at: done.map(|done| done.completed.at),
+        replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
+        evidence_until: head.evidence_until().filter(|end| *end < WHILE_OPEN),
         investigation: investigation.transpose()?,
         check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),
@@ -189,12 +186,12 @@ pub(super) fn record(
 
 fn recovery_of(
     (names, of): (&Names, &RecordRef),
-    Terms { service, request, steps, .. }: Terms,
+    Terms { service, request, steps, .. }: &Terms,
     outlook: Option<Outlook>,
     with_request: bool,
 ) -> Result<RecordRecovery, Refusal> {
     let open = |sealed| names.open_fenced(Field::OutcomeBody, of, KEPT_REQUEST_FENCE, sealed).map(Payload);
     let kept_request = request.as_ref().filter(|_| with_request).map(open).transpose()?;
-    let (has_kept_request, has_steps) = (request.is_some(), steps.is_some());
+    let (service, has_kept_request, has_steps) = (service.clone(), request.is_some(), steps.is_some());
     Ok(RecordRecovery { service, outlook, has_kept_request, kept_request, has_steps, ..RecordRecovery::default() })
 }

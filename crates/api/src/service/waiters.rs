@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::Tenant,
     limits,
-    records::command::RecordRef,
+    records::data::RecordRef,
     refusal::{Code, Refusal},
 };
 use semel_runtime::budget::{Budget, Permit};

@@ -9,7 +9,10 @@ use futures_util::stream;
 use semel_core::{
     id::{Operation, Position, Tenant, Time},
     limits,
-    records::{closing::is_closed, command::RecordRef, record::StateWord, state::State},
+    records::{
+        data::{RecordRef, StateWord},
+        rules::{State, closing::is_closed},
+    },
     refusal::Refusal,
 };
 use semel_storage::store::records::Records;

@@ -7,11 +7,8 @@
 use semel_core::{
     id::Key,
     records::{
-        cancel::is_barred,
-        command::RecordRef,
-        former::{Identity, Reservation},
-        record::Head,
-        state::State,
+        data::{Identity, RecordRef},
+        rules::{State, read},
     },
 };
 
@@ -28,13 +25,12 @@ pub(super) fn event_of(key: &Key) -> Option<Key> {
 /// Adds the names under which a delivery finds a cancellation of its event. It finds no other record under them, because
 /// that could be another subscriber's.
 pub(super) fn list_event(state: &impl State, event: &RecordRef, all: &mut Vec<Identity>) {
-    let is_cancellation = |head: &Head| head.grant().is_some_and(|grant| is_barred(grant));
-    let head = state.head(event);
-    let reservation = head.as_deref().and_then(Reservation::of).unwrap_or_default();
-    let holders = reservation.holders(state, event, state.globals().time);
-    let elsewhere = holders.iter().filter(|(_, head)| is_cancellation(head)).map(|(record, _)| record);
+    let head = state.load(event);
+    let holders =
+        head.as_ref().map_or_else(Vec::new, |head| read::holders(state, &event.tenant, head, state.globals().time));
+    let elsewhere = holders.iter().filter(|(_, head)| head.terms.is_barred).map(|(record, _)| record);
     // A free name is listed for a cancellation that enters the log before this claim.
-    let here = head.is_none_or(|head| head.grant().is_none() || is_cancellation(&head)).then_some(event);
+    let here = head.is_none_or(|head| head.grant().is_none() || head.terms.is_barred).then_some(event);
     for record in here.into_iter().chain(elsewhere) {
         let listed = Identity { reserve: false, shared: true, ..Identity::current(record) };
         if all.iter().all(|known| known.name != listed.name) {

@@ -6,7 +6,7 @@ use semel_api::{
 };
 use semel_core::{
     limits::*,
-    records::recovery::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
+    records::data::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
 };
 use serde_json::{Value, json};
 

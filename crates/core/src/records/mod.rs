@@ -1,22 +1,22 @@
-//! The contract: what Semel promises of a record, as a pure core.
+//! The replicated state machine, which decides every answer.
 //!
-//! A **record** binds one caller intent to one durable outcome. It is absent, in progress (owned, with a lease and a
-//! fence), indeterminate (nobody knows whether the effect happened), completed (its outcome is replayed), or expired
-//! (the outcome is gone, the evidence is not). [`apply`] takes the [`command`]s of a committed entry and moves records
-//! between these states; [`record::Standing`] says how a stored head reads at a moment. Nothing in this folder does
-//! I/O, reads a clock, draws randomness, or can fail: `clippy.toml` denies it what it would need.
+//! A **record** ties one request to one outcome. It is absent, in progress (owned, with a lease and a fence),
+//! indeterminate (nobody knows whether the effect happened), completed (its outcome is replayed), expired (the outcome
+//! is gone, but the key is remembered) or cancelled. Every replica must reach the same state from the same log, so
+//! nothing in this folder does I/O, reads a clock, draws randomness, or can fail.
 //!
-//! In reading order: [`command`] what is proposed · [`record`] what is stored, and how it reads · [`answer`] what is
-//! answered · `apply` the driver · `claim`, `owner`, `reconcile` the transitions · `change` heads with their indexes
-//! and counters · `sweep` what is due · `compact`, `expiry` tombstones · [`quarantine`] lost writes ·
-//! [`recovery`] what follows a failed attempt · [`late_report`] successes of earlier attempts · [`clocks`] bounds on
-//! the real time · [`former`] renamed records · [`steps`] requests and their steps ·
-//! [`cancel`] keys that must never run · [`search`] the index of labels ·
-//! [`extension`] fields added since feature level 5 · [`bundle`] fields that share a ciphertext ·
-//! [`token`] credentials · [`sealing`], [`rekey`], [`reseal`], [`closing`] the keys of a sealed
-//! cluster from their first day to their last · [`policy`] windows, limits, quotas · `audit` the chains · [`history`] the
-//! timeline · [`check`] whole-state validation · [`codec`], [`keys`] bytes (FORMAT.md) · [`state`] the trait beneath,
-//! [`memory`] its plainest form.
+//! | Layer | Job |
+//! | --- | --- |
+//! | [`data`] | Typed commands, records and answers, and the table of [features](data::Feature) by level |
+//! | [`codec`] | Their stored form (FORMAT.md) |
+//! | [`rules`] | What each command does |
+//! | [`driver`] | Applies log entries |
+//!
+//! A layer imports only those listed before it, and no files import each other in a cycle; `tests/tidy.rs` checks both.
+//! `model` is an independent reference for tests, and `spec` runs the scenarios in `testscripts`.
+//!
+//! To start reading, follow a step's claim. `driver/apply.rs` has it decoded by `codec/command.rs`, `rules/claim.rs`
+//! decides and grants it, `rules/steps.rs` checks and updates its request, and `rules/change.rs` writes both records.
 //!
 //! # Invariants
 //!
@@ -91,48 +91,11 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-pub mod answer;
-mod apply;
-/// The audit chains.
-pub mod audit;
-pub mod bundle;
-pub mod cancel;
-mod change;
-pub mod check;
-mod claim;
-pub mod clocks;
-pub mod closing;
 pub mod codec;
-pub mod command;
-mod compact;
-mod completion;
-mod expiry;
-pub mod extension;
-pub mod former;
-pub mod history;
-pub mod keys;
-pub mod late_report;
-pub mod memory;
+pub mod data;
+pub mod driver;
 #[cfg(any(test, feature = "model"))]
 pub mod model;
-mod owner;
-pub mod policy;
-pub mod quarantine;
-mod quota;
-mod reconcile;
-pub mod record;
-pub mod recovery;
-pub mod rekey;
-pub mod reseal;
-pub mod sealing;
-pub mod search;
+pub mod rules;
 #[cfg(test)]
 mod spec;
-pub mod state;
-pub mod steps;
-mod sweep;
-pub mod token;
-
-pub use apply::{apply, effective, effective_of};
-pub use claim::{Decision, Request, decide, would_change};
-pub use reconcile::{erase_outcome, owner_may_act_ms};

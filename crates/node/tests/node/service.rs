@@ -30,10 +30,8 @@ use semel_core::{
     id::{ClusterId, Fence, Key, LineageId, Operation, Position, Principal, Time, Uuid},
     limits,
     records::{
-        answer::Applied,
-        codec::Blob,
-        command::{Command, FEATURE_LEVEL, Init, Wrapped},
-        policy::{Limits, Patch, Policy, PolicyPatch},
+        codec::packed::{Applied, Command},
+        data::{Blob, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
     },
     refusal::{Code, Refusal},
 };

@@ -5,7 +5,7 @@ use std::{sync::OnceLock, time::Duration};
 use semel_core::{
     id::{ClusterId, LineageId},
     limits,
-    records::command::{CallerCommand, Command},
+    records::codec::packed::{CallerCommand, Command},
     refusal::{Code, Refusal},
 };
 use tokio::{sync::watch, time::Instant};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use semel_core::{limits::HELLO_FRESH_MS, records::recovery::RECOVERY_LEVEL, refusal::Refusal};
+use semel_core::{limits::HELLO_FRESH_MS, records::data::Feature, refusal::Refusal};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -44,7 +44,7 @@ impl Consensus {
         let running = self.running()?;
         // A cluster that was just formed, restored or upgraded raises its feature level after the next status poll.
         let until = Instant::now() + Duration::from_millis(HELLO_FRESH_MS);
-        while !self.leads() && running.proposals.feature_level() < RECOVERY_LEVEL {
+        while !self.leads() && running.proposals.feature_level() < Feature::Recovery.level() {
             if Instant::now() >= until {
                 return Err(wrong_state("only the leader can pause claims until every node is upgraded"));
             }

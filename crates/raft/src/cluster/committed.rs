@@ -5,7 +5,7 @@ use std::{io, ops::Range};
 use bytes::Bytes;
 use semel_core::{
     id::ClusterId,
-    records::{command::Entry, state::State},
+    records::{codec::packed::Entry, rules::State},
 };
 use semel_storage::wal::{WalEntry, WalError};
 

@@ -17,7 +17,7 @@ use semel_core::{
     id::Position,
     json::{Fields, Json},
     limits,
-    records::state::State,
+    records::rules::State,
 };
 use semel_storage::{
     disk::{Disk, DiskError, Mode, removed_files_are_closed},

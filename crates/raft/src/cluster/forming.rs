@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use semel_core::{
     id::{ClusterId, DiskId, LineageId, NodeId},
     limits,
-    records::command::{Command, Init},
+    records::{codec::packed::Command, data::Init},
     refusal::{Code, Refusal},
 };
 use semel_runtime::{fatal, settings::Addresses};

@@ -10,7 +10,7 @@ use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::{ClusterId, DiskId, NodeId, Time},
     limits,
-    records::state::State,
+    records::rules::State,
 };
 use semel_runtime::{fatal, net::without_wildcard};
 use semel_storage::wal::Identity;

@@ -6,7 +6,7 @@ use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::{NodeId, Position},
     limits,
-    records::{sealing::OuterKey, state::State},
+    records::{data::OuterKey, rules::State},
 };
 
 use crate::{cluster::shared::Consensus, running::Running, transport::roster::REACHABLE_MIN};

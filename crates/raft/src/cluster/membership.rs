@@ -6,7 +6,7 @@ use semel_core::{
     id::NodeId,
     json::Json,
     limits,
-    records::command::Deed,
+    records::data::Deed,
     refusal::{Code, Refusal},
 };
 use semel_runtime::settings::Addresses;

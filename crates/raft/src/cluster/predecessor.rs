@@ -2,7 +2,7 @@
 
 use semel_core::{
     id::{ClusterId, LineageId, Position},
-    records::state::State,
+    records::rules::State,
 };
 
 use crate::{base::codec::message::Hello, cluster::shared::Shared};

@@ -15,7 +15,7 @@ use std::{
 };
 
 use openraft::async_runtime::WatchReceiver;
-use semel_core::{id::NodeId, limits, records::state::State};
+use semel_core::{id::NodeId, limits, records::rules::State};
 use tokio::time::{Instant, sleep};
 
 use crate::{

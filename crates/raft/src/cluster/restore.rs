@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use semel_core::{
     id::{ClusterId, LineageId, NodeId, Position},
     limits,
-    records::state::{Globals, State},
+    records::{data::Globals, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_runtime::settings::Addresses;

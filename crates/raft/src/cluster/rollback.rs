@@ -12,7 +12,7 @@ use std::{sync::Weak, time::Duration};
 use semel_core::{
     id::{NodeId, Position, Time},
     limits,
-    records::state::State,
+    records::rules::State,
     refusal::Refusal,
 };
 use tokio::time::sleep;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft::{ServerState, async_runtime::WatchReceiver};
 use semel_core::{
     id::{ClusterId, DiskId, NodeId},
-    records::state::State,
+    records::rules::State,
 };
 use semel_runtime::net::without_wildcard;
 

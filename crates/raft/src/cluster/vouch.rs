@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use semel_core::{
     id::{ClusterId, DiskId, NodeId, Position},
     limits, planted,
-    records::{command::Command, state::State},
+    records::{codec::packed::Command, rules::State},
 };
 use semel_runtime::fatal;
 use semel_storage::wal::Identity;

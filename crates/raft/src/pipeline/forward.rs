@@ -14,7 +14,7 @@ use openraft::{Instant as _, async_runtime::WatchReceiver};
 use semel_core::{
     id::NodeId,
     limits,
-    records::answer::wire::Answers,
+    records::codec::wire::Answers,
     refusal::{Code, Refusal},
 };
 use semel_storage::wal::Identity;

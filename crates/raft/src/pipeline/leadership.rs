@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{NodeId, Time},
     limits, planted,
-    records::clocks::Leads,
+    records::data::Leads,
     refusal::Refusal,
 };
 use semel_runtime::{

@@ -33,8 +33,11 @@ use semel_core::{
     id::Time,
     limits, planted,
     records::{
-        codec,
-        command::{Command, Entry},
+        codec::{
+            self,
+            packed::{Command, Entry},
+        },
+        rules::clocks,
     },
     refusal::{Code, Refusal},
 };
@@ -205,7 +208,8 @@ impl Proposer {
             commands.into_iter().map(|queued| (queued.command, queued.bytes, queued.reply)).collect();
         self.metrics.proposals.inc();
         self.metrics.proposed_commands.inc_by(commands.len() as u64);
-        let reading = self.leadership.leads().and_then(|leads| leads.command(&*self.room.records.read()));
+        let reading = self.leadership.leads().and_then(|leads| clocks::command(&*self.room.records.read(), leads));
+        let reading = reading.map(codec::pack);
         let own = usize::from(reading.is_some());
         if let Some(reading) = reading {
             // R27: it comes before the grants that depend on it, and at a later time than those that don't. Commands

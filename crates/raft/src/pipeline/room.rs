@@ -13,7 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::NodeId,
     limits,
-    records::command::{CallerCommand, Command},
+    records::codec::packed::{CallerCommand, Command},
     refusal::{Code, Refusal},
 };
 use semel_storage::{disk::Space, store::records::Records, wal::Wal};

@@ -14,7 +14,7 @@ use std::{
 use semel_core::{
     id::Time,
     limits,
-    records::{command::FEATURE_LEVEL, state::State},
+    records::{data::FEATURE_LEVEL, rules::State},
 };
 use semel_runtime::clock::Clock;
 use semel_storage::{

@@ -21,8 +21,9 @@ use semel_core::{
     json::{Json, Number},
     limits,
     records::{
-        command::{Command, Deed, NodeRetired},
-        state::State,
+        codec::packed::Command,
+        data::{Deed, NodeRetired},
+        rules::State,
     },
     refusal::{Code, Refusal},
 };

@@ -13,11 +13,9 @@ use semel_core::{
     json::Json,
     limits, planted,
     records::{
-        answer::wire::Answers,
-        codec,
-        command::{Command, Deed, FeatureRaised, NodeRetired, Noted, Restored},
-        quarantine::restored_actor,
-        state::State,
+        codec::{self, packed::Command, wire::Answers},
+        data::{Deed, FeatureRaised, NodeRetired, Noted, Restored},
+        rules::{State, restore},
     },
     refusal::Refusal,
 };
@@ -156,11 +154,12 @@ impl Proposals {
             cluster_id: formed.cluster_id,
             first_position: Position(lost.max(globals.position).0.saturating_add(gap)),
             gap_end: None,
-            actor: restored_actor(&globals, actor, kept_until),
+            actor,
         };
+        let restored = codec::pack(restore::command(&globals, restored, kept_until));
         // Below feature level 4, `Restored` clears the ids of removed nodes.
         let retired = globals.retired.into_iter().map(|node_id| Command::NodeRetired(NodeRetired { node_id }));
-        let commands = [Command::Restored(Box::new(restored))].into_iter().chain(retired);
+        let commands = [restored].into_iter().chain(retired);
         for ticket in self.queue.push(commands.map(Arc::new).collect())? {
             ticket.answer(Duration::from_millis(limits::NOTE_MS)).await?.answer?;
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 use openraft::Config;
 use semel_core::{
     id::NodeId,
-    records::{keys::StoreKey, state::State},
+    records::{codec::keys::StoreKey, rules::State},
 };
 use semel_runtime::{
     clock::Clock,

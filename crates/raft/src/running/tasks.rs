@@ -12,7 +12,7 @@ use std::{
 use futures_util::FutureExt;
 use openraft::{ServerState, async_runtime::WatchReceiver, error::Fatal};
 use parking_lot::Mutex;
-use semel_core::limits;
+use semel_core::{limits, records::rules::clocks};
 use semel_runtime::{fatal, work::Worker};
 use semel_storage::{store::records::Records, wal::Wal};
 use tokio::{sync::watch, task::JoinHandle};
@@ -175,7 +175,7 @@ pub(super) async fn tick(records: Arc<Records>, leadership: Arc<Leadership>, que
             return;
         }
         let is_due = || records.due_by(leadership.now()).is_some();
-        let has_reading = || leadership.leads().and_then(|leads| leads.command(&*records.read())).is_some();
+        let has_reading = || leadership.leads().and_then(|leads| clocks::command(&*records.read(), leads)).is_some();
         let is_wanted = || leadership.wants_entry() || is_due() || has_reading() || records.has_rows_to_delete();
         while leadership.role().leading.is_some() && is_wanted() {
             if queue.tick(at_most).await.is_err() {

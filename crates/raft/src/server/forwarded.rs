@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use semel_core::{
     limits,
-    records::{
-        answer::wire::{self, Answers},
-        codec,
-        command::Command,
+    records::codec::{
+        self,
+        packed::Command,
+        wire::{self, Answers},
     },
     refusal::Refusal,
 };

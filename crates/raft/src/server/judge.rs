@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use semel_core::{
     id::{ClusterId, DiskId},
-    records::state::State,
+    records::rules::State,
 };
 use semel_runtime::net::CertifiedNode;
 use tonic::Status;

@@ -7,8 +7,8 @@ use semel_core::{
     id::{NodeId, Position},
     limits,
     records::{
-        command::{Command, Entry},
-        state::State,
+        codec::packed::{Command, Entry},
+        rules::State,
     },
 };
 use semel_storage::{

@@ -12,6 +12,7 @@
 //!   was decided, and the cluster would go on as if nothing had been lost.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, mpsc},
@@ -21,10 +22,12 @@ use bytes::Bytes;
 use semel_core::{
     id::{NodeId, Position, Time},
     records::{
-        command::{Command, DoubtEnded, Entry, Restored, Sealed},
-        keys::StoreKey,
-        quarantine::restored_actor,
-        state::Globals,
+        codec::{
+            keys::StoreKey,
+            pack,
+            packed::{Command, Entry},
+        },
+        data::{self, DoubtEnded, Feature, Globals, Restored, Sealed},
     },
 };
 use semel_storage::{
@@ -70,6 +73,7 @@ pub enum Gap {
 pub struct FirstCommand {
     time: Time,
     first_position: Position,
+    gap_start: Option<Time>,
     gap_end: Option<Time>,
     actor: Sealed,
     /// Follows the restore if nothing was lost.
@@ -104,8 +108,8 @@ impl FirstCommand {
         };
         // A final backup that was taken in quarantine still lacks what was lost before.
         let ended = (gap == Gap::None && globals.doubt.is_none()).then(|| DoubtEnded { actor: actor.clone() });
-        let actor = restored_actor(globals, actor, Some(globals.time));
-        Ok(Self { time: wall, first_position, gap_end, actor, ended })
+        let gap_start = Feature::LostAttempts.is_on(globals).then_some(globals.time);
+        Ok(Self { time: wall, first_position, gap_start, gap_end, actor, ended })
     }
 
     /// Every fence below it is stale in the restored cluster.
@@ -120,7 +124,8 @@ impl FirstCommand {
             gap_end: self.gap_end,
             actor: self.actor,
         };
-        let commands = [Command::Restored(Box::new(restored))].into_iter().chain(self.ended.map(Command::DoubtEnded));
+        let restored = pack(data::Command::Restored(Cow::Owned(restored), self.gap_start));
+        let commands = [restored].into_iter().chain(self.ended.map(Command::DoubtEnded));
         let commands = commands.map(Arc::new).collect();
         Entry { time: self.time, commands }
     }

@@ -15,7 +15,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
 use parking_lot::Mutex;
-use semel_core::{id::Time, planted, records::command::Entry};
+use semel_core::{id::Time, planted, records::codec::packed::Entry};
 use semel_runtime::{
     fatal,
     metrics::{Metrics, gauge_value},

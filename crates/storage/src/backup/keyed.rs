@@ -7,13 +7,12 @@ use bytes::Bytes;
 use semel_core::{
     id::{LineageId, Position, Tenant, Time},
     records::{
-        closing::{Closing, no_key},
-        codec,
-        command::Token,
-        keys::{META_SEALING, StoreKey},
-        record::Moment,
-        sealing::{KeyRow, KeyTable, OuterKey, RingEntry, RingState, Sealing},
-        state::TenantState,
+        codec::{
+            self, KeyRow, KeyTable,
+            keys::{META_SEALING, StoreKey},
+        },
+        data::{Closing, Moment, OuterKey, RingEntry, RingState, Sealing, TenantState, Token},
+        rules::closing::no_key,
     },
 };
 

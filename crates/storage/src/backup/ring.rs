@@ -6,9 +6,8 @@ use semel_core::{
     id::{LineageId, Position, Tenant, Time},
     limits,
     records::{
-        codec::Blob,
-        command::Wrapped,
-        sealing::{KeyTable, RingEntry as StoredEntry, RingState},
+        codec::KeyTable,
+        data::{Blob, RingEntry as StoredEntry, RingState, Wrapped},
     },
 };
 use sha2::{Digest, Sha256};

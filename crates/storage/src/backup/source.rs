@@ -5,9 +5,9 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use semel_core::{
     limits,
-    records::{
+    records::codec::{
+        KeyRow, KeyTable,
         keys::{KEY_RING, META_ENDED, StoreKey},
-        sealing::{KeyRow, KeyTable},
     },
 };
 use semel_runtime::work;

@@ -9,13 +9,13 @@ use proptest::prelude::*;
 use semel_core::{
     id::Tenant,
     records::{
-        apply, codec,
-        command::{Command, Entry, Init, Restored, Sealed, TenantOpened, Wrapped, WritesEnded},
-        keys::StoreKey,
-        memory::MemoryState,
-        policy::{Limits, Policy},
-        sealing::RingState,
-        state::State,
+        codec::{
+            keys::StoreKey,
+            packed::{Command, Entry},
+        },
+        data::{Blob, Init, Limits, Policy, Restored, RingState, Sealed, TenantOpened, Wrapped, WritesEnded},
+        driver::{MemoryState, apply},
+        rules::State,
     },
 };
 use semel_fuzz::Target;
@@ -39,7 +39,7 @@ use crate::{
 
 /// A state with a tenant, without randomness: the golden files are made of it.
 fn state(is_final: bool) -> MemoryState {
-    let wrapped = |byte| Wrapped { wrapping_id: 0, bytes: codec::Blob(vec![byte; 32].into()) };
+    let wrapped = |byte| Wrapped { wrapping_id: 0, bytes: Blob(vec![byte; 32].into()) };
     let init = Init {
         lineage_id: LineageId([0x11; 16]),
         cluster_id: ClusterId([0x22; 16]),

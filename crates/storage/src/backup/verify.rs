@@ -7,10 +7,12 @@ use semel_core::{
     id::{ClusterId, LineageId, Position, Time},
     limits,
     records::{
-        check::readable,
-        codec,
-        keys::{META_ENDED, META_GLOBALS, StoreKey},
-        state::Globals,
+        codec::{
+            self,
+            keys::{META_ENDED, META_GLOBALS, StoreKey},
+        },
+        data::Globals,
+        driver::check::readable,
     },
 };
 use sha2::{Digest, Sha256};

@@ -4,7 +4,7 @@
 use bincode::{BorrowDecode, Encode, config};
 use semel_core::{
     id::{self, RecordId, Tenant, Uuid},
-    records::command::Sealed,
+    records::data::Sealed,
 };
 
 use super::{Cipher, Field, Subject};

@@ -13,10 +13,7 @@ use bytes::Bytes;
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf};
 use semel_core::{
     id::{self, Fence, KeyedHash, LineageId, Tenant},
-    records::{
-        codec::Blob,
-        command::{Sealed, Wrapped},
-    },
+    records::data::{Blob, Sealed, Wrapped},
 };
 use semel_runtime::entropy;
 

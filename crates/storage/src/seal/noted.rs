@@ -7,7 +7,7 @@ use semel_core::{
     id::{LineageId, hex},
     json::{Fields, Json, Number},
     limits,
-    records::sealing::{OuterKey, Sealing},
+    records::data::{OuterKey, Sealing},
 };
 
 use super::key_file::KeyFile;

@@ -3,13 +3,12 @@
 use semel_core::{
     id::{Fence, RecordId, Tenant},
     records::{
-        bundle::{is_supported, reference},
-        command::{RecordRef, Sealed, Token},
-        late_report::stored_outcome,
-        record::{Head, Row, RowKind},
-        recovery::{KEPT_REQUEST, KEPT_REQUEST_FENCE},
-        reseal::{self, Place, Replacement, ResealedRecord, ResealedToken},
-        state::State,
+        codec::{bundle::reference, packed, unpack_head},
+        data::{
+            Feature, Head, KEPT_REQUEST, KEPT_REQUEST_FENCE, Place, RecordRef, Replacement, ResealedRecord,
+            ResealedToken, Row, RowKind, Sealed, Token,
+        },
+        rules::{State, reseal},
     },
 };
 
@@ -29,7 +28,7 @@ fn renewed(
 
 /// As what the field at this place is sealed, and under which fence.
 fn sealed_as(place: &Place, head: &Head, row: impl Fn(u8) -> Option<std::sync::Arc<Row>>) -> (Field, Option<Fence>) {
-    let outcome = || stored_outcome(head).map(|outcome| outcome.fence);
+    let outcome = || head.outcome().map(|outcome| outcome.fence);
     let point = || head.grant().and_then(|grant| grant.checkpoint.as_ref()).map(|point| point.fence);
     match place {
         Place::Id(()) => (Field::Id, None),
@@ -76,10 +75,10 @@ pub fn record(
     state: &impl State,
     cipher: &Cipher,
     record: &RecordRef,
-    head: &Head,
+    head: &packed::Head,
 ) -> Result<Option<ResealedRecord>, SealError> {
-    let current = cipher.current();
-    let mut fields = if is_supported(state.globals()) { bundled(cipher, record, head)? } else { Vec::new() };
+    let (current, head) = (cipher.current(), &unpack_head(head));
+    let mut fields = if Feature::Bundles.is_on(state.globals()) { bundled(cipher, record, head)? } else { Vec::new() };
     for (place, old) in reseal::fields(state, record, head) {
         if old.key_id != current && fields.iter().all(|done| done.place != place) {
             let (field, fence) = sealed_as(&place, head, |slot| state.row(record, slot));

@@ -4,14 +4,10 @@ use proptest::prelude::*;
 use semel_core::{
     id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Time, hex},
     records::{
-        apply,
-        codec::Blob,
-        command::{Command, Entry, Init, Sealed, Wrapped},
-        memory::MemoryState,
-        policy::{Limits, Policy},
-        rekey::{DataKeyAdded, KeyRotated, RootsRewrapped},
-        sealing::OuterKey,
-        state::State,
+        codec::packed::{Command, Entry},
+        data::{Blob, DataKeyAdded, Init, KeyRotated, Limits, OuterKey, Policy, RootsRewrapped, Sealed, Wrapped},
+        driver::{MemoryState, apply},
+        rules::State,
     },
 };
 use semel_fuzz::Target;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use semel_core::{
     id::Time,
-    records::{command::RecordRef, state::Deadline},
+    records::data::{Deadline, RecordRef},
 };
 
 use super::layer::{Map, Slot, ascending, put_slot};
@@ -49,7 +49,7 @@ impl Deadlines {
 mod tests {
     use semel_core::{
         id::{KeyedHash, Tenant},
-        records::state::DeadlineKind,
+        records::data::DeadlineKind,
     };
 
     use super::*;

@@ -8,19 +8,19 @@ use std::fmt::{Display, Write};
 use semel_core::{
     id::{KeyedHash, Position, Time, hex},
     records::{
-        clocks::{META_CLOCKS, Reading},
-        closing::Closing,
-        codec::{self, CodecError},
-        command::{RecordRef, Sealed, Token},
-        extension,
-        former::NameOwner,
-        keys::{META_ENABLED, META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
-        policy::{Overrides, PolicyLevel, Raised},
-        quarantine::META_GAP_START,
-        record::{BodyPlace, Completed, Grant, Head, Indeterminate, Moment, Row, Stored},
-        recovery::{POLICY_PREFIX, RecoveryPolicy, Terms},
-        sealing::{DataKeys, Enabled, RingEntry, Sealing},
-        state::{AuditRow, ChainHead, Counters, Deadline, Ended, Globals, TenantState},
+        codec::{
+            self, CodecError,
+            keys::{
+                META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_SEALING, POLICY_PREFIX,
+                StoreKey,
+            },
+            packed,
+        },
+        data::{
+            AuditRow, BodyPlace, ChainHead, Closing, Completed, Counters, DataKeys, Deadline, Enabled, Ended, Globals,
+            Grant, Head, Indeterminate, Moment, NameOwner, Overrides, PolicyLevel, Raised, Reading, RecordRef,
+            RecoveryPolicy, RingEntry, Row, Sealed, Sealing, TenantState, Terms, Token,
+        },
     },
 };
 
@@ -223,22 +223,24 @@ fn globals(words: Words, globals: &Globals) -> Words {
     }
 }
 
-fn head(words: Words, head: &Head) -> Words {
+fn head(words: Words, head: &packed::Head) -> Words {
     let words = words.word("version", head.version).word("cleared", head.cleared);
     let words = words.word("rows", head.rows).word("row_bytes", head.row_bytes).word("resolves", head.resolves.len());
-    let id = extension::content(Some(&head.id));
-    let words = words.sealed("id", id.as_ref()).opt("reservation", id.is_none().then(|| hex(&head.id.bytes.0)));
+    let decoded = codec::unpack_head(head);
+    let id = decoded.holders().is_none().then_some(&head.id);
+    let words = words.sealed("id", id).opt("reservation", id.is_none().then(|| hex(&head.id.bytes.0)));
     match &head.stored {
-        Stored::InProgress(owned) => grant(words.word("state", "in_progress"), owned),
-        Stored::Indeterminate((owned, doubt)) => {
-            indeterminate(grant(words.word("state", "indeterminate"), owned), doubt)
+        packed::Stored::InProgress(_) => grant(words.word("state", "in_progress"), &decoded),
+        packed::Stored::Indeterminate((_, why)) => {
+            indeterminate(grant(words.word("state", "indeterminate"), &decoded), why)
         }
-        Stored::Completed((owned, done)) => completed(grant(words.word("state", "completed"), owned), done),
-        Stored::Trace((until, fence)) => words.word("state", "trace").ms("until", *until).opt("fence", *fence),
+        packed::Stored::Completed((_, done)) => completed(grant(words.word("state", "completed"), &decoded), done),
+        packed::Stored::Trace((until, fence)) => words.word("state", "trace").ms("until", *until).opt("fence", *fence),
     }
 }
 
-fn grant(words: Words, grant: &Grant) -> Words {
+fn grant(words: Words, head: &Head) -> Words {
+    let Some(grant) = head.grant() else { return words };
     let words = words.word("fence", grant.fence()).ms("granted_at", grant.granted.at);
     let words = words.word("attempt", grant.attempt).word("attempt_id", hex(&grant.attempt_id.0));
     let schemes = grant.fingerprints.keyed.iter().map(|(scheme, digest)| format!("{scheme}:{}", hex(digest)));
@@ -246,8 +248,8 @@ fn grant(words: Words, grant: &Grant) -> Words {
     let words = if grant.is_compact() { words.moment("begun", grant.begun) } else { lease_terms(words, grant) };
     let words = words.sealed("checkpoint", grant.checkpoint.as_ref().map(|point| &point.sealed));
     let words = words.opt("checkpoint_fence", grant.checkpoint.as_ref().map(|point| point.fence));
-    let words = words.sealed("labels", extension::content(grant.labels.as_ref()).as_ref());
-    recovery_terms(words.sealed("actor", Some(&grant.actor)), &Terms::of(grant))
+    let words = words.sealed("labels", grant.labels.as_ref());
+    recovery_terms(words.sealed("actor", Some(&grant.actor)), &head.terms)
 }
 
 fn recovery_terms(words: Words, terms: &Terms) -> Words {

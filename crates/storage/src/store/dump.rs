@@ -9,7 +9,7 @@ use std::io;
 use bytes::Bytes;
 use semel_core::{
     id::{Position, hex},
-    records::keys::StoreKey,
+    records::codec::keys::StoreKey,
 };
 use sha2::{Digest, Sha256};
 
@@ -67,7 +67,10 @@ fn line(key: &Bytes, value: &Bytes) -> String {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::{codec, keys::META_GLOBALS, state::Globals};
+    use semel_core::records::{
+        codec::{self, keys::META_GLOBALS},
+        data::Globals,
+    };
 
     use super::*;
     use crate::store::records::Mark;

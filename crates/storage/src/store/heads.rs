@@ -10,8 +10,7 @@ use semel_core::{
     limits,
     records::{
         codec,
-        command::RecordRef,
-        record::{Head, Stored},
+        data::{Head, RecordRef, Stored},
     },
 };
 
@@ -32,7 +31,7 @@ impl Held {
     /// Memory that goes when another takes its place, roughly, bytes.
     fn bytes(&self) -> usize {
         match self {
-            Held::Open(head) => 3 * ENTRY_BYTES + head.bytes() as usize,
+            Held::Open(head) => 3 * ENTRY_BYTES + codec::size::of_head(head) as usize,
             Held::Encoded { .. } | Held::Removed => ENTRY_BYTES,
         }
     }

@@ -13,11 +13,8 @@ use semel_core::{
     id::{KeyedHash, Position, Tenant, Time},
     limits,
     records::{
-        codec,
-        command::{RecordRef, Sealed, Token},
-        keys::StoreKey,
-        record::Row,
-        state::{Counters, SinceList},
+        codec::{self, keys::StoreKey},
+        data::{Counters, RecordRef, Row, Sealed, SinceList, Token},
     },
 };
 use semel_runtime::work;

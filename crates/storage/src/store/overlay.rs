@@ -14,18 +14,19 @@ use semel_core::{
     id::{KeyedHash, Position, Tenant, Time},
     planted,
     records::{
-        answer::Applied,
-        clocks::{META_CLOCKS, Reading},
-        codec::{self, CodecError},
-        command::{Entry, RecordRef, Sealed, Token},
-        extension::encode_globals,
-        keys::{self, META_ENABLED, META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
-        policy::PolicyLevel,
-        quarantine::META_GAP_START,
-        record::{Head, Row},
-        recovery::{POLICY_PREFIX, RecoveryPolicy},
-        sealing::{KeyRow, KeyTable},
-        state::{AuditRow, Counters, Deadline, Ended, Event, Globals, SinceList, State, TenantState},
+        codec::{
+            self, CodecError, KeyRow, KeyTable, encode_globals,
+            keys::{
+                self, META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_SEALING, POLICY_PREFIX,
+                StoreKey, recovery_policy_key, recovery_policy_level,
+            },
+            packed::{self, Applied, Entry},
+        },
+        data::{
+            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, PolicyLevel, Reading, RecordRef, RecoveryPolicy,
+            Row, Sealed, SinceList, TenantState, Token,
+        },
+        rules::State,
     },
 };
 use semel_runtime::fatal;
@@ -143,7 +144,7 @@ impl Overlay {
         for row in engine.scan(&KeyRange::prefix(StoreKey::Meta(POLICY_PREFIX.into()).encode()))? {
             let (key, value) = row?;
             if let StoreKey::Meta(name) = StoreKey::decode(&key)? {
-                recovery.insert(RecoveryPolicy::level(&name)?, codec::decode(&value)?);
+                recovery.insert(recovery_policy_level(&name)?, codec::decode(&value)?);
             }
         }
         let keys = key_table(&*engine)?;
@@ -179,7 +180,7 @@ impl Overlay {
     /// Applies an entry.
     pub(super) fn apply(&mut self, entry: &Entry) -> Vec<Applied> {
         self.is_applying = true;
-        let answers = semel_core::records::apply(self, entry);
+        let answers = semel_core::records::driver::apply(self, entry);
         self.is_applying = false;
         answers
     }
@@ -223,7 +224,7 @@ impl Overlay {
     }
 
     /// All rows of a record's history, by slot.
-    pub fn rows(&self, record: &RecordRef, head: &Head) -> Vec<Arc<Row>> {
+    pub fn rows(&self, record: &RecordRef, head: &packed::Head) -> Vec<Arc<Row>> {
         (0..head.rows).filter_map(|slot| self.row(record, slot)).collect()
     }
 
@@ -320,7 +321,7 @@ impl State for Overlay {
 
     fn put_recovery_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, policy: RecoveryPolicy) {
         let (level, stored) = ((tenant.clone(), operation), policy.stored());
-        self.active.keys.insert(RecoveryPolicy::key(tenant, operation).encode(), stored.as_ref().map(codec::encode));
+        self.active.keys.insert(recovery_policy_key(tenant, operation).encode(), stored.as_ref().map(codec::encode));
         self.active.bytes += 2 * ENTRY_BYTES;
         match stored {
             Some(policy) => self.recovery.insert(level, policy),
@@ -328,7 +329,15 @@ impl State for Overlay {
         };
     }
 
-    fn head(&self, record: &RecordRef) -> Option<Arc<Head>> {
+    fn head(&self, record: &RecordRef) -> Option<Arc<packed::Head>> {
+        self.load(record).map(|head| codec::pack_head(&head).into())
+    }
+
+    fn put_head(&mut self, record: &RecordRef, head: Option<Arc<packed::Head>>) {
+        self.save(record, head.map(|head| codec::unpack_head(&head).into()));
+    }
+
+    fn load(&self, record: &RecordRef) -> Option<Arc<Head>> {
         if let Some(head) = self.looked.lock().get(record) {
             return head;
         }
@@ -340,13 +349,13 @@ impl State for Overlay {
         head
     }
 
-    fn put_head(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
+    fn save(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
         self.looked.get_mut().forget(record);
         self.active.heads.put(record, head, &mut self.active.bytes);
         self.touch(record);
     }
 
-    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
+    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
         // A tenant that is closed gets no new head: what was removed need not be stepped over again.
         let mut after = self.emptied_to.take().filter(|record| record.tenant == *tenant);
         let mut found = Vec::new();
@@ -363,7 +372,7 @@ impl State for Overlay {
         found
     }
 
-    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
+    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
         scans::heads_after(self, cursor, max)
     }
 

@@ -33,12 +33,13 @@ use semel_core::{
     id::{Position, Tenant, Time},
     limits, planted,
     records::{
-        answer::Applied,
-        audit,
-        codec::{self, Blob},
-        command::{Entry, RecordRef},
-        keys::{self, META_GLOBALS, StoreKey},
-        state::{Event, Globals, SinceList, State},
+        codec::{
+            self,
+            keys::{self, META_GLOBALS, StoreKey},
+            packed::{Applied, Entry},
+        },
+        data::{Blob, Event, Globals, RecordRef, SinceList},
+        rules::{State, audit},
     },
 };
 use semel_runtime::{fatal, work};

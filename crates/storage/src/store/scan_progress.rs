@@ -1,8 +1,8 @@
 //! Estimates how far a scan of the whole store is.
 
 use semel_core::records::{
-    keys::{DEADLINES, HEADS},
-    state::Globals,
+    codec::keys::{DEADLINES, HEADS},
+    data::Globals,
 };
 
 use super::engine::{EngineError, Row};

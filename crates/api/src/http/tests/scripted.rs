@@ -7,12 +7,7 @@ use futures_util::stream;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{ClusterId, Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
-    records::{
-        answer::{ExpiredReason, Phase},
-        command::LapseRule,
-        policy::{Overrides, Oversize, Policy},
-        record::StateWord,
-    },
+    records::data::{ExpiredReason, LapseRule, Overrides, Oversize, Phase, Policy, StateWord},
     refusal::{Code, Leader, Refusal},
 };
 

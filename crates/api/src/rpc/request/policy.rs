@@ -2,11 +2,7 @@
 
 use semel_core::{
     limits,
-    records::{
-        command::LapseRule,
-        policy::{ExpiredClaims, LowEntropyKeys, Oversize, Patch, PolicyPatch},
-        recovery::RecoveryPatch,
-    },
+    records::data::{ExpiredClaims, LapseRule, LowEntropyKeys, Oversize, Patch, PolicyPatch, RecoveryPatch},
     refusal::Refusal,
 };
 use semel_proto::wire;

@@ -2,7 +2,7 @@
 
 use semel_core::{
     json::Json,
-    records::recovery::{Basis, KEPT_REQUEST_BYTES_MAX, OnFailure, SERVICE_BYTES_MAX, SERVICES_MAX},
+    records::data::{Basis, KEPT_REQUEST_BYTES_MAX, OnFailure, SERVICE_BYTES_MAX, SERVICES_MAX},
     refusal::{Code, Refusal},
 };
 use semel_proto::wire;

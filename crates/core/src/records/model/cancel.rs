@@ -4,12 +4,7 @@ use super::{
     Done, Grant, Model, Record, Said, State, Word, at_least_zero, claim::OVER_QUOTA, names::names, record::Doubtful,
 };
 use crate::{
-    records::{
-        command::{Claim, ProposedOutcome, RecordRef},
-        former::{Identity, NameOwner},
-        record::ReasonTag,
-        recovery::ClaimOptions,
-    },
+    records::data::{Claim, ClaimOptions, Identity, NameOwner, ProposedOutcome, ReasonTag, RecordRef},
     refusal::Code,
 };
 

@@ -9,13 +9,8 @@ use super::{
 };
 use crate::{
     id::Uuid,
-    records::{
-        answer::ExpiredReason,
-        command::{Claim, LapseRule, RecordRef},
-        former::NameOwner,
-        late_report::LostReport,
-        record::ReasonTag,
-        recovery::{ClaimOptions, Ending, OnFailure},
+    records::data::{
+        Claim, ClaimOptions, Ending, ExpiredReason, LapseRule, LostReport, NameOwner, OnFailure, ReasonTag, RecordRef,
     },
     refusal::Code,
 };
@@ -25,20 +20,26 @@ pub(super) const OVER_QUOTA: Said = Said::Refused(Code::QuotaExceeded);
 const EARLIER_FENCES_MAX: usize = 64;
 
 impl Model {
-    pub(super) fn claim(&mut self, claim: &Claim, options: &ClaimOptions, actual: &Said) -> Said {
-        let (holder, mut found) = self.holder(claim, options);
+    pub(super) fn claim(
+        &mut self,
+        claim: &Claim,
+        options: &ClaimOptions,
+        report: Option<&LostReport>,
+        actual: &Said,
+    ) -> Said {
+        let (holder, mut found) = self.holder(claim, options, report.is_some());
         let of = &claim.record;
         let is_listed = options.step_of.is_some_and(|step_of| self.is_listed(of, &step_of));
         if found == Found::Conflict && is_listed {
             found = Found::Same;
         }
-        if options.report.is_none() && claim.not_after.is_some_and(|not_after| self.now > not_after.0) {
+        if report.is_none() && claim.not_after.is_some_and(|not_after| self.now > not_after.0) {
             return Said::Refused(Code::Unavailable);
         }
         if holder != *of {
             return Said::Moved;
         }
-        if let Some(report) = &options.report {
+        if let Some(report) = report {
             return self.lost_report(claim, options, found, report);
         }
         let has_window = options.identities.all.iter().any(|name| name.window_s.is_some());

@@ -20,15 +20,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use record::{Done, Event, Grant, Record, State, Word};
 pub use said::Said;
 
-use super::{
-    clocks::{Leads, TOLERANCE_MS},
-    command::{Command, RecordRef, Restored},
-    extension::{Extension, Slot},
-    policy::{Limits, Policy},
-    recovery::{ClaimOptions, ResolverOptions},
-};
 use crate::{
-    id::{ClusterId, KeyedHash, Tenant},
+    id::{ClusterId, KeyedHash, Tenant, Time},
+    records::{
+        codec::{self, packed::Command},
+        data::{self, Leads, Limits, OwnerOption, Policy, RecordRef, Restored},
+        rules::clocks::TOLERANCE_MS,
+    },
     refusal::Code,
 };
 
@@ -125,25 +123,25 @@ impl Model {
                 self.records.remove(record);
             }
         }
-        self.run(command, Slot::of(command).extension(), actual)
+        if let Command::ByToken(_) = command {
+            return actual.clone();
+        }
+        self.run(&codec::unpack(command), actual)
     }
 
-    fn run(&mut self, command: &Command, extension: Option<&Extension>, actual: &Said) -> Said {
-        let (no_options, person) = (ClaimOptions::default(), ResolverOptions::default());
-        let options = if let Some(Extension::Claim(options)) = extension { options } else { &no_options };
-        let resolver = match extension {
-            Some(Extension::Resolver(resolver)) => resolver,
-            Some(Extension::Labelled(labelled)) => &labelled.resolver,
-            _ => &person,
-        };
+    fn run(&mut self, command: &data::Command<'_>, actual: &Said) -> Said {
+        use data::Command;
         match command {
-            Command::Claim(claim) if options.cancellation.is_some() => return self.cancel(claim, options, actual),
-            Command::Claim(claim) => return self.claim(claim, options, actual),
-            Command::Owner(owner) => return self.owner(owner, extension == Some(&Extension::Ended(())), actual),
-            Command::Investigate(investigate) => return self.investigate(investigate, resolver),
-            Command::Resolve(resolve) => return self.resolve(resolve, resolver),
+            Command::Claim(request) => return self.claim(&request.claim, &request.options, None, actual),
+            Command::LateReport(request, report) => {
+                return self.claim(&request.claim, &request.options, Some(report), actual);
+            }
+            Command::Cancel(request, _) => return self.cancel(&request.claim, &request.options, actual),
+            Command::Owner(owner, option) => return self.owner(owner, *option == Some(OwnerOption::Ended), actual),
+            Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),
+            Command::Resolve(resolve, resolver, _) => return self.resolve(resolve, resolver),
             Command::Forget(forget) => return self.forget(forget),
-            Command::PolicySet(set) => return self.set_policy(set, extension, actual),
+            Command::PolicySet(set, patch) => return self.set_policy(set, patch, actual),
             Command::Init(_) if self.is_formed => return Said::Refused(Code::WrongState),
             Command::Init(init) => {
                 (self.is_formed, self.cluster_id, self.level) = (true, init.cluster_id, init.feature_level);
@@ -151,7 +149,7 @@ impl Model {
             }
             Command::SealedInit(sealed) => {
                 self.is_encrypted = true;
-                return self.run(&Command::Init(sealed.init.clone().into()), None, actual);
+                return self.run(&Command::Init(&sealed.init), actual);
             }
             // It was proposed by a node that had not yet applied the first command or the restored state.
             Command::TenantOpened(_) if self.is_encrypted => return Said::Refused(Code::Unavailable),
@@ -162,17 +160,13 @@ impl Model {
                 self.tenants.insert(opened.tenant.clone());
             }
             // The position of a restore is checked against positions, which the model is only told.
-            Command::Restored(_) if *actual == Said::Refused(Code::WrongState) => return actual.clone(),
-            Command::Restored(restored) => self.restore(restored, extension),
+            Command::Restored(..) if *actual == Said::Refused(Code::WrongState) => return actual.clone(),
+            Command::Restored(restored, gap_start) => self.restore(restored, *gap_start),
             Command::DoubtEnded(_) => self.end_doubt(),
             Command::WritesEnded(_) => self.has_ended = true,
             Command::FeatureRaised(raised) => self.level = self.level.max(raised.level),
-            Command::Noted(_) => {
-                if let Some(Extension::Clocks(leads)) = extension {
-                    self.note_clocks(*leads);
-                }
-            }
-            Command::NodeRetired(_) => {}
+            Command::ClocksRead(leads) => self.note_clocks(*leads),
+            Command::Noted(_) | Command::NodeRetired(_) => {}
             Command::SealedTenantOpened(sealed) if *actual == Said::Done => {
                 self.tenants.insert(sealed.opened.tenant.clone());
             }
@@ -197,12 +191,12 @@ impl Model {
         self.reservations.contains_key(of)
     }
 
-    fn restore(&mut self, restored: &Restored, extension: Option<&Extension>) {
+    fn restore(&mut self, restored: &Restored, gap_start: Option<Time>) {
         (self.position, self.floor) = (restored.first_position.0, restored.first_position.0);
         // From level 4, a cluster that quarantines itself stays read-only.
         self.has_ended &= self.level >= 4 && self.cluster_id == restored.cluster_id;
         self.cluster_id = restored.cluster_id;
-        let mut gap_start = if let Some(Extension::GapStart(at)) = extension { Some(at.0.min(self.now)) } else { None };
+        let mut gap_start = gap_start.map(|at| at.0.min(self.now));
         let mut gap_end = restored.gap_end.map(|end| end.0);
         if let Some((earlier, end)) = self.doubt.zip(self.gap_end()) {
             gap_start = gap_start.zip(earlier.gap_start).map(|(own, earlier)| own.min(earlier));

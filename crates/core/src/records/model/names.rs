@@ -1,12 +1,7 @@
 //! Which record answers for a claim's names, and their reservations.
 
 use super::{Model, Record, State, Word};
-use crate::records::{
-    command::{Claim, KeyedDigest, RecordRef},
-    former::{Identity, NameOwner},
-    policy::ExpiredClaims,
-    recovery::ClaimOptions,
-};
+use crate::records::data::{Claim, ClaimOptions, ExpiredClaims, Identity, KeyedDigest, NameOwner, RecordRef};
 
 const HOLDERS_MAX: usize = 16;
 const HOUR_MS: u64 = 3_600_000;
@@ -45,10 +40,10 @@ pub(super) fn names(claim: &Claim, options: &ClaimOptions) -> Vec<Identity> {
 
 impl Model {
     /// The record that answers a claim, and what it is to the claim.
-    pub(super) fn holder(&self, claim: &Claim, options: &ClaimOptions) -> (RecordRef, Found) {
+    pub(super) fn holder(&self, claim: &Claim, options: &ClaimOptions, is_report: bool) -> (RecordRef, Found) {
         let mut names = names(claim, options);
         let first = (names[0].name.within(&claim.record.tenant), Found::Vacant);
-        names.retain(|name| name.window_s.is_none() || options.report.is_none());
+        names.retain(|name| name.window_s.is_none() || !is_report);
         let found = self.candidates(claim, options, &names).into_iter();
         [first].into_iter().chain(found).min_by_key(|(_, found)| *found).expect("there is a first name")
     }

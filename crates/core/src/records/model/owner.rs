@@ -5,12 +5,9 @@ use super::{
     record::{Doubtful, Method},
 };
 use crate::{
-    records::{
-        command::{OwnerAction, OwnerCommand, ProposedOutcome, RecordRef},
-        policy::Oversize,
-        record::{ReasonTag, StateWord},
-        recovery::{Ending, OnFailure},
-        steps::WHILE_OPEN,
+    records::data::{
+        Ending, OnFailure, Oversize, OwnerAction, OwnerCommand, ProposedOutcome, ReasonTag, RecordRef, StateWord,
+        WHILE_OPEN,
     },
     refusal::Code,
 };

@@ -6,11 +6,8 @@ use super::{
 };
 use crate::{
     id::{KeyedHash, Tenant},
-    records::{
-        command::{Claim, PolicySet, RecordRef},
-        extension::Extension,
-        policy::{Overrides, Policy},
-        recovery::{ClaimOptions, Ending, OnFailure, RecoveryPolicy},
+    records::data::{
+        Claim, ClaimOptions, Ending, OnFailure, Overrides, Policy, PolicySet, RecordRef, RecoveryPatch, RecoveryPolicy,
     },
     refusal::Code,
 };
@@ -31,7 +28,7 @@ pub(super) struct Level {
 pub(super) type Declared = (Method, u32);
 
 impl Model {
-    pub(super) fn set_policy(&mut self, set: &PolicySet, extension: Option<&Extension>, actual: &Said) -> Said {
+    pub(super) fn set_policy(&mut self, set: &PolicySet, patch: &RecoveryPatch, actual: &Said) -> Said {
         let place = (set.tenant.clone(), set.operation);
         let (old, before) = (self.policies.get(&place).cloned(), self.policy_of(&set.tenant, set.operation));
         if old.is_none() && set.operation.is_some() && *actual == Said::Refused(Code::QuotaExceeded) {
@@ -39,12 +36,11 @@ impl Model {
         }
         let level = self.policies.entry(place.clone()).or_default();
         level.overrides = set.patch.on(&level.overrides);
-        if let Some(Extension::Policy(patch)) = extension {
-            let own = &mut level.recovery;
-            (own.on_failure, own.resend_for_s) =
-                (patch.on_failure.on(own.on_failure), patch.resend_for_s.on(own.resend_for_s));
-            own.attempts_max = patch.attempts_max.on(own.attempts_max);
-        }
+
+        let own = &mut level.recovery;
+        (own.on_failure, own.resend_for_s) =
+            (patch.on_failure.on(own.on_failure), patch.resend_for_s.on(own.resend_for_s));
+        own.attempts_max = patch.attempts_max.on(own.attempts_max);
         let (policy, recovery) =
             (self.policy_of(&set.tenant, set.operation), self.recovery_of(&set.tenant, set.operation));
         let lease_ms = self.default_lease_ms(&policy, true);

@@ -5,11 +5,9 @@ use super::{
     record::{Doubtful, Method},
 };
 use crate::{
-    records::{
-        command::{Forget, Investigate, KeyedDigest, RecordRef, Resolve, Verdict},
-        record::{ReasonTag, StateWord},
-        recovery::{Basis, OnFailure, ResolverOptions},
-        steps::WHILE_OPEN,
+    records::data::{
+        Basis, Forget, Investigate, KeyedDigest, OnFailure, ReasonTag, RecordRef, Resolve, ResolverOptions, StateWord,
+        Verdict, WHILE_OPEN,
     },
     refusal::Code,
     services::selects,

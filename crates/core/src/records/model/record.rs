@@ -4,12 +4,7 @@
 use super::{Doubt, steps::Steps};
 use crate::{
     id::Uuid,
-    records::{
-        command::{KeyedDigest, ProposedOutcome, RecordRef},
-        former::NameOwner,
-        record::{ReasonTag, StateWord},
-        recovery::{Ending, OnFailure},
-    },
+    records::data::{Ending, KeyedDigest, NameOwner, OnFailure, ProposedOutcome, ReasonTag, RecordRef, StateWord},
 };
 
 /// The current or last attempt.

@@ -3,11 +3,7 @@
 use super::{Grant, Model, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method};
 use crate::{
     id::KeyedHash,
-    records::{
-        command::{Claim, LapseRule, RecordRef},
-        record::ReasonTag,
-        recovery::{ClaimOptions, Ending, OnFailure},
-    },
+    records::data::{Claim, ClaimOptions, Ending, LapseRule, OnFailure, ReasonTag, RecordRef},
     services,
 };
 

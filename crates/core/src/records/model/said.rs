@@ -2,10 +2,9 @@
 
 use crate::{
     records::{
-        answer::{Answer, ClaimAnswer, ExpiredReason, Phase},
-        command::{KeyedDigest, Sealed},
-        former::is_moved,
-        record::{ReasonTag, StateWord},
+        codec::packed::{Answer, ClaimAnswer},
+        data::{ExpiredReason, KeyedDigest, Phase, ReasonTag, Sealed, StateWord},
+        rules::names::is_moved,
     },
     refusal::{Code, Refusal},
 };

@@ -2,10 +2,7 @@
 
 use super::{Done, Grant, Model, Record, Said, State, Word};
 use crate::{
-    records::{
-        command::RecordRef,
-        steps::{STEPS_MAX, StepOf, WHILE_OPEN},
-    },
+    records::data::{RecordRef, STEPS_MAX, StepOf, WHILE_OPEN},
     refusal::Code,
 };
 

@@ -6,13 +6,15 @@ use super::world::{START_MS, World};
 use crate::{
     id::{Position, Tenant, Time},
     records::{
-        answer::{Answer, Applied, Changed, ClaimAnswer, New, Reason},
-        command::{RecordRef, Sealed},
-        extension, history, late_report,
-        policy::Effective,
-        record::{BodyPlace, Completed, Head, Indeterminate, Point, Standing, StateWord},
-        recovery::{self, Terms},
-        state::{Event, SinceList, State},
+        codec::{
+            packed::{Answer, Applied, ClaimAnswer, New},
+            unpack_head,
+        },
+        data::{
+            BodyPlace, Changed, Completed, Effective, Event, Head, Indeterminate, Point, Reason, RecordRef, Sealed,
+            SinceList, Standing, StateWord, Terms,
+        },
+        rules::{State, read, repeat, timeline},
     },
     refusal::{Code, Refusal},
 };
@@ -49,7 +51,7 @@ pub(crate) fn of(world: &World, applied: &Applied) -> String {
                 parts.next().expect("operation"),
                 parts.next().expect("key")
             ));
-            view(world, Some(head), &super::world::reference(&line, line.key()), applied.now)
+            view(world, Some(&unpack_head(head)), &super::world::reference(&line, line.key()), applied.now)
         }
         Ok(Answer::Policy(effective)) => policy(effective),
         Ok(Answer::Token(token)) => format!("token {}", token.permissions),
@@ -58,7 +60,8 @@ pub(crate) fn of(world: &World, applied: &Applied) -> String {
 }
 
 fn refused(refusal: &Refusal) -> String {
-    let mut words = if crate::records::former::is_moved(refusal) { "moved" } else { refusal.code.as_str() }.to_owned();
+    let mut words =
+        if crate::records::rules::names::is_moved(refusal) { "moved" } else { refusal.code.as_str() }.to_owned();
     if refusal.code == Code::QuotaExceeded {
         let quota = refusal.detail.split([' ', '(', ')']).find(|word| word.ends_with("_max"));
         let _ = write!(words, " quota={}", quota.expect("the detail names the quota"));
@@ -160,17 +163,17 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
         text(&grant.fingerprints.sealed),
         point(world, grant.checkpoint.as_ref()),
     );
-    if let Some(labels) = &extension::content(grant.labels.as_ref()) {
+    if let Some(labels) = &grant.labels {
         let _ = write!(words, " labels={}", text(labels));
     }
-    let terms = Terms::of(grant);
+    let terms = &*head.terms;
     // The sweep drops the service of an expired record.
-    if terms != Terms::default() && !matches!(standing, Standing::Completed { expired_since: Some(_), .. }) {
+    if *terms != Terms::default() && standing.word() != StateWord::Expired {
         let kept = terms.request.as_ref().map_or("none".to_owned(), text);
         let _ = write!(words, " service={} kept={kept}", terms.service.as_deref().unwrap_or("none"));
     }
-    if let Some(outlook) = recovery::outlook(&world.state, record, head, now) {
-        let next_change = recovery::next_change(&world.state, record, Some(head), now);
+    if let Some(outlook) = repeat::outlook(&world.state, record, head, now) {
+        let next_change = repeat::next_change(&world.state, record, Some(head), now);
         let [runs_at, until, next] =
             [outlook.runs_at, outlook.resend_until, next_change].map(|at| at.map_or("none".to_owned(), ms));
         let _ = write!(
@@ -191,6 +194,10 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
             stored.into_iter().for_each(|stored| doubt(&mut words, stored, now));
         }
         Standing::Completed { done, expired_since, .. } => self::done(world, &mut words, done, expired_since, record),
+        Standing::Cancelled { until, .. } => {
+            let (at, until) = (ms(grant.granted.at), ms(until));
+            let _ = write!(words, " completed_at={at} replay_until={until} evidence_until={until}");
+        }
         Standing::Absent { .. } => {}
     }
     words
@@ -223,10 +230,10 @@ fn done(world: &World, words: &mut String, done: &Completed, expired_since: Opti
 
 /// A record's timeline: `kind/fence:verdict@time`, and how often where it is more than once.
 pub(crate) fn history(world: &World, record: &RecordRef, now: Time) -> String {
-    let head = late_report::read(&world.state, record, now);
+    let head = read::head(&world.state, record, now);
     let rows: Vec<_> =
         head.iter().flat_map(|head| (0..head.rows).filter_map(|slot| world.state.row(record, slot))).collect();
-    let events = history::history(head.as_deref(), &rows, now, world.state.globals());
+    let events = timeline::history(head.as_deref(), &rows, now, world.state.globals());
     assert!(events.is_sorted_by_key(|event| (event.at, event.index)), "oldest first");
     let mut words = Vec::new();
     for event in events {

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     id::Tenant,
-    records::{audit, state::State},
+    records::rules::{State, audit},
 };
 
 fn run(world: &mut World, lines: &[&str]) {

@@ -14,16 +14,17 @@ use super::{
 use crate::{
     id::{Position, Time, hex},
     records::{
-        apply, check,
-        closing::Closing,
-        codec::{self, CodecError},
-        command::{Command, Deed, Entry, Token},
-        keys::{META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
-        memory::MemoryState,
-        policy::PolicyLevel,
-        record::{Head, Row},
-        sealing::{DataKeys, Enabled, RingEntry, Sealing},
-        state::{AuditRow, Counters, Deadline, Ended, Globals, State, TenantState},
+        codec::{
+            self, CodecError,
+            keys::{META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
+            packed::{Command, Entry},
+        },
+        data::{
+            AuditRow, Closing, Counters, DataKeys, Deadline, Deed, Enabled, Ended, Globals, Head, PolicyLevel,
+            RingEntry, Row, Sealing, TenantState, Token,
+        },
+        driver::{MemoryState, apply, check},
+        rules::State,
     },
 };
 
@@ -260,7 +261,7 @@ fn decode_all(bytes: &[u8]) -> bool {
         codec::decode::<DataKeys>(bytes).is_ok(),
         codec::decode::<Closing>(bytes).is_ok(),
         codec::decode::<Enabled>(bytes).is_ok(),
-        codec::decode::<crate::records::command::Sealed>(bytes).is_ok(),
+        codec::decode::<crate::records::data::Sealed>(bytes).is_ok(),
         codec::decode::<Position>(bytes).is_ok(),
     ];
     all.contains(&true)
@@ -285,7 +286,7 @@ pub(super) fn value_survives(key: &[u8], value: &[u8]) {
     }
     match StoreKey::decode(key).unwrap() {
         StoreKey::Head(_) => again::<Head>(value),
-        StoreKey::Body(_) => again::<crate::records::command::Sealed>(value),
+        StoreKey::Body(_) => again::<crate::records::data::Sealed>(value),
         StoreKey::Deadline(..) => again::<Deadline>(value),
         StoreKey::Since(..) => again::<Position>(value),
         StoreKey::Counters(..) => again::<Counters>(value),

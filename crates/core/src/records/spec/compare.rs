@@ -3,14 +3,11 @@
 use std::sync::Arc;
 
 use crate::records::{
-    answer::Applied,
-    command::{Command, Entry, RecordRef},
-    history::history,
-    late_report,
-    memory::MemoryState,
+    codec::packed::{Applied, Command, Entry},
+    data::{RecordRef, Standing},
+    driver::MemoryState,
     model::{self, Model, Said, record_of},
-    record::Standing,
-    state::State,
+    rules::{State, read, timeline::history},
 };
 
 /// Gives the model an entry that the core has applied. Its answers must be the same, and so must the records after it.
@@ -29,11 +26,12 @@ pub(super) fn entry(model: &mut Model, state: &MemoryState, entry: &Entry, appli
 
 fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
     let now = state.globals().time;
-    let head = late_report::read(state, of, now);
+    let head = read::head(state, of, now);
     let standing = Standing::of(head.as_deref(), now, state.globals());
     let found = standing.present().map(|(head, grant)| {
         let windows = match standing {
             Standing::Completed { done, .. } => Some([done.replay_until.0, done.evidence_until.0]),
+            Standing::Cancelled { until, .. } => Some([until.0; 2]),
             _ => None,
         };
         (standing.word(), standing.since().map(|at| at.0), head.version.0, grant.fence().0, grant.attempt, windows)

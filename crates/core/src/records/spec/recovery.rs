@@ -8,12 +8,13 @@ use super::{
 use crate::{
     id::hex,
     records::{
-        codec::{self, Blob},
-        command::{Entry, Sealed},
-        extension,
-        late_report::PROOF_LEVEL,
-        recovery::{RECOVERY_LEVEL, RecoveryPolicy},
-        state::State,
+        codec::{
+            self,
+            keys::{recovery_policy_key, recovery_policy_level},
+            packed::Entry,
+        },
+        data::{Blob, Sealed},
+        rules::State,
     },
 };
 
@@ -74,7 +75,7 @@ fn level_6_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let unknown: Vec<_> = commands.filter(|command| codec::encode(command)[1] == 30).collect();
     let levels: Vec<_> = unknown.iter().map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [&[1][..], &[PROOF_LEVEL; 10]].concat(), "the raise, and the commands that need it");
+    assert_eq!(levels, [&[1][..], &[6; 10]].concat(), "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 3, "a version that 0.3.0 rejects");
 }
 
@@ -85,9 +86,12 @@ fn an_erasure_that_a_restore_repeats_reaches_a_waiting_report() {
     let is_stored =
         |world: &World| world.state.dump().values().any(|value| value.windows(5).any(|text| text == b"waits"));
     assert!(is_stored(&world));
-    assert!(crate::records::erase_outcome(&mut world.state, &super::world::reference(&Line::parse("get a"), "a")));
+    assert!(crate::records::rules::forget::erase_outcome(
+        &mut world.state,
+        &super::world::reference(&Line::parse("get a"), "a")
+    ));
     assert!(!is_stored(&world));
-    crate::records::check::check(world.state.dump()).unwrap();
+    crate::records::driver::check::check(world.state.dump()).unwrap();
 }
 
 #[test]
@@ -103,7 +107,7 @@ fn the_start_of_a_gap_keeps_its_bytes_until_the_quarantine_ends() {
     let mut world = story();
     world.run(&Line::parse("restored kept=20s at=1m"));
     let entry = world.log.last().unwrap().clone();
-    assert_eq!(codec::decode::<Entry>(&entry).unwrap().commands[0].feature_level(), RECOVERY_LEVEL);
+    assert_eq!(codec::decode::<Entry>(&entry).unwrap().commands[0].feature_level(), 5);
     world.restart_from_dump();
     let key = b"\x0agap-start".as_slice();
     is_golden("gap.hex", &[hex(&entry), format!("{} {}", hex(key), hex(&world.state.dump()[key]))]);
@@ -115,9 +119,9 @@ fn the_start_of_a_gap_keeps_its_bytes_until_the_quarantine_ends() {
 fn extended_commands_need_feature_level_5() {
     for entry in story().log.iter().rev().take(EXTENDED.len()) {
         let command = (*codec::decode::<Entry>(entry).unwrap().commands[0]).clone();
-        assert_eq!(command.feature_level(), RECOVERY_LEVEL, "{command:?}");
+        assert_eq!(command.feature_level(), 5, "{command:?}");
         assert_eq!(codec::encode(&command)[1], 29, "a tag that older releases reject");
-        assert_eq!(command.by_token([1; 10]).feature_level(), RECOVERY_LEVEL);
+        assert_eq!(command.by_token([1; 10]).feature_level(), 5);
     }
 }
 
@@ -139,7 +143,7 @@ fn completion_deletes_the_request_and_expiry_the_service() {
 fn fuzz_extensions() {
     let heads = story().state.heads_after(None, usize::MAX);
     let field = heads.iter().find_map(|(_, head)| head.grant()?.labels.clone()).unwrap();
-    let reserved = heads.iter().find(|(_, head)| extension::is_extended(&head.id)).unwrap().1.id.bytes.0.to_vec();
+    let reserved = heads.iter().find(|(_, head)| codec::split(&head.id).is_some()).unwrap().1.id.bytes.0.to_vec();
     let mut good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
     for (_, head) in story_of_level_6().state.heads_after(None, usize::MAX) {
         let slot = head.grant().map_or(Some(&head.id), |grant| grant.labels.as_ref());
@@ -148,14 +152,12 @@ fn fuzz_extensions() {
     semel_fuzz::Target { name: "extensions", good, words: &[], cases: 4000 }.run(
         |_| {},
         |bytes| {
-            if let Some((extension, content)) =
-                extension::split(&Sealed { bytes: Blob(bytes.to_vec().into()), ..field })
-            {
-                assert_eq!(extension::split(&extension.clone().attach(content.clone())), Some((extension, content)));
+            if let Some((extension, content)) = codec::split(&Sealed { bytes: Blob(bytes.to_vec().into()), ..field }) {
+                assert_eq!(codec::split(&extension.attach(content.as_ref())), Some((extension, content)));
                 return true;
             }
-            let Ok((tenant, operation)) = RecoveryPolicy::level(&String::from_utf8_lossy(bytes)) else { return false };
-            assert_eq!(&RecoveryPolicy::key(&tenant, operation).encode()[1..], bytes);
+            let Ok((tenant, operation)) = recovery_policy_level(&String::from_utf8_lossy(bytes)) else { return false };
+            assert_eq!(&recovery_policy_key(&tenant, operation).encode()[1..], bytes);
             true
         },
     );

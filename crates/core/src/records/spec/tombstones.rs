@@ -10,12 +10,13 @@ use super::{
 use crate::{
     id::{KeyedHash, hex},
     records::{
-        apply,
-        check::check,
-        codec,
-        command::{Command, DoubtEnded, Entry, Sealed},
-        expiry, keys, quarantine,
-        state::State,
+        codec::{
+            self, keys,
+            packed::{Command, Entry},
+        },
+        data::{DoubtEnded, Sealed},
+        driver::{apply, check::check},
+        rules::{State, expiry, restore},
     },
     refusal::Code,
 };
@@ -116,7 +117,7 @@ fn the_check_finds_a_lost_migration_and_an_outcome_deleted_early() {
     assert!(check(dump).unwrap_err().to_string().starts_with("R14"));
 
     let (record, later) = (reference(&Line::parse("get k0"), "k0"), world.time(10_000));
-    let head = world.state.head(&record).unwrap();
+    let head = world.state.load(&record).unwrap();
     expiry::shrink(&mut world.state, &record, &head, later);
     assert!(check(world.state.dump()).unwrap_err().to_string().starts_with("R13"));
 }
@@ -144,7 +145,7 @@ fn the_quarantine_ends_only_when_every_record_of_the_backup_is_marked() {
     let mut state = world.state.clone();
     run(&mut world, "restored");
     let [mut claim, mut restore] = [2, 1].map(|n| codec::decode::<Entry>(&world.log[world.log.len() - n]).unwrap());
-    for n in 1..=quarantine::RECORDS_MAX as u128 {
+    for n in 1..=restore::RECORDS_MAX as u128 {
         let Command::Claim(command) = Arc::make_mut(&mut claim.commands[0]) else { panic!("not a claim") };
         command.record.record = KeyedHash(n.to_le_bytes());
         apply(&mut state, &claim);

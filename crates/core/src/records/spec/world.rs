@@ -2,7 +2,7 @@
 //! holds the same (R10), the whole state passes its check (R8, R12), neither time nor position ran back (R11), and the
 //! model agrees.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use sha2::{Digest, Sha256};
 
@@ -10,29 +10,21 @@ use super::{answer, compare, line::Line};
 use crate::{
     id::{Fence, KeyedHash, Position, Tenant, Time, Uuid},
     records::{
-        answer::{Answer, Applied, ClaimAnswer},
-        apply,
-        cancel::Cancellation,
-        check,
-        clocks::Leads,
-        codec,
-        command::{
-            Claim, Command, Deed, DoubtEnded, Entry, FeatureRaised, Fingerprints, Forget, Init, Investigate,
-            KeyedDigest, LapseRule, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, ProposedOutcome,
-            ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed, TenantOpened, Token, Verdict, Wrapped,
-            WritesEnded,
+        codec::{
+            self,
+            packed::{Answer, Applied, ClaimAnswer, Command, Entry},
         },
-        extension::Extension,
-        former::{Identities, Identity, Name, NameOwner},
-        late_report::{self, LostReport},
-        memory::MemoryState,
+        data::{
+            self, Basis, Blob, Cancellation, Claim, ClaimOptions, Deed, DoubtEnded, ExpiredClaims, FeatureRaised,
+            Fingerprints, Forget, Identities, Identity, Init, Investigate, KeyedDigest, LapseRule, Leads, Limits,
+            LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeLabels, Oversize,
+            OwnerAction, OwnerCommand, OwnerOption, Patch, Policy, PolicyPatch, PolicySet, ProposedOutcome,
+            ProposedPoint, Reconciler, RecordRef, RecoveryPatch, Request, Resolve, ResolverOptions, Restored, Sealed,
+            SearchTerm, StepOf, TenantOpened, Token, Verdict, Wrapped, WritesEnded,
+        },
+        driver::{MemoryState, apply, check},
         model::Model,
-        policy::{ExpiredClaims, Limits, LowEntropyKeys, Oversize, Patch, Policy, PolicyPatch},
-        quarantine::restored_actor,
-        recovery::{Basis, ClaimOptions, OnFailure, RecoveryPatch, ResolverOptions},
-        search::{self, Labelled, Term},
-        state::State,
-        steps::StepOf,
+        rules::{State, read, restore, search, unpacked},
     },
 };
 
@@ -134,7 +126,7 @@ impl World {
             "own" => return Some(grant(0).unwrap_or(Position(1))),
             "before" => return Some(grant(1).unwrap_or(Position(1))),
             "now" => {
-                let head = self.state.head(&reference(line, line.key()));
+                let head = self.state.load(&reference(line, line.key()));
                 return Some(head.map_or(Position(1), |head| head.version));
             }
             "other" => return Some(Position(1)),
@@ -208,6 +200,9 @@ impl World {
         let bytes = codec::encode(&entry);
         let decoded: Entry = codec::decode(&bytes).expect("an encoded entry decodes");
         assert_eq!(decoded, entry);
+        for command in &entry.commands {
+            assert_eq!(codec::pack(codec::unpack(command)), **command, "a command survives its conversions");
+        }
         let before = (self.state.globals().time, self.state.globals().position);
         self.log.push(bytes);
         let applied = apply(&mut self.state, &entry);
@@ -224,7 +219,8 @@ impl World {
         if let Err(error) = check::check(self.state.dump()) {
             panic!("{error}");
         }
-        for (_, head) in self.state.heads_after(None, usize::MAX) {
+        for (record, head) in self.state.heads_after(None, usize::MAX) {
+            assert_eq!(Some(codec::unpack_head(&head).into()), self.state.load(&record), "a head survives packing");
             assert_eq!(codec::decode(&codec::encode(&head)).ok(), Some(head), "a head survives its encoding");
         }
     }
@@ -249,9 +245,9 @@ impl World {
         let record = || reference(line, line.key());
         match line.verb.as_str() {
             "tick" => "ok".to_owned(),
-            "get" => answer::view(self, late_report::read(&self.state, &record(), now).as_deref(), &record(), now),
+            "get" => answer::view(self, read::head(&self.state, &record(), now).as_deref(), &record(), now),
             "find" => {
-                let entries = self.state.heads_after(None, usize::MAX);
+                let entries = unpacked(self.state.heads_after(None, usize::MAX));
                 let entries = entries.iter().filter(|(at, _)| at.operation == search::INDEX);
                 let entries = entries.filter(|(at, _)| search::term_of(at) == term(line.key()));
                 let found = entries.flat_map(|(at, head)| search::found(&self.state, at, head, now));
@@ -285,29 +281,35 @@ impl World {
 
     fn command(&mut self, line: &Line, number: usize) -> Command {
         match line.verb.as_str() {
-            "claim" => Command::Claim(Box::new(self.claim(line, number))),
-            "investigate" => Command::Investigate(Box::new(Investigate {
-                record: self.record(line),
-                lease_ms: line.length_ms("lease"),
-                version: self.position(line, "version"),
-                by: reconciler(line),
-            })),
-            "resolve" => Command::Resolve(Box::new(self.resolve(line, number))),
+            "claim" => codec::pack(self.claim(line, number)),
+            "investigate" => {
+                let investigate = Investigate {
+                    record: self.record(line),
+                    lease_ms: line.length_ms("lease"),
+                    version: self.position(line, "version"),
+                    by: reconciler(line),
+                };
+                codec::pack(data::Command::Investigate(Cow::Owned(investigate), resolver(line)))
+            }
+            "resolve" => {
+                codec::pack(data::Command::Resolve(Cow::Owned(self.resolve(line, number)), resolver(line), None))
+            }
             "forget" => Command::Forget(Box::new(Forget {
                 record: self.record(line),
                 actor: actor(line),
                 reason: line.value("reason").map(sealed),
             })),
-            "policy" => Command::PolicySet(Box::new(self.policy(line))),
+            "policy" => codec::pack(self.policy(line)),
             "restored" => {
                 let gap = self.state.globals().formed.as_ref().expect("formed").limits.restore_position_gap;
                 let least = self.state.globals().position.0 + 2 + gap;
-                Command::Restored(Box::new(Restored {
+                let restored = Restored {
                     cluster_id: Default::default(),
                     first_position: Position(least - u64::from(line.flag("low"))),
                     gap_end: line.ms("gap_end").map(|ms| self.time(ms)),
-                    actor: restored_actor(self.state.globals(), actor(line), line.ms("kept").map(|ms| self.time(ms))),
-                }))
+                    actor: actor(line),
+                };
+                codec::pack(restore::command(self.state.globals(), restored, line.ms("kept").map(|ms| self.time(ms))))
             }
             "end-doubt" => Command::DoubtEnded(DoubtEnded { actor: actor(line) }),
             "retire" => {
@@ -326,25 +328,22 @@ impl World {
             "clocks" => {
                 let leads =
                     Leads { least_ms: line.ms("least").expect("a lead"), most_ms: line.ms("most").expect("a lead") };
-                let actor = Extension::Clocks(leads).attach(None);
-                Command::Noted(Noted { deed: Deed::LeaderTransferred, actor, detail: Sealed::default() })
+                codec::pack(data::Command::ClocksRead(leads))
             }
             "end-writes" => Command::WritesEnded(WritesEnded { actor: actor(line) }),
             "open" => Command::TenantOpened(TenantOpened { tenant: tenant(line.tenant()), index_key: wrapped() }),
-            _ => Command::Owner(Box::new(OwnerCommand {
-                record: self.record(line),
-                fence: Fence(self.position(line, "fence").expect("an owner's command names a fence").0),
-                action: owner_action(line),
-                actor: match (line.flag("ended"), terms(line)) {
-                    (true, _) => Extension::Ended(()).attach(Some(actor(line))),
-                    (false, terms) if terms.is_empty() => actor(line),
-                    (false, terms) => {
-                        let labelled =
-                            Labelled { terms, labels: line.value("labels").map(sealed), ..Default::default() };
-                        Extension::Labelled(labelled).attach(Some(actor(line)))
-                    }
-                },
-            })),
+            _ => {
+                let owner = OwnerCommand {
+                    record: self.record(line),
+                    fence: Fence(self.position(line, "fence").expect("an owner's command names a fence").0),
+                    action: owner_action(line),
+                    actor: actor(line),
+                };
+                let labels = OutcomeLabels { search: terms(line), labels: line.value("labels").map(sealed) };
+                let labels = (!labels.search.is_empty()).then_some(OwnerOption::Labels(labels));
+                let option = line.flag("ended").then_some(OwnerOption::Ended).or(labels);
+                codec::pack(data::Command::Owner(Cow::Owned(owner), option))
+            }
         }
     }
 
@@ -354,7 +353,7 @@ impl World {
         record
     }
 
-    fn claim(&mut self, line: &Line, number: usize) -> Claim {
+    fn claim(&mut self, line: &Line, number: usize) -> data::Command<'static> {
         let id = line.value("id").map_or_else(|| format!("drawn-{number}"), str::to_owned);
         self.names.attempts.insert(uuid(&id), id.clone());
         let options = ClaimOptions {
@@ -367,13 +366,9 @@ impl World {
             never_retake: line.flag("never_retake"),
             identities: identities(line),
             created_at: line.ms("created").map(|ms| self.time(ms)),
-            report: (self.position(line, "report"))
-                .map(|fence| Box::new(LostReport { fence: Fence(fence.0), outcome: outcome(line) })),
             search: terms(line),
-            cancellation: (line.flag("cancel"))
-                .then(|| Box::new(Cancellation { actor: actor(line), evidence: sealed("cancelled") })),
         };
-        Claim {
+        let claim = Claim {
             record: self.record(line),
             id: sealed(&format!("{} {} {}", line.tenant(), line.operation(), line.key())),
             fingerprints: fingerprints(line.value("fp").unwrap_or("a")),
@@ -382,11 +377,19 @@ impl World {
             staged: line.flag("staged"),
             on_lapse: line.value("on_lapse").map(|word| LapseRule::parse(word).expect("hold or retake")),
             first_sent_at: line.ms("first_sent").map(|ms| self.time(ms)),
-            labels: options.attach(line.value("labels").map(sealed)),
+            labels: line.value("labels").map(sealed),
             replay_s: line.length_s("replay"),
             evidence_s: line.length_s("evidence"),
             not_after: line.ms("not_after").map(|ms| self.time(ms)),
             actor: actor(line),
+        };
+        let request = Request::new(claim, options);
+        if let Some(fence) = self.position(line, "report") {
+            data::Command::LateReport(request, LostReport { fence: Fence(fence.0), outcome: outcome(line) }.into())
+        } else if line.flag("cancel") {
+            data::Command::Cancel(request, Cancellation { actor: actor(line), evidence: sealed("cancelled") }.into())
+        } else {
+            data::Command::Claim(request)
         }
     }
 
@@ -414,19 +417,15 @@ impl World {
         }
     }
 
-    fn policy(&self, line: &Line) -> PolicySet {
+    fn policy(&self, line: &Line) -> data::Command<'static> {
         let (mut patch, mut recovery) = Default::default();
         for (name, value) in &line.values {
             self.patch(&mut patch, &mut recovery, line, name, value);
         }
         let operation = line.value("op").map(|_| operation(line));
-        PolicySet {
-            tenant: tenant(line.tenant()),
-            operation,
-            patch,
-            actor: recovery.attach(actor(line)),
-            detail: sealed("patch"),
-        }
+        let set =
+            PolicySet { tenant: tenant(line.tenant()), operation, patch, actor: actor(line), detail: sealed("patch") };
+        data::Command::PolicySet(Cow::Owned(set), recovery)
     }
 
     fn patch(&self, patch: &mut PolicyPatch, recovery: &mut RecoveryPatch, line: &Line, name: &str, value: &str) {
@@ -547,12 +546,15 @@ fn expanded(text: &str) -> String {
 
 fn reconciler(line: &Line) -> Reconciler {
     let by = line.value("by").unwrap_or("ops");
-    let options = ResolverOptions {
+    Reconciler { actor: sealed(by), digest: digest("by", by) }
+}
+
+fn resolver(line: &Line) -> ResolverOptions {
+    ResolverOptions {
         services: line.value("services").into_iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
         resend: line.flag("resend"),
         basis: line.value("basis").map(|word| Basis::parse(word).expect("receipt or adopted_receipt")),
-    };
-    Reconciler { actor: options.attach(sealed(by)), digest: digest("by", by) }
+    }
 }
 
 fn on_failure(word: &str) -> OnFailure {
@@ -574,12 +576,12 @@ fn fingerprints(text: &str) -> Fingerprints {
     Fingerprints { keyed, sealed: sealed(text) }
 }
 
-fn term(text: &str) -> Term {
+fn term(text: &str) -> SearchTerm {
     *hash(text).0.first_chunk().expect("10 of 16 bytes")
 }
 
 /// `terms=a,b` lists what finds the record.
-fn terms(line: &Line) -> Vec<Term> {
+fn terms(line: &Line) -> Vec<SearchTerm> {
     line.value("terms").into_iter().flat_map(|texts| texts.split(',')).map(term).collect()
 }
 
@@ -639,5 +641,5 @@ pub(crate) fn reference(line: &Line, key: &str) -> RecordRef {
 }
 
 fn wrapped() -> Wrapped {
-    Wrapped { wrapping_id: 0, bytes: codec::Blob(vec![7; 32].into()) }
+    Wrapped { wrapping_id: 0, bytes: Blob(vec![7; 32].into()) }
 }

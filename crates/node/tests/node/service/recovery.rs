@@ -13,10 +13,7 @@ use semel_api::{
     },
 };
 use semel_core::{
-    records::{
-        policy::Patch,
-        recovery::{Basis, OnFailure, RECOVERY_LEVEL, RecoveryPatch, ResolverOptions},
-    },
+    records::data::{Basis, Feature, OnFailure, Patch, RecoveryPatch, ResolverOptions},
     refusal::Code,
 };
 
@@ -34,7 +31,7 @@ fn suspend(fence: semel_core::id::Fence) -> Box<OwnerRequest> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn before_the_upgrade_claims_with_options_fail_and_resolvers_work() {
-    let running = Running::at_level(RECOVERY_LEVEL - 1).await;
+    let running = Running::at_level(Feature::Recovery.level() - 1).await;
     let (service, caller) = (&*running.service, &Caller::open());
     let recovery = RecoveryPatch { attempts_max: Patch::Set(3), ..Default::default() };
     let set = SetPolicyRequest { tenant: None, operation: None, patch: Default::default(), recovery };
@@ -66,7 +63,7 @@ async fn before_the_upgrade_claims_with_options_fail_and_resolvers_work() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_with_a_renewal_does_not_wait_for_the_feature_level_of_a_claim() {
-    let running = Running::at_level(RECOVERY_LEVEL - 1).await;
+    let running = Running::at_level(Feature::Recovery.level() - 1).await;
     let renew = OwnerRequest { action: OwnerAction::Renew { lease_ms: None }, ..*suspend(running.own().await) };
     let items = vec![Ok(Command::Claim(with_receipt())), Ok(Command::Owner(Box::new(renew)))];
     let batch = running.service.batch(&Caller::open(), BatchRequest { items }).await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use semel_core::{
     id::{ClusterId, DiskId, LineageId, NodeId, Time},
-    records::answer::wire,
+    records::codec::wire,
     refusal::Refusal,
 };
 use semel_runtime::settings::Addresses;

@@ -7,7 +7,7 @@ use openraft::raft::{
 };
 use semel_core::{
     id::{ClusterId, DiskId, LineageId, NodeId, Position, Time},
-    records::sealing::OuterKey,
+    records::data::OuterKey,
 };
 
 use super::{

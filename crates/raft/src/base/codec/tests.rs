@@ -3,7 +3,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use semel_core::{
     id::{Time, hex},
-    records::command,
+    records::codec::packed,
 };
 use semel_fuzz::Target;
 
@@ -25,7 +25,7 @@ fn joint() -> Membership {
 }
 
 fn tick(time: u64) -> Proposal {
-    Proposal::new(command::Entry { time: Time(time), commands: Vec::new() })
+    Proposal::new(packed::Entry { time: Time(time), commands: Vec::new() })
 }
 
 /// Every format, under the name by which the golden file lists it.

@@ -14,7 +14,10 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use semel_core::{
     limits,
-    records::{answer::Applied, codec, command::Command},
+    records::codec::{
+        self,
+        packed::{Applied, Command},
+    },
     refusal::{Code, Refusal},
 };
 use tokio::sync::{Notify, oneshot, watch};

@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use semel_core::{
     id::Tenant,
-    records::command::{TenantOpened, Wrapped},
+    records::data::{Blob, TenantOpened, Wrapped},
 };
 
 use super::{
@@ -19,7 +19,7 @@ fn queue(commands: usize) -> (Queue, Receiver) {
 }
 
 fn command(tenant: &str, bytes: usize) -> Arc<Command> {
-    let index_key = Wrapped { wrapping_id: 0, bytes: codec::Blob(vec![7; bytes].into()) };
+    let index_key = Wrapped { wrapping_id: 0, bytes: Blob(vec![7; bytes].into()) };
     Arc::new(Command::TenantOpened(TenantOpened { tenant: Tenant::parse(tenant).unwrap(), index_key }))
 }
 

@@ -8,7 +8,10 @@ use openraft::{
 };
 use semel_core::{
     id::{ClusterId, DiskId, LineageId, Time},
-    records::command::{Command, DoubtEnded, Entry, Sealed},
+    records::{
+        codec::packed::{Command, Entry},
+        data::{DoubtEnded, Sealed},
+    },
 };
 use semel_storage::{
     disk::{

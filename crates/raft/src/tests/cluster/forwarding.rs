@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures_util::{FutureExt, future::join_all};
-use semel_core::records::answer::wire::Answers;
+use semel_core::records::codec::wire::Answers;
 
 use super::{super::fairness::elsewhere, *};
 use crate::base::codec::message::Told;

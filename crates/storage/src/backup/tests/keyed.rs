@@ -1,9 +1,8 @@
 //! Sealed backups and their key rings: what fits, what is refused by name, and what is closed.
 
 use semel_core::records::{
-    check::check,
-    command::Token,
-    sealing::{OuterKey, RingState, SealedInit, SealedTenantOpened},
+    data::{Blob, OuterKey, RingState, SealedInit, SealedTenantOpened, Token},
+    driver::check::check,
 };
 
 use super::{
@@ -15,7 +14,7 @@ const LINEAGE: LineageId = LineageId([0x11; 16]);
 const NOW: Time = Time(1_767_225_900_000);
 
 fn wrapped(wrapping_id: u32, byte: u8) -> Wrapped {
-    Wrapped { wrapping_id, bytes: codec::Blob(vec![byte; 72].into()) }
+    Wrapped { wrapping_id, bytes: Blob(vec![byte; 72].into()) }
 }
 
 fn tenant(name: &str) -> Tenant {
@@ -123,7 +122,7 @@ fn what_the_ring_cannot_open_is_closed_before_anything_is_served() {
             expires_at: None,
             revoked_at: None,
             created: Position(1),
-            scope: Sealed { key_id: 1, bytes: codec::Blob(Bytes::from_static(b"sealed")) },
+            scope: Sealed { key_id: 1, bytes: Blob(Bytes::from_static(b"sealed")) },
         });
     }
     let mut old = ring(&state);

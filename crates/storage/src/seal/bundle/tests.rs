@@ -6,7 +6,7 @@ use std::sync::{
 use proptest::prelude::*;
 use semel_core::{
     id::{Fence, Operation, Principal, hex},
-    records::codec::Blob,
+    records::data::Blob,
 };
 
 use super::*;

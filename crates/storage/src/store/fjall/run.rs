@@ -16,9 +16,11 @@ use lsm_tree::{
 use semel_core::{
     limits,
     records::{
-        codec,
-        keys::{META_GLOBALS, StoreKey},
-        state::Globals,
+        codec::{
+            self,
+            keys::{META_GLOBALS, StoreKey},
+        },
+        data::Globals,
     },
 };
 use semel_runtime::work;

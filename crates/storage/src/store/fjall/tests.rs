@@ -3,10 +3,11 @@
 use std::{collections::BTreeMap, os::unix::fs::FileExt, path::PathBuf, time::Instant};
 
 use semel_core::records::{
-    codec,
-    command::Wrapped,
-    keys::{META_GLOBALS, StoreKey},
-    state::{Formed, Globals},
+    codec::{
+        self,
+        keys::{META_GLOBALS, StoreKey},
+    },
+    data::{Blob, Formed, Globals, Wrapped},
 };
 use semel_fuzz::Target;
 
@@ -207,7 +208,7 @@ fn a_store_that_0_1_0_wrote_above_its_feature_level_is_not_adopted() {
             lineage_id: Default::default(),
             cluster_id: Default::default(),
             cluster_name: String::new(),
-            downstream_secret: Wrapped { wrapping_id: 0, bytes: codec::Blob(vec![0; 32].into()) },
+            downstream_secret: Wrapped { wrapping_id: 0, bytes: Blob(vec![0; 32].into()) },
             feature_level,
             limits: Default::default(),
             policy: Default::default(),

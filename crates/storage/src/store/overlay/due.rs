@@ -7,9 +7,8 @@ use semel_core::{
     id::Time,
     limits,
     records::{
-        command::RecordRef,
-        keys::{self, StoreKey},
-        state::Deadline,
+        codec::keys::{self, StoreKey},
+        data::{Deadline, RecordRef},
     },
 };
 

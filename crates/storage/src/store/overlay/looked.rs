@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use semel_core::{
     limits,
-    records::{command::RecordRef, record::Head},
+    records::{
+        codec::size,
+        data::{Head, RecordRef},
+    },
 };
 
 /// A head, or that there is none.
@@ -29,7 +32,7 @@ impl Looked {
     }
 
     pub(crate) fn remember(&mut self, record: &RecordRef, found: &Found) {
-        let own_bytes = |head: &Head| head.bytes() - head.separate_body().map_or(0, u64::from);
+        let own_bytes = |head: &Head| size::of_head(head) - head.separate_body().map_or(0, u64::from);
         if found.as_deref().map_or(0, own_bytes) <= limits::OVERLAY_LOOKED_BYTES_MAX {
             self.0.resize(limits::OVERLAY_LOOKED_MAX, None);
             self.0[place(record)] = Some((record.clone(), found.clone()));

@@ -6,10 +6,12 @@ use semel_core::{
     id::{KeyedHash, Position, Tenant, Time},
     limits,
     records::{
-        command::RecordRef,
-        keys::{self, StoreKey},
-        record::Head,
-        state::{SinceList, State},
+        codec::{
+            keys::{self, StoreKey},
+            pack_head, packed,
+        },
+        data::{Head, RecordRef, SinceList},
+        rules::State,
     },
 };
 
@@ -70,6 +72,20 @@ impl Overlay {
         operation: Option<KeyedHash>,
         after: Option<&RecordRef>,
         max: usize,
+    ) -> Stretch<RecordRef, Arc<packed::Head>> {
+        let Stretch { found, reached } = self.scan_heads(tenant, operation, after, max);
+        let found = found.into_iter().map(|(record, head)| (record, pack_head(&head).into())).collect();
+        Stretch { found, reached }
+    }
+
+    /// The same heads, decoded.
+    #[doc(hidden)]
+    pub fn scan_heads(
+        &self,
+        tenant: &Tenant,
+        operation: Option<KeyedHash>,
+        after: Option<&RecordRef>,
+        max: usize,
     ) -> Stretch<RecordRef, Arc<Head>> {
         let wanted = |record: &RecordRef| {
             record.tenant == *tenant
@@ -77,7 +93,7 @@ impl Overlay {
                 && after.is_none_or(|after| record > after)
         };
         let changed = self.layers().flat_map(|layer| layer.heads.records()).filter(|record| wanted(record));
-        let newer = ascending(changed).map(|record| (record.clone(), self.head(record)));
+        let newer = ascending(changed).map(|record| (record.clone(), self.load(record)));
         let mut range = KeyRange::prefix(keys::tenant_prefix(keys::HEADS, tenant, operation));
         if let Some(after) = after {
             range = range.after(&StoreKey::Head(after.clone()).encode());

@@ -6,9 +6,9 @@ use std::{ops::Bound, sync::Arc};
 use semel_core::{
     id::Time,
     records::{
-        command::RecordRef,
-        record::Head,
-        state::{SinceList, State},
+        codec::packed::Head,
+        data::{RecordRef, SinceList},
+        rules::State,
     },
 };
 

@@ -12,16 +12,14 @@ use proptest::prelude::*;
 use semel_core::{
     id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Uuid},
     records::{
-        audit,
-        check::check,
-        closing::{TenantClosed, TenantKeysDestroyed},
-        command::{
-            Claim, Command, Fingerprints, Init, OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, Reconciler,
-            Resolve, Sealed, TenantOpened, Verdict, Wrapped,
+        codec::packed::Command,
+        data::{
+            Claim, Fingerprints, Init, Limits, OuterKey, OwnerAction, OwnerCommand, Policy, ProposedOutcome,
+            ProposedPoint, Reconciler, Resolve, Sealed, SealedInit, SealedTenantOpened, TenantClosed,
+            TenantKeysDestroyed, TenantOpened, Verdict, Wrapped,
         },
-        memory::MemoryState,
-        policy::{Limits, Policy},
-        sealing::{OuterKey, SealedInit, SealedTenantOpened},
+        driver::{MemoryState, check::check},
+        rules::audit,
     },
 };
 
@@ -289,7 +287,7 @@ fn run(steps: Vec<Step>) {
     let mut apply = |store: &Records, plain: &mut MemoryState, entry: Entry| {
         index += 1;
         let mark = Mark { index, term: 1, node: 1, membership: Bytes::from_static(b"members") };
-        assert_eq!(store.apply(mark, Some(&entry)), semel_core::records::apply(plain, &entry));
+        assert_eq!(store.apply(mark, Some(&entry)), semel_core::records::driver::apply(plain, &entry));
     };
     apply(&store, &mut plain, opening());
     for step in steps {
@@ -462,7 +460,7 @@ fn lists_merge_the_overlay_with_the_engine() {
         let mut all = Vec::new();
         let mut after: Option<RecordRef> = None;
         loop {
-            let page = state.heads(&tenant, None, after.as_ref(), max);
+            let page = state.scan_heads(&tenant, None, after.as_ref(), max);
             all.extend(page.found.into_iter().map(|(record, _)| record.record.0[0]));
             after = page.reached;
             if after.is_none() {
@@ -472,7 +470,7 @@ fn lists_merge_the_overlay_with_the_engine() {
     };
     assert_eq!((seen(1), seen(2), seen(100)), (vec![1, 2, 3, 4, 5], vec![1, 2, 3, 4, 5], vec![1, 2, 3, 4, 5]));
     let state = store.read();
-    let list = semel_core::records::state::SinceList::InProgress;
+    let list = semel_core::records::data::SinceList::InProgress;
     let first = state.since(&tenant, list, None, 3);
     let rest = state.since(&tenant, list, first.reached.as_ref(), 100);
     let order: Vec<u8> = first.found.iter().chain(&rest.found).map(|((_, record), _)| record.record.0[0]).collect();
@@ -488,7 +486,7 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
         index += 1;
         let entry = Entry { time: Time(time), commands: commands.into_iter().map(Arc::new).collect() };
         let answers = store.apply(Mark { index, ..Mark::default() }, Some(&entry));
-        assert_eq!(answers, semel_core::records::apply(&mut plain, &entry));
+        assert_eq!(answers, semel_core::records::driver::apply(&mut plain, &entry));
     };
     let claim = |n: u8| claim_of(record(n), n, Some(1000));
     apply(1_000_000, opening().commands.iter().map(|command| (**command).clone()).collect());
@@ -576,7 +574,7 @@ fn a_full_disk_puts_flushes_off_and_a_spent_engine_is_replaced() {
         assert!(store.is_put_off() && !store.is_flushed());
     }
     assert!(store.flush().is_err() && store.snapshot().is_err());
-    assert!(store.read().head(&record(1)).is_some() && store.read().head(&record(5)).is_some());
+    assert!(store.read().load(&record(1)).is_some() && store.read().load(&record(5)).is_some());
     let made = place.engines.made.load(Ordering::Relaxed);
     place.set_full(false);
     store.flush_or_put_off().unwrap();
@@ -584,5 +582,5 @@ fn a_full_disk_puts_flushes_off_and_a_spent_engine_is_replaced() {
     assert_eq!(place.engines.made.load(Ordering::Relaxed), made + 1);
     let found = Records::open(engine(&store)).unwrap();
     assert_eq!(found.mark().index, 5);
-    assert!((1..6).filter(|n| *n != 2).all(|n| found.read().head(&record(n)).is_some()));
+    assert!((1..6).filter(|n| *n != 2).all(|n| found.read().load(&record(n)).is_some()));
 }

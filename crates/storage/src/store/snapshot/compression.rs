@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use semel_core::{limits::SNAPSHOT_FRAME_BYTES_MAX, records::state::Globals};
+use semel_core::{limits::SNAPSHOT_FRAME_BYTES_MAX, records::data::Globals};
 
 use super::format::{self, Damage, FrameKind};
 

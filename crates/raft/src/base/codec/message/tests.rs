@@ -4,7 +4,7 @@ use openraft::raft::AppendError;
 use proptest::prelude::*;
 use semel_core::{
     id::hex,
-    records::answer::wire::Answers,
+    records::codec::wire::Answers,
     refusal::{Code, Refusal},
 };
 use semel_fuzz::Target;

@@ -1,6 +1,9 @@
 //! What a look at a claim reads of the engine.
 
-use semel_core::records::{decide, would_change};
+use semel_core::records::{
+    data::Request,
+    rules::claim::{decide, would_change},
+};
 
 use super::*;
 
@@ -19,6 +22,7 @@ fn a_replay_reads_its_head_once_and_its_body_once() {
     }
     store.flush().unwrap();
     let Command::Claim(retry) = claim_of(record(1), 1, None) else { unreachable!() };
+    let retry = Request::new(*retry, Default::default());
     let rows_read = || engine.rows_read.swap(0, Ordering::Relaxed);
     rows_read();
     assert_eq!((would_change(&*store.read(), &retry, now), rows_read()), (false, 1));

@@ -28,7 +28,7 @@ fn a_stretch_ends_among_what_was_removed_and_the_next_goes_on_there() {
     for is_flushed in [false, true] {
         let (mut stretches, mut after) = (Vec::new(), None);
         while stretches.is_empty() || after.is_some() {
-            let stretch = store.read().heads(&tenant, None, after.as_ref(), 100);
+            let stretch = store.read().scan_heads(&tenant, None, after.as_ref(), 100);
             stretches.push(stretch.found.into_iter().map(|(record, _)| record).collect::<Vec<_>>());
             after = stretch.reached;
         }

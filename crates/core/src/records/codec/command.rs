@@ -1,0 +1,191 @@
+//! Converts between the rules' commands and the packed ones of the log.
+
+use std::borrow::Cow;
+
+use super::{
+    entry::{self, CallerCommand},
+    slot::{self, Extension},
+};
+use crate::{
+    id::Time,
+    records::data::{
+        Cancellation, Claim, ClaimOptions, Command, Deed, Investigate, Leads, LostReport, Noted, OutcomeLabels,
+        OwnerCommand, OwnerOption, PolicySet, Reconciler, RecoveryPatch, Request, Resolve, ResolverOptions, Restored,
+        Sealed,
+    },
+};
+
+/// Defines both conversions. The listed commands have no extension slot, so they are the same in both forms.
+macro_rules! conversions {
+    ($($Same:ident)*) => {
+        /// Decodes a logged command. The token that it may have been sent with is left out.
+        #[inline]
+        pub fn unpack(packed: &entry::Command) -> Command<'_> {
+            match packed {
+                entry::Command::Claim(claim) => unpack_claim(claim),
+                entry::Command::Owner(owner) => unpack_owner(owner),
+                entry::Command::Investigate(investigate) => unpack_investigate(investigate),
+                entry::Command::Resolve(resolve) => unpack_resolve(resolve),
+                entry::Command::PolicySet(set) => unpack_policy(set),
+                entry::Command::Restored(restored) => unpack_restored(restored),
+                entry::Command::Noted(noted) => unpack_noted(noted),
+                entry::Command::ByToken(by) => unpack_by_token(&by.command),
+                $(entry::Command::$Same(same) => Command::$Same(same),)*
+            }
+        }
+
+        /// The form in which a command is logged. One that uses no option keeps the form of feature level 1.
+        pub fn pack(command: Command<'_>) -> entry::Command {
+            match command {
+                Command::Claim(request) => pack_claim(request, None, None),
+                Command::Cancel(request, by) => pack_claim(request, None, Some(by)),
+                Command::LateReport(request, report) => pack_claim(request, Some(report), None),
+                Command::Owner(owner, option) => pack_owner(owner.into_owned(), option),
+                Command::Investigate(investigate, options) => pack_investigate(investigate.into_owned(), options),
+                Command::Resolve(resolve, options, labels) => pack_resolve(resolve.into_owned(), options, labels),
+                Command::PolicySet(set, patch) => pack_policy(set.into_owned(), patch),
+                Command::Restored(restored, gap_start) => pack_restored(restored.into_owned(), gap_start),
+                Command::ClocksRead(leads) => pack_clocks(leads),
+                Command::Noted(noted) => entry::Command::Noted(noted.clone()),
+                $(Command::$Same(same) => entry::Command::$Same(same.clone().into()),)*
+            }
+        }
+    };
+}
+
+conversions! {
+    Forget DoubtEnded Init SealedInit TenantOpened SealedTenantOpened TenantClosed TenantKeysDestroyed NodeRetired
+    FeatureRaised WritesEnded TokenCreated TokenRevoked TokensDropped SealingEnabled KeyRotated RootsRewrapped
+    DataKeyAdded Resealed DataKeyRemoved
+}
+
+fn unpack_by_token(packed: &CallerCommand) -> Command<'_> {
+    match packed {
+        CallerCommand::Claim(claim) => unpack_claim(claim),
+        CallerCommand::Owner(owner) => unpack_owner(owner),
+        CallerCommand::Investigate(investigate) => unpack_investigate(investigate),
+        CallerCommand::Resolve(resolve) => unpack_resolve(resolve),
+        CallerCommand::PolicySet(set) => unpack_policy(set),
+        CallerCommand::Forget(forget) => Command::Forget(forget),
+        CallerCommand::TokenCreated(created) => Command::TokenCreated(created),
+        CallerCommand::TokenRevoked(revoked) => Command::TokenRevoked(revoked),
+    }
+}
+
+fn extend(actor: &mut Sealed, extension: Option<Extension<'_>>) {
+    if let Some(extension) = extension {
+        *actor = extension.attach(Some(actor));
+    }
+}
+
+fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
+    (value != T::default()).then_some(value)
+}
+
+fn pack_claim(request: Request<'_>, report: Option<Box<LostReport>>, by: Option<Box<Cancellation>>) -> entry::Command {
+    let mut claim = request.claim.into_owned();
+    if report.is_some() || by.is_some() || request.options != ClaimOptions::default() {
+        claim.labels = Some(Extension::Claim(request.options.into(), report, by).attach(claim.labels.as_ref()));
+    }
+    entry::Command::Claim(claim.into())
+}
+
+fn unpack_claim(claim: &Claim) -> Command<'_> {
+    let logged_bytes = claim.labels.as_ref().map_or(0, Sealed::len);
+    let Some((Extension::Claim(options, report, by), labels)) = claim.labels.as_ref().and_then(slot::split) else {
+        return Command::Claim(Request { claim: Cow::Borrowed(claim), options: ClaimOptions::default(), logged_bytes });
+    };
+    let request = Request { claim: Cow::Owned(Claim { labels, ..claim.clone() }), options: *options, logged_bytes };
+    match (report, by) {
+        (Some(report), _) => Command::LateReport(request, report),
+        (None, Some(by)) => Command::Cancel(request, by),
+        (None, None) => Command::Claim(request),
+    }
+}
+
+fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Command {
+    let extension = option.map(|option| match option {
+        OwnerOption::Ended => Extension::Ended,
+        OwnerOption::Labels(labels) => Extension::Labels(labels, ResolverOptions::default()),
+    });
+    extend(&mut owner.actor, extension);
+    entry::Command::Owner(owner.into())
+}
+
+fn unpack_owner(owner: &OwnerCommand) -> Command<'_> {
+    let (option, actor) = match slot::split(&owner.actor) {
+        Some((Extension::Ended, Some(actor))) => (OwnerOption::Ended, actor),
+        Some((Extension::Labels(labels, _), Some(actor))) => (OwnerOption::Labels(labels), actor),
+        _ => return Command::Owner(Cow::Borrowed(owner), None),
+    };
+    Command::Owner(Cow::Owned(OwnerCommand { actor, ..owner.clone() }), Some(option))
+}
+
+fn pack_investigate(mut investigate: Investigate, options: ResolverOptions) -> entry::Command {
+    extend(&mut investigate.by.actor, unless_default(options).map(Extension::Resolver));
+    entry::Command::Investigate(investigate.into())
+}
+
+fn unpack_investigate(investigate: &Investigate) -> Command<'_> {
+    let Some((Extension::Resolver(options), Some(actor))) = slot::split(&investigate.by.actor) else {
+        return Command::Investigate(Cow::Borrowed(investigate), ResolverOptions::default());
+    };
+    let by = Reconciler { actor, ..investigate.by };
+    Command::Investigate(Cow::Owned(Investigate { by, ..investigate.clone() }), options)
+}
+
+fn pack_resolve(mut resolve: Resolve, options: ResolverOptions, labels: Option<OutcomeLabels>) -> entry::Command {
+    let extension = match labels {
+        Some(labels) => Some(Extension::Labels(labels, options)),
+        None => unless_default(options).map(Extension::Resolver),
+    };
+    extend(&mut resolve.by.actor, extension);
+    entry::Command::Resolve(resolve.into())
+}
+
+fn unpack_resolve(resolve: &Resolve) -> Command<'_> {
+    let (options, labels, actor) = match slot::split(&resolve.by.actor) {
+        Some((Extension::Resolver(options), Some(actor))) => (options, None, actor),
+        Some((Extension::Labels(labels, options), Some(actor))) => (options, Some(labels), actor),
+        _ => return Command::Resolve(Cow::Borrowed(resolve), ResolverOptions::default(), None),
+    };
+    let by = Reconciler { actor, ..resolve.by };
+    Command::Resolve(Cow::Owned(Resolve { by, ..resolve.clone() }), options, labels)
+}
+
+fn pack_policy(mut set: PolicySet, patch: RecoveryPatch) -> entry::Command {
+    extend(&mut set.actor, unless_default(patch).map(Extension::Policy));
+    entry::Command::PolicySet(set.into())
+}
+
+fn unpack_policy(set: &PolicySet) -> Command<'_> {
+    let Some((Extension::Policy(patch), Some(actor))) = slot::split(&set.actor) else {
+        return Command::PolicySet(Cow::Borrowed(set), RecoveryPatch::default());
+    };
+    Command::PolicySet(Cow::Owned(PolicySet { actor, ..set.clone() }), patch)
+}
+
+fn pack_restored(mut restored: Restored, gap_start: Option<Time>) -> entry::Command {
+    extend(&mut restored.actor, gap_start.map(Extension::GapStart));
+    entry::Command::Restored(restored.into())
+}
+
+fn unpack_restored(restored: &Restored) -> Command<'_> {
+    let Some((Extension::GapStart(start), Some(actor))) = slot::split(&restored.actor) else {
+        return Command::Restored(Cow::Borrowed(restored), None);
+    };
+    Command::Restored(Cow::Owned(Restored { actor, ..*restored }), Some(start))
+}
+
+/// A reading is logged as a note, whose deed is a placeholder.
+fn pack_clocks(leads: Leads) -> entry::Command {
+    let actor = Extension::Clocks(leads).attach(None);
+    entry::Command::Noted(Noted { deed: Deed::LeaderTransferred, actor, detail: Sealed::default() })
+}
+
+fn unpack_noted(noted: &Noted) -> Command<'_> {
+    match slot::split(&noted.actor) {
+        Some((Extension::Clocks(leads), _)) => Command::ClocksRead(leads),
+        _ => Command::Noted(noted),
+    }
+}

@@ -1,0 +1,240 @@
+//! The extension slot of packed commands and heads. See FORMAT.md.
+//!
+//! The structs of release 0.2.0 cannot gain fields. What later levels add is stored in one of their sealed fields
+//! instead: under a reserved key id, that field holds an [`Extension`] and its usual content. A value that uses nothing
+//! of feature level 6 is written in its level 5 form.
+
+use std::borrow::Cow;
+
+use bincode::{
+    Decode, Encode,
+    de::Decoder,
+    enc::Encoder,
+    error::{DecodeError, EncodeError},
+};
+
+use super::value;
+use crate::{
+    id::Time,
+    records::data::{
+        Blob, Cancellation, ClaimOptions, Holder, Identities, Identity, Leads, LostReport, NameOwner, OutcomeLabels,
+        RecoveryPatch, ResolverOptions, Sealed, SharedTerms, Terms,
+    },
+};
+
+/// Data keys are numbered from 1 and never reach this id.
+const KEY_ID: u32 = u32::MAX;
+
+const CLAIM_OF_LEVEL_5: u8 = 1;
+const TERMS_OF_LEVEL_5: u8 = 2;
+const ENDED: u8 = 3;
+const RESOLVER: u8 = 4;
+const POLICY: u8 = 5;
+const RESERVATION_OF_LEVEL_5: u8 = 6;
+const GAP_START: u8 = 7;
+/// This is the first tag of level 6.
+const CLAIM: u8 = 8;
+const TERMS: u8 = 9;
+const RESERVATION: u8 = 10;
+const CLOCKS: u8 = 11;
+const TERMS_WITH_SEARCH: u8 = 12;
+const LABELS: u8 = 13;
+
+/// What a slot holds beside the field's usual content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Extension<'a> {
+    /// In a claim's labels.
+    Claim(Box<ClaimOptions>, Option<Box<LostReport>>, Option<Box<Cancellation>>),
+    /// In a grant's labels.
+    Terms(SharedTerms),
+    /// In the identity of a trace.
+    Reservation(Cow<'a, [Holder]>),
+    /// In the actor of a suspend or a release.
+    Ended,
+    /// In the actor of an investigation or a verdict.
+    Resolver(ResolverOptions),
+    /// In the actor of a completion or a verdict.
+    Labels(OutcomeLabels, ResolverOptions),
+    /// In the actor of a policy change.
+    Policy(RecoveryPatch),
+    /// In the actor of a restore.
+    GapStart(Time),
+    /// In the actor of a note.
+    Clocks(Leads),
+}
+
+impl Extension<'_> {
+    /// The field that holds this extension and `content`.
+    pub(crate) fn attach(&self, content: Option<&Sealed>) -> Sealed {
+        Sealed { key_id: KEY_ID, bytes: Blob(value::encode(&(self, content))) }
+    }
+
+    /// The length of that field.
+    pub(super) fn attached_len(&self, content: Option<&Sealed>) -> usize {
+        value::encoded_len(&(self, content))
+    }
+}
+
+pub(super) fn is_extended(field: &Sealed) -> bool {
+    field.key_id == KEY_ID
+}
+
+/// The extension and the usual content of an extended field.
+#[inline]
+pub(crate) fn split(field: &Sealed) -> Option<(Extension<'static>, Option<Sealed>)> {
+    if is_extended(field) { value::decode(&field.bytes.0).ok() } else { None }
+}
+
+/// The feature level that can read an extended field, by the tag that follows its version byte.
+pub(super) fn level(field: &Sealed) -> Option<u32> {
+    is_extended(field).then(|| if field.bytes.0.get(1) >= Some(&CLAIM) { 6 } else { 5 })
+}
+
+impl Encode for Extension<'_> {
+    fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        match self {
+            Self::Claim(options, report, by) => encode_claim(options, report.as_deref(), by.as_deref(), to),
+            Self::Terms(terms) => encode_terms(terms, to),
+            Self::Reservation(holders) if holders.iter().all(Holder::is_unbound) => {
+                (RESERVATION_OF_LEVEL_5, holders.len()).encode(to)?;
+                holders.iter().try_for_each(|holder| holder.name.encode(to))
+            }
+            Self::Reservation(holders) => (RESERVATION, &**holders).encode(to),
+            Self::Ended => ENDED.encode(to),
+            Self::Resolver(options) => (RESOLVER, options).encode(to),
+            Self::Labels(OutcomeLabels { labels, search }, options) => (LABELS, labels, search, options).encode(to),
+            Self::Policy(patch) => (POLICY, patch).encode(to),
+            Self::GapStart(time) => (GAP_START, time).encode(to),
+            Self::Clocks(leads) => (CLOCKS, leads).encode(to),
+        }
+    }
+}
+
+impl<C> Decode<C> for Extension<'static> {
+    fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
+        Ok(match u8::decode(from)? {
+            tag @ (CLAIM_OF_LEVEL_5 | CLAIM) => decode_claim(tag, from)?,
+            tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH) => Self::Terms(decode_terms(tag, from)?.into()),
+            RESERVATION_OF_LEVEL_5 => Self::Reservation(Vec::decode(from)?.into_iter().map(Holder::unbound).collect()),
+            RESERVATION => Self::Reservation(Vec::decode(from)?.into()),
+            ENDED => Self::Ended,
+            RESOLVER => Self::Resolver(Decode::decode(from)?),
+            LABELS => {
+                let (labels, search, options) = Decode::decode(from)?;
+                Self::Labels(OutcomeLabels { labels, search }, options)
+            }
+            POLICY => Self::Policy(Decode::decode(from)?),
+            GAP_START => Self::GapStart(Decode::decode(from)?),
+            CLOCKS => Self::Clocks(Decode::decode(from)?),
+            _ => return Err(DecodeError::Other("unknown tag of Extension")),
+        })
+    }
+}
+
+fn encode_claim<E: Encoder>(
+    options: &ClaimOptions,
+    report: Option<&LostReport>,
+    by: Option<&Cancellation>,
+    to: &mut E,
+) -> Result<(), EncodeError> {
+    let ClaimOptions {
+        on_failure,
+        resend_for_s,
+        service,
+        request,
+        never_retake,
+        identities,
+        created_at,
+        has_steps,
+        step_of,
+        search,
+    } = options;
+    let settings = (on_failure, resend_for_s, service, request, never_retake);
+    let needs_level_6 = report.is_some()
+        || by.is_some()
+        || *has_steps
+        || step_of.is_some()
+        || !search.is_empty()
+        || identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named);
+    if needs_level_6 {
+        return (CLAIM, settings, identities, created_at, report, has_steps, step_of, search, by).encode(to);
+    }
+    let Identities { within, all, kept_schemes, read_only } = identities;
+    (CLAIM_OF_LEVEL_5, settings, within, all.len()).encode(to)?;
+    for one in all {
+        (one.name, &one.fingerprints, one.reserve, one.shared, one.window_s).encode(to)?;
+    }
+    (kept_schemes, read_only, created_at).encode(to)
+}
+
+fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>, DecodeError> {
+    let (on_failure, resend_for_s, service, request, never_retake) = Decode::decode(from)?;
+    let identities = if tag == CLAIM {
+        Decode::decode(from)?
+    } else {
+        let (within, all, kept_schemes, read_only): (_, Vec<_>, _, _) = Decode::decode(from)?;
+        let identity = |(name, fingerprints, reserve, shared, window_s)| Identity {
+            fingerprints,
+            reserve,
+            shared,
+            window_s,
+            ..Identity::named(name)
+        };
+        Identities { within, all: all.into_iter().map(identity).collect(), kept_schemes, read_only }
+    };
+    let created_at = Decode::decode(from)?;
+    let (report, has_steps, step_of, search, by) =
+        if tag == CLAIM { Decode::decode(from)? } else { Default::default() };
+    let options = ClaimOptions {
+        on_failure,
+        resend_for_s,
+        service,
+        request,
+        never_retake,
+        identities,
+        created_at,
+        has_steps,
+        step_of,
+        search,
+    };
+    Ok(Extension::Claim(Box::new(options), report, by))
+}
+
+fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError> {
+    let Terms {
+        service,
+        recovery,
+        request,
+        owner,
+        has_other_names,
+        has_own_window,
+        earlier_fences,
+        waiting,
+        steps,
+        step_of,
+        search,
+        is_barred,
+    } = terms;
+    let of_level_5 = (service, recovery, request);
+    let of_level_6 = (owner, has_other_names, has_own_window, earlier_fences, waiting, steps, step_of);
+    if *is_barred || !search.is_empty() {
+        (TERMS_WITH_SEARCH, of_level_5, of_level_6, search, is_barred).encode(to)
+    } else if of_level_6 != (&NameOwner::Named, &false, &false, &Vec::new(), &None, &None, &None) {
+        (TERMS, of_level_5, of_level_6).encode(to)
+    } else {
+        (TERMS_OF_LEVEL_5, of_level_5).encode(to)
+    }
+}
+
+fn decode_terms<D: Decoder>(tag: u8, from: &mut D) -> Result<Terms, DecodeError> {
+    let mut terms = Terms::default();
+    (terms.service, terms.recovery, terms.request) = Decode::decode(from)?;
+    if tag != TERMS_OF_LEVEL_5 {
+        (terms.owner, terms.has_other_names, terms.has_own_window) = Decode::decode(from)?;
+        (terms.earlier_fences, terms.waiting, terms.steps, terms.step_of) = Decode::decode(from)?;
+    }
+    if tag == TERMS_WITH_SEARCH {
+        (terms.search, terms.is_barred) = Decode::decode(from)?;
+    }
+    Ok(terms)
+}

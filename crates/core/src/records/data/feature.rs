@@ -1,0 +1,55 @@
+//! What each feature level allows.
+//!
+//! A cluster's level rises once every voter supports it. A log entry must replay as it was first applied, so every new
+//! command and every change to a rule, even to a constant, needs a row here with a level that has not been released.
+
+use super::globals::Globals;
+
+/// The highest feature level that this release understands.
+pub const FEATURE_LEVEL: u32 = 6;
+
+macro_rules! features {
+    ($($level:literal $Feature:ident $doc:literal)*) => {
+        /// A command or a rule that applies only from some feature level on.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature { $(#[doc = $doc] $Feature,)* }
+
+        impl Feature {
+            /// The first level that has it.
+            pub const fn level(self) -> u32 {
+                match self { $(Self::$Feature => $level,)* }
+            }
+
+            /// Whether the cluster has reached that level.
+            #[inline]
+            pub fn is_on(self, globals: &Globals) -> bool {
+                globals.formed.as_ref().is_some_and(|formed| formed.feature_level >= self.level())
+            }
+        }
+    };
+}
+
+features! {
+    2 KeyManagement     "Keys can be rotated, encryption can be enabled, and a tenant can be closed."
+    2 AccessAudit       "Refused credentials and console sign-ins are audited."
+
+    3 InFlightSuspend   "An owner can suspend an attempt whose request may still take effect."
+    3 AbandonedVerdicts "A record whose lease lapsed under `retake` can be resolved."
+
+    4 Tombstones        "R14: completed records are compact, and lose their outcome after the replay window."
+    4 StrictQuarantine  "A backup's open records stay held after a quarantine, and a cluster can quarantine itself."
+
+    5 Recovery          "R15 to R20 and R22 to R24: `on_failure`, services, kept requests and former names."
+    5 LostAttempts      "R21: a quarantine knows its gap, and an unknown key counts as an attempt within it."
+    5 Bundles           "A claim's identity, fingerprints and actor share one ciphertext."
+
+    6 LateReports       "R25: the success of an earlier or a lost attempt is recorded."
+    6 StrictRepeats     "R26: a repeat follows the strictest of all settings that apply."
+    6 ClockReadings     "R27: windows and waits allow for a cluster time that is early or late."
+    6 NameOwners        "R28: a name answers only for its user and its request."
+    6 OtherNames        "R29: a lost attempt may have run under another name."
+    6 Steps             "R30 to R35: requests with steps."
+    6 Cancellation      "R36 and R37: a key can be cancelled."
+    6 Search            "R38: records are indexed by their labels."
+    6 KeptGapStart      "The start of a gap outlasts its quarantine, to tell which leases the restore has ended."
+}

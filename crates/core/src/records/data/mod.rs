@@ -1,0 +1,61 @@
+//! The typed commands, records and answers that the rules work on.
+//!
+//! A type that derives `Encode` is stored field by field, so its fields and their order are part of the format.
+
+mod answer;
+mod audit;
+mod claim;
+mod clocks;
+mod closing;
+mod cluster;
+mod command;
+mod encoding;
+mod encryption;
+mod event;
+mod feature;
+mod fields;
+mod globals;
+mod grant;
+mod head;
+mod history;
+mod index;
+mod names;
+mod outcome;
+mod owner;
+mod policy;
+mod reconcile;
+mod recovery;
+mod reseal;
+mod standing;
+mod steps;
+mod terms;
+mod token;
+
+pub use answer::*;
+pub use audit::*;
+pub use claim::*;
+pub use clocks::*;
+pub use closing::*;
+pub use cluster::*;
+pub use command::*;
+pub use encoding::*;
+pub use encryption::*;
+pub use event::*;
+pub use feature::*;
+pub use fields::*;
+pub use globals::*;
+pub use grant::*;
+pub use head::*;
+pub use history::*;
+pub use index::*;
+pub use names::*;
+pub use outcome::*;
+pub use owner::*;
+pub use policy::*;
+pub use reconcile::*;
+pub use recovery::*;
+pub use reseal::*;
+pub use standing::*;
+pub use steps::*;
+pub use terms::*;
+pub use token::*;

@@ -1,0 +1,66 @@
+//! The links between a request and its steps.
+
+use bincode::{Decode, Encode};
+
+use super::{fields::RecordRef, globals::Globals, grant::Grant, names::Name};
+use crate::id::{Fence, Tenant, Time};
+
+/// The most steps of one request. Replicas must agree on it.
+pub const STEPS_MAX: usize = 256;
+
+/// The end of both windows of a finished step while its request is open: the start of the year 9999.
+pub const WHILE_OPEN: Time = Time(253_370_764_800_000);
+
+/// What a step's claim says of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StepOf {
+    /// The request's record.
+    pub request: Name,
+    /// The fence of the attempt that runs the step.
+    pub fence: Fence,
+    /// Whether the request may finish without this step.
+    pub is_optional: bool,
+}
+
+/// An entry of a request's list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Started {
+    /// The step's record.
+    pub name: Name,
+    /// Whether the request may finish without it.
+    pub is_optional: bool,
+}
+
+/// What a request stores of its steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Steps {
+    /// The steps that may have acted, in the order in which they started. One that is freed leaves the list.
+    pub started: Vec<Started>,
+    /// R35: a restore may have lost an earlier attempt, and with it steps that are not listed.
+    pub is_incomplete: bool,
+}
+
+impl Steps {
+    /// The steps as the attempt after `grant` gets them.
+    pub(crate) fn after(self, globals: &Globals, grant: &Grant) -> Self {
+        Self { is_incomplete: self.may_lack_some(globals, grant), ..self }
+    }
+
+    pub(crate) fn may_lack_some(&self, globals: &Globals, grant: &Grant) -> bool {
+        self.is_incomplete || grant.attempt == 0 || grant.granted.position < globals.fence_floor
+    }
+
+    /// R31: whether the request may have had an effect.
+    pub(crate) fn may_have_acted(&self, globals: &Globals, grant: &Grant) -> bool {
+        !self.started.is_empty() || self.may_lack_some(globals, grant)
+    }
+
+    /// The entry of a record, if it is one of the steps.
+    pub fn find(&self, step: &RecordRef) -> Option<&Started> {
+        self.started.iter().find(|one| one.name == Name::of(step))
+    }
+
+    pub(crate) fn required(&self, tenant: &Tenant) -> impl Iterator<Item = RecordRef> {
+        self.started.iter().filter(|one| !one.is_optional).map(|one| one.name.within(tenant))
+    }
+}

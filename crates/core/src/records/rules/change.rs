@@ -1,0 +1,120 @@
+//! The one way to change a record. It also updates what depends on that record: its entries in the search index, and
+//! its request or its steps.
+
+use std::sync::Arc;
+
+use super::{
+    history,
+    index::{self, indexed, is_swept, reindex},
+    read, search,
+    state::State,
+};
+use crate::{
+    id::Time,
+    records::data::{Grant, Head, Moment, Name, RecordRef, Row, RowKind, Stored},
+};
+
+/// Writes or removes a head, and everything that follows from it.
+pub(super) fn change(
+    state: &mut impl State,
+    record: &RecordRef,
+    old: Option<&Arc<Head>>,
+    new: Option<Head>,
+    now: Time,
+) -> Option<Arc<Head>> {
+    let new = index::write(state, record, old, new, now)?;
+    search::follow(state, record, old.map(|old| &**old), &new, now);
+    if let Some(old) = old {
+        if let Some(request) = old.terms.step_of.filter(|_| new.grant().is_none()) {
+            remove_step(state, &request.within(&record.tenant), record, Moment { position: new.version, at: now });
+        }
+        if let Some(steps) = &old.terms.steps
+            && let Some(until) = steps_needed_until(old, &new, now)
+        {
+            steps.started.iter().for_each(|step| limit_windows(state, &step.name.within(&record.tenant), until, now));
+        }
+    }
+    Some(new)
+}
+
+/// Writes a head that reads like the one before but is stored differently. Watchers get no event.
+pub(super) fn rewrite(state: &mut impl State, record: &RecordRef, old: &Arc<Head>, new: Head, now: Time) {
+    let swept = is_swept(state, record, old, now);
+    reindex(state, record, indexed(old, swept), indexed(&new, swept), None);
+    let new = Arc::new(new);
+    state.save(record, Some(new.clone()));
+    search::follow(state, record, Some(old), &new, now);
+}
+
+/// Like [`read::head`], but stores what it reads, as every command must before it changes the head.
+#[inline]
+pub(super) fn load_for_update(state: &mut impl State, record: &RecordRef, now: Time) -> Option<Arc<Head>> {
+    let head = state.load(record)?;
+    match read::completed_by_time(state.globals(), &head, now) {
+        Some(completed) => change(state, record, Some(&head), Some(completed), now),
+        None => Some(head),
+    }
+}
+
+/// Changes a record without a new version, if it exists.
+pub(super) fn amend(state: &mut impl State, record: &RecordRef, now: Time, edit: impl FnOnce(&mut Head)) {
+    let Some(old) = load_for_update(state, record, now) else { return };
+    let mut new = (*old).clone();
+    edit(&mut new);
+    if new != *old {
+        rewrite(state, record, &old, new, now);
+    }
+}
+
+/// R32: once a request can't run again, its steps are kept only as long as its outcome. None if this change to the
+/// request leaves them as they are.
+fn steps_needed_until(old: &Head, new: &Head, now: Time) -> Option<Time> {
+    match (&old.stored, &new.stored) {
+        // A later change, such as a row of history, must not shorten the windows of a step that ended after its request.
+        (Stored::Completed(_, was), Stored::Completed(_, done))
+            if (was.forgotten, was.replay_until) == (done.forgotten, done.replay_until) =>
+        {
+            None
+        }
+        // Nor must the next use of an expired key, which the sweep may or may not have removed first.
+        (Stored::Completed(_, was), Stored::Indeterminate(..)) if now >= was.evidence_until => None,
+        (_, Stored::Completed(_, done)) => {
+            Some(done.forgotten.map_or(done.replay_until, |at| at.min(done.replay_until)))
+        }
+        (_, Stored::Cancelled { grant, .. }) => Some(grant.granted.at),
+        // A late report has given the key to another request.
+        (_, Stored::Indeterminate(other, _)) if other.attempt == 0 && other.granted != old.grant()?.granted => {
+            Some(now)
+        }
+        _ => None,
+    }
+}
+
+fn limit_windows(state: &mut impl State, step: &RecordRef, end: Time, now: Time) {
+    amend(state, step, now, |head| {
+        if let Stored::Cancelled { until, .. } = &mut head.stored {
+            *until = end.min(*until);
+        }
+        head.edit_completion(|done| {
+            (done.replay_until, done.evidence_until) = (done.replay_until.min(end), done.evidence_until.min(end));
+        });
+    });
+}
+
+/// Takes a step without effect off its open request's list. R31: if it was the last, nobody has to settle the request.
+fn remove_step(state: &mut impl State, request: &RecordRef, step: &RecordRef, moment: Moment) {
+    let Some(old) = state.load(request) else { return };
+    let (Stored::InProgress(grant) | Stored::Indeterminate(grant, _)) = &old.stored else { return };
+    let Some(mut steps) = old.terms.steps.clone().filter(|steps| steps.find(step).is_some()) else { return };
+    steps.started.retain(|one| one.name != Name::of(step));
+    let is_idle = !steps.may_have_acted(state.globals(), grant) && !planted!(IdleRequestKept);
+    let mut new = Head { version: moment.position, ..(*old).clone() };
+    new.terms.edit(|terms| terms.steps = Some(steps));
+    if is_idle && matches!(old.stored, Stored::InProgress(_)) {
+        new.stored = Stored::InProgress(Arc::new(Grant { begun: None, begun_before: false, ..(**grant).clone() }));
+    } else if is_idle {
+        let row = Row::new(RowKind::Released, moment, grant.fence(), None, None);
+        new = history::trace(state, request, &old, row, Some(grant.fence()), moment);
+    }
+    change(state, request, Some(&old), Some(new), moment.at);
+}

@@ -1,0 +1,80 @@
+//! How an outcome is recorded, whether an owner, an earlier attempt or a verdict brings it.
+
+use std::sync::Arc;
+
+use super::{clocks::Clocks, policy::effective, state::State, steps};
+use crate::{
+    id::Fence,
+    records::data::{
+        BodyPlace, Completed, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, WHILE_OPEN,
+    },
+    refusal::{Code, Refusal},
+};
+
+/// An outcome on its way into a record.
+#[derive(Clone, Copy)]
+pub(super) struct Completion<'a> {
+    pub record: &'a RecordRef,
+    pub head: &'a Head,
+    pub grant: &'a Arc<Grant>,
+    pub outcome: &'a ProposedOutcome,
+    /// The fence that the outcome is encrypted with.
+    pub fence: Fence,
+    pub moment: Moment,
+    /// Whether it comes from an earlier attempt or a verdict, not from the grant's owner.
+    pub is_by_other: bool,
+}
+
+impl Completion<'_> {
+    /// The completed head. A large body is stored under its own key.
+    pub(super) fn store(self, state: &mut impl State) -> Result<Head, Refusal> {
+        let mut done = self.prepare(state)?;
+        let inline_max = state.globals().formed.as_ref().map_or(0, |formed| formed.limits.inline_body_bytes_max);
+        if let Some(Outcome { body: place @ BodyPlace::Inline(_), .. }) = &mut done.outcome
+            && self.outcome.body.len() > inline_max as usize
+        {
+            let bytes = u32::try_from(self.outcome.body.len()).expect("a body fits a request, which limits bound");
+            state.put_body(self.record, Some(self.outcome.body.clone()));
+            *place = BodyPlace::Separate(bytes);
+        }
+        Ok(self.head.completed(state.globals(), self.grant, done))
+    }
+
+    /// What the record keeps of the outcome, with the body inline. Both windows are fixed anew, never shorter.
+    pub(super) fn prepare(self, state: &impl State) -> Result<Completed, Refusal> {
+        let Self { grant, outcome, moment, .. } = self;
+        if let Some(steps) = &self.head.terms.steps {
+            steps::check_finished(state, &self.record.tenant, steps, moment.at)?;
+        }
+        let policy = effective(state, self.record);
+        let too_large = outcome.body_bytes > policy.policy.outcome_bytes_max;
+        if too_large && policy.policy.oversize == Oversize::Reject {
+            let detail = format!(
+                "the outcome's body is {} bytes; the policy allows {} (outcome_bytes_max)",
+                outcome.body_bytes, policy.policy.outcome_bytes_max
+            );
+            return Err(Refusal::new(Code::OutcomeTooLarge, detail));
+        }
+        let body = if too_large { BodyPlace::NotStored(()) } else { BodyPlace::Inline(outcome.body.clone()) };
+        let (replay_s, evidence_s) = policy.windows_s(grant.replay_s_wanted, grant.evidence_s_wanted);
+        let kept = if planted!(WindowShortened) { (0, 0) } else { (grant.replay_s, grant.evidence_s) };
+        let (replay_s, evidence_s) = (replay_s.max(kept.0), evidence_s.max(kept.1));
+        let evidence_s = if planted!(EvidenceDroppedEarly) { replay_s } else { evidence_s };
+        // R27: both windows must last even if a late cluster time catches up meanwhile.
+        let latest = moment.at.plus_ms(Clocks::of(state).certain_lag_ms());
+        // R32: the windows of a step are set when its request finishes.
+        let is_needed = steps::is_needed(state, self.record, &self.head.terms, moment.at);
+        let end = |window_s| if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { latest.plus_s(window_s) };
+        Ok(Completed {
+            completed: moment,
+            lapsed_at: self.head.lapsed_at(moment.at),
+            by_verdict: self.is_by_other,
+            outcome: Some(Outcome { meta: outcome.meta.clone(), body, fence: self.fence }),
+            digest: outcome.digest,
+            body_bytes: outcome.body_bytes,
+            replay_until: end(replay_s),
+            evidence_until: end(evidence_s),
+            forgotten: None,
+        })
+    }
+}

@@ -1,0 +1,51 @@
+//! How long a failed attempt's request may still be on its way to the provider (R19).
+
+use super::{clocks::Clocks, policy::effective, quarantine::restored_at, state::State};
+use crate::{
+    id::Time,
+    records::data::{Feature, Globals, Grant, Head, ReasonTag, RecordRef, Standing},
+};
+
+/// How long the owner of this head may still cause an effect. `no_effect` is accepted only at 0.
+pub fn owner_may_act_ms(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> u64 {
+    // R19: earlier attempts and a resolver's resend count too.
+    let by_others = head.grant().and_then(|grant| Some(at_the_latest(state, grant, head.terms.recovery?.sent_until?)));
+    let effect_ms = u64::from(effective(state, record).policy.effect_ms_max);
+    last_sent(state, head, now).max(by_others).map_or(0, |at| at.plus_ms(effect_ms).since_ms(now))
+}
+
+/// The last time at which the owner of this head may have sent something. None: nothing of it is in flight.
+pub(super) fn last_sent(state: &impl State, head: &Head, now: Time) -> Option<Time> {
+    let globals = state.globals();
+    // Whatever the backup says of a record, the lost cluster may have freed it and run it again.
+    let restored_at = restored_at(globals, head);
+    let last_sent = match Standing::of(Some(head), now, globals) {
+        Standing::Absent { .. } | Standing::Completed { .. } | Standing::Cancelled { .. } => return None,
+        Standing::InProgress { grant, .. } => grant.deadline,
+        Standing::Indeterminate { grant, since, tag, .. } => match tag {
+            ReasonTag::Owner if restored_at.is_none() => return None,
+            ReasonTag::Owner | ReasonTag::InFlight => since,
+            ReasonTag::LeaseLapsed => grant.deadline,
+            ReasonTag::Restored if grant.attempt == 0 && Feature::LostAttempts.is_on(globals) => grant.deadline,
+            ReasonTag::Restored if grant.attempt == 0 => since,
+            // The lease may have been renewed after the backup, up to the restore.
+            ReasonTag::Restored => grant.deadline.max(globals.doubt.map_or(since, |doubt| doubt.since)),
+        },
+    };
+    let last_sent = Some(last_sent).max(restored_at).max(lost_lease_end(globals, head))?;
+    Some(at_the_latest(state, head.grant()?, last_sent))
+}
+
+/// R21: when the lease of an owner in the lost cluster ends, if this head may have had one. Its lease is taken to be as
+/// long as this one's, and renewed just before the loss.
+fn lost_lease_end(globals: &Globals, head: &Head) -> Option<Time> {
+    let (doubt, grant) = (globals.doubt?, head.grant()?);
+    let may_be_lost = grant.attempt == 0 || grant.granted.position < doubt.first_position;
+    let lease_end = doubt.gap_end.unwrap_or(doubt.since).plus_ms(u64::from(grant.lease_ms));
+    (may_be_lost && Feature::LostAttempts.is_on(globals)).then_some(lease_end)
+}
+
+/// R27: the end of a lease, or a time within it, moved by what cluster time may have gained since the lease began.
+fn at_the_latest(state: &impl State, grant: &Grant, sent: Time) -> Time {
+    sent.plus_ms(Clocks::of(state).overcounted_ms(Time(sent.0.saturating_sub(grant.lease_ms.into()))))
+}

@@ -1,0 +1,51 @@
+//! The rules: what each command does to the [`State`].
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `claim`, `owner`, `late_report`, `cancel`, `reconcile`, `forget` | The commands on a record |
+//! | `cluster`, `tenant`, `policy`, `restore`, `token`, `sealing`, `rekey`, `reseal`, `closing` | The administrative commands |
+//! | `names`, `method`, `repeat`, `steps`, `quarantine`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
+//! | `change`, `index`, `history`, `reservation`, `renamed`, `search`, `labels`, `audit` | Writes |
+//! | `sweep`, `expiry` | What happens when a deadline passes |
+//! | `read`, `timeline`, `answers` | Reads and common answers |
+
+mod answers;
+pub mod audit;
+pub mod cancel;
+mod change;
+pub mod claim;
+pub mod clocks;
+pub mod closing;
+pub(crate) mod cluster;
+mod completion;
+pub(crate) mod expiry;
+pub mod forget;
+mod history;
+pub mod in_flight;
+pub(crate) mod index;
+mod labels;
+pub mod late_report;
+mod method;
+pub mod names;
+pub(crate) mod owner;
+pub mod policy;
+pub mod quarantine;
+mod quota;
+pub mod read;
+pub(crate) mod reconcile;
+pub(crate) mod rekey;
+mod renamed;
+pub mod repeat;
+pub mod reseal;
+mod reservation;
+pub mod restore;
+pub(crate) mod sealing;
+pub mod search;
+mod state;
+pub mod steps;
+pub(crate) mod sweep;
+pub(crate) mod tenant;
+pub mod timeline;
+pub mod token;
+
+pub use state::{State, unpacked};

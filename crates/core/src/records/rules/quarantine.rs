@@ -1,0 +1,93 @@
+//! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21).
+
+use super::{clocks::Clocks, renamed, state::State};
+use crate::{
+    id::Time,
+    records::data::{Feature, Globals, Head, ReasonTag, RecordRef, Request, Standing},
+};
+
+/// How far a request's time may be ahead of cluster time and still prove that it is new, ms. Replicas must agree on it.
+const AHEAD_MS_MAX: u64 = 5_000;
+
+/// The period whose writes may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The time of the last write that is certainly not lost, if that is known.
+    pub start: Option<Time>,
+    /// When the lost cluster had stopped.
+    pub end: Time,
+    /// A request that was created after this time is new. None: no time proves that.
+    pub new_after: Option<Time>,
+}
+
+impl Gap {
+    /// None outside a quarantine.
+    pub fn of(state: &impl State) -> Option<Self> {
+        let globals = state.globals();
+        let doubt = globals.doubt?;
+        let end = doubt.gap_end.unwrap_or(doubt.since);
+        let skew_ms = globals.formed.as_ref().map_or(0, |formed| u64::from(formed.limits.gap_skew_ms));
+        let takes_proof = doubt.gap_end.is_some() || Feature::LostAttempts.is_on(globals);
+        // R27: requests are dated by real clocks, and the gap's end may have been dated by a late one.
+        let new_after = end.plus_ms(skew_ms).plus_ms(Clocks::of(state).possible_lag_ms(doubt.since));
+        Some(Self { start: state.gap_start(), end, new_after: takes_proof.then_some(new_after) })
+    }
+}
+
+/// The gap, if it may hide an attempt at this claim's request.
+pub(super) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&Head>, now: Time) -> Option<Gap> {
+    let (globals, gap) = (state.globals(), Gap::of(state)?);
+    let cleared = match Standing::of(head, now, globals) {
+        Standing::Absent { trace } => trace.map(|head| head.cleared),
+        standing => standing.present().map(|(head, _)| head.cleared),
+    };
+    let is_known = cleared >= Some(globals.doubt?.first_position);
+    let created_at = request.claim.first_sent_at.into_iter().chain(request.options.created_at).min();
+    let ahead_ms = if Feature::LostAttempts.is_on(globals) { AHEAD_MS_MAX } else { 0 };
+    let latest = now.plus_ms(ahead_ms).plus_ms(Clocks::of(state).certain_lag_ms());
+    // R29: within its duplicate window, a new request may still repeat a lost one.
+    let windows = request.options.identities.all.iter().filter_map(|identity| identity.window_s);
+    let window_s = windows.max().filter(|_| Feature::OtherNames.is_on(globals)).unwrap_or(0);
+    let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after.plus_s(window_s) < at && at <= latest);
+    (!is_known && !is_new).then_some(gap)
+}
+
+/// Whether a record is indeterminate, and a restore may have lost what became of it.
+pub(super) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
+    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, head).is_some()
+}
+
+/// R29: whether a lost attempt may have run this record's request under another downstream key. Then neither a resend
+/// nor a look-up by the record's own key proves anything. `has_other_names` is what a retry says of the request.
+pub fn may_have_run_elsewhere(
+    state: &impl State,
+    record: &RecordRef,
+    head: &Head,
+    has_other_names: bool,
+    now: Time,
+) -> bool {
+    let globals = state.globals();
+    may_hide_writes(globals, head, now)
+        && Feature::OtherNames.is_on(globals)
+        && (has_other_names || head.terms.has_other_names || renamed::is_renamed(state, record, now))
+        && !planted!(OtherNameIgnored)
+}
+
+/// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore
+/// did not lapse by its owner's fault. A backup that doesn't tell its last write leaves the reason as it is.
+pub fn shown_reason(state: &impl State, head: &Head, now: Time) -> Option<ReasonTag> {
+    let globals = state.globals();
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return None };
+    let was_running = state.gap_start().is_some_and(|start| start < grant.deadline);
+    let is_restored = tag == ReasonTag::LeaseLapsed && grant.granted.position < globals.fence_floor && was_running;
+    Some(if is_restored { ReasonTag::Restored } else { tag })
+}
+
+/// During a quarantine: the time of the restore, if this head comes from the backup.
+pub(super) fn restored_at(globals: &Globals, head: &Head) -> Option<Time> {
+    let doubt = globals.doubt?;
+    let is_from_backup = head.grant()?.granted.position < doubt.first_position;
+    (is_from_backup && Feature::StrictQuarantine.is_on(globals)).then_some(doubt.since)
+}

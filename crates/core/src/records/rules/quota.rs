@@ -1,0 +1,101 @@
+//! Whether a claim fits into the quotas of its tenant and its operation.
+
+use std::sync::Arc;
+
+use super::{names, state::State, sweep};
+use crate::{
+    id::{KeyedHash, Time},
+    records::{
+        codec::size,
+        data::{Claim, Effective, Grant, Head, Moment, Quotas, Request, Standing},
+    },
+    refusal::{Code, Refusal},
+};
+
+/// Judges the quotas of a claim that would create a record; a sweep makes room first where it can. Returns the head as
+/// it is after that sweep.
+pub(super) fn admit(
+    state: &mut impl State,
+    request: &Request<'_>,
+    head: Option<Arc<Head>>,
+    policy: &Effective,
+    moment: Moment,
+) -> Result<Option<Arc<Head>>, Refusal> {
+    let absent = matches!(Standing::of(head.as_deref(), moment.at, state.globals()), Standing::Absent { .. });
+    if !absent {
+        return Ok(head);
+    }
+    let (Request { claim, options, .. }, mut head) = (request, head);
+    let levels = [(policy.tenant, None), (policy.operation, Some(claim.record.operation))];
+    if is_over_records(state, claim, head.as_deref(), &levels) {
+        sweep::sweep(state, moment.position, moment.at);
+        head = state.load(&claim.record);
+        if is_over_records(state, claim, head.as_deref(), &levels) {
+            return Err(over_quota("records_max"));
+        }
+    }
+    for (quotas, level) in levels {
+        if quotas.indeterminate_max.is_none() && quotas.bytes_max.is_none() {
+            continue;
+        }
+        let counters = state.counters(&claim.record.tenant, level);
+        if quotas.indeterminate_max.is_some_and(|max| counters.indeterminate >= max) {
+            return Err(over_quota("indeterminate_max"));
+        }
+        let own = head.as_deref().map_or(0, size::of_head);
+        let bytes = || {
+            let trace = head.as_deref().filter(|head| !Standing::of(Some(head), moment.at, state.globals()).is_gone());
+            let (names, fingerprints) = (&options.identities, &claim.fingerprints.keyed);
+            size::of_request(request, trace)
+                + names::bytes_to_reserve(state, names, &claim.record, fingerprints, level, moment.at)
+        };
+        if quotas.bytes_max.is_some_and(|max| (counters.bytes - own).saturating_add(bytes()) > max) {
+            return Err(over_quota("bytes_max"));
+        }
+    }
+    Ok(head)
+}
+
+/// Checks `bytes_max` for a claim that only reserves names. It gets no answer without them: its retry could run.
+pub(super) fn admit_link(
+    state: &impl State,
+    Request { claim, options, .. }: &Request<'_>,
+    grant: &Grant,
+    policy: &Effective,
+    now: Time,
+) -> Result<(), Refusal> {
+    for (quotas, level) in [(policy.tenant, None), (policy.operation, Some(claim.record.operation))] {
+        let Some(max) = quotas.bytes_max else { continue };
+        let free = max.saturating_sub(state.counters(&claim.record.tenant, level).bytes);
+        if names::bytes_to_reserve(state, &options.identities, &claim.record, &grant.fingerprints.keyed, level, now)
+            > free
+        {
+            return Err(over_quota("bytes_max"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a record more would be one too many, at either level. The record's own head, where it is past its evidence
+/// and not swept yet, makes room for itself.
+fn is_over_records(
+    state: &impl State,
+    claim: &Claim,
+    head: Option<&Head>,
+    levels: &[(Quotas, Option<KeyedHash>)],
+) -> bool {
+    let own = u64::from(head.is_some_and(|head| head.grant().is_some()));
+    levels.iter().any(|(quotas, level)| {
+        quotas.records_max.is_some_and(|max| state.counters(&claim.record.tenant, *level).records - own >= max)
+    })
+}
+
+/// `quota_exceeded`, naming the quota.
+pub(super) fn over_quota(quota: &'static str) -> Refusal {
+    let detail =
+        format!("{quota} of the tenant or operation is used up; raise it in the policy, or wait until records expire");
+    Refusal::new(Code::QuotaExceeded, detail).retry_after_ms(QUOTA_RETRY_AFTER_MS)
+}
+
+/// A quota frees up as records expire: no sooner than a client would look again.
+const QUOTA_RETRY_AFTER_MS: u64 = 10_000;

@@ -1,0 +1,62 @@
+//! Reads records as of a given time.
+//!
+//! A late report that waits in a record completes it as soon as the running attempt fails (R25). That can happen
+//! without a command, so it is derived here, and stored by the next command or sweep.
+
+use std::sync::Arc;
+
+use super::state::State;
+use crate::{
+    id::{Tenant, Time},
+    records::data::{Completed, Globals, Head, Holder, Moment, RecordRef, Standing, Stored},
+};
+
+/// A record's head as it reads at `now`.
+#[inline]
+pub fn head(state: &impl State, record: &RecordRef, now: Time) -> Option<Arc<Head>> {
+    Some(as_of(state.globals(), state.load(record)?, now))
+}
+
+/// A stored head as it reads at `now`.
+pub fn as_of(globals: &Globals, head: Arc<Head>, now: Time) -> Arc<Head> {
+    completed_by_time(globals, &head, now).map_or(head, Arc::new)
+}
+
+/// The head, completed by its waiting report because the running attempt has failed at `at`. None if no report waits.
+/// The report's windows start then.
+pub(super) fn completed_by_waiting(globals: &Globals, head: &Head, Moment { position, at }: Moment) -> Option<Head> {
+    let Stored::InProgress(grant) = &head.stored else { return None };
+    let done = head.terms.waiting.clone()?;
+    let waited_ms = at.since_ms(done.completed.at);
+    let done = Completed {
+        completed: Moment { position, at },
+        lapsed_at: grant.lapsed_by(at),
+        replay_until: done.replay_until.plus_ms(waited_ms),
+        evidence_until: done.evidence_until.plus_ms(waited_ms),
+        ..*done
+    };
+    Some(head.completed(globals, grant, done))
+}
+
+/// The same where the attempt has failed without a command, by a lapse or a restore. It then ends with its lease.
+pub(super) fn completed_by_time(globals: &Globals, head: &Head, now: Time) -> Option<Head> {
+    let Stored::InProgress(grant) = &head.stored else { return None };
+    let is_restored = globals.doubt.is_some_and(|doubt| grant.granted.position < doubt.first_position);
+    if now < grant.deadline && !is_restored {
+        return None;
+    }
+    completed_by_waiting(globals, head, Moment { position: head.version, at: grant.deadline })
+}
+
+/// The head of a record that a name is reserved for, if it still exists and is for the same request.
+pub(super) fn holder(state: &impl State, tenant: &Tenant, holder: &Holder, now: Time) -> Option<Arc<Head>> {
+    let head = head(state, &holder.name.within(tenant), now)?;
+    let (_, grant) = Standing::of(Some(&head), now, state.globals()).present()?;
+    holder.is_for(&grant.fingerprints).then_some(head)
+}
+
+/// The records that a head points to at `now`. There are none unless it is that of a reserved name.
+pub fn holders(state: &impl State, tenant: &Tenant, head: &Head, now: Time) -> Vec<(RecordRef, Arc<Head>)> {
+    let found = |one: &Holder| Some((one.name.within(tenant), holder(state, tenant, one, now)?));
+    head.holders().unwrap_or_default().iter().filter_map(found).collect()
+}

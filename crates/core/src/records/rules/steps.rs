@@ -1,0 +1,189 @@
+//! Requests whose effects are steps (R30 to R35).
+//!
+//! A step is an ordinary record that names its request, and the request lists its steps. The request itself has no
+//! effect, so it may run again at once. It is stored under `retry`, and is staged for as long as its list is empty.
+//!
+//! A step's claim passes `check_start` and ends with `enlist`. When a step is freed or its request finishes, `change`
+//! updates the other side.
+
+use std::sync::Arc;
+
+use super::{
+    answers::stale,
+    change::{amend, change},
+    quarantine::Gap,
+    read,
+    state::State,
+};
+use crate::{
+    id::{Tenant, Time},
+    records::data::{
+        Grant, Head, Moment, Name, RecordRef, STEPS_MAX, Standing, Started, StepOf, Steps, Stored, Terms, WHILE_OPEN,
+    },
+    refusal::{Code, Refusal},
+};
+
+/// Refuses a step that may not start.
+pub(super) fn check_start(state: &impl State, of: &StepOf, step: &RecordRef, now: Time) -> Result<(), Refusal> {
+    let steps = of_running_request(state, of, &step.tenant, now)?;
+    if steps.find(step).is_some() {
+        return Ok(());
+    }
+    // R33: the new step may be a substitute for the failed one, such as a charge at a second provider.
+    let has_failed = |other| {
+        let head = read::head(state, &other, now);
+        let standing = Standing::of(head.as_deref(), now, state.globals());
+        matches!(standing, Standing::Indeterminate { grant, .. } if grant.fence().0 > of.fence.0)
+    };
+    if steps.required(&step.tenant).any(has_failed) {
+        let detail = "a required step of this request has failed and may have taken effect, so no other step can \
+                          start; let its error propagate";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
+    if steps.started.len() >= STEPS_MAX {
+        return Err(Refusal::invalid(format!(
+            "a request may have at most {STEPS_MAX} steps; put several items into one step, or use an import"
+        )));
+    }
+    Ok(())
+}
+
+/// R30: the request's steps, if the claim comes from its running attempt.
+fn of_running_request(state: &impl State, of: &StepOf, tenant: &Tenant, now: Time) -> Result<Steps, Refusal> {
+    let head = read::head(state, &of.request.within(tenant), now);
+    let standing = Standing::of(head.as_deref(), now, state.globals());
+    let is_current = |grant: &Grant| grant.fence() == of.fence && of.fence.0 >= state.globals().fence_floor.0;
+    let request = match standing {
+        Standing::InProgress { head, grant, lapsed: false, .. }
+            if is_current(grant) || planted!(StaleOwnerStartsStep) =>
+        {
+            head
+        }
+        Standing::InProgress { grant, .. } | Standing::Indeterminate { grant, .. } if is_current(grant) => {
+            let detail = "the request's attempt has ended or lost its lease, so it can't start a step; retry the \
+                              request";
+            return Err(Refusal::new(Code::LeaseLapsed, detail));
+        }
+        _ => return Err(stale()),
+    };
+    request
+        .terms
+        .steps
+        .clone()
+        .ok_or_else(|| Refusal::invalid("step_of names a request that was not claimed with steps"))
+}
+
+/// Whether the running attempt already has this step. It is then the same request, whatever its fingerprints are.
+pub(super) fn is_listed(state: &impl State, of: &StepOf, step: &RecordRef, now: Time) -> bool {
+    of_running_request(state, of, &step.tenant, now).is_ok_and(|steps| steps.find(step).is_some())
+}
+
+/// Whether a record that exists under the step's name has yet to be listed, and can be.
+pub(super) fn must_adopt(state: &impl State, of: &StepOf, step: &RecordRef, now: Time) -> bool {
+    let steps = of_running_request(state, of, &step.tenant, now);
+    steps.is_ok_and(|steps| steps.find(step).is_none() && steps.started.len() < STEPS_MAX)
+}
+
+/// R35: the period in which an attempt at this step may have been lost. `head` is the step's.
+pub(super) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option<&Head>, now: Time) -> Option<Gap> {
+    let globals = state.globals();
+    let is_known =
+        !Standing::of(head, now, globals).is_gone() && head.is_some_and(|head| head.cleared >= globals.fence_floor);
+    let terms = state.load(&of.request.within(tenant))?.terms.clone();
+    let (quarantine, start) = (Gap::of(state), terms.recovery.map(|recovery| recovery.first_at));
+    let is_remembered = quarantine.is_some() || !planted!(LostStepsForgotten);
+    let gap = Gap { start, end: quarantine.map_or(now, |gap| gap.end), new_after: None };
+    (terms.steps.as_ref()?.is_incomplete && !is_known && is_remembered).then_some(gap)
+}
+
+/// Adds a step that may act to its request, which has begun from then on.
+pub(super) fn enlist(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
+    let request = of.request.within(&step.tenant);
+    let Some(old) = state.load(&request) else { return };
+    let Stored::InProgress(grant) = &old.stored else { return };
+    let entry = Started { name: Name::of(step), is_optional: of.is_optional };
+    let Some(mut steps) = old.terms.steps.clone().filter(|steps| !steps.started.contains(&entry)) else { return };
+    match steps.started.iter_mut().find(|one| one.name == entry.name) {
+        Some(known) => *known = entry,
+        None => steps.started.push(entry),
+    }
+    let grant = Grant { begun: grant.begun.or(Some(moment)), ..(**grant).clone() };
+    let mut new = old.moved_to(moment.position, Stored::InProgress(grant.into()));
+    new.terms.edit(|terms| terms.steps = Some(steps));
+    change(state, &request, Some(&old), Some(new), moment.at);
+}
+
+/// Makes a record that exists a step of this request: one from before steps, or one that a late report has recorded.
+pub(super) fn adopt(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
+    amend(state, step, moment.at, |head| {
+        head.terms.edit(|terms| terms.step_of = Some(of.request));
+        head.edit_completion(|done| {
+            if done.forgotten.is_none() && moment.at < done.replay_until {
+                (done.replay_until, done.evidence_until) = (WHILE_OPEN, WHILE_OPEN);
+            }
+        });
+    });
+    enlist(state, of, step, moment);
+}
+
+/// Whether a step of a request is known to have acted. The request was then never freed, so it can't have run under
+/// another name.
+pub(super) fn has_finished_one(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> bool {
+    request.steps.iter().flat_map(|steps| &steps.started).any(|one| {
+        let head = read::head(state, &one.name.within(tenant), now);
+        matches!(
+            Standing::of(head.as_deref(), now, state.globals()),
+            Standing::Completed { .. } | Standing::Cancelled { .. }
+        )
+    })
+}
+
+/// R34: refuses the request's outcome while a required step is open.
+pub(super) fn check_finished(state: &impl State, tenant: &Tenant, steps: &Steps, now: Time) -> Result<(), Refusal> {
+    let is_open = |step| Standing::of(read::head(state, &step, now).as_deref(), now, state.globals()).is_open();
+    if steps.required(tenant).any(is_open) && !planted!(OpenStepIgnored) {
+        let detail = "a required step of this request has no result yet; run the request again, or resolve that \
+                          step first";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
+    Ok(())
+}
+
+/// The request of a step, while it is open.
+fn open_request(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> Option<Arc<Head>> {
+    let request = state.load(&terms.step_of?.within(&step.tenant))?;
+    Standing::of(Some(&request), now, state.globals()).is_open().then_some(request)
+}
+
+fn entry_in(request: &Head, step: &RecordRef) -> Option<Started> {
+    request.terms.steps.as_ref()?.find(step).copied()
+}
+
+/// Whether a record is a step of a request that is open.
+pub(super) fn is_needed(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    open_request(state, step, terms, now).is_some_and(|request| entry_in(&request, step).is_some())
+}
+
+/// R34: whether a step is still wanted and has only been released, so that running it repeats nothing, even under `hold`.
+/// A release from a backup doesn't count, because the lost cluster may have run the step afterwards.
+pub(super) fn awaits_first_run(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
+    head.terms.recovery.is_some_and(|recovery| !recovery.may_have_acted())
+        && head.grant().is_some_and(|grant| grant.granted.position >= state.globals().fence_floor)
+        && is_needed(state, step, &head.terms, now)
+}
+
+/// Whether a record is a step that its request may finish without.
+pub(super) fn is_optional(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    match open_request(state, step, terms, now) {
+        Some(request) => entry_in(&request, step).is_some_and(|one| one.is_optional),
+        // A request that has finished left only optional steps open.
+        None => terms.step_of.is_some(),
+    }
+}
+
+/// Whether a record is an optional step that no attempt would run again. Freeing it would silently lose its effect.
+pub fn is_passed_over(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    let request = open_request(state, step, terms, now);
+    let awaits_retry = matches!(Standing::of(request.as_deref(), now, state.globals()), Standing::Indeterminate { .. });
+    !awaits_retry && is_optional(state, step, terms, now)
+}
