@@ -90,6 +90,7 @@ fn pack_claim(request: Request<'_>, report: Option<Box<LostReport>>, by: Option<
     entry::Command::Claim(claim.into())
 }
 
+#[inline]
 fn unpack_claim(claim: &Claim) -> Command<'_> {
     let logged_bytes = claim.labels.as_ref().map_or(0, Sealed::len);
     let Some((Extension::Claim(options, report, by), labels)) = claim.labels.as_ref().and_then(slot::split) else {
@@ -112,6 +113,7 @@ fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Co
     entry::Command::Owner(owner.into())
 }
 
+#[inline]
 fn unpack_owner(owner: &OwnerCommand) -> Command<'_> {
     let (option, actor) = match slot::split(&owner.actor) {
         Some((Extension::Ended, Some(actor))) => (OwnerOption::Ended, actor),

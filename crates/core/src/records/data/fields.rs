@@ -1,5 +1,7 @@
 //! The values that commands and records share. The state machine sees hashes, lengths and times, never a caller's text.
 
+use std::cmp::Ordering;
+
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
@@ -48,7 +50,7 @@ impl std::fmt::Debug for Wrapped {
 }
 
 /// Where a record stands in the replicated state: its tenant and keyed hashes, never its name. Ordered as its key.
-#[derive(Clone, Debug, Eq, PartialOrd, Ord, Encode, Decode)]
+#[derive(Clone, Debug, Eq, Encode, Decode)]
 pub struct RecordRef {
     /// The tenant, in clear.
     pub tenant: Tenant,
@@ -62,6 +64,26 @@ pub struct RecordRef {
 impl PartialEq for RecordRef {
     fn eq(&self, other: &Self) -> bool {
         self.record == other.record && self.operation == other.operation && self.tenant == other.tenant
+    }
+}
+
+// The order of the fields. Most comparisons are within one operation, and equality is cheaper to test than order.
+impl Ord for RecordRef {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.tenant.cmp(&other.tenant).then_with(|| {
+            if self.operation == other.operation {
+                self.record.cmp(&other.record)
+            } else {
+                self.operation.cmp(&other.operation)
+            }
+        })
+    }
+}
+
+impl PartialOrd for RecordRef {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

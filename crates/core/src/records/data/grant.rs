@@ -68,6 +68,7 @@ impl Grant {
     }
 
     /// The grant as a finished record keeps it: without its lease terms, and with shortened digests.
+    #[inline]
     pub(crate) fn compacted(&self) -> Self {
         let mut grant = Self {
             lease_ms: 0,

@@ -57,6 +57,7 @@ pub struct Indeterminate {
 
 impl Indeterminate {
     /// Without a reason from the owner, and before anyone has investigated.
+    #[inline]
     pub(crate) fn new(since: Time, tag: ReasonTag) -> Self {
         Self { since, tag, reason: None, check_again_at: None, investigation: None }
     }
@@ -96,6 +97,7 @@ pub enum Stored {
 
 impl Stored {
     /// A completed record in the compact form.
+    #[inline]
     pub(crate) fn compact(grant: &Grant, done: Completed) -> Self {
         Self::Completed(Arc::new(grant.compacted()), Box::new(Completed { digest: shortened(done.digest), ..done }))
     }
@@ -146,6 +148,7 @@ pub struct Head {
 
 impl Head {
     /// A head without a history or terms.
+    #[inline]
     pub(crate) fn new(id: Sealed, version: Position, cleared: Position, stored: Stored) -> Self {
         Self {
             id,
@@ -160,12 +163,14 @@ impl Head {
     }
 
     /// The same record in another state, visibly changed at `version`.
+    #[inline]
     pub(crate) fn moved_to(&self, version: Position, stored: Stored) -> Self {
         let terms = if stored.grant().is_some() { self.terms.clone() } else { SharedTerms::default() };
         Self { id: self.id.clone(), version, resolves: self.resolves.clone(), stored, terms, ..*self }
     }
 
     /// The same record once it is completed, in the form of the feature level. `grant` is its own.
+    #[inline]
     pub(crate) fn completed(&self, globals: &Globals, grant: &Arc<Grant>, done: Completed) -> Self {
         let version = done.completed.position;
         if !Feature::Tombstones.is_on(globals) {
@@ -228,6 +233,7 @@ impl Head {
     }
 
     /// When the lease ran out, if it did while the record was owned. A lapse that was once shown stays in the history.
+    #[inline]
     pub(crate) fn lapsed_at(&self, now: Time) -> Option<Time> {
         match &self.stored {
             Stored::InProgress(grant) => grant.lapsed_by(now),

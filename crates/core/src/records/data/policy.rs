@@ -318,6 +318,7 @@ pub struct Quotas {
 
 impl Effective {
     /// The policy of an operation, from the default and both levels.
+    #[inline]
     pub fn of(default: &Policy, tenant: Option<&PolicyLevel>, operation: Option<&PolicyLevel>) -> Self {
         let base = tenant.map_or_else(|| default.clone(), |level| default.under(&level.overrides));
         let tenant_quotas = Quotas {
@@ -337,7 +338,7 @@ impl Effective {
             Some((None, _)) | None => level.raised,
         });
         let raised = [operation.and_then(|level| level.raised), inherited];
-        let policy = operation.map_or_else(|| base.clone(), |level| base.under(&level.overrides));
+        let policy = if let Some(level) = operation { base.under(&level.overrides) } else { base };
         Self { policy, tenant: tenant_quotas, operation: operation_quotas, raised }
     }
 

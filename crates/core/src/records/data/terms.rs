@@ -81,6 +81,7 @@ impl SharedTerms {
     }
 
     /// The terms without what only an open record needs.
+    #[inline]
     pub(crate) fn finished(&self) -> Self {
         let Some(open) = &self.0 else { return Self(None) };
         Self::from(Terms {
