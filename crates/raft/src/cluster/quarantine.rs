@@ -57,13 +57,19 @@ impl Options {
         Ok(at)
     }
 
-    /// Removes all but the newest so many of what was put aside.
+    /// Keeps the newest `kept_max` directories that hold a log, and as many that don't. Each retry of a replacement
+    /// makes one without a log, which must not push out the one with the data.
     pub(crate) fn remove_quarantines(&self, kept_max: usize) -> Result<(), DiskError> {
-        let all = self.quarantines()?;
-        for at in &all[..all.len().saturating_sub(kept_max)] {
+        let (mut with_log, mut without_log) = (0, 0);
+        for at in self.quarantines()?.into_iter().rev() {
             let dir = self.dir.join(format!("{PREFIX}{at}"));
-            self.disk.remove_dir_all(&dir)?;
-            tracing::info!(dir = %dir.display(), "removed an old quarantine directory");
+            let has_log = self.disk.dirs(&dir)?.iter().any(|name| name == "wal");
+            let seen = if has_log { &mut with_log } else { &mut without_log };
+            *seen += 1;
+            if *seen > kept_max {
+                self.disk.remove_dir_all(&dir)?;
+                tracing::info!(dir = %dir.display(), "removed an old quarantine directory");
+            }
         }
         Ok(())
     }

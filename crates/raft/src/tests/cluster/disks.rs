@@ -352,10 +352,15 @@ async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() 
     wait_long(|| (cluster.node(1).status().role == RoleWord::WaitingForReplace).then_some(())).await;
     assert_eq!(cluster.node(1).propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
     assert_eq!(cluster.node(1).read_barrier().await.unwrap_err().code, Code::Unavailable);
+    // Earlier tries of the replacement get this far before they time out.
+    for _ in 0..=semel_core::limits::QUARANTINES_KEPT {
+        cluster.node(1).shared.put_aside_for(ClusterId([2; 16]), DiskId::default()).await.unwrap();
+    }
     done(|| cluster.node(id).replace(1, None, true, BY, AT_MOST)).await;
     wait_long(|| (cluster.node(1).status().cluster_id == Some(ClusterId([2; 16]))).then_some(())).await;
     cluster.claim(2).await;
     cluster.agree().await;
+    wait_long(|| cluster.node(1).shared.standing.lock().is_tidy.then_some(())).await;
     assert!(cluster.quarantines(1));
 }
 
