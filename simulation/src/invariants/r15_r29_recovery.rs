@@ -10,7 +10,7 @@ use semel_core::{
             self,
             packed::{Answer, Applied, ClaimAnswer, Command},
         },
-        data::{self, OnFailure, OwnerAction, Patch, RecordRef, Recovery, StateWord},
+        data::{self, OnFailure, OwnerAction, Patch, RecordRef, StateWord},
     },
     refusal::Code,
 };

@@ -435,7 +435,7 @@ fn has_run(replica: &Replica<impl Log>, name: &Target) -> bool {
     heads.any(|head| is_request(&head))
 }
 
-/// Whether a head is that of a request that nobody has tried to cancel.
+/// Whether a head is that of a request that no cancellation has made or marked.
 fn is_request(head: &Head) -> bool {
     head.grant().is_some() && !head.terms.is_barred
 }

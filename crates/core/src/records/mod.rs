@@ -5,6 +5,9 @@
 //! is gone, but the key is remembered) or cancelled. Every replica must reach the same state from the same log, so
 //! nothing in this folder does I/O, reads a clock, draws randomness, or can fail.
 //!
+//! A record is stored as a **head**, beside its history rows. The head holds the state, the **grant** (the lease of the
+//! latest attempt) and the **terms** (what is carried from one attempt to the next, such as its steps).
+//!
 //! | Layer | Job |
 //! | --- | --- |
 //! | [`data`] | Typed commands, records and answers, and the table of [features](data::Feature) by level |

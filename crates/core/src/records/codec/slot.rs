@@ -32,7 +32,6 @@ const RESOLVER: u8 = 4;
 const POLICY: u8 = 5;
 const RESERVATION_OF_LEVEL_5: u8 = 6;
 const GAP_START: u8 = 7;
-/// This is the first tag of level 6.
 const CLAIM: u8 = 8;
 const TERMS: u8 = 9;
 const RESERVATION: u8 = 10;
@@ -87,7 +86,12 @@ pub(crate) fn split(field: &Sealed) -> Option<(Extension<'static>, Option<Sealed
 
 /// The feature level that can read an extended field, by the tag that follows its version byte.
 pub(super) fn level(field: &Sealed) -> Option<u32> {
-    is_extended(field).then(|| if field.bytes.0.get(1) >= Some(&CLAIM) { 6 } else { 5 })
+    is_extended(field).then(|| match field.bytes.0.get(1).copied().unwrap_or_default() {
+        ..=GAP_START => 5,
+        CLAIM..=LABELS => 6,
+        // A tag without a level never enters the log.
+        _ => u32::MAX,
+    })
 }
 
 impl Encode for Extension<'_> {

@@ -38,6 +38,7 @@ features! {
 
     4 Tombstones        "R14: completed records are compact, and lose their outcome after the replay window."
     4 StrictQuarantine  "A backup's open records stay held after a quarantine, and a cluster can quarantine itself."
+    4 ZstdSnapshots     "Snapshots and backups are compressed."
 
     5 Recovery          "R15 to R20 and R22 to R24: `on_failure`, services, kept requests and former names."
     5 LostAttempts      "R21: a quarantine knows its gap, and an unknown key counts as an attempt within it."

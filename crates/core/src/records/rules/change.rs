@@ -1,4 +1,4 @@
-//! The one way to change a record. It also updates what depends on that record: its entries in the search index, and
+//! Changes a record for a command, and updates what depends on that record: its entries in the search index, and
 //! its request or its steps.
 
 use std::sync::Arc;

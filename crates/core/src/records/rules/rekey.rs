@@ -205,7 +205,27 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
             Some(token) => admit(state, token.tenant.as_ref(), [&revoked.actor, &revoked.reason]),
             None => Ok(()),
         },
-        _ => Ok(()),
+        // These bring no field of a tenant, except `Resealed`, which checks its own.
+        Command::Restored(..)
+        | Command::DoubtEnded(_)
+        | Command::ClocksRead(_)
+        | Command::Init(_)
+        | Command::SealedInit(_)
+        | Command::TenantOpened(_)
+        | Command::SealedTenantOpened(_)
+        | Command::TenantClosed(_)
+        | Command::TenantKeysDestroyed(_)
+        | Command::NodeRetired(_)
+        | Command::FeatureRaised(_)
+        | Command::WritesEnded(_)
+        | Command::Noted(_)
+        | Command::TokensDropped(_)
+        | Command::SealingEnabled(_)
+        | Command::KeyRotated(_)
+        | Command::RootsRewrapped(_)
+        | Command::DataKeyAdded(_)
+        | Command::Resealed(_)
+        | Command::DataKeyRemoved(_) => Ok(()),
     }
 }
 

@@ -3,12 +3,13 @@
 use std::io;
 
 use bytes::Bytes;
-use semel_core::{limits::SNAPSHOT_FRAME_BYTES_MAX, records::data::Globals};
+use semel_core::{
+    limits::SNAPSHOT_FRAME_BYTES_MAX,
+    records::data::{Feature, Globals},
+};
 
 use super::format::{self, Damage, FrameKind};
 
-/// From this feature level on, every node reads version 2.
-const FEATURE_LEVEL: u32 = 4;
 /// Most of what remains after the fastest level is hashes.
 const ZSTD_LEVEL: i32 = 1;
 
@@ -24,8 +25,7 @@ pub enum Encoding {
 impl Encoding {
     /// The newest version that all nodes of this cluster can read.
     pub fn for_state(globals: &Globals) -> Self {
-        let level = globals.formed.as_ref().map_or(0, |formed| formed.feature_level);
-        if level >= FEATURE_LEVEL { Self::Zstd } else { Self::Plain }
+        if Feature::ZstdSnapshots.is_on(globals) { Self::Zstd } else { Self::Plain }
     }
 
     pub(super) fn from_version(version: u16) -> Option<Self> {
