@@ -80,7 +80,7 @@ tagged_values! {
 }
 
 tagged_values! {
-    /// What somebody with a token asks for. Tags and values are those of [`Command`].
+    /// A command that a token can authorize. Tags and values are those of [`Command`].
     CallerCommand {
         /// Changes a policy.
         PolicySet(Box<PolicySet>) = 3,

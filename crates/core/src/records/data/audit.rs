@@ -76,7 +76,7 @@ tagged_words! {
         TenantKeysDestroyed = 23 "tenant_keys_destroyed",
         /// Calls without a good credential were turned away.
         AuthenticationRefused = 30 "authentication_refused",
-        /// Somebody signed in to the console.
+        /// A console sign-in.
         ConsoleSignedIn = 31 "console_signed_in",
     }
 }

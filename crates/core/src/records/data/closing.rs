@@ -27,7 +27,7 @@ pub struct TenantClosed {
     pub tenant: Tenant,
     /// The request, for repeats.
     pub request_id: Uuid,
-    /// Whoever asks knows that older copies of what was never sealed stay readable.
+    /// The caller accepts that logs and backups from before encryption stay readable.
     pub older_copies_stay: bool,
     /// Who, sealed by the cluster's key.
     pub actor: Sealed,

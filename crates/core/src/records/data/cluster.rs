@@ -113,7 +113,7 @@ tagged_words! {
         BackupMade = 6 "backup_made",
         /// Calls without a good credential were turned away.
         AuthenticationRefused = 7 "authentication_refused",
-        /// Somebody signed in to the console.
+        /// A console sign-in.
         ConsoleSignedIn = 8 "console_signed_in",
     }
 }

@@ -145,7 +145,7 @@ macro_rules! tagged_words {
 pub(super) use tagged_words;
 
 /// An enum whose variants each hold one value, with explicit one-byte tags. With `prefix TAGS in CHOOSE`, a value gets
-/// the tag that `CHOOSE` returns for it in front of its own.
+/// the tag that `CHOOSE` returns as a prefix.
 macro_rules! tagged_values {
     ($(#[$doc:meta])* $Name:ident { $($(#[$vdoc:meta])* $Variant:ident($Value:ty) = $tag:literal,)* }
      $(prefix $prefixes:pat in $choose:path)?) => {

@@ -115,7 +115,7 @@ impl Fingerprints {
 tagged_words! {
     /// What becomes of a begun claim whose lease ran out.
     LapseRule {
-        /// It is indeterminate until somebody reconciles it.
+        /// It is indeterminate until it is resolved.
         Hold = 1 "hold",
         /// The next claim takes over with a higher fence and runs the effect again, so a repeat must be harmless. A fence
         /// check does not make it so: if the owner commits and then crashes, the next fence passes the check too.

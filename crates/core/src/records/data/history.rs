@@ -20,7 +20,7 @@ tagged_words! {
         Released = 3 "released",
         /// The owner did not know.
         Suspended = 4 "suspended",
-        /// Somebody came with a fence that was not the current one.
+        /// A command carried a stale fence.
         StaleFence = 5 "stale_fence",
         /// A reconciler took hold.
         Investigated = 6 "investigated",
