@@ -48,6 +48,8 @@ class ConnectionPoolTest {
 
     private final ExecutorService callers = Background.cachedPool();
     private final List<Socket> accepted = new ArrayList<>();
+    /** Keeps the TLS sockets reachable, because Java 17 closes one when it is garbage collected. */
+    private final List<SSLSocket> secured = new ArrayList<>();
     private final ServerSocket server;
     private ConnectionPool pool = new ConnectionPool(tls, null);
 
@@ -181,8 +183,10 @@ class ConnectionPoolTest {
         return scheme.equals("https") ? secure(socket, tls) : socket;
     }
 
-    private static SSLSocket secure(Socket socket, SSLContext context) throws IOException {
-        return (SSLSocket) context.getSocketFactory().createSocket(socket, null, true);
+    private SSLSocket secure(Socket socket, SSLContext context) throws IOException {
+        SSLSocket layered = (SSLSocket) context.getSocketFactory().createSocket(socket, null, true);
+        secured.add(layered);
+        return layered;
     }
 
     private static SSLContext context(Path directory, String name) {
