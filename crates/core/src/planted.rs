@@ -138,6 +138,17 @@ bugs! {
     HeldStepIgnored = "held_step_ignored": "A request runs again while a required step is running or held.";
     OpenStepIgnored = "open_step_ignored": "A response is recorded while a required step is open.";
     LostStepsForgotten = "lost_steps_forgotten": "After a quarantine, a step that the restore may have lost runs as new.";
+    StatusOfOtherUser = "status_of_other_user": "Status and cancel follow a name to another user's record.";
+    KeyCaseMatters = "key_case_matters": "A cancellation misses a UUID that was sent in upper case.";
+    LabelTakenForKey = "label_taken_for_key": "An order number is cancelled as if it were a key.";
+    DuplicateUncancelled = "duplicate_uncancelled": "A known duplicate runs after the first key is cancelled.";
+    LateRefusalRecorded = "late_refusal_recorded": "An attempt's refusal is recorded after a later one has acted.";
+    SuccessAfterVerdictDropped = "success_after_verdict_dropped": "A success after a wrong `no_effect` is refused.";
+    RestoreClockTrusted = "restore_clock_trusted": "A restore dates its gap by a clock that is behind the backup.";
+    FullNameForgets = "full_name_forgets": "A name that too many records reserve forgets the oldest.";
+    LateStepUnlisted = "late_step_unlisted": "A step's late success is recorded without its request.";
+    UnknownReceiptIgnored = "unknown_receipt_ignored": "A receipt that the store doesn't know proves nothing.";
+    ReceiptsTrustedUnasked = "receipts_trusted_unasked": "A missing receipt counts without the operator's statement.";
 }
 
 #[cfg(feature = "planted")]

@@ -6,7 +6,7 @@ use semel_core::{
     id::RecordId,
     records::{
         data::{Feature, Identity, OnFailure},
-        rules::{State, read},
+        rules::State,
     },
     refusal::Refusal,
 };
@@ -123,21 +123,6 @@ impl<L: Log> Replica<L> {
         Box::pin(self.log.barrier()).await?;
         let is_restored = self.records.read().globals().doubt.is_some();
         if is_restored { Box::pin(self.supports(Feature::NameOwners)).await } else { Ok(has_level()) }
-    }
-
-    /// The record that this name is reserved for, as far as this node knows, if there is one, it is the same user's, and
-    /// the caller may use it.
-    pub(super) fn reserved_for(&self, caller: &Caller, target: &Target) -> Result<Option<Target>, Refusal> {
-        let state = self.records.read();
-        let Some(reserved) = state.load(&target.record).filter(|head| head.holders().is_some()) else {
-            return Ok(None);
-        };
-        let holders = read::holders(&*state, &target.record.tenant, &reserved, state.globals().time);
-        drop(state);
-        let [(record, head)] = &holders[..] else { return Ok(None) };
-        let id = target.names.opened_id(record, &head.id)?;
-        let is_other_user = User::named(target.id.principal.as_str()).is_other(id.principal.as_str());
-        Ok((caller.allows(&id.operation) && !is_other_user).then(|| Target::under(target.names.clone(), id)))
     }
 }
 

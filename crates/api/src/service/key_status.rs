@@ -3,15 +3,14 @@
 //! The caller names the key as its application knows it. The proxy and the middleware store a folded path and a hashed
 //! principal, so those spellings are derived here and count too.
 
-use std::collections::BTreeMap;
-
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
+    planted,
     records::{
         codec,
-        data::{Cancellation, Command, Feature, Head, Identity, RecordRef, StateWord},
-        rules::{State, cancel::Fate, read::holders},
+        data::{Cancellation, Command, Feature, Identity, Standing, StateWord},
+        rules::{State, cancel::Fate},
     },
     refusal::{Code, Refusal},
     routes,
@@ -22,17 +21,15 @@ use super::{
     Log,
     answer::Record,
     draft::Draft,
-    lookup, misspelling, read,
+    read,
     recovery::ClaimRecovery,
     replica::{Passed, Replica, Target},
     request::{ClaimRequest, Labels, Statement},
+    resolution::is_cancellation,
     users::hash,
-    webhooks,
+    wrong_names::{Sample, Unused, as_guest, check_not_a_pattern, route},
 };
-use crate::{
-    admission::work,
-    auth::{Caller, Method},
-};
+use crate::auth::{Caller, Method};
 
 /// The most former operations of one request.
 pub const FORMERLY_MAX: usize = 4;
@@ -40,12 +37,6 @@ pub const FORMERLY_MAX: usize = 4;
 pub const CANCELLED: &str = "cancelled";
 /// How often a call starts again because the key's record has changed under it.
 const TRIES_MAX: u32 = 8;
-/// Records of an operation that show whether its keys have principals.
-const SAMPLE_RECORDS: usize = 128;
-/// Names of an operation without records that show where its requests are stored.
-const SAMPLE_POINTERS: usize = 8;
-/// Other routes that stand in for one without records.
-const SAMPLE_ROUTES: usize = 4;
 /// No request has this digest, which a cancelled record stores as its fingerprint.
 pub(crate) const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
 
@@ -87,21 +78,6 @@ pub struct StatusAnswer {
     pub index: Position,
 }
 
-/// The method and path of an operation that is written like a route.
-fn route(operation: &str) -> Option<(&str, &str)> {
-    let (method, target) = operation.split_once(' ')?;
-    let is_route = target.starts_with('/') && method.bytes().all(|byte| byte.is_ascii_alphabetic());
-    is_route.then(|| (method, target.split('?').next().unwrap_or(target)))
-}
-
-fn is_pattern(path: &str) -> bool {
-    path.contains(['{', '<']) || path.contains("/:")
-}
-
-fn as_guest(id: &RecordId) -> RecordId {
-    RecordId { principal: Principal::parse("").expect("a principal may be empty"), ..id.clone() }
-}
-
 impl KeyRequest {
     /// Every name of the key, the one that was given first.
     fn names(&self, tenant: &Tenant) -> Result<Vec<RecordId>, Refusal> {
@@ -120,11 +96,14 @@ impl KeyRequest {
         let principals: Vec<_> = principals.iter().flatten().filter_map(|text| Principal::parse(text).ok()).collect();
         // An Idempotency-Key header may have quotes, which are not part of the key.
         let bare = self.key.as_str().strip_prefix('"').and_then(|rest| Key::parse(rest.strip_suffix('"')?).ok());
-        // Some tools show a UUID in upper case.
-        let lower = self.key.as_str().to_ascii_lowercase();
-        let lower = Uuid::parse_hyphenated(&lower).and_then(|_| Key::parse(&lower).ok());
+        // Some tools send or show a UUID in upper case.
+        let uuid = Uuid::parse_hyphenated(&bare.as_ref().unwrap_or(&self.key).as_str().to_ascii_lowercase());
+        let cases = uuid
+            .filter(|_| !planted!(KeyCaseMatters))
+            .map(|uuid| [uuid.hyphenated(), uuid.hyphenated().to_ascii_uppercase()]);
+        let cases: Vec<_> = cases.iter().flatten().filter_map(|text| Key::parse(text).ok()).collect();
         let mut names = Vec::new();
-        for key in std::iter::once(&self.key).chain(&bare).chain(&lower) {
+        for key in std::iter::once(&self.key).chain(&bare).chain(&cases) {
             for (operation, principal) in operations.iter().flat_map(|op| principals.iter().map(move |one| (op, one))) {
                 let (tenant, operation, principal) = (tenant.clone(), operation.clone(), principal.clone());
                 let name = RecordId { tenant, principal, operation, key: key.clone() };
@@ -137,37 +116,11 @@ impl KeyRequest {
     }
 }
 
-/// What some records of a key's operations look like.
-#[derive(Clone, Copy, Default)]
-struct Sample {
-    sampled: usize,
-    with_principal: usize,
-    of_webhooks: usize,
-    steps: usize,
-}
-
-impl Sample {
-    fn of(replica: &Replica<impl Log>, names: &[Target]) -> Result<Self, Refusal> {
-        let operations: BTreeMap<_, _> = names.iter().map(|one| (one.record.operation, one)).collect();
-        let mut sample = Self::default();
-        for (operation, Target { names, record, .. }) in operations {
-            let heads = replica.records.read().scan_heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
-            for (other, head) in heads.iter().filter(|(_, head)| is_request(head)) {
-                let id = names.opened_id(other, &head.id)?;
-                sample.sampled += 1;
-                sample.with_principal += usize::from(!id.principal.as_str().is_empty());
-                sample.steps += usize::from(head.terms.step_of.is_some());
-                sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
-            }
-        }
-        Ok(sample)
-    }
-}
-
 /// A key under all of its names.
 struct Named<'a, L> {
     replica: &'a Replica<L>,
     caller: &'a Caller,
+    request: &'a KeyRequest,
     /// Never empty.
     names: Vec<Target>,
     /// The claim that carries the names.
@@ -180,7 +133,7 @@ impl<'a, L: Log> Named<'a, L> {
     async fn of(
         replica: &'a Replica<L>,
         caller: &'a Caller,
-        request: &KeyRequest,
+        request: &'a KeyRequest,
         (method, opens): (Method, bool),
     ) -> Result<Option<Self>, Refusal> {
         caller.permit(method)?;
@@ -202,7 +155,7 @@ impl<'a, L: Log> Named<'a, L> {
             }
         }
         let sample = Sample::of(replica, &names)?;
-        if sample.sampled > 0 && sample.with_principal == 0 {
+        if sample.has_only_guests() {
             // The route may have no principals at all, so a late request could come without this one.
             for id in names.iter().map(|one| as_guest(&one.id)).collect::<Vec<_>>() {
                 if names.iter().all(|known| known.id != id) {
@@ -225,30 +178,62 @@ impl<'a, L: Log> Named<'a, L> {
             ttl_ms: None,
             recovery: ClaimRecovery::default(),
         };
-        Ok(Some(Self { replica, caller, names, claim, sample }))
+        Ok(Some(Self { replica, caller, request, names, claim, sample }))
     }
 
-    async fn draft(&self) -> Result<Draft<'_>, Refusal> {
-        let all = self.names.iter().map(|target| Identity::current(&target.record)).collect();
-        let created_at = self.replica.created_at(&self.names[0].record, &self.claim).await?;
-        Ok(Draft::of(&self.names[0], all, &self.claim, None, created_at))
+    fn unused(&self) -> Unused<'_, L> {
+        let Self { replica, caller, request, sample, .. } = *self;
+        let (operation, principal) = (&request.operations[0], request.principal.as_deref());
+        Unused { replica, caller, names: &self.names, operation, principal, sample }
+    }
+
+    /// R39: the names that are not another user's, and then the records that they lead to. Never empty.
+    fn own_names(&self) -> Result<Vec<Target>, Refusal> {
+        let (mut names, mut holders) = (Vec::new(), Vec::new());
+        for name in &self.names {
+            let found = self.replica.resolve_name(self.request.principal.as_deref().unwrap_or_default(), name)?;
+            names.extend((!found.has_others || planted!(StatusOfOtherUser)).then(|| name.clone()));
+            holders.extend(found.holders);
+        }
+        let has_record = |name: &Target| {
+            let state = self.replica.records.read();
+            Standing::of(state.load(&name.record).as_deref(), state.globals().time, state.globals()).present().is_some()
+        };
+        // The caller may have meant that user, so "nothing has happened" could be false.
+        if names.len() < self.names.len() && holders.is_empty() && !names.iter().any(has_record) {
+            return Err(Refusal::invalid("this key belongs to another principal; give the id of the user who sent it"));
+        }
+        for holder in holders {
+            if names.iter().all(|known| known.id != holder.id) {
+                names.push(holder);
+            }
+        }
+        Ok(names)
+    }
+
+    async fn draft(&self, names: &[Target]) -> Result<Draft<'_>, Refusal> {
+        let all = names.iter().map(|target| Identity::current(&target.record)).collect();
+        let created_at = self.replica.created_at(&names[0].record, &self.claim).await?;
+        Ok(Draft::of(&names[0], all, &self.claim, None, created_at))
     }
 
     /// Reads the key, and whether a cancellation would change anything. None if its record changed meanwhile.
     async fn read(&self) -> Result<Option<(StatusAnswer, bool)>, Refusal> {
-        let (replica, draft, mut passed) = (self.replica, self.draft().await?, Passed::default());
+        let (replica, mut passed) = (self.replica, Passed::default());
         for name in &self.names {
             replica.settle(&name.record, &mut passed).await?;
             replica.wait_for_late_report(&name.record).await?;
         }
+        let names = self.own_names()?;
+        let draft = self.draft(&names).await?;
         let look = || {
             let state = replica.records.read();
             (draft.fate(&*state), draft.would_cancel(&*state), state.globals().position)
         };
         let (fate, may_change, index) = look();
         let holder = match &fate {
-            Fate::Unknown | Fate::Lost => {
-                let state = if fate == Fate::Lost { KeyState::Indeterminate } else { KeyState::NotStarted };
+            Fate::Unknown | Fate::Lost | Fate::Crowded => {
+                let state = if fate == Fate::Unknown { KeyState::NotStarted } else { KeyState::Indeterminate };
                 return Ok(Some((StatusAnswer { state, record: None, index }, may_change)));
             }
             Fate::Staged(holder) | Fate::Recorded(holder) => holder,
@@ -257,6 +242,10 @@ impl<'a, L: Log> Named<'a, L> {
         let Some(head) = replica.records.read().load(holder).filter(|head| head.grant().is_some()) else {
             return Ok(None);
         };
+        let is_own = names.iter().any(|name| name.record == *holder) || planted!(StatusOfOtherUser);
+        if !is_own && !is_cancellation(&head) {
+            return Ok(None);
+        }
         let keys = &self.names[0].names;
         let target = Target::under(keys.clone(), keys.opened_id(holder, &head.id)?);
         if target.id.principal.as_str().is_empty() && !self.names[0].id.principal.as_str().is_empty() {
@@ -280,132 +269,15 @@ impl<'a, L: Log> Named<'a, L> {
             _ => KeyState::Indeterminate,
         };
         let index = record.index;
-        let record = self.caller.allows(&record.id.operation).then_some(record);
+        let record = (is_own && self.caller.allows(&record.id.operation)).then_some(record);
         Ok(Some((StatusAnswer { state, record, index }, may_change)))
     }
 
-    /// Refuses to say that nothing has happened under a name that no request would have had.
-    async fn check_plausible(&self, request: &KeyRequest) -> Result<(), Refusal> {
-        let given = request.operations[0].as_str();
-        let texts = [given, request.key.as_str(), request.principal.as_deref().unwrap_or_default()];
-        if texts.iter().any(|text| text.trim() != *text) {
-            return Err(Refusal::invalid("the operation, key or principal starts or ends with a space; remove it"));
-        }
-        if self.sample.sampled > 0 && self.sample.steps == self.sample.sampled {
-            return Err(Refusal::invalid("this operation is a step; give the operation and key of its request"));
-        }
-        let has_run_as_guest = |name: &Target| {
-            let guest = Target::under(name.names.clone(), as_guest(&name.id));
-            let head = self.replica.records.read().load(&guest.record);
-            guest.id != name.id && head.is_some_and(|head| is_request(&head))
-        };
-        if self.names.iter().any(has_run_as_guest) {
-            return Err(Refusal::invalid(
-                "this user has no such key, but a guest has; if that is the same customer, give an empty principal",
-            ));
-        }
-        let sample = if self.sample.sampled == 0 { self.check_unused(given).await? } else { self.sample };
-        if request.principal.is_none() && sample.sampled > 0 && sample.with_principal == sample.sampled {
-            return Err(Refusal::invalid(
-                "keys like this one belong to users; give the user's id as principal. Give an empty one only if a guest \
-                 sent the request",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Refuses to say that nothing has happened to a webhook's event, whose deliveries have keys of their own.
-    fn check_not_an_event(&self) -> Result<(), Refusal> {
-        // The operation's first delivery may have come since the sample was taken.
-        let sample = if self.sample.sampled == 0 { Sample::of(self.replica, &self.names)? } else { self.sample };
-        if sample.of_webhooks * 2 > sample.sampled && webhooks::event_of(&self.names[0].id.key).is_none() {
-            return Err(Refusal::invalid(
-                "this operation's keys are a webhook's, which have the form ID@SCOPE with a scope for each subscriber; \
-                 take the scope from `semel list`, and give the whole key",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks an operation that has no records. A path with an id is new for each id, so this returns a sample of the
-    /// other routes.
-    async fn check_unused(&self, given: &str) -> Result<Sample, Refusal> {
-        let (replica, own) = (self.replica, &self.names[0]);
-        let path = route(given).map(|(_, path)| routes::fold(path.as_bytes()));
-        check_not_a_pattern(given)?;
-        if let Some(operation) = self.stored_under()? {
-            return Err(Refusal::invalid(format!(
-                "no record has this operation, because its requests are stored under `{operation}`; give that instead"
-            )));
-        }
-        let mut other_routes = Vec::new();
-        let operations = lookup::operations(replica, &own.id.tenant, &own.names).await?;
-        // The operation itself is listed if its first request has come since the sample was taken.
-        let is_other = |operation: &Operation| self.names.iter().all(|name| name.id.operation != *operation);
-        for operation in operations.into_iter().filter(|one| is_other(one) && self.caller.allows(one)) {
-            let _turn = work::exclusive().await;
-            let under = |name: &Target| {
-                Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
-            };
-            let folded = |operation| route(operation).map(|(method, path)| routes::canonical_operation(method, path));
-            let is_same_route = path.is_some() && folded(given) == folded(operation.as_str());
-            let has_key = || self.names.iter().any(|name| has_run(replica, &under(name)));
-            if let Some(records) = misspelling::records_to_suspect(given, operation.as_str()).filter(|_| !is_same_route)
-                && (Sample::of(replica, &[under(own)])?.sampled >= records || has_key())
-            {
-                return Err(Refusal::invalid(format!(
-                    "no record has this operation, but some have `{}`; check its spelling",
-                    operation.as_str()
-                )));
-            }
-            let Some(path) = &path else { continue };
-            // The route may have an `operation` of its own, or be mounted under a prefix.
-            let other_path = route(operation.as_str()).map(|(_, other)| other);
-            let may_be_meant =
-                other_path.is_none_or(|other| is_pattern(other) || other.ends_with(path) || path.ends_with(other));
-            if may_be_meant && has_key() {
-                return Err(Refusal::invalid(format!(
-                    "no record has this operation, but the key has one under `{}`; give that as the operation",
-                    operation.as_str()
-                )));
-            }
-            if other_path.is_some() && other_routes.len() < SAMPLE_ROUTES {
-                other_routes.push(under(own));
-            }
-        }
-        Sample::of(replica, &other_routes)
-    }
-
-    /// The operation that this one's names point to, as a route's path does if the route has an `operation`.
-    fn stored_under(&self) -> Result<Option<Operation>, Refusal> {
-        let state = self.replica.records.read();
-        let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
-        let operations: BTreeMap<_, _> = self.names.iter().map(|one| (one.record.operation, one)).collect();
-        for (operation, Target { names, record, .. }) in operations {
-            let pointers = state.scan_heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found;
-            // Only an operation that is being renamed has an empty reservation. Requests look under that name too.
-            if pointers.iter().any(|(_, head)| head.holders() == Some(&[])) {
-                continue;
-            }
-            for (name, head) in pointers {
-                let holders = holders(&*state, &name.tenant, &head, state.globals().time);
-                for (holder, head) in holders.iter().filter(|(holder, _)| !is_own(holder)) {
-                    let other = names.opened_id(holder, &head.id)?.operation;
-                    // Another spelling of the path reserves the folded one, so a cancellation reaches it.
-                    let is_spelling = route(other.as_str()).is_some_and(|(_, path)| !is_pattern(path));
-                    if !is_spelling && self.caller.allows(&other) && is_request(head) {
-                        return Ok(Some(other));
-                    }
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    async fn propose(&self, reason: Option<&Statement>) -> Result<(), Refusal> {
-        let (caller, own) = (self.caller, &self.names[0]);
+    async fn propose(&self) -> Result<(), Refusal> {
+        let names = self.own_names()?;
+        let (caller, own, reason) = (self.caller, &names[0], self.request.reason.as_ref());
         let evidence = reason.map_or(CANCELLED.to_owned(), |reason| format!("{CANCELLED}: {}", reason.as_str()));
-        let draft = self.draft().await?;
+        let draft = self.draft(&names).await?;
         let by = Box::new(Cancellation {
             actor: own.names.text(Field::Actor, &own.record, caller.actor(None)),
             evidence: own.names.text(Field::Evidence, &own.record, &evidence),
@@ -413,31 +285,6 @@ impl<'a, L: Log> Named<'a, L> {
         let command = Command::Cancel(draft.sealed(caller, own, false), by);
         self.replica.propose_by(caller, codec::pack(command)).await?.answer.map(drop)
     }
-}
-
-/// Checks the spelling of an operation that has no records.
-fn check_not_a_pattern(given: &str) -> Result<(), Refusal> {
-    if route(given).map_or(given.starts_with('/') || given.contains("://"), |(_, path)| is_pattern(path)) {
-        return Err(Refusal::invalid(
-            "no record has this operation; give the request's method and path, such as `POST /orders/7/pay`, and \
-             not a URL or its route's pattern",
-        ));
-    }
-    Ok(())
-}
-
-/// Whether a name has or points to a record that is not a cancellation.
-fn has_run(replica: &Replica<impl Log>, name: &Target) -> bool {
-    let state = replica.records.read();
-    let Some(head) = state.load(&name.record) else { return false };
-    let holders = holders(&*state, &name.record.tenant, &head, state.globals().time);
-    let mut heads = holders.into_iter().map(|(_, head)| head).chain([head]);
-    heads.any(|head| is_request(&head))
-}
-
-/// Whether a head is that of a request that no cancellation has made or marked.
-fn is_request(head: &Head) -> bool {
-    head.grant().is_some() && !head.terms.is_barred
 }
 
 fn unsteady() -> Refusal {
@@ -462,10 +309,10 @@ pub(super) async fn key_status(
             // In a quarantine too, this refuses the names that `cancel` would refuse. Dry runs rely on that.
             let is_unknown = answer.record.is_none() && (may_change || answer.state == KeyState::NotStarted);
             if is_unknown || matches!(answer.state, KeyState::NotStarted | KeyState::Cancelled) {
-                named.check_not_an_event()?;
+                named.unused().check_not_an_event()?;
             }
             if is_unknown {
-                named.check_plausible(&request).await?;
+                named.unused().check_plausible().await?;
             }
             return Ok(answer);
         }
@@ -486,15 +333,15 @@ pub(super) async fn cancel(
     for _ in 0..TRIES_MAX {
         let found = named.read().await?;
         if found.as_ref().is_some_and(|(answer, may_change)| *may_change || answer.state == KeyState::Cancelled) {
-            named.check_not_an_event()?;
+            named.unused().check_not_an_event()?;
         }
         match found {
             Some((answer, false)) => return Ok(answer),
             Some((answer, true)) => {
                 if answer.record.is_none() {
-                    named.check_plausible(&request).await?;
+                    named.unused().check_plausible().await?;
                 }
-                named.propose(request.reason.as_ref()).await?;
+                named.propose().await?;
             }
             None => {}
         }

@@ -7,10 +7,10 @@ use semel_core::{
     id::Fence,
     records::{
         codec,
-        data::{Command, Feature, LostReport},
+        data::{Claim, Command, Feature, LostReport},
         rules::{State, names::is_moved},
     },
-    refusal::{Code, Refusal},
+    refusal::Refusal,
 };
 use subtle::ConstantTimeEq;
 
@@ -21,6 +21,7 @@ use super::{
     draft::Draft,
     owner::{self, changed},
     recovery::ProvenClaim,
+    replica::Target,
     request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest},
 };
 use crate::auth::{Caller, Method};
@@ -62,17 +63,27 @@ impl<L: Log> Claims<L> {
         request: &ClaimRequest,
         outcome: &Outcome,
     ) -> Result<OwnerAnswer, Refusal> {
-        if !self.replica.supports(Feature::LateReports).await? {
-            let detail = "the restored cluster can't record this outcome until every node runs 0.4.0 or later; retry";
-            return Err(Refusal::new(Code::Unavailable, detail));
-        }
+        owner::require_late_reports(&self.replica).await?;
+        // This waits for the level of a cluster that has just been restored from an older backup.
+        let has_level = self.replica.supports(Feature::LateEvidence).await?;
         let mut moves = 0;
         loop {
             let (named, identities) = self.replica.identities(caller, request).await?;
-            let claim = Draft::of(&named, identities, request, None, None).for_late_report();
+            let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
+            let mut lost = None;
+            if let Some(of) = request.recovery.step_of.as_ref().filter(|_| has_level) {
+                claim.step_of(self.replica.step_of(caller, request, &named).await?);
+                let id = self.replica.authorize(caller, Method::Claim, of.record.clone())?;
+                lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
+            }
             let (target, claim) = self.address_to_holder(caller, named, claim).await?;
             // The outcome is encrypted for the record that gets it.
-            let report = Box::new(LostReport { fence, outcome: target.names.outcome(&target.record, fence, outcome) });
+            let report = Box::new(LostReport {
+                fence,
+                outcome: target.names.outcome(&target.record, fence, outcome),
+                is_refusal: self.replica.is_refusal(outcome),
+                request: lost,
+            });
             let claim = claim.searchable(&self.replica, &target, Some(outcome)).sealed(
                 caller,
                 &target,
@@ -85,4 +96,11 @@ impl<L: Log> Claims<L> {
             }
         }
     }
+}
+
+/// R40: stands in for the claim of a step's request. The SDKs give a step its request's fingerprints.
+fn claim_of_request(caller: &Caller, request: &Target, step: &ClaimRequest) -> Claim {
+    let (labels, recovery) = Default::default();
+    let claim = ClaimRequest { labels, recovery, lease_ms: None, replay_s: None, evidence_s: None, ..step.clone() };
+    Draft::of(request, Vec::new(), &claim, None, None).sealed(caller, request, false).claim.into_owned()
 }

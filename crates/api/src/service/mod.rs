@@ -28,6 +28,7 @@ mod misspelling;
 mod names;
 mod node;
 mod open_keys;
+mod outcome;
 mod owner;
 mod policy;
 mod read;
@@ -35,6 +36,7 @@ mod reconcile;
 pub mod recovery;
 mod replica;
 pub mod request;
+mod resolution;
 pub mod search;
 mod seen;
 pub mod steps;
@@ -49,6 +51,7 @@ mod view;
 mod waiters;
 mod watch;
 mod webhooks;
+mod wrong_names;
 
 use answer::*;
 #[cfg(any(test, feature = "test-util"))]

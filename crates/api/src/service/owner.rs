@@ -10,6 +10,7 @@ use semel_core::{
             packed::{Answer, Applied, Command},
         },
         data::{self, Changed, Feature, OwnerCommand, OwnerOption},
+        rules::State,
     },
     refusal::{Code, Refusal},
 };
@@ -75,18 +76,30 @@ pub(super) async fn require_support(
     Err(Refusal::invalid("in_flight is not supported until every node is upgraded; let the lease expire instead"))
 }
 
+/// A cluster that was restored from an older backup would refuse an old owner's outcome for good until its level has risen.
+pub(super) async fn require_late_reports(replica: &Replica<impl Log>) -> Result<(), Refusal> {
+    if replica.supports(Feature::LateReports).await? {
+        return Ok(());
+    }
+    let detail = "the restored cluster can't record this outcome until every node runs 0.4.0 or later; retry";
+    Err(Refusal::new(Code::Unavailable, detail))
+}
+
 /// The command of an owner as it is proposed.
 pub(super) async fn owner_command(
     replica: &Replica<impl Log>,
     caller: &Caller,
     target: &Target,
-    OwnerRequest { fence, action, ended, labels, .. }: OwnerRequest,
+    OwnerRequest { fence, action, ended, labels, receipt_fence, .. }: OwnerRequest,
 ) -> Result<Command, Refusal> {
     let Target { names, record, .. } = target;
     let actor = names.text(Field::Actor, record, caller.actor(None));
     let option = match &action {
         OwnerAction::Complete(outcome) => {
-            replica.outcome_labels(target, outcome, &labels, fence.0).await?.map(OwnerOption::Labels)
+            if fence.0 < replica.records.read().globals().fence_floor.0 {
+                Box::pin(require_late_reports(replica)).await?;
+            }
+            replica.outcome_details(target, outcome, &labels, fence.0, receipt_fence).await?.map(OwnerOption::Details)
         }
         _ => ended.then_some(OwnerOption::Ended),
     };

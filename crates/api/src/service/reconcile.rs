@@ -19,6 +19,7 @@ use super::{
     Log,
     answer::{OwnerAnswer, Record},
     owner::changed,
+    recovery::wants_receipt_fence,
     replica::{Replica, Target, mismatch, not_found},
     request::{ForgetRequest, InvestigateRequest, Labels, ResolveRequest, Verdict},
     view,
@@ -94,6 +95,7 @@ pub(super) async fn investigate(
     let state = replica.records.read();
     let (globals, wait_ms) = (state.globals().clone(), owner_may_act_ms(&*state, &target.record, &head, now));
     let sent_until = head.terms.recovery.and_then(|recovery| recovery.sent_until).filter(|_| may_resend);
+    let wants_fence = wants_receipt_fence(&globals, &head.terms);
     let loaded = view::Loaded::new(&*state, &target.record, head, now);
     drop(state);
     let may_read = caller.permit(Method::GetOutcome).is_ok();
@@ -104,6 +106,7 @@ pub(super) async fn investigate(
         check_service(&request.resolver, record.recovery.service.as_deref())?;
     }
     record.recovery.resend_ms_left = resend_ms_left(&record, sent_until, now);
+    record.recovery.wants_receipt_fence = wants_fence;
     Ok((record, wait_ms))
 }
 
@@ -133,7 +136,9 @@ pub(super) async fn resolve(
     let options = supported(replica, &ResolverOptions { basis, ..request.resolver }).await?;
     let by = reconciler(&target, caller.actor(named));
     let labels = match &request.verdict {
-        Verdict::Completed(outcome) => replica.outcome_labels(&target, outcome, &Labels::default(), 0).await?,
+        Verdict::Completed(outcome) => {
+            replica.outcome_details(&target, outcome, &Labels::default(), 0, request.receipt_fence).await?
+        }
         _ => None,
     };
     let resolve = Resolve {

@@ -7,7 +7,7 @@ use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Uuid},
     limits,
     records::{
-        data::{Feature, OnFailure, OutcomeLabels, RecordRef, Sealed, SearchTerm, StateWord},
+        data::{Feature, OnFailure, OutcomeDetails, RecordRef, Sealed, SearchTerm, StateWord},
         rules::{
             State,
             search::{self, INDEX},
@@ -168,13 +168,13 @@ impl<L: Log> Replica<L> {
         outcome: &Outcome,
         labels: &Labels,
         fence: u64,
-    ) -> Result<Option<OutcomeLabels>, Refusal> {
+    ) -> Result<OutcomeDetails, Refusal> {
         let terms = terms(target, labels, Some(outcome), false);
         if (terms.is_empty() && labels.is_empty()) || !self.has_index() {
-            return Ok(None);
+            return Ok(OutcomeDetails::default());
         }
         let labels = if labels.is_empty() { None } else { Some(Box::pin(self.merged(target, labels, fence)).await?) };
-        Ok(Some(OutcomeLabels { labels, search: terms }))
+        Ok(OutcomeDetails { labels, search: terms, ..Default::default() })
     }
 
     /// The claim's labels together with those of its outcome, encrypted.
@@ -224,6 +224,22 @@ pub(super) async fn find(
         replica.add_steps(caller, &Target::under(names.clone(), record.id.clone()), record)?;
     }
     Ok(answer)
+}
+
+/// The requests that the index finds by the text of this name's key, directly or through one of their steps.
+pub(super) async fn indexed_requests(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    named: &Target,
+) -> Result<Vec<RecordId>, Refusal> {
+    let (text, mut found) = (named.id.key.as_str(), Vec::new());
+    let search =
+        Search { replica, caller, tenant: named.id.tenant.clone(), names: &named.names, text, wanted: wanted(text) };
+    search.by_index(&mut found).await?;
+    for record in &mut found {
+        replica.add_steps(caller, &Target::under(named.names.clone(), record.id.clone()), record)?;
+    }
+    Ok(found.into_iter().map(|record| record.recovery.step_of.unwrap_or(record.id)).collect())
 }
 
 struct Search<'a, L> {

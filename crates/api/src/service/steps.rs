@@ -5,7 +5,7 @@ use semel_core::{
     json::Json,
     records::{
         data::{Feature, Head, Name, OnFailure, RecordRef, StepOf},
-        rules::State,
+        rules::{State, losses},
     },
     refusal::{Code, Refusal},
 };
@@ -137,7 +137,7 @@ impl<L: Log> Replica<L> {
         let Some(steps) = &head.terms.steps else { return };
         let required = steps.started.iter().filter(|step| !step.is_optional);
         answer.earlier_steps = required.filter_map(|step| self.step_id(caller, request, step.name)).collect();
-        if steps.is_incomplete {
+        if steps.is_incomplete && !losses::had_no_receipt(&*self.records.read(), &head.terms) {
             // A refusal may have seen the effect of a lost step. Under this method, entry points don't record one.
             answer.on_failure = Some(OnFailure::Resend);
         }

@@ -91,6 +91,15 @@
 //! - R37 within its evidence window, no request is granted or begins under a name of a cancelled key, nor while its
 //!   cancellation is pending
 //! - R38 each search term of a record has an index entry, which goes with the record or when that is forgotten
+//!
+//! From feature level 7:
+//!
+//! - R39 no call shows or ends another user's request, whichever name leads to it
+//! - R40 after "cancelled" or "no effect", nothing has acted or will act under that answer. If the answer rested on a
+//!   wrong statement, a reported success takes it back, for the step's request too
+//! - R41 an earlier attempt's refusal, or its response to fewer steps, is not recorded once a later attempt may have acted
+//! - R42 a receipt whose fence the store doesn't know makes the unknown steps of its request count as lost
+//! - R43 a first step without a receipt proves its request new, only after the operator has stated that none is missing
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -11,14 +11,14 @@ use semel_core::{
         codec::{
             self, CodecError,
             keys::{
-                META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_SEALING, POLICY_PREFIX,
-                StoreKey,
+                META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
+                POLICY_PREFIX, StoreKey,
             },
             packed,
         },
         data::{
             AuditRow, BodyPlace, ChainHead, Closing, Completed, Counters, DataKeys, Deadline, Enabled, Ended, Globals,
-            Grant, Head, Indeterminate, Moment, NameOwner, Overrides, PolicyLevel, Raised, Reading, RecordRef,
+            Grant, Head, Indeterminate, Loss, Moment, NameOwner, Overrides, PolicyLevel, Raised, Reading, RecordRef,
             RecoveryPolicy, RingEntry, Row, Sealed, Sealing, TenantState, Terms, Token,
         },
     },
@@ -164,6 +164,11 @@ fn value_words(key: &StoreKey, value: &[u8], words: Words) -> Result<Words, Code
             words.word("position", position).ms("at", at)
         }
         StoreKey::Meta(name) if name == META_GAP_START => words.ms("at", codec::decode(value)?),
+        StoreKey::Meta(name) if name == META_LOSS => {
+            let Loss { kept, floor, start, are_receipts_trusted, .. } = codec::decode(value)?;
+            let words = words.word("kept", kept).word("floor", floor).opt("start_ms", start.map(|at| at.0));
+            words.word("receipts_trusted", are_receipts_trusted)
+        }
         StoreKey::Meta(name) if name == META_CLOCKS => {
             let readings: Vec<Reading> = codec::decode(value)?;
             let shown = |one: &Reading| format!("{}:{}:{}", one.since.0, one.leads.least_ms, one.leads.most_ms);

@@ -17,14 +17,14 @@ use semel_core::{
         codec::{
             self, CodecError, KeyRow, KeyTable, encode_globals,
             keys::{
-                self, META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_SEALING, POLICY_PREFIX,
-                StoreKey, recovery_policy_key, recovery_policy_level,
+                self, META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
+                POLICY_PREFIX, StoreKey, recovery_policy_key, recovery_policy_level,
             },
             packed::{self, Applied, Entry},
         },
         data::{
-            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, PolicyLevel, Reading, RecordRef, RecoveryPolicy,
-            Row, Sealed, SinceList, TenantState, Token,
+            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
+            RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
         },
         rules::State,
     },
@@ -46,6 +46,7 @@ pub struct Overlay {
     globals: Globals,
     ended: Option<Ended>,
     gap_start: Option<Time>,
+    loss: Option<Loss>,
     clocks: Vec<Reading>,
     // Small and read by every command: held whole, bounded by tenants_max, policies_per_tenant_max and the
     // number of tokens.
@@ -119,6 +120,8 @@ impl Overlay {
         let ended = ended.map(|bytes| codec::decode(&bytes)).transpose()?;
         let gap_start = engine.get(&StoreKey::Meta(META_GAP_START.into()).encode())?;
         let gap_start = gap_start.map(|bytes| codec::decode(&bytes)).transpose()?;
+        let loss = engine.get(&StoreKey::Meta(META_LOSS.into()).encode())?;
+        let loss = loss.map(|bytes| codec::decode(&bytes)).transpose()?;
         let clocks = engine.get(&StoreKey::Meta(META_CLOCKS.into()).encode())?;
         let clocks = clocks.map(|bytes| codec::decode(&bytes)).transpose()?.unwrap_or_default();
         let (mut tenants, mut policies, mut tokens) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -161,6 +164,7 @@ impl Overlay {
             globals,
             ended,
             gap_start,
+            loss,
             clocks,
             tenants,
             policies,
@@ -272,6 +276,16 @@ impl State for Overlay {
         self.active.keys.insert(StoreKey::Meta(META_GAP_START.into()).encode(), start.as_ref().map(codec::encode));
         self.active.bytes += ENTRY_BYTES;
         self.gap_start = start;
+    }
+
+    fn last_loss(&self) -> Option<Loss> {
+        self.loss
+    }
+
+    fn put_last_loss(&mut self, loss: Loss) {
+        self.active.keys.insert(StoreKey::Meta(META_LOSS.into()).encode(), Some(codec::encode(&loss)));
+        self.active.bytes += ENTRY_BYTES;
+        self.loss = Some(loss);
     }
 
     fn clock_readings(&self) -> &[Reading] {

@@ -6,13 +6,10 @@ use super::{
     entry::{self, CallerCommand},
     slot::{self, Extension},
 };
-use crate::{
-    id::Time,
-    records::data::{
-        Cancellation, Claim, ClaimOptions, Command, Deed, Investigate, Leads, LostReport, Noted, OutcomeLabels,
-        OwnerCommand, OwnerOption, PolicySet, Reconciler, RecoveryPatch, Request, Resolve, ResolverOptions, Restored,
-        Sealed,
-    },
+use crate::records::data::{
+    Cancellation, Claim, ClaimOptions, Command, Deed, Investigate, Leads, LostReport, Noted, OutcomeDetails,
+    OwnerCommand, OwnerOption, PolicySet, Reconciler, RecoveryPatch, Request, Resolve, ResolverOptions, Restored,
+    Sealed,
 };
 
 /// Defines both conversions. The listed commands have no extension slot, so they are the same in both forms.
@@ -44,7 +41,13 @@ macro_rules! conversions {
                 Command::Investigate(investigate, options) => pack_investigate(investigate.into_owned(), options),
                 Command::Resolve(resolve, options, labels) => pack_resolve(resolve.into_owned(), options, labels),
                 Command::PolicySet(set, patch) => pack_policy(set.into_owned(), patch),
-                Command::Restored(restored, gap_start) => pack_restored(restored.into_owned(), gap_start),
+                Command::Restored(restored, gap_start) => {
+                    pack_restored(restored.into_owned(), gap_start.map(Extension::GapStart))
+                }
+                Command::Moved(restored, gap_start) => {
+                    pack_restored(restored.into_owned(), Some(Extension::Moved(gap_start)))
+                }
+                Command::ReceiptsTrusted(noted) => pack_trust(noted.into_owned()),
                 Command::ClocksRead(leads) => pack_clocks(leads),
                 Command::Noted(noted) => entry::Command::Noted(noted.clone()),
                 $(Command::$Same(same) => entry::Command::$Same(same.clone().into()),)*
@@ -107,7 +110,7 @@ fn unpack_claim(claim: &Claim) -> Command<'_> {
 fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Command {
     let extension = option.map(|option| match option {
         OwnerOption::Ended => Extension::Ended,
-        OwnerOption::Labels(labels) => Extension::Labels(labels, ResolverOptions::default()),
+        OwnerOption::Details(labels) => Extension::Details(labels, ResolverOptions::default()),
     });
     extend(&mut owner.actor, extension);
     entry::Command::Owner(owner.into())
@@ -117,7 +120,7 @@ fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Co
 fn unpack_owner(owner: &OwnerCommand) -> Command<'_> {
     let (option, actor) = match slot::split(&owner.actor) {
         Some((Extension::Ended, Some(actor))) => (OwnerOption::Ended, actor),
-        Some((Extension::Labels(labels, _), Some(actor))) => (OwnerOption::Labels(labels), actor),
+        Some((Extension::Details(labels, _), Some(actor))) => (OwnerOption::Details(labels), actor),
         _ => return Command::Owner(Cow::Borrowed(owner), None),
     };
     Command::Owner(Cow::Owned(OwnerCommand { actor, ..owner.clone() }), Some(option))
@@ -136,9 +139,9 @@ fn unpack_investigate(investigate: &Investigate) -> Command<'_> {
     Command::Investigate(Cow::Owned(Investigate { by, ..investigate.clone() }), options)
 }
 
-fn pack_resolve(mut resolve: Resolve, options: ResolverOptions, labels: Option<OutcomeLabels>) -> entry::Command {
+fn pack_resolve(mut resolve: Resolve, options: ResolverOptions, labels: Option<OutcomeDetails>) -> entry::Command {
     let extension = match labels {
-        Some(labels) => Some(Extension::Labels(labels, options)),
+        Some(labels) => Some(Extension::Details(labels, options)),
         None => unless_default(options).map(Extension::Resolver),
     };
     extend(&mut resolve.by.actor, extension);
@@ -148,7 +151,7 @@ fn pack_resolve(mut resolve: Resolve, options: ResolverOptions, labels: Option<O
 fn unpack_resolve(resolve: &Resolve) -> Command<'_> {
     let (options, labels, actor) = match slot::split(&resolve.by.actor) {
         Some((Extension::Resolver(options), Some(actor))) => (options, None, actor),
-        Some((Extension::Labels(labels, options), Some(actor))) => (options, Some(labels), actor),
+        Some((Extension::Details(labels, options), Some(actor))) => (options, Some(labels), actor),
         _ => return Command::Resolve(Cow::Borrowed(resolve), ResolverOptions::default(), None),
     };
     let by = Reconciler { actor, ..resolve.by };
@@ -167,16 +170,23 @@ fn unpack_policy(set: &PolicySet) -> Command<'_> {
     Command::PolicySet(Cow::Owned(PolicySet { actor, ..set.clone() }), patch)
 }
 
-fn pack_restored(mut restored: Restored, gap_start: Option<Time>) -> entry::Command {
-    extend(&mut restored.actor, gap_start.map(Extension::GapStart));
+fn pack_restored(mut restored: Restored, extension: Option<Extension<'_>>) -> entry::Command {
+    extend(&mut restored.actor, extension);
     entry::Command::Restored(restored.into())
 }
 
 fn unpack_restored(restored: &Restored) -> Command<'_> {
-    let Some((Extension::GapStart(start), Some(actor))) = slot::split(&restored.actor) else {
-        return Command::Restored(Cow::Borrowed(restored), None);
-    };
-    Command::Restored(Cow::Owned(Restored { actor, ..*restored }), Some(start))
+    let with = |actor| Cow::Owned(Restored { actor, ..*restored });
+    match slot::split(&restored.actor) {
+        Some((Extension::GapStart(start), Some(actor))) => Command::Restored(with(actor), Some(start)),
+        Some((Extension::Moved(start), Some(actor))) => Command::Moved(with(actor), start),
+        _ => Command::Restored(Cow::Borrowed(restored), None),
+    }
+}
+
+fn pack_trust(mut noted: Noted) -> entry::Command {
+    extend(&mut noted.actor, Some(Extension::ReceiptsTrusted));
+    entry::Command::Noted(noted)
 }
 
 /// A reading is logged as a note, whose deed is a placeholder.
@@ -188,6 +198,9 @@ fn pack_clocks(leads: Leads) -> entry::Command {
 fn unpack_noted(noted: &Noted) -> Command<'_> {
     match slot::split(&noted.actor) {
         Some((Extension::Clocks(leads), _)) => Command::ClocksRead(leads),
+        Some((Extension::ReceiptsTrusted, Some(actor))) => {
+            Command::ReceiptsTrusted(Cow::Owned(Noted { actor, ..noted.clone() }))
+        }
         _ => Command::Noted(noted),
     }
 }

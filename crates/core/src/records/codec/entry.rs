@@ -76,7 +76,7 @@ tagged_values! {
         SealingEnabled(Box<SealingEnabled>) = 28,
     }
     // An older release must stop at an extended command, not apply it without its extension.
-    prefix 29 | 30 in prefix
+    prefix 29..=31 in prefix
 }
 
 tagged_values! {
@@ -268,14 +268,19 @@ fn extension_level(command: &Command) -> Option<u32> {
     has_bundle.then_some(Feature::Bundles.level())
 }
 
-/// The tag in front of a command that an older release must stop at. Level 6 changes the rules for commands without
-/// an extension too, so release 0.3.0 must stop where that level begins.
+/// The tag in front of a command that an older release must stop at. Levels from 6 on change the rules for commands
+/// without an extension too, so an older release must stop where such a level begins.
 fn prefix(command: &Command) -> Option<u8> {
+    let tag = |level| match level {
+        ..6 => 29,
+        6 => 30,
+        7.. => 31,
+    };
     let reached = match command {
         Command::FeatureRaised(raised) => raised.level,
         Command::Init(init) => init.feature_level,
         Command::SealedInit(sealed) => sealed.init.feature_level,
-        _ => return extension_level(command).map(|level| if level >= 6 { 30 } else { 29 }),
+        _ => return extension_level(command).map(tag),
     };
-    (reached >= 6).then_some(30)
+    (reached >= 6).then(|| tag(reached))
 }

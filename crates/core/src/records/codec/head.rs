@@ -108,9 +108,14 @@ pub fn pack_head(head: &data::Head) -> Head {
         data::Stored::Cancelled { grant, until } => {
             Stored::Completed((pack_grant(grant, &head.terms), Box::new(cancellation(grant, *until))))
         }
-        data::Stored::Trace { until, released } => Stored::Trace((*until, *released)),
-        data::Stored::Reserved { until, holders } => {
-            id = Extension::Reservation(holders.into()).attach(None);
+        data::Stored::Trace { until, released, freed } => {
+            if let Some(freed) = freed {
+                id = Extension::Freed(freed.clone()).attach(Some(&id));
+            }
+            Stored::Trace((*until, *released))
+        }
+        data::Stored::Reserved { until, holders, is_partial } => {
+            id = Extension::Reservation(holders.into(), *is_partial).attach(None);
             Stored::Trace((*until, None))
         }
     };
@@ -160,11 +165,17 @@ fn unpack_owned(Head { mut id, version, cleared, rows, row_bytes, resolves, mut 
             data::Stored::Cancelled { grant, until: done.evidence_until }
         }
         Stored::Completed((grant, done)) => data::Stored::Completed(grant, done),
-        Stored::Trace((until, None)) if let Some((Extension::Reservation(holders), None)) = slot::split(&id) => {
-            id = Sealed::default();
-            data::Stored::Reserved { until, holders: holders.into_owned() }
-        }
-        Stored::Trace((until, released)) => data::Stored::Trace { until, released },
+        Stored::Trace((until, released)) => match slot::split(&id) {
+            Some((Extension::Reservation(holders, is_partial), None)) if released.is_none() => {
+                id = Sealed::default();
+                data::Stored::Reserved { until, holders: holders.into_owned(), is_partial }
+            }
+            Some((Extension::Freed(freed), Some(own))) => {
+                id = own;
+                data::Stored::Trace { until, released, freed: Some(freed) }
+            }
+            _ => data::Stored::Trace { until, released, freed: None },
+        },
     };
     data::Head { id, version, cleared, rows, row_bytes, resolves, stored, terms }
 }

@@ -52,6 +52,8 @@ pub const META_CLOCKS: &str = "clocks";
 
 /// The meta value that holds the start of the last restore's gap.
 pub const META_GAP_START: &str = "gap-start";
+/// The name of the last restore that may have lost writes.
+pub const META_LOSS: &str = "loss";
 
 /// What the names of the meta values that hold recovery policies start with.
 pub const POLICY_PREFIX: &str = "recovery/";

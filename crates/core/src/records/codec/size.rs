@@ -27,6 +27,7 @@ pub fn of_head(head: &Head) -> u64 {
         Stored::Indeterminate(_, why) => why.reason.as_ref().map_or(0, Sealed::len),
         Stored::Completed(_, done) => done.outcome.as_ref().map_or(0, outcome_bytes),
         Stored::Reserved { holders, .. } => holder_bytes(holders),
+        Stored::Trace { freed: Some(freed), .. } => Extension::Freed(freed.clone()).attached_len(None),
         Stored::InProgress(_) | Stored::Cancelled { .. } | Stored::Trace { .. } => 0,
     };
     (HEAD_BYTES + head.id.len() + history_bytes(head) + of_grant + of_state) as u64
@@ -45,7 +46,7 @@ pub(crate) fn of_reservation(holders: &[Holder]) -> u64 {
 }
 
 fn holder_bytes(holders: &[Holder]) -> usize {
-    Extension::Reservation(holders.into()).attached_len(None)
+    Extension::Reservation(holders.into(), false).attached_len(None)
 }
 
 fn outcome_bytes(outcome: &Outcome) -> usize {

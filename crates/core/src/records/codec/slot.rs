@@ -1,8 +1,8 @@
 //! The extension slot of packed commands and heads. See FORMAT.md.
 //!
 //! The structs of release 0.2.0 cannot gain fields. What later levels add is stored in one of their sealed fields
-//! instead: under a reserved key id, that field holds an [`Extension`] and its usual content. A value that uses nothing
-//! of feature level 6 is written in its level 5 form.
+//! instead: under a reserved key id, that field holds an [`Extension`] and its usual content. A value is written in the
+//! form of the lowest feature level that can hold it.
 
 use std::borrow::Cow;
 
@@ -17,8 +17,8 @@ use super::value;
 use crate::{
     id::Time,
     records::data::{
-        Blob, Cancellation, ClaimOptions, Holder, Identities, Identity, Leads, LostReport, NameOwner, OutcomeLabels,
-        RecoveryPatch, ResolverOptions, Sealed, SharedTerms, Terms,
+        Blob, Cancellation, ClaimOptions, Freed, Holder, Identities, Identity, Leads, LostReport, NameOwner,
+        OutcomeDetails, RecoveryPatch, ResolverOptions, Sealed, SharedTerms, Terms,
     },
 };
 
@@ -38,6 +38,13 @@ const RESERVATION: u8 = 10;
 const CLOCKS: u8 = 11;
 const TERMS_WITH_SEARCH: u8 = 12;
 const LABELS: u8 = 13;
+const DETAILS: u8 = 14;
+const REPORT_WITH_DETAILS: u8 = 15;
+const TERMS_WITH_EVIDENCE: u8 = 16;
+const PARTIAL_RESERVATION: u8 = 17;
+const FREED: u8 = 18;
+const MOVED: u8 = 19;
+const RECEIPTS_TRUSTED: u8 = 20;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,20 +53,26 @@ pub(crate) enum Extension<'a> {
     Claim(Box<ClaimOptions>, Option<Box<LostReport>>, Option<Box<Cancellation>>),
     /// In a grant's labels.
     Terms(SharedTerms),
+    /// In the identity of a trace, with whether the list is partial.
+    Reservation(Cow<'a, [Holder]>, bool),
     /// In the identity of a trace.
-    Reservation(Cow<'a, [Holder]>),
+    Freed(Box<Freed>),
     /// In the actor of a suspend or a release.
     Ended,
     /// In the actor of an investigation or a verdict.
     Resolver(ResolverOptions),
     /// In the actor of a completion or a verdict.
-    Labels(OutcomeLabels, ResolverOptions),
+    Details(OutcomeDetails, ResolverOptions),
     /// In the actor of a policy change.
     Policy(RecoveryPatch),
     /// In the actor of a restore.
     GapStart(Time),
     /// In the actor of a note.
     Clocks(Leads),
+    /// In the actor of a restore, with the gap's start.
+    Moved(Option<Time>),
+    /// In the actor of a note.
+    ReceiptsTrusted,
 }
 
 impl Extension<'_> {
@@ -89,6 +102,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
     is_extended(field).then(|| match field.bytes.0.get(1).copied().unwrap_or_default() {
         ..=GAP_START => 5,
         CLAIM..=LABELS => 6,
+        DETAILS..=RECEIPTS_TRUSTED => 7,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -99,14 +113,26 @@ impl Encode for Extension<'_> {
         match self {
             Self::Claim(options, report, by) => encode_claim(options, report.as_deref(), by.as_deref(), to),
             Self::Terms(terms) => encode_terms(terms, to),
-            Self::Reservation(holders) if holders.iter().all(Holder::is_unbound) => {
+            Self::Reservation(holders, true) => (PARTIAL_RESERVATION, &**holders).encode(to),
+            Self::Reservation(holders, _) if holders.iter().all(Holder::is_unbound) => {
                 (RESERVATION_OF_LEVEL_5, holders.len()).encode(to)?;
                 holders.iter().try_for_each(|holder| holder.name.encode(to))
             }
-            Self::Reservation(holders) => (RESERVATION, &**holders).encode(to),
+            Self::Reservation(holders, _) => (RESERVATION, &**holders).encode(to),
             Self::Ended => ENDED.encode(to),
             Self::Resolver(options) => (RESOLVER, options).encode(to),
-            Self::Labels(OutcomeLabels { labels, search }, options) => (LABELS, labels, search, options).encode(to),
+            Self::Details(OutcomeDetails { labels, search, receipt: None, is_refusal: false }, options) => {
+                (LABELS, labels, search, options).encode(to)
+            }
+            Self::Details(OutcomeDetails { labels, search, receipt, is_refusal }, options) => {
+                (DETAILS, labels, search, options, receipt, is_refusal).encode(to)
+            }
+            Self::Freed(freed) => {
+                (FREED, &freed.grant).encode(to)?;
+                encode_terms(&freed.terms, to)
+            }
+            Self::Moved(start) => (MOVED, start).encode(to),
+            Self::ReceiptsTrusted => RECEIPTS_TRUSTED.encode(to),
             Self::Policy(patch) => (POLICY, patch).encode(to),
             Self::GapStart(time) => (GAP_START, time).encode(to),
             Self::Clocks(leads) => (CLOCKS, leads).encode(to),
@@ -117,15 +143,28 @@ impl Encode for Extension<'_> {
 impl<C> Decode<C> for Extension<'static> {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
         Ok(match u8::decode(from)? {
-            tag @ (CLAIM_OF_LEVEL_5 | CLAIM) => decode_claim(tag, from)?,
-            tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH) => Self::Terms(decode_terms(tag, from)?.into()),
-            RESERVATION_OF_LEVEL_5 => Self::Reservation(Vec::decode(from)?.into_iter().map(Holder::unbound).collect()),
-            RESERVATION => Self::Reservation(Vec::decode(from)?.into()),
+            tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS) => decode_claim(tag, from)?,
+            tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE) => {
+                Self::Terms(decode_terms(tag, from)?.into())
+            }
+            RESERVATION_OF_LEVEL_5 => {
+                Self::Reservation(Vec::decode(from)?.into_iter().map(Holder::unbound).collect(), false)
+            }
+            tag @ (RESERVATION | PARTIAL_RESERVATION) => {
+                Self::Reservation(Vec::decode(from)?.into(), tag == PARTIAL_RESERVATION)
+            }
+            FREED => {
+                let (grant, tag) = Decode::decode(from)?;
+                Self::Freed(Box::new(Freed { grant, terms: decode_terms(tag, from)?.into() }))
+            }
+            MOVED => Self::Moved(Decode::decode(from)?),
+            RECEIPTS_TRUSTED => Self::ReceiptsTrusted,
             ENDED => Self::Ended,
             RESOLVER => Self::Resolver(Decode::decode(from)?),
-            LABELS => {
+            tag @ (LABELS | DETAILS) => {
                 let (labels, search, options) = Decode::decode(from)?;
-                Self::Labels(OutcomeLabels { labels, search }, options)
+                let (receipt, is_refusal) = if tag == DETAILS { Decode::decode(from)? } else { (None, false) };
+                Self::Details(OutcomeDetails { labels, search, receipt, is_refusal }, options)
             }
             POLICY => Self::Policy(Decode::decode(from)?),
             GAP_START => Self::GapStart(Decode::decode(from)?),
@@ -161,7 +200,12 @@ fn encode_claim<E: Encoder>(
         || !search.is_empty()
         || identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named);
     if needs_level_6 {
-        return (CLAIM, settings, identities, created_at, report, has_steps, step_of, search, by).encode(to);
+        let reported = report.map(|report| (report.fence, &report.outcome));
+        let fields = (settings, identities, created_at, reported, has_steps, step_of, search, by);
+        return match report.filter(|report| report.is_refusal || report.request.is_some()) {
+            Some(report) => (REPORT_WITH_DETAILS, fields, report.is_refusal, &report.request).encode(to),
+            None => (CLAIM, fields).encode(to),
+        };
     }
     let Identities { within, all, kept_schemes, read_only } = identities;
     (CLAIM_OF_LEVEL_5, settings, within, all.len()).encode(to)?;
@@ -173,7 +217,7 @@ fn encode_claim<E: Encoder>(
 
 fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>, DecodeError> {
     let (on_failure, resend_for_s, service, request, never_retake) = Decode::decode(from)?;
-    let identities = if tag == CLAIM {
+    let identities = if tag != CLAIM_OF_LEVEL_5 {
         Decode::decode(from)?
     } else {
         let (within, all, kept_schemes, read_only): (_, Vec<_>, _, _) = Decode::decode(from)?;
@@ -187,8 +231,10 @@ fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>,
         Identities { within, all: all.into_iter().map(identity).collect(), kept_schemes, read_only }
     };
     let created_at = Decode::decode(from)?;
-    let (report, has_steps, step_of, search, by) =
-        if tag == CLAIM { Decode::decode(from)? } else { Default::default() };
+    let (report, has_steps, step_of, search, by): (Option<_>, _, _, _, _) =
+        if tag != CLAIM_OF_LEVEL_5 { Decode::decode(from)? } else { Default::default() };
+    let (is_refusal, lost) = if tag == REPORT_WITH_DETAILS { Decode::decode(from)? } else { (false, None) };
+    let report = report.map(|(fence, outcome)| Box::new(LostReport { fence, outcome, is_refusal, request: lost }));
     let options = ClaimOptions {
         on_failure,
         resend_for_s,
@@ -218,10 +264,14 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
         step_of,
         search,
         is_barred,
+        no_receipt_before,
+        is_inferred,
     } = terms;
     let of_level_5 = (service, recovery, request);
     let of_level_6 = (owner, has_other_names, has_own_window, earlier_fences, waiting, steps, step_of);
-    if *is_barred || !search.is_empty() {
+    if *is_inferred || no_receipt_before.is_some() {
+        (TERMS_WITH_EVIDENCE, of_level_5, of_level_6, search, is_barred, no_receipt_before, is_inferred).encode(to)
+    } else if *is_barred || !search.is_empty() {
         (TERMS_WITH_SEARCH, of_level_5, of_level_6, search, is_barred).encode(to)
     } else if of_level_6 != (&NameOwner::Named, &false, &false, &Vec::new(), &None, &None, &None) {
         (TERMS, of_level_5, of_level_6).encode(to)
@@ -237,8 +287,11 @@ fn decode_terms<D: Decoder>(tag: u8, from: &mut D) -> Result<Terms, DecodeError>
         (terms.owner, terms.has_other_names, terms.has_own_window) = Decode::decode(from)?;
         (terms.earlier_fences, terms.waiting, terms.steps, terms.step_of) = Decode::decode(from)?;
     }
-    if tag == TERMS_WITH_SEARCH {
+    if matches!(tag, TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE) {
         (terms.search, terms.is_barred) = Decode::decode(from)?;
+    }
+    if tag == TERMS_WITH_EVIDENCE {
+        (terms.no_receipt_before, terms.is_inferred) = Decode::decode(from)?;
     }
     Ok(terms)
 }

@@ -14,7 +14,9 @@ pub const FORMAT_VERSION: u8 = 1;
 /// The same encoding under a number that release 0.2.0 refuses to read.
 const EXTENDED_VERSION: u8 = 2;
 /// The same for release 0.3.0.
-const LATEST_VERSION: u8 = 3;
+const LEVEL_6_VERSION: u8 = 3;
+/// The same for release 0.4.0.
+const LATEST_VERSION: u8 = 4;
 
 /// Room that is made for an encoding whose length nobody guesses, bytes.
 const ENCODED_BYTES_USUAL: usize = 64;
@@ -127,7 +129,8 @@ pub fn encode_globals(globals: &Globals) -> Bytes {
     bytes[0] = match globals.formed.as_ref().map_or(0, |formed| formed.feature_level) {
         ..5 => FORMAT_VERSION,
         5 => EXTENDED_VERSION,
-        6.. => LATEST_VERSION,
+        6 => LEVEL_6_VERSION,
+        7.. => LATEST_VERSION,
     };
     bytes.into()
 }

@@ -97,10 +97,14 @@ pub struct Cancellation {
 }
 
 /// The success of an attempt whose grant a restore may have lost. The service has checked the grant's proof.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostReport {
     /// The attempt's fence, which the outcome is encrypted with.
     pub fence: Fence,
     /// Its outcome.
     pub outcome: ProposedOutcome,
+    /// R41: the outcome has an error status.
+    pub is_refusal: bool,
+    /// R40, for a step: a claim of its request with the step's fingerprints, in case that record is lost too.
+    pub request: Option<Claim>,
 }

@@ -10,7 +10,7 @@ use super::{
     encryption::{
         DataKeyAdded, DataKeyRemoved, KeyRotated, RootsRewrapped, SealedInit, SealedTenantOpened, SealingEnabled,
     },
-    outcome::OutcomeLabels,
+    outcome::OutcomeDetails,
     owner::{OwnerCommand, OwnerOption},
     reconcile::{Forget, Investigate, Resolve, ResolverOptions},
     recovery::RecoveryPatch,
@@ -33,13 +33,17 @@ pub enum Command<'a> {
     /// Takes a lease on an indeterminate record for a reconciler.
     Investigate(Cow<'a, Investigate>, ResolverOptions),
     /// Gives a verdict on an indeterminate record.
-    Resolve(Cow<'a, Resolve>, ResolverOptions, Option<OutcomeLabels>),
+    Resolve(Cow<'a, Resolve>, ResolverOptions, Option<OutcomeDetails>),
     /// Erases an outcome.
     Forget(&'a Forget),
     /// Changes a policy.
     PolicySet(Cow<'a, PolicySet>, RecoveryPatch),
     /// Starts a quarantine. The time is that of the last write that is certainly not lost.
     Restored(Cow<'a, Restored>, Option<Time>),
+    /// The same for a restore that has lost nothing. `DoubtEnded` must follow it.
+    Moved(Cow<'a, Restored>, Option<Time>),
+    /// R43: states that no receipt from the last gap is missing. The note's deed is ignored.
+    ReceiptsTrusted(Cow<'a, Noted>),
     /// Ends the quarantine.
     DoubtEnded(&'a DoubtEnded),
     /// R27: records what the members' clocks show.

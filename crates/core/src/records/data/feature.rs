@@ -6,7 +6,7 @@
 use super::globals::Globals;
 
 /// The highest feature level that this release understands.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
 macro_rules! features {
     ($($level:literal $Feature:ident $doc:literal)*) => {
@@ -53,4 +53,10 @@ features! {
     6 Cancellation      "R36 and R37: a key can be cancelled."
     6 Search            "R38: records are indexed by their labels."
     6 KeptGapStart      "The start of a gap outlasts its quarantine, to tell which leases the restore has ended."
+
+    7 WholeCancellation "R39 and R40: a cancellation spares other users, covers duplicates, and lasts for its whole window."
+    7 LateEvidence      "R40 and R41: a late success overrules a verdict, and a late refusal doesn't overrule an effect."
+    7 CrowdedNames      "R23: a name stays blocked for the records that it has no room to list."
+    7 ReceiptEvidence   "R42 and R43: a step's receipt tells whether an attempt was lost."
+    7 Moves             "R35: a restore without a gap loses no steps."
 }

@@ -23,6 +23,20 @@ pub struct Doubt {
     pub gap_end: Option<Time>,
 }
 
+/// The last restore that may have lost writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct Loss {
+    /// A lost fence between this position and `floor` was granted after `start`.
+    pub kept: Position,
+    /// The restore's first position.
+    pub floor: Position,
+    /// The time of the last write that is certainly not lost, if that is known.
+    pub start: Option<Time>,
+    /// R43: whether the operator has stated that the applications' databases have every receipt since then.
+    pub are_receipts_trusted: bool,
+}
+
 /// The end of an incarnation's writes: a value of its own, so that the small state keeps its shape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Ended {

@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use super::{
     encoding::tagged_words,
     feature::Feature,
-    fields::{Sealed, StateWord},
+    fields::{Moment, Sealed, StateWord},
     globals::Globals,
     grant::{Grant, shortened},
     names::Holder,
@@ -85,6 +85,8 @@ pub enum Stored {
         until: Time,
         /// The last owner's fence, if that owner released the key.
         released: Option<Fence>,
+        /// R40: the attempt that a verdict has freed, in case it still reports a success.
+        freed: Option<Box<Freed>>,
     },
     /// R23: the name points to records under other names. It reads as absent, and counts as no record.
     Reserved {
@@ -92,7 +94,27 @@ pub enum Stored {
         until: Time,
         /// The records, oldest first.
         holders: Vec<Holder>,
+        /// More records have reserved the name than it can list, so it is blocked up to `until` in any case.
+        is_partial: bool,
     },
+}
+
+/// What a trace keeps of an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Freed {
+    /// Its grant, without labels or a checkpoint.
+    pub grant: Arc<Grant>,
+    /// Its terms, without a kept request or search terms.
+    pub terms: SharedTerms,
+}
+
+impl Freed {
+    pub(crate) fn of(head: &Head) -> Option<Box<Self>> {
+        let grant = Arc::new(Grant { labels: None, checkpoint: None, ..(**head.grant()?).clone() });
+        let mut terms = head.terms.clone();
+        terms.edit(|terms| (terms.request, terms.search) = (None, Vec::new()));
+        Some(Box::new(Self { grant, terms }))
+    }
 }
 
 impl Stored {
@@ -185,20 +207,50 @@ impl Head {
         self.stored.grant()
     }
 
-    /// The grant, which is copied first if it is shared.
+    /// The attempt that a trace keeps.
+    pub(crate) fn freed(&self) -> Option<&Freed> {
+        if let Stored::Trace { freed, .. } = &self.stored { freed.as_deref() } else { None }
+    }
+
+    /// The record of that attempt, indeterminate again from this moment.
+    pub(crate) fn before_verdict(&self, moment: Moment) -> Option<Self> {
+        let Freed { grant, terms } = self.freed()?.clone();
+        let stored = Stored::Indeterminate(grant, Indeterminate::new(moment.at, ReasonTag::Owner).into());
+        Some(Self { terms, ..self.moved_to(moment.position, stored) })
+    }
+
+    /// Whether the record shows that this fence was granted for its request.
+    pub(crate) fn was_granted(&self, fence: Fence) -> bool {
+        let Some(grant) = self.grant() else { return false };
+        if grant.fence() == fence {
+            return grant.attempt > 0;
+        }
+        match &self.stored {
+            Stored::Completed(_, done) => done.outcome.as_ref().is_some_and(|outcome| outcome.fence == fence),
+            _ => self.terms.earlier_fences.contains(&fence) || planted!(AnyFenceReports),
+        }
+    }
+
+    /// The grant, or the one that a trace keeps. It is copied first if it is shared.
     pub(crate) fn grant_mut(&mut self) -> Option<&mut Grant> {
         match &mut self.stored {
             Stored::InProgress(grant)
             | Stored::Indeterminate(grant, _)
             | Stored::Completed(grant, _)
             | Stored::Cancelled { grant, .. } => Some(Arc::make_mut(grant)),
-            Stored::Trace { .. } | Stored::Reserved { .. } => None,
+            Stored::Trace { freed, .. } => Some(Arc::make_mut(&mut freed.as_mut()?.grant)),
+            Stored::Reserved { .. } => None,
         }
     }
 
     /// The records that the name points to, if it is reserved. They may no longer exist.
     pub fn holders(&self) -> Option<&[Holder]> {
         if let Stored::Reserved { holders, .. } = &self.stored { Some(holders) } else { None }
+    }
+
+    /// Whether the name is reserved for records that it doesn't list.
+    pub(crate) fn has_unlisted_holders(&self, now: Time) -> bool {
+        matches!(self.stored, Stored::Reserved { until, is_partial: true, .. } if now < until)
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {

@@ -77,11 +77,15 @@ impl Completed {
 /// The start of a keyed hash of a text that finds a record.
 pub type SearchTerm = [u8; 10];
 
-/// The labels and search terms that an outcome brings.
+/// What comes with an outcome, which the state machine can't read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OutcomeLabels {
+pub struct OutcomeDetails {
     /// The record's labels from now on, if they change.
     pub labels: Option<Sealed>,
     /// The search terms to add.
     pub search: Vec<SearchTerm>,
+    /// R42: the fence of the attempt that committed the receipt with this outcome.
+    pub receipt: Option<Fence>,
+    /// R41: the outcome has an error status.
+    pub is_refusal: bool,
 }

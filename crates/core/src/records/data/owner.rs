@@ -5,7 +5,7 @@ use bincode::{Decode, Encode};
 use super::{
     encoding::tagged_values,
     fields::{KeyedDigest, RecordRef, Sealed},
-    outcome::{OutcomeLabels, ProposedOutcome},
+    outcome::{OutcomeDetails, ProposedOutcome},
 };
 use crate::id::Fence;
 
@@ -59,5 +59,5 @@ pub enum OwnerOption {
     /// To an in-flight suspend: the handler has stopped. To a release: earlier attempts are fenced off.
     Ended,
     /// To a completion.
-    Labels(OutcomeLabels),
+    Details(OutcomeDetails),
 }

@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 
-use super::{fields::RecordRef, globals::Globals, grant::Grant, names::Name};
+use super::{fields::RecordRef, names::Name};
 use crate::id::{Fence, Tenant, Time};
 
 /// The most steps of one request. Replicas must agree on it.
@@ -41,20 +41,6 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// The steps as the attempt after `grant` gets them.
-    pub(crate) fn after(self, globals: &Globals, grant: &Grant) -> Self {
-        Self { is_incomplete: self.may_lack_some(globals, grant), ..self }
-    }
-
-    pub(crate) fn may_lack_some(&self, globals: &Globals, grant: &Grant) -> bool {
-        self.is_incomplete || grant.attempt == 0 || grant.granted.position < globals.fence_floor
-    }
-
-    /// R31: whether the request may have had an effect.
-    pub(crate) fn may_have_acted(&self, globals: &Globals, grant: &Grant) -> bool {
-        !self.started.is_empty() || self.may_lack_some(globals, grant)
-    }
-
     /// The entry of a record, if it is one of the steps.
     pub fn find(&self, step: &RecordRef) -> Option<&Started> {
         self.started.iter().find(|one| one.name == Name::of(step))

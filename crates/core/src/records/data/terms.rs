@@ -42,6 +42,10 @@ pub struct Terms {
     pub search: Vec<SearchTerm>,
     /// R37: a cancellation has made or marked the record. It may have won, be pending, or have come too late.
     pub is_barred: bool,
+    /// R43: the request's first step had no receipt before its attempt with this fence.
+    pub no_receipt_before: Option<Fence>,
+    /// R40: the request is known only from a step's report, so its fingerprints may be wrong.
+    pub is_inferred: bool,
 }
 
 static NO_TERMS: Terms = Terms {
@@ -57,6 +61,8 @@ static NO_TERMS: Terms = Terms {
     step_of: None,
     search: Vec::new(),
     is_barred: false,
+    no_receipt_before: None,
+    is_inferred: false,
 };
 
 /// Copy-on-write [`Terms`]. Empty ones take no allocation.

@@ -64,6 +64,8 @@ fn run(
         Command::Forget(command) => forget::apply(state, command, moment),
         Command::PolicySet(set, patch) => policy::set(state, set, patch, at, now),
         Command::Restored(restored, gap_start) => restore::apply(state, restored, *gap_start, at, now),
+        Command::Moved(restored, gap_start) => restore::apply_move(state, restored, *gap_start, at, now),
+        Command::ReceiptsTrusted(noted) => restore::trust_receipts(state, noted, at, now),
         Command::DoubtEnded(ended) => restore::end_quarantine(state, ended, at, now),
         Command::ClocksRead(leads) => Ok(clocks::note(state, *leads, now)),
         Command::Init(init) => cluster::form(state, init, at, now),
@@ -100,6 +102,8 @@ fn check_writable(state: &impl State, command: &Command<'_>) -> Result<(), Refus
     let is_exempt = matches!(
         command,
         Command::Restored(..)
+            | Command::Moved(..)
+            | Command::ReceiptsTrusted(_)
             | Command::WritesEnded(_)
             | Command::NodeRetired(_)
             | Command::FeatureRaised(_)

@@ -9,12 +9,13 @@ use crate::{
         codec::{
             self, CodecError, KeyRow, KeyTable,
             keys::{
-                META_CLOCKS, META_ENDED, META_GAP_START, META_GLOBALS, POLICY_PREFIX, StoreKey, recovery_policy_level,
+                META_CLOCKS, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, POLICY_PREFIX, StoreKey,
+                recovery_policy_level,
             },
         },
         data::{
-            AuditRow, ChainHead, Counters, Deadline, Ended, Feature, Globals, Head, PolicyLevel, Reading, RecordRef,
-            RecoveryPolicy, RingState, Row, Sealed, SinceList, Stored, TenantState, Token,
+            AuditRow, ChainHead, Counters, Deadline, Ended, Feature, Globals, Head, Loss, PolicyLevel, Reading,
+            RecordRef, RecoveryPolicy, RingState, Row, Sealed, SinceList, Stored, TenantState, Token,
         },
         rules::{
             audit, expiry,
@@ -118,6 +119,7 @@ impl Whole {
             StoreKey::Tenant(tenant) => drop(self.tenants.insert(tenant, codec::decode(value)?)),
             StoreKey::Meta(name) if name == META_GLOBALS => self.globals = codec::decode(value)?,
             StoreKey::Meta(name) if name == META_ENDED => drop(codec::decode::<Ended>(value)?),
+            StoreKey::Meta(name) if name == META_LOSS => drop(codec::decode::<Loss>(value)?),
             StoreKey::Meta(name) if name == META_GAP_START => drop(codec::decode::<Time>(value)?),
             StoreKey::Meta(name) if name == META_CLOCKS => drop(codec::decode::<Vec<Reading>>(value)?),
             StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {

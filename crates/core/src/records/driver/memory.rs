@@ -15,14 +15,14 @@ use crate::{
         codec::{
             self, CodecError, KeyRow, KeyTable,
             keys::{
-                META_CLOCKS, META_ENDED, META_GAP_START, META_GLOBALS, POLICY_PREFIX, StoreKey, recovery_policy_key,
-                recovery_policy_level,
+                META_CLOCKS, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, POLICY_PREFIX, StoreKey,
+                recovery_policy_key, recovery_policy_level,
             },
             packed,
         },
         data::{
-            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, PolicyLevel, Reading, RecordRef, RecoveryPolicy,
-            Row, Sealed, SinceList, TenantState, Token,
+            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
+            RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
         },
         rules::State,
     },
@@ -36,6 +36,7 @@ pub struct MemoryState {
     globals: Globals,
     ended: Option<Ended>,
     gap_start: Option<Time>,
+    loss: Option<Loss>,
     clocks: Vec<Reading>,
     tenants: BTreeMap<Tenant, Arc<TenantState>>,
     policies: BTreeMap<Level, Arc<PolicyLevel>>,
@@ -68,6 +69,9 @@ impl MemoryState {
         let mut add = |key: StoreKey, value: Bytes| dump.insert(key.encode(), value);
         if let Some(ended) = &self.ended {
             add(StoreKey::Meta(META_ENDED.into()), codec::encode(ended));
+        }
+        if let Some(loss) = &self.loss {
+            add(StoreKey::Meta(META_LOSS.into()), codec::encode(loss));
         }
         if let Some(start) = &self.gap_start {
             add(StoreKey::Meta(META_GAP_START.into()), codec::encode(start));
@@ -148,6 +152,7 @@ impl MemoryState {
             StoreKey::Tenant(tenant) => drop(self.tenants.insert(tenant, Arc::new(codec::decode(value)?))),
             StoreKey::Meta(name) if name == META_GLOBALS => self.globals = codec::decode(value)?,
             StoreKey::Meta(name) if name == META_ENDED => self.ended = Some(codec::decode(value)?),
+            StoreKey::Meta(name) if name == META_LOSS => self.loss = Some(codec::decode(value)?),
             StoreKey::Meta(name) if name == META_GAP_START => self.gap_start = Some(codec::decode(value)?),
             StoreKey::Meta(name) if name == META_CLOCKS => self.clocks = codec::decode(value)?,
             StoreKey::Meta(name) if name.starts_with(POLICY_PREFIX) => {
@@ -180,6 +185,12 @@ impl State for MemoryState {
     }
     fn put_ended(&mut self, ended: Option<Ended>) {
         self.ended = ended;
+    }
+    fn last_loss(&self) -> Option<Loss> {
+        self.loss
+    }
+    fn put_last_loss(&mut self, loss: Loss) {
+        self.loss = Some(loss);
     }
     fn gap_start(&self) -> Option<Time> {
         self.gap_start

@@ -13,6 +13,9 @@ impl Model {
         let own = &claim.record;
         let mut all: Vec<_> = names(claim, options).iter().map(|one| one.name.within(&own.tenant)).collect();
         let found: Vec<_> = all.iter().flat_map(|name| self.records_under(name)).collect();
+        if self.level >= 7 && all.iter().flat_map(|name| self.linked_for_others(name)).any(|of| !all.contains(&of)) {
+            return Said::Done;
+        }
         let mut staged = Vec::new();
         for of in &found {
             match self.read(of) {
@@ -27,7 +30,7 @@ impl Model {
         let is_covered = staged.is_empty() && all.iter().all(|name| !self.records_under(name).is_empty());
         let cleared = |name| self.records.get(name).filter(|old| !old.is_over(self.now)).map_or(0, |old| old.cleared);
         let is_lost = found.is_empty() && all.iter().all(|name| self.may_be_lost(claim, options, cleared(name)));
-        if is_covered {
+        if is_covered || all.iter().any(|name| self.is_crowded(name)) {
             return Said::Done;
         }
         let evidence_ms = all.iter().map(|name| self.windows_ms(name, None, None).1).max().unwrap_or(0);
@@ -39,7 +42,7 @@ impl Model {
         }
         for of in staged.into_iter().filter(|of| of != own) {
             if self.read(&of).is_some() {
-                self.free(&of, self.records[&of].clone(), None);
+                self.free(&of, self.records[&of].clone(), None, false);
             }
             all.push(of);
         }
@@ -51,7 +54,7 @@ impl Model {
     }
 
     /// The records that a name has or points to.
-    fn records_under(&self, name: &RecordRef) -> Vec<RecordRef> {
+    pub(super) fn records_under(&self, name: &RecordRef) -> Vec<RecordRef> {
         self.linked(name).chain(self.read(name).map(|_| name.clone())).collect()
     }
 
@@ -71,7 +74,19 @@ impl Model {
     pub(super) fn finish_cancellation(&mut self, of: &RecordRef, mut record: Record) -> Said {
         record.end_attempt(self.now);
         let (fence, since, state) = (self.position, self.now, self.tombstone(record.grant.evidence_ms));
-        let grant = Grant { fence, since, attempt: 0, begun_at: None, is_cancelled: true, ..record.grant };
+        let grant = Grant {
+            fence,
+            since,
+            attempt: 0,
+            begun_at: None,
+            is_cancelled: true,
+            is_inferred: false,
+            has_returned: false,
+            method: None,
+            earlier: Vec::new(),
+            has_other_names: false,
+            ..record.grant
+        };
         self.put(of, Record { grant, state, cleared: self.position, ..record })
     }
 

@@ -10,7 +10,8 @@ use super::{
 use crate::{
     id::Uuid,
     records::data::{
-        Claim, ClaimOptions, Ending, ExpiredReason, LapseRule, LostReport, NameOwner, OnFailure, ReasonTag, RecordRef,
+        Claim, ClaimOptions, Ending, ExpiredReason, Identity, LapseRule, LostReport, NameOwner, OnFailure, ReasonTag,
+        RecordRef, StateWord,
     },
     refusal::Code,
 };
@@ -41,6 +42,15 @@ impl Model {
         }
         if let Some(report) = report {
             return self.lost_report(claim, options, found, report);
+        }
+        let blocks = |name: &Identity| {
+            !name.shared
+                && name.window_s.is_none()
+                && !matches!(name.owner, NameOwner::User(_))
+                && self.is_crowded(&name.name.within(&of.tenant))
+        };
+        if found == Found::Vacant && (self.is_crowded(of) || options.identities.all.iter().any(blocks)) {
+            return Said::Conflict { state: StateWord::Indeterminate, since: self.now };
         }
         let has_window = options.identities.all.iter().any(|name| name.window_s.is_some());
         if has_window && matches!(found, Found::Duplicate | Found::Enclosing) {
@@ -82,7 +92,7 @@ impl Model {
                     || options.has_steps != grant.steps.is_some();
                 Ok(if is_ruled_out { Said::Refused(Code::InvalidArgument) } else { granted(record, true) })
             }
-            (Found::Conflict, _) if !grant.is_barred || grant.steps.is_some() => {
+            (Found::Conflict, _) if !grant.is_inferred && (!grant.is_barred || grant.steps.is_some()) => {
                 Ok(Said::Conflict { state: word.state(), since: record.since(&word) })
             }
             (Found::Conflict, _) if let State::Done(done) = &record.state => Ok(Said::Expired {
@@ -103,6 +113,10 @@ impl Model {
                 let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
                 Ok(match (runs_at.filter(|_| !options.identities.read_only), &word) {
                     (Some(at), _) if at <= self.now => {
+                        if self.was_never_lost(of, grant) {
+                            may_start?;
+                            return self.start(claim, options, declared, actual);
+                        }
                         may_start.map(|()| self.grant(claim, options, declared, Start::Repeat))?
                     }
                     (Some(at), _) => self.wait(grant, at - self.now),
@@ -205,12 +219,37 @@ impl Model {
         if report.fence.0 >= self.floor || (found == Found::Conflict && !gives_way) || options.identities.read_only {
             return stale;
         }
-        if self.read(of).is_some() && found != Found::Conflict {
+        let is_overruled = |grant: &Grant| {
+            self.level >= 7
+                && grant.is_cancelled
+                && !report.is_refusal
+                && (report.fence.0 + 1..=grant.fence).contains(&self.loss.floor)
+        };
+        if self.read(of).is_some_and(|(_, record)| !is_overruled(&record.grant)) && found != Found::Conflict {
             self.reserve_for_record(claim, options);
         } else {
             self.grant(claim, options, None, Start::Reported);
         }
-        self.late_report(of, report.fence.0, &report.outcome).unwrap_or(stale)
+        let said = self.late_report(of, report.fence.0, &report.outcome).unwrap_or(stale);
+        if let (Said::Changed { .. }, Some(step_of), Some(request)) = (&said, &options.step_of, &report.request)
+            && self.records[of].version == self.position
+        {
+            self.return_step(of, report.fence.0, step_of, Some(request));
+        }
+        said
+    }
+
+    /// Records a lost request of which only a step is known.
+    pub(super) fn infer(&mut self, claim: &Claim, service: Option<String>) {
+        let options =
+            ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
+        let declared = self.declared(claim, &options, claim.record.operation).expect("retry needs no settings");
+        self.grant(claim, &options, declared, Start::Lost);
+        let grant = &mut self.records.get_mut(&claim.record).expect("it was just stored").grant;
+        grant.is_inferred = true;
+        if let (None, Some(method)) = (self.doubt, &mut grant.method) {
+            method.first_at = self.now;
+        }
     }
 
     fn reserve_for_record(&mut self, claim: &Claim, options: &ClaimOptions) {
@@ -298,19 +337,25 @@ impl Model {
             step_of: options.step_of.map(|step_of| step_of.request.within(&of.tenant)),
             is_barred: false,
             is_cancelled: false,
+            is_inferred: false,
+            has_returned: false,
         }
     }
 
     /// What a further attempt keeps of the ones that may have acted.
     fn continue_attempts(&self, grant: &mut Grant, before: &Record) {
         let old = &before.grant;
-        (grant.begun_before, grant.owner, grant.service) = (true, old.owner, old.service.clone());
+        (grant.begun_before, grant.owner, grant.service) =
+            (true, if old.is_inferred { grant.owner } else { old.owner }, old.service.clone());
         grant.has_other_names |= old.has_other_names;
         grant.steps = old.steps.clone().map(|steps| Steps { follows_loss: self.follows_loss(old), ..steps });
         grant.step_of = grant.step_of.take().or(old.step_of.clone());
         grant.earlier.extend(old.earlier.iter().chain((self.level >= 6 && old.attempt > 0).then_some(&old.fence)));
         grant.earlier.drain(..grant.earlier.len().saturating_sub(EARLIER_FENCES_MAX));
-        if grant.method.is_some() || (self.level >= 6 && !grant.prints.iter().any(|one| old.prints.contains(one))) {
+        let is_same = grant.prints.iter().any(|one| old.prints.contains(one));
+        if old.is_inferred {
+            grant.steps.iter_mut().for_each(|steps| steps.started.retain(|_| is_same));
+        } else if grant.method.is_some() || (self.level >= 6 && !is_same) {
             grant.prints.clone_from(&old.prints);
         }
         let Some(new) = grant.method else { return };

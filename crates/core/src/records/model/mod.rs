@@ -6,9 +6,11 @@
 
 mod cancel;
 mod claim;
+mod late;
 mod names;
 mod owner;
 mod policy;
+mod receipts;
 mod reconcile;
 mod record;
 mod repeat;
@@ -76,12 +78,19 @@ pub struct Model {
     doubt: Option<Doubt>,
     /// Fences below it allow nothing but a report.
     floor: u64,
+    loss: receipts::Loss,
+    /// The last position before the current entry.
+    before_entry: u64,
+    /// Until when each transaction counts as one that starts beside another step.
+    concurrent: BTreeMap<(Tenant, KeyedHash), u64>,
+    /// Whether the command that is being applied brings a refusal.
+    is_refusal: bool,
 }
 
 impl Model {
     /// Starts an entry with this time.
     pub fn begin_entry(&mut self, time: u64) {
-        self.now = self.now.max(time);
+        (self.now, self.before_entry) = (self.now.max(time), self.position);
         self.complete_waiting();
         self.expire_reservations();
     }
@@ -126,7 +135,21 @@ impl Model {
         if let Command::ByToken(_) = command {
             return actual.clone();
         }
-        self.run(&codec::unpack(command), actual)
+        let unpacked = codec::unpack(command);
+        let details = match &unpacked {
+            data::Command::Owner(_, Some(OwnerOption::Details(details)))
+            | data::Command::Resolve(.., Some(details)) => Some(details),
+            _ => None,
+        };
+        self.is_refusal = details.is_some_and(|details| details.is_refusal)
+            || matches!(&unpacked, data::Command::LateReport(_, report) if report.is_refusal);
+        let receipt = record_of(command).zip(details.and_then(|details| details.receipt));
+        let before = receipt.and_then(|(of, _)| self.read(of)).map(|(_, record)| record.clone());
+        let said = self.run(&unpacked, actual);
+        if let Some(((of, fence), before)) = receipt.zip(before) {
+            self.read_receipt(of, &before, fence.0);
+        }
+        said
     }
 
     fn run(&mut self, command: &data::Command<'_>, actual: &Said) -> Said {
@@ -160,8 +183,22 @@ impl Model {
                 self.tenants.insert(opened.tenant.clone());
             }
             // The position of a restore is checked against positions, which the model is only told.
-            Command::Restored(..) if *actual == Said::Refused(Code::WrongState) => return actual.clone(),
-            Command::Restored(restored, gap_start) => self.restore(restored, *gap_start),
+            Command::Restored(..) | Command::Moved(..) if *actual == Said::Refused(Code::WrongState) => {
+                return actual.clone();
+            }
+            Command::Restored(restored, gap_start) => {
+                let kept = if self.doubt.is_some() { self.loss.kept } else { self.before_entry };
+                self.restore(restored, *gap_start);
+                let (kept, start) = if self.level >= 7 {
+                    (kept, self.doubt.and_then(|doubt| doubt.gap_start))
+                } else {
+                    (self.floor, None)
+                };
+                self.loss = receipts::Loss { kept, floor: self.floor, start, is_trusted: false };
+            }
+            Command::Moved(restored, gap_start) => self.restore(restored, *gap_start),
+            Command::ReceiptsTrusted(_) if self.loss.floor == 0 => return Said::Refused(Code::WrongState),
+            Command::ReceiptsTrusted(_) => self.loss.is_trusted = true,
             Command::DoubtEnded(_) => self.end_doubt(),
             Command::WritesEnded(_) => self.has_ended = true,
             Command::FeatureRaised(raised) => self.level = self.level.max(raised.level),

@@ -1,7 +1,9 @@
 //! Which record answers for a claim's names, and their reservations.
 
 use super::{Model, Record, State, Word};
-use crate::records::data::{Claim, ClaimOptions, ExpiredClaims, Identity, KeyedDigest, NameOwner, RecordRef};
+use crate::records::data::{
+    Claim, ClaimOptions, ExpiredClaims, Identity, KeyedDigest, NameOwner, RecordRef, WHILE_OPEN,
+};
 
 const HOLDERS_MAX: usize = 16;
 const HOUR_MS: u64 = 3_600_000;
@@ -12,6 +14,8 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 pub(super) struct Reservation {
     links: Vec<Link>,
     until: u64,
+    /// Until when it also stands for records that it has no room for.
+    crowded_until: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -30,6 +34,13 @@ pub(super) enum Found {
     Duplicate,
     Enclosing,
     Vacant,
+}
+
+/// Makes a mark on an operation last for at least 30 more days.
+pub(super) fn mark(until: &mut u64, now: u64) {
+    if *until <= now + 30 * DAY_MS {
+        *until = now + 31 * DAY_MS;
+    }
 }
 
 /// A claim's names.
@@ -52,12 +63,12 @@ impl Model {
         let mut all = Vec::new();
         for name in names {
             let of = name.name.within(&claim.record.tenant);
-            let links = self.links(&of).filter(|link| match (name.owner, link.owner) {
+            let links = self.links(&of).filter(|(link, _)| match (name.owner, link.owner) {
                 (NameOwner::User(caller), NameOwner::User(maker)) if caller != maker => false,
                 _ => !name.shared,
             });
             let direct = self.read(&of).map(|(_, record)| (of.clone(), record.grant.owner));
-            for (to, maker) in links.map(|link| (link.to.clone(), link.owner)).chain(direct) {
+            for (to, maker) in links.map(|(link, to)| (to, link.owner)).chain(direct) {
                 let Some((word, record)) = self.read(&to).filter(|(_, record)| self.is_in_window(name, record)) else {
                     continue;
                 };
@@ -87,17 +98,39 @@ impl Model {
         all
     }
 
-    /// The links of a name whose records still exist for the same request.
-    fn links(&self, of: &RecordRef) -> impl Iterator<Item = &Link> {
-        self.reservations.get(of).into_iter().flat_map(|reservation| &reservation.links).filter(|link| {
-            let Some((_, record)) = self.read(&link.to) else { return false };
-            link.request.as_ref().is_none_or(|request| request.iter().any(|one| record.grant.prints.contains(one)))
+    /// The links of a name that still lead to a record, each with that record: the same request, or its cancellation.
+    fn links(&self, of: &RecordRef) -> impl Iterator<Item = (&Link, RecordRef)> {
+        let all = |of: &RecordRef| self.reservations.get(of).into_iter().flat_map(|reservation| &reservation.links);
+        all(of).filter_map(move |link| {
+            let is_same = self.read(&link.to).is_some_and(|(_, record)| {
+                link.request.as_ref().is_none_or(|request| request.iter().any(|one| record.grant.prints.contains(one)))
+            });
+            if is_same {
+                return Some((link, link.to.clone()));
+            }
+            let mut further = all(&link.to).filter(|next| next.owner == NameOwner::Named).chain([link]);
+            let is_barred =
+                |to| self.read(to).is_some_and(|(_, Record { grant, .. })| grant.is_barred && grant.attempt == 0);
+            further.find(|next| self.level >= 7 && is_barred(&next.to)).map(|next| (link, next.to.clone()))
         })
+    }
+
+    /// The records that a name points to for users who may not be the name's.
+    pub(super) fn linked_for_others(&self, of: &RecordRef) -> impl Iterator<Item = RecordRef> {
+        self.links(of).filter(|(link, _)| link.owner != NameOwner::Named).map(|(_, to)| to)
+    }
+
+    pub(super) fn is_crowded(&self, of: &RecordRef) -> bool {
+        self.reservations.get(of).is_some_and(|reservation| self.now < reservation.crowded_until)
+    }
+
+    fn end_of(&self, of: &RecordRef) -> Option<u64> {
+        if let State::Done(done) = &self.records.get(of)?.state { Some(done.evidence_until) } else { None }
     }
 
     /// The records that a name points to.
     pub(super) fn linked(&self, of: &RecordRef) -> impl Iterator<Item = RecordRef> {
-        self.links(of).map(|link| link.to.clone())
+        self.links(of).map(|(_, to)| to)
     }
 
     fn is_in_window(&self, name: &Identity, record: &Record) -> bool {
@@ -132,39 +165,48 @@ impl Model {
         for name in names.iter().filter(|name| name.reserve) {
             let of = name.name.within(tenant);
             if name.is_renamed {
-                let marked = self.renamed.entry((tenant.clone(), of.operation)).or_default();
-                *marked = if *marked > self.now + 30 * DAY_MS { *marked } else { self.now + 31 * DAY_MS };
+                mark(self.renamed.entry((tenant.clone(), of.operation)).or_default(), self.now);
             }
             if of != claim.record && self.read(&of).is_none() {
-                let is_kept = |old: &&Link| old.to != claim.record && self.is_in_window(name, &self.records[&old.to]);
-                let links = self.links(&of).filter(is_kept).cloned().chain([link(name.owner)]).collect();
+                let is_kept = |(old, to): &(&Link, RecordRef)| {
+                    old.to != claim.record && self.is_in_window(name, &self.records[to])
+                };
+                let links =
+                    self.links(&of).filter(is_kept).map(|(old, _)| old.clone()).chain([link(name.owner)]).collect();
                 self.point(&of, links, until);
             }
         }
     }
 
     fn point(&mut self, of: &RecordRef, mut links: Vec<Link>, until: u64) {
-        let until = until.max(self.now + 1);
+        let mut crowded_until = self.reservations.get(of).map_or(0, |old| old.crowded_until);
+        if links.len() > HOLDERS_MAX && self.level >= 7 {
+            let ends = self.links(of).map(|(link, to)| (self.end_of(&to).unwrap_or(WHILE_OPEN.0), &link.to));
+            let (end, first) = ends.min_by_key(|(end, _)| *end).expect("the list is full");
+            links.retain(|link| link.to != *first);
+            crowded_until = crowded_until.max(end);
+        }
+        let until = if self.now < crowded_until { crowded_until } else { until.max(self.now + 1) };
         links.drain(..links.len().saturating_sub(HOLDERS_MAX));
-        self.reservations.insert(of.clone(), Reservation { links, until });
+        self.reservations.insert(of.clone(), Reservation { links, until, crowded_until });
         if let Some(record) = self.records.remove(of).filter(|record| !record.is_over(self.now)) {
-            self.records.insert(of.clone(), Record { state: State::Gone { until, released: None }, ..record });
+            self.records.insert(
+                of.clone(),
+                Record { state: State::Gone { until, released: None, may_return: false }, ..record },
+            );
         }
     }
 
     /// A record takes the place of its name's reservation.
     pub(super) fn unreserve(&mut self, of: &RecordRef) {
-        self.reservations.entry(of.clone()).and_modify(|reservation| reservation.links.clear());
+        self.reservations.entry(of.clone()).and_modify(|reservation| *reservation = Reservation::default());
     }
 
     pub(super) fn expire_reservations(&mut self) {
         let is_due = |(_, one): &(_, &Reservation)| one.until <= self.now && !one.links.is_empty();
         let due: Vec<_> = self.reservations.iter().filter(is_due).map(|(of, _)| of.clone()).collect();
         for of in due {
-            let ends = self.links(&of).map(|link| match &self.records[&link.to].state {
-                State::Done(done) => done.evidence_until,
-                _ => self.now + HOUR_MS,
-            });
+            let ends = self.links(&of).map(|(_, to)| self.end_of(&to).unwrap_or(self.now + HOUR_MS));
             match ends.max() {
                 Some(until) => self.reservations.entry(of).or_default().until = until,
                 None => self.unreserve(&of),

@@ -1,7 +1,7 @@
 //! The commands of an owner: its fence, the record's state, then sizes.
 
 use super::{
-    Done, Model, Record, Said, State, Word, at_least_zero,
+    Done, Grant, Model, Record, Said, State, Word, at_least_zero,
     record::{Doubtful, Method},
 };
 use crate::{
@@ -78,6 +78,11 @@ impl Model {
                 {
                     return Said::absent();
                 }
+                if let OwnerAction::Complete(outcome) = &command.action
+                    && let Some(said) = self.overrule(of, fence, outcome)
+                {
+                    return said;
+                }
                 false
             }
             _ if record.grant.fence == fence => is_last,
@@ -104,6 +109,7 @@ impl Model {
                 let is_kept = matches!(word, Word::Completed);
                 (is_kept && done.fence == fence && done.outcome.digest == outcome.digest).then(|| self.changed(&record))
             }
+            _ if self.is_outdated(&record.grant, fence) => None,
             (Word::Owned { lapsed: false }, State::Owned(waiting))
                 if record.grant.fence != fence && record.grant.steps.is_none() =>
             {
@@ -207,7 +213,10 @@ impl Model {
         }
         let fence = grant.fence;
         record.note(self.now, "released", None);
-        self.free(of, record, Some(fence))
+        if is_fenced {
+            self.find_no_receipt(of, &record.grant, fence);
+        }
+        self.free(of, record, Some(fence), false)
     }
 
     /// Completes the record with the outcome of this attempt.
@@ -217,7 +226,8 @@ impl Model {
         }
         let Some(done) = self.done(of, &record, fence, outcome) else { return Said::Refused(Code::OutcomeTooLarge) };
         self.end_steps(&record.grant, done.replay_until);
-        self.put(of, Record { state: State::Done(done), ..record })
+        let grant = Grant { is_inferred: false, ..record.grant };
+        self.put(of, Record { grant, state: State::Done(done), ..record })
     }
 
     /// The outcome as it is recorded now. None if the policy refuses its size.
@@ -240,10 +250,10 @@ impl Model {
     }
 
     /// Leaves only the record's history.
-    pub(super) fn free(&mut self, of: &RecordRef, mut record: Record, released: Option<u64>) -> Said {
-        self.strike(of, &record.grant);
+    pub(super) fn free(&mut self, of: &RecordRef, mut record: Record, released: Option<u64>, may_return: bool) -> Said {
+        self.strike(of, &record.grant, may_return);
         record.end_attempt(self.now);
-        let state = State::Gone { until: self.now + record.grant.evidence_ms, released };
+        let state = State::Gone { until: self.now + record.grant.evidence_ms, released, may_return };
         self.put(of, Record { state, cleared: self.position, ..record })
     }
 

@@ -83,7 +83,13 @@ impl Model {
             Verdict::NoEffect(()) => match self.objection(of, &record, resolver) {
                 Some(refused) => refused,
                 None if record.grant.is_barred => self.finish_cancellation(of, record),
-                None => self.free(of, record, None),
+                None => {
+                    let grant = &record.grant;
+                    let may_report =
+                        grant.attempt > 0 && (doubtful.tag != ReasonTag::Owner || !grant.earlier.is_empty());
+                    let may_return = self.level >= 7 && may_report && resolver.basis.is_none() && grant.steps.is_none();
+                    self.free(of, record, None, may_return)
+                }
             },
             Verdict::Unknown(check_at) => {
                 self.leave_unsettled(of, record, Doubtful { check_at: Some(check_at.0), looking: None, ..doubtful })

@@ -38,6 +38,10 @@ pub struct Grant {
     pub is_barred: bool,
     /// That cancellation has won.
     pub is_cancelled: bool,
+    /// Only a step's report has told of the request.
+    pub is_inferred: bool,
+    /// It was freed, and a late success has brought it back.
+    pub has_returned: bool,
 }
 
 impl Grant {
@@ -100,6 +104,8 @@ pub enum State {
     Gone {
         until: u64,
         released: Option<u64>,
+        /// A late success brings its attempt back.
+        may_return: bool,
     },
 }
 
@@ -210,7 +216,9 @@ impl Record {
 
     /// The whole history, sorted.
     pub fn history(&self, now: u64) -> Vec<Event> {
-        let mut events: Vec<_> = self.events.iter().map(|(event, _)| *event).chain(self.attempt_events(now)).collect();
+        let mut events = self.attempt_events(now);
+        events.retain(|(_, kind, _)| !self.grant.has_returned || ["completed", "expired"].contains(kind));
+        events.extend(self.events.iter().map(|(event, _)| *event));
         events.sort_unstable();
         events
     }

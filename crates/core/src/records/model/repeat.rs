@@ -36,7 +36,7 @@ impl Model {
         if grant.is_barred && !self.has_finished_step(grant) {
             return Ok((None, None));
         }
-        if may_retake && (declared.is_none() || self.level < 6) {
+        if self.was_never_lost(of, grant) || may_retake && (declared.is_none() || self.level < 6) {
             return Ok((declared, Some(0)));
         }
         let Some((new, lease_ms)) = declared else { return Ok((None, None)) };
@@ -63,6 +63,9 @@ impl Model {
         let grant = &self.records[of].grant;
         let inherited = self.recovery_of(&of.tenant, Some(of.operation)).on_failure;
         let method = grant.method.filter(|method| !method.from_policy || inherited == Some(method.on_failure))?;
+        if self.was_never_lost(of, grant) && !grant.is_barred {
+            return Some(0);
+        }
         self.runs_at(of, word, (method, grant.lease_ms), &[of.operation], false)
     }
 
@@ -81,7 +84,7 @@ impl Model {
             |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
         let is_job = method.on_failure == OnFailure::Retry && grant.steps.is_none();
         let has_finished_step = self.has_finished_step(grant);
-        let never_ran = failures == 0 && method.others_sent_until.is_none() && grant.fence >= self.floor;
+        let never_ran = failures == 0 && method.others_sent_until.is_none() && grant.fence >= self.loss.floor;
         if (method.on_failure == OnFailure::Hold && !(never_ran && self.is_needed(of, grant)))
             || (grant.is_barred && !has_finished_step)
             || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
@@ -107,7 +110,10 @@ impl Model {
     }
 
     pub(super) fn has_finished_step(&self, grant: &Grant) -> bool {
-        self.steps_of(grant).any(|(.., word)| matches!(word, Word::Completed | Word::Expired { .. }))
+        self.steps_of(grant).any(|(step, _, word)| {
+            matches!(word, Word::Completed | Word::Expired { .. })
+                && (self.level < 7 || !self.records[step].grant.is_cancelled)
+        })
     }
 
     /// Whether a resolver may send the request again now.
@@ -118,6 +124,7 @@ impl Model {
         closes.is_some_and(|closes| self.now + u64::from(grant.lease_ms) < closes)
             && (!method.from_policy || inherited == Some(OnFailure::Resend))
             && !self.may_have_run_elsewhere(of, false)
+            && !self.was_never_lost(of, grant)
             && (!grant.is_barred || self.has_finished_step(grant))
     }
 

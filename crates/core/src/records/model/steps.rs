@@ -12,6 +12,8 @@ pub struct Steps {
     pub(super) started: Vec<(RecordRef, bool)>,
     /// An attempt may have been lost, with steps of its own.
     pub(super) follows_loss: bool,
+    /// The fence of the first step's attempt that found no receipt, or 0.
+    pub(super) no_receipt_before: u64,
 }
 
 impl Steps {
@@ -58,20 +60,26 @@ impl Model {
     /// If a restore may have lost an attempt at this step: the earliest time at which that began.
     pub(super) fn lost_since(&self, step: &RecordRef, of: &StepOf) -> Option<u64> {
         let grant = self.running_request(step, of).ok()?;
-        let is_known = self.records.get(step).is_some_and(|record| record.cleared >= self.floor);
-        (grant.steps.as_ref()?.follows_loss && !is_known).then_some(grant.method?.first_at)
+        let is_known = self.records.get(step).is_some_and(|record| record.cleared >= self.loss.floor);
+        (grant.steps.as_ref()?.follows_loss && !is_known && !self.is_new(grant)).then_some(grant.method?.first_at)
     }
 
     pub(super) fn enlist(&mut self, step: &RecordRef, of: &StepOf) {
         let request = of.request.within(&step.tenant);
         let mut record = self.records[&request].clone();
-        let started = &mut record.grant.steps.as_mut().expect("it may start steps").started;
+        let Steps { started, no_receipt_before, .. } = record.grant.steps.as_mut().expect("it may start steps");
         match started.iter_mut().find(|(one, _)| one == step) {
             Some((_, is_optional)) if *is_optional == of.is_optional => return,
             Some((_, is_optional)) => *is_optional = of.is_optional,
             None => started.push((step.clone(), of.is_optional)),
         }
-        record.grant.begun_at.get_or_insert(self.now);
+        if started.len() == 1 {
+            *no_receipt_before = 0;
+        }
+        if let State::Owned(_) = record.state {
+            record.grant.begun_at.get_or_insert(self.now);
+        }
+        self.mark_concurrent(&record.grant);
         self.put(&request, record);
     }
 
@@ -99,7 +107,7 @@ impl Model {
 
     /// Whether a restore may have lost steps of this request.
     pub(super) fn follows_loss(&self, grant: &Grant) -> bool {
-        grant.steps.iter().any(|steps| steps.follows_loss) || grant.attempt == 0 || grant.fence < self.floor
+        grant.steps.iter().any(|steps| steps.follows_loss) || grant.attempt == 0 || grant.fence < self.loss.floor
     }
 
     /// Whether a request with steps may have had an effect.
@@ -130,7 +138,12 @@ impl Model {
     /// The results of a request's steps end at this time.
     pub(super) fn end_steps(&mut self, grant: &Grant, until: u64) {
         for (step, _) in grant.steps.iter().flat_map(|steps| &steps.started) {
-            if let Some(done) = self.records.get_mut(step).and_then(result) {
+            if let Some(done) = self
+                .records
+                .get_mut(step)
+                .filter(|record| self.level < 7 || !record.grant.is_cancelled)
+                .and_then(result)
+            {
                 (done.replay_until, done.evidence_until) =
                     (done.replay_until.min(until), done.evidence_until.min(until));
             }
@@ -138,7 +151,7 @@ impl Model {
     }
 
     /// A step was freed. Its request is as if that step had never started.
-    pub(super) fn strike(&mut self, step: &RecordRef, grant: &Grant) {
+    pub(super) fn strike(&mut self, step: &RecordRef, grant: &Grant, may_return: bool) {
         let Some(request) = grant.step_of.as_ref().filter(|_| self.is_needed(step, grant)) else { return };
         let mut record = self.records[request].clone();
         record.grant.steps.iter_mut().for_each(|steps| steps.started.retain(|(one, _)| one != step));
@@ -150,12 +163,12 @@ impl Model {
         } else {
             let fence = record.grant.fence;
             record.note(self.now, "released", None);
-            self.free(request, record, Some(fence));
+            self.free(request, record, Some(fence), may_return);
         }
     }
 }
 
-fn is_open(word: &Word) -> bool {
+pub(super) fn is_open(word: &Word) -> bool {
     matches!(word, Word::Owned { .. } | Word::Doubtful(_))
 }
 

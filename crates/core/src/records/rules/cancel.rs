@@ -13,7 +13,7 @@ use super::{
     change::{change, load_for_update},
     clocks::Clocks,
     history::{self, add_row},
-    names,
+    losses, names,
     policy::{self, effective},
     quarantine::{self, Gap},
     quota, read,
@@ -27,8 +27,8 @@ use crate::{
         codec::bundle,
         data::{
             Answer, AuditKind, Cancellation, Claim, Feature, Fingerprints, Grant, Head, Identities, Identity,
-            Indeterminate, LapseRule, Moment, Name, ReasonTag, RecordRef, Request, Row, RowKind, SharedTerms, Standing,
-            Stored, Terms, VerdictWord,
+            Indeterminate, LapseRule, Moment, Name, NameOwner, ReasonTag, RecordRef, Request, Row, RowKind,
+            SharedTerms, Standing, Stored, Terms, VerdictWord,
         },
     },
     refusal::Refusal,
@@ -43,6 +43,8 @@ pub enum Fate {
     Staged(RecordRef),
     /// No record has it, but a restore may have lost one.
     Lost,
+    /// More records have reserved one of its names than that can list, so nobody can tell.
+    Crowded,
     /// This record has or may have had an effect, or is cancelled.
     Recorded(RecordRef),
 }
@@ -81,6 +83,9 @@ pub fn fate(state: &impl State, request: &Request<'_>, now: Time) -> Fate {
             _ => return Fate::Recorded(record),
         }
     }
+    if all_names(request).any(|name| state.load(&name).is_some_and(|head| head.has_unlisted_holders(now))) {
+        return Fate::Crowded;
+    }
     let may_be_lost = |name| quarantine::gap_for(state, request, state.load(&name).as_deref(), now).is_some();
     match (staged, cancelled) {
         (Some(record), _) => Fate::Staged(record),
@@ -100,6 +105,17 @@ fn covers_all_names(state: &impl State, request: &Request<'_>, now: Time) -> boo
     })
 }
 
+/// R39: whether a name that several users may have leads to a record that the cancellation doesn't name itself. Only the
+/// service can tell whose that is, and it names the caller's own.
+fn may_reach_other_user(state: &impl State, request: &Request<'_>, now: Time) -> bool {
+    let tenant = &request.claim.record.tenant;
+    all_names(request).filter_map(|name| state.load(&name)).any(|head| {
+        let shared = head.holders().unwrap_or_default().iter().filter(|holder| holder.owner != NameOwner::Named);
+        let mut found = shared.filter_map(|holder| read::holder(state, tenant, holder, now));
+        found.any(|(holder, _)| all_names(request).all(|name| Name::of(&name) != holder))
+    })
+}
+
 /// What a cancellation does.
 enum Plan {
     Nothing,
@@ -113,7 +129,11 @@ enum Plan {
 
 /// `is_gap_ahead`: the state is about to be restored, so what it lacks or has open may have gone on unseen.
 fn plan(state: &impl State, request: &Request<'_>, is_gap_ahead: bool, now: Time) -> Plan {
+    if Feature::WholeCancellation.is_on(state.globals()) && may_reach_other_user(state, request, now) {
+        return Plan::Nothing;
+    }
     match fate(state, request, now) {
+        Fate::Crowded => return Plan::Nothing,
         Fate::Unknown | Fate::Staged(_) if !is_gap_ahead => return Plan::Cancel,
         Fate::Unknown | Fate::Lost => return Plan::Hold,
         Fate::Recorded(record) if state.load(&record).is_some_and(|head| head.is_cancelled()) => {
@@ -125,7 +145,8 @@ fn plan(state: &impl State, request: &Request<'_>, is_gap_ahead: bool, now: Time
         let (Stored::InProgress(grant) | Stored::Indeterminate(grant, _)) = &head.stored else { return false };
         let (terms, globals) = (&head.terms, state.globals());
         let is_held = matches!(Standing::of(Some(head), now, globals), Standing::Indeterminate { .. });
-        let lacks_steps = is_held && terms.steps.as_ref().is_some_and(|steps| steps.may_lack_some(globals, grant));
+        let lacks_steps =
+            is_held && terms.steps.as_ref().is_some_and(|steps| losses::may_lack_steps(state, steps, grant));
         let is_uncertain = is_gap_ahead || lacks_steps || quarantine::may_hide_writes(globals, head, now);
         // A request that is known to have acted must be able to finish, and so must its steps.
         let has_acted = terms.waiting.is_some() || steps::has_finished_one(state, &record.tenant, terms, now);
@@ -236,7 +257,10 @@ impl<'a> Cancelling<'a> {
         let mut all = self.identities();
         for (record, head) in records(state, self.request, moment.at) {
             if record != *own && matches!(head.stored, Stored::InProgress(_)) {
-                let freed = history::trace(state, &record, &head, row.clone(), None, moment);
+                // The actor and the evidence are encrypted for the addressed record alone.
+                let is_bare = Feature::WholeCancellation.is_on(state.globals());
+                let row = if is_bare { Row { actor: None, detail: None, ..row.clone() } } else { row.clone() };
+                let freed = history::trace(state, &record, &head, row, None, moment);
                 change(state, &record, Some(&head), Some(freed), moment.at);
                 if all.iter().all(|known| known.name != Name::of(&record)) {
                     all.push(Identity::current(&record));

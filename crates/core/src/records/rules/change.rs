@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::{
     history,
     index::{self, indexed, is_swept, reindex},
-    read, search,
+    losses, read, search,
     state::State,
 };
 use crate::{
     id::Time,
-    records::data::{Grant, Head, Moment, Name, RecordRef, Row, RowKind, Stored},
+    records::data::{Feature, Grant, Head, Moment, Name, RecordRef, Row, RowKind, Stored},
 };
 
 /// Writes or removes a head, and everything that follows from it.
@@ -26,7 +26,13 @@ pub(super) fn change(
     search::follow(state, record, old.map(|old| &**old), &new, now);
     if let Some(old) = old {
         if let Some(request) = old.terms.step_of.filter(|_| new.grant().is_none()) {
-            remove_step(state, &request.within(&record.tenant), record, Moment { position: new.version, at: now });
+            remove_step(
+                state,
+                &request.within(&record.tenant),
+                record,
+                new.freed().is_some(),
+                Moment { position: new.version, at: now },
+            );
         }
         if let Some(steps) = &old.terms.steps
             && let Some(until) = steps_needed_until(old, &new, now)
@@ -91,8 +97,11 @@ fn steps_needed_until(old: &Head, new: &Head, now: Time) -> Option<Time> {
 }
 
 fn limit_windows(state: &mut impl State, step: &RecordRef, end: Time, now: Time) {
+    let keeps_cancellation = Feature::WholeCancellation.is_on(state.globals());
     amend(state, step, now, |head| {
-        if let Stored::Cancelled { until, .. } = &mut head.stored {
+        if let Stored::Cancelled { until, .. } = &mut head.stored
+            && !keeps_cancellation
+        {
             *until = end.min(*until);
         }
         head.edit_completion(|done| {
@@ -102,19 +111,23 @@ fn limit_windows(state: &mut impl State, step: &RecordRef, end: Time, now: Time)
 }
 
 /// Takes a step without effect off its open request's list. R31: if it was the last, nobody has to settle the request.
-fn remove_step(state: &mut impl State, request: &RecordRef, step: &RecordRef, moment: Moment) {
+/// `may_return`: the step can still report a success.
+fn remove_step(state: &mut impl State, request: &RecordRef, step: &RecordRef, may_return: bool, moment: Moment) {
     let Some(old) = state.load(request) else { return };
     let (Stored::InProgress(grant) | Stored::Indeterminate(grant, _)) = &old.stored else { return };
     let Some(mut steps) = old.terms.steps.clone().filter(|steps| steps.find(step).is_some()) else { return };
     steps.started.retain(|one| one.name != Name::of(step));
-    let is_idle = !steps.may_have_acted(state.globals(), grant) && !planted!(IdleRequestKept);
+    let is_idle = !losses::may_have_acted(state, &steps, grant) && !planted!(IdleRequestKept);
     let mut new = Head { version: moment.position, ..(*old).clone() };
     new.terms.edit(|terms| terms.steps = Some(steps));
     if is_idle && matches!(old.stored, Stored::InProgress(_)) {
         new.stored = Stored::InProgress(Arc::new(Grant { begun: None, begun_before: false, ..(**grant).clone() }));
     } else if is_idle {
         let row = Row::new(RowKind::Released, moment, grant.fence(), None, None);
-        new = history::trace(state, request, &old, row, Some(grant.fence()), moment);
+        let idle = std::mem::replace(&mut new, history::trace(state, request, &old, row, Some(grant.fence()), moment));
+        if may_return {
+            history::keep_attempt(&mut new, &idle);
+        }
     }
     change(state, request, Some(&old), Some(new), moment.at);
 }

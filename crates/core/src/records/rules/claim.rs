@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use super::{
-    change::{change, load_for_update},
+    change::{amend, change, load_for_update},
     history::{self, add_row},
     in_flight::last_sent,
+    losses,
     method::Declared,
     names::{self, Relation},
     policy::{self, effective},
@@ -25,7 +26,7 @@ use crate::{
         data::{
             Claim, ClaimAnswer, ClaimOptions, Completed, Effective, ExpiredClaims, ExpiredReason, Feature,
             Fingerprints, Globals, Grant, Head, Identities, Indeterminate, LapseRule, Moment, Name, OnFailure, Reason,
-            ReasonTag, RecordRef, Replay, Request, Standing, Steps, Stored, Terms,
+            ReasonTag, RecordRef, Replay, Request, Standing, StateWord, Steps, Stored, Terms,
         },
     },
     refusal::{Code, Refusal},
@@ -51,7 +52,7 @@ enum Change {
     Takeover,
     /// The next owner of an indeterminate record, as its `on_failure` allows.
     Recovery,
-    /// A first owner again, over an expired record.
+    /// A first owner again, over an expired record or one that was held in vain.
     Again,
 }
 
@@ -196,6 +197,10 @@ fn decided<'a>(
                 return Ok(Decided::Answer(ClaimAnswer::Expired { reason, completed_at, evidence_until }));
             }
         }
+        (Relation::Conflict, Some((head, _))) if head.terms.is_inferred => {}
+        (Relation::Vacant, _) if names::is_crowded(state, &options.identities, claim, head, now) => {
+            return Ok(Decided::Answer(ClaimAnswer::Conflict { state: StateWord::Indeterminate, since: now }));
+        }
         (Relation::Conflict, _) => {
             let since = standing.since().unwrap_or(now);
             return Ok(Decided::Answer(ClaimAnswer::Conflict { state: standing.word(), since }));
@@ -233,6 +238,7 @@ fn decided<'a>(
                 Standing::Indeterminate { since, tag, stored, .. } => (Change::Recovery, since, tag, stored),
                 _ => (Change::Takeover, grant.deadline, ReasonTag::LeaseLapsed, None),
             };
+            let change = if steps::is_held_in_vain(state, &claim.record, head, now) { Change::Again } else { change };
             let sender = Sender::of_claim(state, request, policy)?;
             match sender.decide(state, head, now).runs_at.ok().filter(|_| !options.identities.read_only) {
                 Some(at) if now >= at => Decided::Change(change, sender.declared),
@@ -337,6 +343,24 @@ pub(super) fn store_lost(
     NewAttempt { request, policy, declared: None, change: Change::Fresh, moment }.store(state, old, Some(gap))
 }
 
+/// R40: stores a lost request of which only this step is known, in the place of `old`. Its retry finishes it.
+pub(super) fn store_inferred(
+    state: &mut impl State,
+    claim: &Claim,
+    old: Option<&Arc<Head>>,
+    step: &RecordRef,
+    moment: Moment,
+) -> Result<(), Refusal> {
+    let service = state.load(step).and_then(|step| step.terms.service.clone());
+    let options = ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
+    let (request, policy) = (&Request::new(claim.clone(), options), &effective(state, &claim.record));
+    let declared = Declared::of(state, request, claim.record.operation, policy)?;
+    let gap = Gap::of(state).unwrap_or(Gap { start: Some(moment.at), end: moment.at, new_after: None });
+    NewAttempt { request, policy, declared, change: Change::Fresh, moment }.store(state, old, Some(gap))?;
+    amend(state, &claim.record, moment.at, |head| head.terms.edit(|terms| terms.is_inferred = true));
+    Ok(())
+}
+
 /// An attempt that is about to be granted.
 struct NewAttempt<'a> {
     request: &'a Request<'a>,
@@ -353,14 +377,14 @@ impl NewAttempt<'_> {
         let taken_over = old.filter(|_| matches!(self.change, Change::Takeover | Change::Recovery));
         let before = taken_over.and_then(|head| head.grant()).map(|grant| &**grant);
         let acted = before.filter(|grant| grant.ever_begun() || matches!(self.change, Change::Recovery));
-        let grant = Arc::new(self.grant(state, before, acted));
+        let grant = Arc::new(self.grant(state, before, acted, taken_over.is_some_and(|head| head.terms.is_inferred)));
         let mut new = Head::new(claim.id.clone(), at, at, Stored::InProgress(grant.clone()));
         new.terms = match taken_over.zip(acted) {
             Some((head, grant)) => self.terms_after(state, head, grant).into(),
             None => self.first_terms(state.globals()).into(),
         };
         let past = history::inherit(state, &claim.record, old.map(|old| &**old), &mut new, now);
-        if let Some(row) = past.and_then(|past| history::past_attempt(past, now)) {
+        if let Some(row) = past.filter(|past| !past.is_cancelled()).and_then(|past| history::past_attempt(past, now)) {
             add_row(state, &claim.record, &mut new, row);
         }
         names::reserve(state, &self.request.options.identities, claim, old, &grant, self.moment);
@@ -373,7 +397,7 @@ impl NewAttempt<'_> {
     }
 
     /// `before` is the grant that it takes over, and `acted` is the same if that may have had an effect.
-    fn grant(&self, state: &impl State, before: Option<&Grant>, acted: Option<&Grant>) -> Grant {
+    fn grant(&self, state: &impl State, before: Option<&Grant>, acted: Option<&Grant>, is_inferred: bool) -> Grant {
         let Self { request, policy, declared, moment, .. } = *self;
         let (claim, options) = (&*request.claim, &request.options);
         let lease_ms =
@@ -388,7 +412,7 @@ impl NewAttempt<'_> {
         let matched_former = |grant: &&Grant| {
             Feature::NameOwners.is_on(state.globals()) && !grant.fingerprints.matches(&claim.fingerprints)
         };
-        let first = recovered.or(acted.filter(matched_former));
+        let first = recovered.or(acted.filter(matched_former)).filter(|_| !is_inferred);
         let Fingerprints { keyed, sealed } = first.map_or(&claim.fingerprints, |grant| &grant.fingerprints);
         Grant {
             granted: before.filter(|_| planted!(FenceReused)).map_or(moment, |grant| grant.granted),
@@ -436,6 +460,13 @@ impl NewAttempt<'_> {
             let so_far = before.recovery.unwrap_or(declared.first_attempt(grant.granted.at));
             declared.next_attempt(so_far, last_sent(state, head, self.moment.at))
         });
+        if let Some(steps) = &mut before.steps {
+            steps.is_incomplete = losses::may_lack_steps(state, steps, grant);
+            // The steps may be another request's. Their own claims tell that, and list them again.
+            if before.is_inferred && !grant.fingerprints.matches(&self.request.claim.fingerprints) {
+                steps.started.clear();
+            }
+        }
         let mut earlier_fences = before.earlier_fences;
         earlier_fences.extend((Feature::LateReports.is_on(globals) && grant.attempt > 0).then(|| grant.fence()));
         earlier_fences.drain(..earlier_fences.len().saturating_sub(EARLIER_FENCES_MAX));
@@ -443,15 +474,17 @@ impl NewAttempt<'_> {
             service: before.service,
             recovery: if planted!(ResendWindowRestarted) { first.recovery } else { recovery },
             request: before.request.or(first.request),
-            owner: before.owner,
+            owner: if before.is_inferred { first.owner } else { before.owner },
             has_other_names: before.has_other_names || first.has_other_names,
             has_own_window: first.has_own_window && (before.has_own_window || before.recovery.is_none()),
             earlier_fences,
             waiting: None,
-            steps: before.steps.map(|steps| steps.after(globals, grant)).or(first.steps),
+            steps: before.steps.or(first.steps),
             step_of: first.step_of.or(before.step_of),
             search: before.search,
             is_barred: false,
+            no_receipt_before: before.no_receipt_before,
+            is_inferred: false,
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     id::Time,
-    records::data::{Answer, AuditKind, Forget, Head, Moment, RecordRef, Row, RowKind, Standing, Stored, WHILE_OPEN},
+    records::data::{Answer, AuditKind, Feature, Forget, Head, Moment, RecordRef, Row, RowKind, Standing, WHILE_OPEN},
     refusal::{Code, Refusal},
 };
 
@@ -20,7 +20,9 @@ pub(crate) fn apply(state: &mut impl State, command: &Forget, moment: Moment) ->
     let Moment { position: at, at: now } = moment;
     open_tenant(state, &command.record.tenant)?;
     let stored = load_for_update(state, &command.record, now).ok_or_else(not_found)?;
-    let (grant, done) = match Standing::of(Some(&stored), now, state.globals()) {
+    // A cancellation that was pending has the labels of its request.
+    let has_labels = !stored.terms.search.is_empty() && Feature::WholeCancellation.is_on(state.globals());
+    let (grant, replay_until) = match Standing::of(Some(&stored), now, state.globals()) {
         Standing::Absent { .. } => return Err(not_found()),
         Standing::Completed { done, .. } if done.replay_until >= WHILE_OPEN => {
             let detail = "this step's request is still open and needs its result; finish the request, and forget that";
@@ -30,15 +32,16 @@ pub(crate) fn apply(state: &mut impl State, command: &Forget, moment: Moment) ->
         Standing::Completed { grant, done, .. }
             if done.outcome.is_some() || (grant.is_compact() && done.forgotten.is_none()) =>
         {
-            (grant, done)
+            (grant, done.replay_until)
         }
+        Standing::Cancelled { grant, .. } if has_labels => (grant, now),
         Standing::Completed { .. } | Standing::Cancelled { .. } => {
             return Ok(Answer::Changed(changed(Some(&stored), now, state)));
         }
         other => return Err(wrong_state(other.word())),
     };
     let row = Row::new(RowKind::Forgotten, moment, grant.fence(), Some(&command.actor), command.reason.as_ref());
-    let early = now < done.replay_until;
+    let early = now < replay_until;
     let mut head = erased(&stored, (early || grant.is_compact()).then_some(now));
     if early {
         head.version = at;
@@ -62,8 +65,7 @@ pub fn erase_outcome(state: &mut impl State, record: &RecordRef) -> bool {
     // The erased outcome may be one that still waits in this state.
     let waited = read::completed_by_waiting(state.globals(), &old, Moment { position: old.version, at: now });
     let head = waited.as_ref().unwrap_or(&old);
-    let Stored::Completed(_, done) = &head.stored else { return false };
-    if done.outcome.is_none() && head.terms.search.is_empty() {
+    if head.evidence_until().is_none() || (head.outcome().is_none() && head.terms.search.is_empty()) {
         return false;
     }
     change(state, record, Some(&old), Some(erased(head, Some(now))), now);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::state::State;
 use crate::{
     id::{Fence, Time},
-    records::data::{Head, Moment, PastAttempt, RecordRef, Row, RowKind, Standing, Stored},
+    records::data::{Freed, Head, Moment, PastAttempt, RecordRef, Row, RowKind, Standing, Stored},
 };
 
 /// Adds a row to a record's history: into a free slot, or into that of the oldest that may go, or, where none may, into
@@ -78,13 +78,21 @@ pub(super) fn trace(
     moment: Moment,
 ) -> Head {
     let evidence_s = stored.grant().map_or(0, |grant| grant.evidence_s);
-    let mut head = stored.moved_to(moment.position, Stored::Trace { until: moment.at.plus_s(evidence_s), released });
+    let until = moment.at.plus_s(evidence_s);
+    let mut head = stored.moved_to(moment.position, Stored::Trace { until, released, freed: None });
     head.cleared = moment.position;
     if let Some(past) = past_attempt(stored, moment.at) {
         add_row(state, record, &mut head, past);
     }
     add_row(state, record, &mut head, row);
     head
+}
+
+/// R40: lets a trace keep the attempt of the head that it replaces.
+pub(super) fn keep_attempt(trace: &mut Head, old: &Head) {
+    if let Stored::Trace { freed, .. } = &mut trace.stored {
+        *freed = Freed::of(old);
+    }
 }
 
 /// Gives a new head the history of the one that it replaces, and returns that one. An expired history is deleted instead.

@@ -10,15 +10,19 @@ use super::{
     change::{change, load_for_update, rewrite},
     claim,
     completion::Completion,
-    labels,
+    details, late_step,
+    losses::loss,
     names::{self, Relation},
     read,
     state::State,
+    steps,
     tenant::open_tenant,
 };
 use crate::{
     id::{Fence, Time},
-    records::data::{Answer, Head, LostReport, Moment, Name, ProposedOutcome, RecordRef, Request, Standing, Stored},
+    records::data::{
+        Answer, Feature, Grant, Head, LostReport, Moment, Name, ProposedOutcome, RecordRef, Request, Standing, StepOf,
+    },
     refusal::Refusal,
 };
 
@@ -53,66 +57,103 @@ pub(crate) fn apply(
     let is_superseded = matches!(standing, Standing::Indeterminate { head, grant, .. }
         if (holder == options.identities.first(&claim.record) || (grant.attempt == 0 && head.terms.is_barred))
                 && (grant.attempt == 0 || grant.fence() < report.fence));
+    // R40: this cancellation won only because the quarantine had ended, or by a wrong verdict.
+    let is_overruled = matches!(standing, Standing::Cancelled { grant, .. } if grant.granted.position >= loss(state).floor && report.fence.0 < loss(state).floor.0)
+        && !report.is_refusal
+        && Feature::LateEvidence.is_on(state.globals());
     let is_taken = relation == Relation::Conflict && !is_superseded;
     if !is_lost || is_taken || options.identities.read_only || planted!(LostReportDropped) {
         return Err(stale());
     }
-    let head = match (&head, standing.present().filter(|_| relation != Relation::Conflict)) {
+    let head = match (&head, standing.present().filter(|_| relation != Relation::Conflict && !is_overruled)) {
         (Some(head), Some((_, grant))) => {
             names::reserve(state, &options.identities, claim, Some(head), grant, moment);
             head.clone()
         }
         _ => claim::store_lost(state, request, head.as_ref(), moment)?,
     };
-    let head = accept(state, &claim.record, &head, (report.fence, &report.outcome), moment)?;
+    let LostReport { fence, ref outcome, is_refusal, request: ref lost } = *report;
+    let head = Report { record: &claim.record, fence, outcome, is_refusal, moment }.accept(state, &head)?;
     let head = head.ok_or_else(stale)?;
+    if let Some(of) = options.step_of.filter(|_| lost.is_some() && head.version == moment.position) {
+        late_step::attach(state, (&claim.record, fence), &of, lost.as_ref(), moment)?;
+    }
     if !options.search.is_empty() {
-        labels::set(state, &claim.record, claim.labels.as_ref(), &options.search, now);
+        details::set_labels(state, &claim.record, claim.labels.as_ref(), &options.search, now);
     }
     Ok(Answer::Changed(changed(Some(&head), now, state)))
 }
 
-/// Whether the record shows that this fence was granted for its request.
-pub(super) fn was_granted(head: &Head, fence: Fence) -> bool {
-    let Some(grant) = head.grant() else { return false };
-    if grant.fence() == fence {
-        return grant.attempt > 0;
-    }
-    match &head.stored {
-        Stored::Completed(_, done) => done.outcome.as_ref().is_some_and(|outcome| outcome.fence == fence),
-        _ => head.terms.earlier_fences.contains(&fence) || planted!(AnyFenceReports),
-    }
+/// The outcome of an attempt that no longer owns its record.
+#[derive(Clone, Copy)]
+pub(super) struct Report<'a> {
+    pub record: &'a RecordRef,
+    pub fence: Fence,
+    pub outcome: &'a ProposedOutcome,
+    pub is_refusal: bool,
+    pub moment: Moment,
 }
 
-/// Takes the report of an earlier attempt at the record's request. Returns the head if it has this outcome now.
-pub(super) fn accept(
-    state: &mut impl State,
-    record: &RecordRef,
-    head: &Arc<Head>,
-    (fence, outcome): (Fence, &ProposedOutcome),
-    moment: Moment,
-) -> Result<Option<Arc<Head>>, Refusal> {
-    let standing = Standing::of(Some(head), moment.at, state.globals());
-    let Some((_, grant)) = standing.present().filter(|_| !planted!(EarlierSuccessDropped)) else { return Ok(None) };
-    let completion = Completion { record, head, grant, outcome, fence, moment, is_by_other: grant.fence() != fence };
-    match standing {
-        Standing::Completed { done, expired_since, .. } => {
-            let is_its = expired_since.is_none() && done.outcome.as_ref().is_some_and(|own| own.fence == fence);
-            Ok((is_its && grant.is_same_digest(&done.digest, &outcome.digest)).then(|| head.clone()))
+impl Report<'_> {
+    /// R40: completes a record that a verdict has freed, if this is the success of one of its attempts.
+    pub(super) fn overrule_verdict(
+        self,
+        state: &mut impl State,
+        trace: &Arc<Head>,
+    ) -> Result<Option<Arc<Head>>, Refusal> {
+        let Self { record, fence, outcome, is_refusal, moment } = self;
+        let head = trace
+            .before_verdict(moment)
+            .filter(|head| head.was_granted(fence) && head.terms.steps.is_none() && !is_refusal);
+        let Some((head, grant)) = head.as_ref().and_then(|head| Some((head, head.grant()?))) else { return Ok(None) };
+        let completion =
+            Completion { record, head, grant, outcome, fence, moment, is_by_other: grant.fence() != fence };
+        let completed = completion.store(state)?;
+        let completed = change(state, record, Some(trace), Some(completed), moment.at);
+        if let Some(request) = head.terms.step_of {
+            late_step::attach(state, (record, fence), &StepOf { request, fence, is_optional: false }, None, moment)?;
         }
-        Standing::Cancelled { .. } => Ok(None),
-        // An attempt at a request with steps has no effect of its own, so a report need not wait for it.
-        Standing::InProgress { lapsed: false, .. } if grant.fence() != fence && head.terms.steps.is_none() => {
-            if head.terms.waiting.is_none() && !planted!(WaitingReportDropped) {
-                let (mut new, done) = ((**head).clone(), completion.prepare(state)?);
-                new.terms.edit(|terms| terms.waiting = Some(Box::new(done)));
-                rewrite(state, record, head, new, moment.at);
+        Ok(completed)
+    }
+
+    /// R41: whether a later attempt may have done what this outcome doesn't tell.
+    fn is_outdated(self, state: &impl State, head: &Head, grant: &Grant) -> bool {
+        let has_later = match head.terms.steps {
+            None => self.is_refusal && grant.attempt > 0 && grant.fence() > self.fence,
+            // After a restore, a retry repeats the steps that a successful attempt has already taken.
+            Some(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
+            Some(_) => steps::has_later_one(state, &self.record.tenant, head, self.fence, self.is_refusal),
+        };
+        has_later && Feature::LateEvidence.is_on(state.globals()) && !planted!(LateRefusalRecorded)
+    }
+
+    /// Takes the report of an earlier attempt at the record's request. Returns the head if it has this outcome now.
+    pub(super) fn accept(self, state: &mut impl State, head: &Arc<Head>) -> Result<Option<Arc<Head>>, Refusal> {
+        let Self { record, fence, outcome, moment, .. } = self;
+        let standing = Standing::of(Some(head), moment.at, state.globals());
+        let Some((_, grant)) = standing.present().filter(|_| !planted!(EarlierSuccessDropped)) else { return Ok(None) };
+        let completion =
+            Completion { record, head, grant, outcome, fence, moment, is_by_other: grant.fence() != fence };
+        match standing {
+            Standing::Completed { done, expired_since, .. } => {
+                let is_its = expired_since.is_none() && done.outcome.as_ref().is_some_and(|own| own.fence == fence);
+                Ok((is_its && grant.is_same_digest(&done.digest, &outcome.digest)).then(|| head.clone()))
             }
-            Ok(None)
-        }
-        _ => {
-            let completed = completion.store(state)?;
-            Ok(change(state, record, Some(head), Some(completed), moment.at))
+            Standing::Cancelled { .. } => Ok(None),
+            _ if self.is_outdated(state, head, grant) => Ok(None),
+            // An attempt at a request with steps has no effect of its own, so a report need not wait for it.
+            Standing::InProgress { lapsed: false, .. } if grant.fence() != fence && head.terms.steps.is_none() => {
+                if head.terms.waiting.is_none() && !planted!(WaitingReportDropped) {
+                    let (mut new, done) = ((**head).clone(), completion.prepare(state)?);
+                    new.terms.edit(|terms| terms.waiting = Some(Box::new(done)));
+                    rewrite(state, record, head, new, moment.at);
+                }
+                Ok(None)
+            }
+            _ => {
+                let completed = completion.store(state)?;
+                Ok(change(state, record, Some(head), Some(completed), moment.at))
+            }
         }
     }
 }

@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | `claim`, `owner`, `late_report`, `cancel`, `reconcile`, `forget` | The commands on a record |
 //! | `cluster`, `tenant`, `policy`, `restore`, `token`, `sealing`, `rekey`, `reseal`, `closing` | The administrative commands |
-//! | `names`, `method`, `repeat`, `steps`, `quarantine`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
-//! | `change`, `index`, `history`, `reservation`, `renamed`, `search`, `labels`, `audit` | Writes |
+//! | `names`, `method`, `repeat`, `steps`, `quarantine`, `losses`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
+//! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `details`, `late_step`, `receipts`, `audit` | Writes |
 //! | `sweep`, `expiry` | What happens when a deadline passes |
 //! | `read`, `timeline`, `answers` | Reads and common answers |
 
@@ -18,13 +18,16 @@ pub mod clocks;
 pub mod closing;
 pub(crate) mod cluster;
 mod completion;
+mod details;
 pub(crate) mod expiry;
 pub mod forget;
 mod history;
 pub mod in_flight;
 pub(crate) mod index;
-mod labels;
 pub mod late_report;
+mod late_step;
+pub mod losses;
+mod marks;
 mod method;
 pub mod names;
 pub(crate) mod owner;
@@ -32,9 +35,9 @@ pub mod policy;
 pub mod quarantine;
 mod quota;
 pub mod read;
+mod receipts;
 pub(crate) mod reconcile;
 pub(crate) mod rekey;
-mod renamed;
 pub mod repeat;
 pub mod reseal;
 mod reservation;

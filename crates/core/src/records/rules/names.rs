@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{change::load_for_update, clocks::Clocks, policy::effective, read, renamed, reservation, state::State};
+use super::{change::load_for_update, clocks::Clocks, marks::Mark, policy::effective, read, reservation, state::State};
 use crate::{
     id::{KeyedHash, Time},
     records::data::{
@@ -56,6 +56,20 @@ pub(super) fn must_link(names: &Identities, relation: Relation) -> bool {
     matches!(relation, Relation::Duplicate | Relation::Enclosing) && names.all.iter().any(|one| one.window_s.is_some())
 }
 
+/// R23: whether a name is reserved for records that it had no room to list, one of which may be this request.
+pub(super) fn is_crowded(
+    state: &impl State,
+    names: &Identities,
+    claim: &Claim,
+    own: Option<&Arc<Head>>,
+    now: Time,
+) -> bool {
+    let counts = |one: &&Identity| !one.shared && one.window_s.is_none() && !matches!(one.owner, NameOwner::User(_));
+    let others = names.all.iter().filter(counts).filter(|one| one.name != Name::of(&claim.record));
+    let others = others.filter_map(|one| state.load(&one.name.within(&claim.record.tenant)));
+    own.cloned().into_iter().chain(others).any(|head| head.has_unlisted_holders(now))
+}
+
 /// Calls `found` for each record that one of the names has or points to.
 fn visit(
     state: &impl State,
@@ -75,8 +89,8 @@ fn visit(
         let head = if record == claim.record { own.cloned() } else { read::head(state, &record, now) };
         let Some(head) = head else { continue };
         let holders = head.holders().unwrap_or_default().iter().filter(|holder| follows(identity, holder));
-        let holders = holders.filter_map(|one| Some((one.name, one.owner, read::holder(state, tenant, one, now)?)));
-        for (name, owner, head) in holders.chain([(identity.name, head.terms.owner, head.clone())]) {
+        let holders = holders.filter_map(|one| Some((read::holder(state, tenant, one, now)?, one.owner)));
+        for ((name, head), owner) in holders.chain([((identity.name, head.clone()), head.terms.owner)]) {
             let standing = Standing::of(Some(&head), now, state.globals());
             let Some(grant) = finds(identity, standing, now) else { continue };
             let is_running = matches!(standing, Standing::InProgress { lapsed: false, .. }) && grant.begun.is_some();
@@ -190,8 +204,8 @@ pub(super) fn reserve(
     }
     for identity in names.all.iter().filter(|one| one.reserve && !planted!(NameNotReserved)) {
         let record = identity.name.within(tenant);
-        if identity.is_renamed {
-            renamed::mark(state, &record, moment);
+        if identity.is_renamed && !planted!(RenamingForgotten) {
+            Mark::Renamed.set(state, &record, moment);
         }
         if identity.name == name {
             continue;
@@ -202,7 +216,7 @@ pub(super) fn reserve(
         }
         let mut holders = old.as_deref().and_then(Head::holders).unwrap_or_default().to_vec();
         holders.retain(|holder| {
-            let head = read::holder(state, tenant, holder, now);
+            let head = read::holder(state, tenant, holder, now).map(|(_, head)| head);
             holder.name != name && finds(identity, Standing::of(head.as_deref(), now, state.globals()), now).is_some()
         });
         holders.push(reservation::holder(state, name, request, identity.owner));

@@ -7,11 +7,13 @@ use super::{
     audit,
     change::{change, load_for_update},
     completion::Completion,
+    details,
     history::{self, add_row},
-    labels, late_report,
+    late_report::Report,
+    losses,
     policy::{self, effective},
     quota::over_quota,
-    read, repeat,
+    read, receipts, repeat,
     state::State,
     steps,
     tenant::open_tenant,
@@ -37,22 +39,37 @@ pub(crate) fn apply(
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
-    let (ending, labels) = match option {
+    let (ending, details) = match option {
         Some(OwnerOption::Ended) => (Ending::Ended, None),
-        Some(OwnerOption::Labels(labels)) => (Ending::Unknown, Some(labels)),
+        Some(OwnerOption::Details(details)) => (Ending::Unknown, Some(details)),
         None => (Ending::Unknown, None),
     };
-    labels::with_outcome(state, &command.record, labels, moment.at, |state| run(state, command, ending, moment))
+    let is_refusal = details.is_some_and(|details| details.is_refusal);
+    details::with_outcome(state, &command.record, details, moment.at, |state| {
+        run(state, command, ending, is_refusal, moment)
+    })
 }
 
-fn run(state: &mut impl State, command: &OwnerCommand, ending: Ending, moment: Moment) -> Result<Answer, Refusal> {
+fn run(
+    state: &mut impl State,
+    command: &OwnerCommand,
+    ending: Ending,
+    is_refusal: bool,
+    moment: Moment,
+) -> Result<Answer, Refusal> {
     let now = moment.at;
     let stored = load_for_update(state, &command.record, now);
     let standing = Standing::of(stored.as_deref(), now, state.globals());
     let stale = command.fence.0 < state.globals().fence_floor.0;
     let is_its = |grant: &Grant| grant.fence() == command.fence || planted!(StaleFenceAccepted);
     let current = standing.present().is_some_and(|(_, grant)| is_its(grant) && grant.attempt > 0);
+    let report = |outcome| Report { record: &command.record, fence: command.fence, outcome, is_refusal, moment };
     if let Standing::Absent { trace } = standing {
+        if let (OwnerAction::Complete(outcome), Some(head), Some(_)) = (&command.action, &stored, trace)
+            && let Some(head) = report(outcome).overrule_verdict(state, head)?
+        {
+            return Ok(Answer::Changed(changed(Some(&head), now, state)));
+        }
         let released = trace.and_then(|head| match head.stored {
             Stored::Trace { released, .. } => released,
             _ => None,
@@ -67,8 +84,8 @@ fn run(state: &mut impl State, command: &OwnerCommand, ending: Ending, moment: M
     let Some(stored) = stored.clone().filter(|_| current && !stale) else {
         if let (OwnerAction::Complete(outcome), Some(head)) = (&command.action, &stored)
             && Feature::LateReports.is_on(state.globals())
-            && late_report::was_granted(head, command.fence)
-            && let Some(head) = late_report::accept(state, &command.record, head, (command.fence, outcome), moment)?
+            && head.was_granted(command.fence)
+            && let Some(head) = report(outcome).accept(state, head)?
         {
             return Ok(Answer::Changed(changed(Some(&head), now, state)));
         }
@@ -90,7 +107,7 @@ fn run(state: &mut impl State, command: &OwnerCommand, ending: Ending, moment: M
         }
         // R31: without a step, nothing is in doubt.
         OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
-            if steps().is_some_and(|(steps, grant)| !steps.may_have_acted(state.globals(), grant)) =>
+            if steps().is_some_and(|(steps, grant)| !losses::may_have_acted(state, steps, grant)) =>
         {
             owner.release(state, None, false)
         }
@@ -255,7 +272,7 @@ impl CurrentOwner<'_> {
         };
         let terms = &self.stored.terms;
         let stays = |recovery: &Recovery| match &terms.steps {
-            Some(steps) => steps.may_have_acted(state.globals(), grant) && !planted!(StepsReleased),
+            Some(steps) => losses::may_have_acted(state, steps, grant) && !planted!(StepsReleased),
             // Its request may complete without an optional step, which must then be in the queue.
             None if steps::is_optional(state, self.record(), terms, self.now()) => true,
             // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
@@ -282,6 +299,9 @@ impl CurrentOwner<'_> {
                 detail: evidence,
             };
             audit::append(state, Some(&self.record().tenant), self.moment.position, self.now(), note);
+        }
+        if is_fenced {
+            receipts::note_none_before(state, self.record(), &self.stored, self.command.fence, self.now());
         }
         let row = self.row(RowKind::Released, evidence);
         let head = history::trace(state, self.record(), &self.stored, row, Some(self.command.fence), self.moment);

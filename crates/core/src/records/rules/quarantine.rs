@@ -1,6 +1,7 @@
 //! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21).
 
-use super::{clocks::Clocks, renamed, state::State};
+pub use super::losses::loss;
+use super::{clocks::Clocks, marks::Mark, state::State};
 use crate::{
     id::Time,
     records::data::{Feature, Globals, Head, ReasonTag, RecordRef, Request, Standing},
@@ -71,7 +72,7 @@ pub fn may_have_run_elsewhere(
     let globals = state.globals();
     may_hide_writes(globals, head, now)
         && Feature::OtherNames.is_on(globals)
-        && (has_other_names || head.terms.has_other_names || renamed::is_renamed(state, record, now))
+        && (has_other_names || head.terms.has_other_names || Mark::Renamed.is_set(state, record, now))
         && !planted!(OtherNameIgnored)
 }
 

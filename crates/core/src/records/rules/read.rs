@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::state::State;
 use crate::{
     id::{Tenant, Time},
-    records::data::{Completed, Globals, Head, Holder, Moment, RecordRef, Standing, Stored},
+    records::data::{Completed, Feature, Globals, Head, Holder, Moment, Name, NameOwner, RecordRef, Standing, Stored},
 };
 
 /// A record's head as it reads at `now`.
@@ -48,15 +48,27 @@ pub(super) fn completed_by_time(globals: &Globals, head: &Head, now: Time) -> Op
     completed_by_waiting(globals, head, Moment { position: head.version, at: grant.deadline })
 }
 
-/// The head of a record that a name is reserved for, if it still exists and is for the same request.
-pub(super) fn holder(state: &impl State, tenant: &Tenant, holder: &Holder, now: Time) -> Option<Arc<Head>> {
-    let head = head(state, &holder.name.within(tenant), now)?;
-    let (_, grant) = Standing::of(Some(&head), now, state.globals()).present()?;
-    holder.is_for(&grant.fingerprints).then_some(head)
+/// The record that a name is reserved for, if it still exists and is for the same request.
+///
+/// R40: if that record's key has been cancelled since, the name leads to the cancellation, which may be stored under
+/// another spelling of the key.
+pub(super) fn holder(state: &impl State, tenant: &Tenant, holder: &Holder, now: Time) -> Option<(Name, Arc<Head>)> {
+    let found = head(state, &holder.name.within(tenant), now)?;
+    let grant = |head: &Head| Some(Standing::of(Some(head), now, state.globals()).present()?.1.clone());
+    if grant(&found).is_some_and(|grant| holder.is_for(&grant.fingerprints)) {
+        return Some((holder.name, found));
+    }
+    if !Feature::WholeCancellation.is_on(state.globals()) || planted!(DuplicateUncancelled) {
+        return None;
+    }
+    let further = found.holders().unwrap_or_default().iter().filter(|next| next.owner == NameOwner::Named);
+    let further = further.filter_map(|next| Some((next.name, head(state, &next.name.within(tenant), now)?)));
+    let is_cancellation = |head: &Head| head.terms.is_barred && grant(head).is_some_and(|grant| grant.attempt == 0);
+    further.chain([(holder.name, found.clone())]).find(|(_, head)| is_cancellation(head))
 }
 
 /// The records that a head points to at `now`. There are none unless it is that of a reserved name.
 pub fn holders(state: &impl State, tenant: &Tenant, head: &Head, now: Time) -> Vec<(RecordRef, Arc<Head>)> {
-    let found = |one: &Holder| Some((one.name.within(tenant), holder(state, tenant, one, now)?));
+    let found = |one: &Holder| holder(state, tenant, one, now).map(|(name, head)| (name.within(tenant), head));
     head.holders().unwrap_or_default().iter().filter_map(found).collect()
 }

@@ -7,9 +7,9 @@ use super::{
     audit, cancel,
     change::{change, load_for_update},
     completion::Completion,
+    details,
     history::{self, add_row, merge_row},
     in_flight::owner_may_act_ms,
-    labels,
     policy::{self, effective},
     quarantine, read, repeat,
     state::State,
@@ -19,9 +19,9 @@ use super::{
 use crate::{
     id::{Position, Time},
     records::data::{
-        Answer, AuditKind, Basis, Changed, Grant, Head, Indeterminate, Investigate, Investigation, KeyedDigest, Moment,
-        OnFailure, OutcomeLabels, ReasonTag, RecordRef, Resolve, Resolved, ResolverOptions, Row, RowKind, Standing,
-        StateWord, Stored, Terms, Verdict, VerdictWord,
+        Answer, AuditKind, Basis, Changed, Feature, Grant, Head, Indeterminate, Investigate, Investigation,
+        KeyedDigest, Moment, OnFailure, OutcomeDetails, ReasonTag, RecordRef, Resolve, Resolved, ResolverOptions, Row,
+        RowKind, Standing, StateWord, Stored, Terms, Verdict, VerdictWord,
     },
     refusal::{Code, Refusal},
     services,
@@ -36,6 +36,15 @@ struct Found {
 }
 
 impl Found {
+    /// R40: whether the verdict `no_effect` can turn out wrong. It can't if it has fenced off every attempt in the
+    /// receipts table, or if the only owner has said that its attempt is over.
+    fn may_still_succeed(&self, options: &ResolverOptions) -> bool {
+        let terms = &self.stored.terms;
+        let is_over =
+            self.grant.attempt == 0 || (self.doubt.tag == ReasonTag::Owner && terms.earlier_fences.is_empty());
+        !is_over && options.basis.is_none() && terms.steps.is_none() && !planted!(SuccessAfterVerdictDropped)
+    }
+
     /// The head at a new version, still unsettled. An abandoned record stays in progress, so a retry can take it over.
     fn unsettled(&self, at: Position, doubt: Indeterminate) -> Head {
         let grant = self.grant.clone();
@@ -121,14 +130,14 @@ pub(crate) fn resolve(
     state: &mut impl State,
     command: &Resolve,
     options: &ResolverOptions,
-    labels: Option<&OutcomeLabels>,
+    details: Option<&OutcomeDetails>,
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     open_tenant(state, &command.record.tenant)?;
     if let Some(first) = known_request(state, command, moment.at) {
         return Ok(Answer::Changed(first));
     }
-    labels::with_outcome(state, &command.record, labels, moment.at, |state| {
+    details::with_outcome(state, &command.record, details, moment.at, |state| {
         store_verdict(state, command, options, moment)
     })
 }
@@ -162,7 +171,10 @@ fn store_verdict(
         }
         Verdict::NoEffect(()) => {
             check_no_effect(state, &command.record, &found.stored, options, now)?;
-            let freed = history::trace(state, &command.record, &found.stored, row.clone(), None, moment);
+            let mut freed = history::trace(state, &command.record, &found.stored, row.clone(), None, moment);
+            if Feature::LateEvidence.is_on(state.globals()) && found.may_still_succeed(options) {
+                history::keep_attempt(&mut freed, &found.stored);
+            }
             if terms.is_barred { cancel::finish(state, freed, &found.grant, terms, moment) } else { freed }
         }
         Verdict::Unknown(check_again_at) => {

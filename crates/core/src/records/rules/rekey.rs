@@ -174,7 +174,11 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
     match command {
         Command::Claim(request) => admit_request(state, request, [None, None]),
         Command::Cancel(request, by) => admit_request(state, request, [Some(&by.actor), Some(&by.evidence)]),
-        Command::LateReport(request, report) => admit_request(state, request, of_outcome(&report.outcome)),
+        Command::LateReport(request, report) => {
+            let lost = report.request.iter().flat_map(|claim| [&claim.id, &claim.fingerprints.sealed, &claim.actor]);
+            admit(state, Some(&request.claim.record.tenant), lost)?;
+            admit_request(state, request, of_outcome(&report.outcome))
+        }
         Command::Owner(owner, option) => {
             let [one, two] = match &owner.action {
                 OwnerAction::Begin(_) | OwnerAction::Renew(_) => [None, None],
@@ -184,7 +188,7 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
                     [text.as_ref(), None]
                 }
             };
-            let labels = if let Some(OwnerOption::Labels(added)) = option { added.labels.as_ref() } else { None };
+            let labels = if let Some(OwnerOption::Details(added)) = option { added.labels.as_ref() } else { None };
             check(&owner.record.tenant, &[Some(&owner.actor), labels, one, two])
         }
         Command::Investigate(investigate, _) => check(&investigate.record.tenant, &[Some(&investigate.by.actor)]),
@@ -207,6 +211,8 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
         },
         // These bring no field of a tenant, except `Resealed`, which checks its own.
         Command::Restored(..)
+        | Command::Moved(..)
+        | Command::ReceiptsTrusted(_)
         | Command::DoubtEnded(_)
         | Command::ClocksRead(_)
         | Command::Init(_)

@@ -147,6 +147,9 @@ impl<'a> Sender<'a> {
             Standing::Indeterminate { since, tag, .. } => (since, tag),
             _ => (grant.deadline, ReasonTag::LeaseLapsed),
         };
+        if steps::is_held_in_vain(state, self.record, head, now) {
+            return Repeat { runs_at: Ok(since), resend_until: None };
+        }
         if matches!(standing, Standing::InProgress { .. }) && terms.recovery.is_none() && self.may_retake {
             // Its attempts allow any repeat, so only the sender's own method can forbid one.
             let declared = self.declared.filter(|_| Feature::StrictRepeats.is_on(state.globals()));

@@ -11,13 +11,16 @@ use crate::{
     id::{Position, Time},
     records::{
         codec::size,
-        data::{Feature, Head, Holder, KeyedDigest, Moment, Name, NameOwner, RecordRef, Sealed, Stored},
+        data::{
+            Feature, Head, Holder, KeyedDigest, Moment, Name, NameOwner, RecordRef, Sealed, Standing, Stored,
+            WHILE_OPEN,
+        },
     },
 };
 
 // Replicas must agree on these numbers.
 
-/// Most records that one name points to. Beyond that the oldest is dropped, and the others still block the name.
+/// Most records that one name points to. Beyond that one is dropped, and the name stays blocked for it.
 const HOLDERS_MAX: usize = 16;
 
 /// How long the sweep waits before it looks at the reservation of an open record again, s.
@@ -47,8 +50,20 @@ pub(super) fn store(
     until: Time,
     Moment { position: version, at: now }: Moment,
 ) {
+    let mut blocked_until = old
+        .filter(|old| old.has_unlisted_holders(now))
+        .and_then(|old| Standing::of(Some(old), now, state.globals()).next_change(now));
+    if holders.len() > HOLDERS_MAX && Feature::CrowdedNames.is_on(state.globals()) && !planted!(FullNameForgets) {
+        // The record that ends first goes. Nobody knows when an open one ends, so that blocks the name for good.
+        let end = |holder| read::holder(state, &record.tenant, holder, now)?.1.evidence_until();
+        let ends = holders[..HOLDERS_MAX].iter().map(|holder| end(holder).unwrap_or(WHILE_OPEN));
+        let (end, place) = ends.zip(0..).min().expect("the list is full");
+        holders.remove(place);
+        blocked_until = blocked_until.max(Some(end));
+    }
     holders.drain(..holders.len().saturating_sub(HOLDERS_MAX));
-    let stored = Stored::Reserved { until: until.max(now.plus_ms(1)), holders };
+    let until = blocked_until.unwrap_or(until).max(now.plus_ms(1));
+    let stored = Stored::Reserved { until, holders, is_partial: blocked_until.is_some() };
     let mut new = Head::new(Sealed::default(), version, Position(0), stored);
     if let Some(past) = history::inherit(state, record, old.map(|old| &**old), &mut new, now) {
         new.cleared = past.cleared;
@@ -65,7 +80,7 @@ pub(super) fn prolong(state: &mut impl State, record: &RecordRef, now: Time) -> 
     let Some(until) = ends.max().filter(|_| !planted!(ReservationExpires)) else { return false };
     // The history under this name has expired all the same.
     history::delete(state, record, &head);
-    let stored = Stored::Reserved { until, holders: holders.to_vec() };
+    let stored = Stored::Reserved { until, holders: holders.to_vec(), is_partial: false };
     rewrite(state, record, &head, Head::new(Sealed::default(), head.version, Position(0), stored), now);
     true
 }

@@ -6,14 +6,15 @@ use super::{
     answers::forbidden,
     audit,
     change::{load_for_update, rewrite},
+    losses::loss,
     quarantine::Gap,
     state::State,
 };
 use crate::{
     id::{Position, Time},
     records::data::{
-        Answer, AuditKind, Command, Doubt, DoubtEnded, Event, Feature, Formed, Globals, Indeterminate, ReasonTag,
-        Restored, Standing, Stored,
+        Answer, AuditKind, Command, Doubt, DoubtEnded, Event, Feature, Formed, Globals, Indeterminate, Loss, Noted,
+        ReasonTag, Restored, Standing, Stored,
     },
     refusal::{Code, Refusal},
 };
@@ -27,7 +28,7 @@ pub fn command(globals: &Globals, restored: Restored, kept_until: Option<Time>) 
     Command::Restored(Cow::Owned(restored), kept_until.filter(|_| Feature::LostAttempts.is_on(globals)))
 }
 
-/// Starts a quarantine, and makes every earlier fence stale.
+/// Applies a restore that may have lost writes.
 pub(crate) fn apply(
     state: &mut impl State,
     restored: &Restored,
@@ -35,6 +36,57 @@ pub(crate) fn apply(
     at: Position,
     now: Time,
 ) -> Result<Answer, Refusal> {
+    // The entry's sweep and this command have the two positions after the backup's last.
+    let kept = if state.globals().doubt.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
+    start_anew(state, restored, gap_start, at, now)?;
+    if Feature::ReceiptEvidence.is_on(state.globals()) {
+        let (floor, start) = (restored.first_position, state.gap_start());
+        state.put_last_loss(Loss { kept, floor, start, are_receipts_trusted: false });
+    }
+    Ok(Answer::Done)
+}
+
+/// Applies a restore that has lost nothing.
+pub(crate) fn apply_move(
+    state: &mut impl State,
+    restored: &Restored,
+    gap_start: Option<Time>,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
+    let before = loss(state);
+    start_anew(state, restored, gap_start, at, now)?;
+    state.put_last_loss(before);
+    Ok(Answer::Done)
+}
+
+/// R43: stores the operator's statement, which holds until the next restore with a gap.
+pub(crate) fn trust_receipts(
+    state: &mut impl State,
+    noted: &Noted,
+    at: Position,
+    now: Time,
+) -> Result<Answer, Refusal> {
+    let loss = loss(state);
+    if loss.floor == Position(0) {
+        return Err(Refusal::new(Code::WrongState, "this cluster has lost no writes; run this after a restore"));
+    }
+    if !loss.are_receipts_trusted {
+        state.put_last_loss(Loss { are_receipts_trusted: true, ..loss });
+        let (actor, detail) = (Some(&noted.actor), Some(&noted.detail));
+        audit::append(state, None, at, now, audit::Note { kind: AuditKind::Restored, record: None, actor, detail });
+    }
+    Ok(Answer::Done)
+}
+
+/// Starts a quarantine, and makes every earlier fence stale.
+fn start_anew(
+    state: &mut impl State,
+    restored: &Restored,
+    gap_start: Option<Time>,
+    at: Position,
+    now: Time,
+) -> Result<(), Refusal> {
     let Some(formed) = state.globals().formed.clone() else { return Err(forbidden()) };
     let least = Position(at.0.saturating_add(formed.limits.restore_position_gap));
     if restored.first_position < least {
@@ -59,7 +111,7 @@ pub(crate) fn apply(
     }
     let note = audit::Note { kind: AuditKind::Restored, record: None, actor: Some(&restored.actor), detail: None };
     audit::append(state, None, first_position, now, note);
-    Ok(Answer::Done)
+    Ok(())
 }
 
 /// Starts a quarantine. From feature level 5, its gap includes that of a quarantine that is still on.

@@ -90,7 +90,7 @@ pub(super) fn refresh(state: &mut impl State, entry: &RecordRef, added: Option<(
     let until = all.iter().map(|(_, head)| end_of(head).unwrap_or(now.plus_s(RECHECK_S))).max();
     let new = until.map(|until| {
         let holders = all.iter().map(|(record, _)| Holder::unbound(Name::of(record))).collect();
-        Head::new(Sealed::default(), Position(0), Position(0), Stored::Reserved { until, holders })
+        Head::new(Sealed::default(), Position(0), Position(0), Stored::Reserved { until, holders, is_partial: false })
     });
     if old.is_some() || new.is_some() {
         index::write(state, entry, old.as_ref(), new, now);

@@ -7,8 +7,8 @@ use crate::{
     records::{
         codec::{self, KeyRow, KeyTable, packed},
         data::{
-            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, PolicyLevel, Reading, RecordRef, RecoveryPolicy,
-            Row, Sealed, SinceList, TenantState, Token,
+            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
+            RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
         },
     },
 };
@@ -33,6 +33,16 @@ pub trait State {
     }
     /// Writes or removes it.
     fn put_gap_start(&mut self, _start: Option<Time>) {}
+    /// The last restore that may have lost writes.
+    ///
+    /// A state at feature level 7 must implement this. The default only keeps older implementations compiling.
+    #[doc(hidden)]
+    fn last_loss(&self) -> Option<Loss> {
+        None
+    }
+    /// Writes it.
+    #[doc(hidden)]
+    fn put_last_loss(&mut self, _loss: Loss) {}
     /// What the members' clocks have shown, oldest first.
     ///
     /// A state at feature level 6 must implement this. The default only keeps older implementations compiling.

@@ -11,14 +11,17 @@ use std::sync::Arc;
 use super::{
     answers::stale,
     change::{amend, change},
+    losses::{is_proven_new, loss},
+    marks::Mark,
     quarantine::Gap,
     read,
     state::State,
 };
 use crate::{
-    id::{Tenant, Time},
+    id::{Fence, Tenant, Time},
     records::data::{
-        Grant, Head, Moment, Name, RecordRef, STEPS_MAX, Standing, Started, StepOf, Steps, Stored, Terms, WHILE_OPEN,
+        Feature, Grant, Head, Moment, Name, OnFailure, RecordRef, STEPS_MAX, Standing, Started, StepOf, Steps, Stored,
+        Terms, WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
@@ -88,29 +91,80 @@ pub(super) fn must_adopt(state: &impl State, of: &StepOf, step: &RecordRef, now:
 pub(super) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option<&Head>, now: Time) -> Option<Gap> {
     let globals = state.globals();
     let is_known =
-        !Standing::of(head, now, globals).is_gone() && head.is_some_and(|head| head.cleared >= globals.fence_floor);
+        !Standing::of(head, now, globals).is_gone() && head.is_some_and(|head| head.cleared >= loss(state).floor);
     let terms = state.load(&of.request.within(tenant))?.terms.clone();
     let (quarantine, start) = (Gap::of(state), terms.recovery.map(|recovery| recovery.first_at));
     let is_remembered = quarantine.is_some() || !planted!(LostStepsForgotten);
     let gap = Gap { start, end: quarantine.map_or(now, |gap| gap.end), new_after: None };
-    (terms.steps.as_ref()?.is_incomplete && !is_known && is_remembered).then_some(gap)
+    (terms.steps.as_ref()?.is_incomplete && !is_known && is_remembered && !is_proven_new(state, &terms)).then_some(gap)
 }
 
 /// Adds a step that may act to its request, which has begun from then on.
 pub(super) fn enlist(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
     let request = of.request.within(&step.tenant);
     let Some(old) = state.load(&request) else { return };
-    let Stored::InProgress(grant) = &old.stored else { return };
     let entry = Started { name: Name::of(step), is_optional: of.is_optional };
     let Some(mut steps) = old.terms.steps.clone().filter(|steps| !steps.started.contains(&entry)) else { return };
     match steps.started.iter_mut().find(|one| one.name == entry.name) {
         Some(known) => *known = entry,
         None => steps.started.push(entry),
     }
-    let grant = Grant { begun: grant.begun.or(Some(moment)), ..(**grant).clone() };
-    let mut new = old.moved_to(moment.position, Stored::InProgress(grant.into()));
-    new.terms.edit(|terms| terms.steps = Some(steps));
+    if let [first, second] = steps.started[..] {
+        mark_concurrent(state, [first, second].map(|one| one.name.within(&step.tenant)), moment);
+    }
+    let mut new = Head { version: moment.position, ..(*old).clone() };
+    if let Stored::InProgress(grant) = &mut new.stored {
+        Arc::make_mut(grant).begun.get_or_insert(moment);
+    }
+    new.terms.edit(|terms| {
+        // R43: another step is the first now.
+        terms.no_receipt_before.take_if(|_| steps.started.len() == 1);
+        terms.steps = Some(steps);
+    });
     change(state, &request, Some(&old), Some(new), moment.at);
+}
+
+/// R43: if a request's first two steps are both open, neither of them waits for the other's receipt.
+fn mark_concurrent(state: &mut impl State, steps: [RecordRef; 2], moment: Moment) {
+    let open = |step| {
+        let head = read::head(state, step, moment.at)?;
+        Standing::of(Some(&head), moment.at, state.globals()).is_open().then_some(head)
+    };
+    if Feature::ReceiptEvidence.is_on(state.globals())
+        && let Some(first) = open(&steps[0])
+        && let Some(second) = open(&steps[1])
+    {
+        for (step, head) in steps.iter().zip([first, second]) {
+            if head.terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt) {
+                Mark::Concurrent.set(state, step, moment);
+            }
+        }
+    }
+}
+
+/// R43: whether a step is held only for a lost attempt, which has turned out not to exist.
+pub(super) fn is_held_in_vain(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
+    head.grant().is_some_and(|grant| grant.attempt == 0)
+        && head.terms.recovery.is_some_and(|recovery| recovery.sent_until.is_none())
+        && open_request(state, step, &head.terms, now)
+            .is_some_and(|request| entry_in(&request, step).is_some() && is_proven_new(state, &request.terms))
+}
+
+/// R41: whether an attempt after the one with this fence has started a step. If `counts_optional` is false, it must be
+/// a required one.
+pub(super) fn has_later_one(
+    state: &impl State,
+    tenant: &Tenant,
+    request: &Head,
+    fence: Fence,
+    counts_optional: bool,
+) -> bool {
+    let mut attempts = request.terms.earlier_fences.iter().copied().chain(request.grant().map(|grant| grant.fence()));
+    let Some(next) = attempts.find(|later| *later > fence) else { return false };
+    let steps = request.terms.steps.iter().flat_map(|steps| &steps.started);
+    let mut heads =
+        steps.filter(|one| counts_optional || !one.is_optional).filter_map(|one| state.load(&one.name.within(tenant)));
+    heads.any(|head| head.grant().is_some_and(|grant| grant.attempt > 0 && grant.fence() > next))
 }
 
 /// Makes a record that exists a step of this request: one from before steps, or one that a late report has recorded.
@@ -127,14 +181,14 @@ pub(super) fn adopt(state: &mut impl State, of: &StepOf, step: &RecordRef, momen
 }
 
 /// Whether a step of a request is known to have acted. The request was then never freed, so it can't have run under
-/// another name. A cancelled step counts too, because logs of level 6 were applied that way.
+/// another name. Below level 7, a cancelled step counts too.
 pub(super) fn has_finished_one(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> bool {
     request.steps.iter().flat_map(|steps| &steps.started).any(|one| {
         let head = read::head(state, &one.name.within(tenant), now);
-        matches!(
-            Standing::of(head.as_deref(), now, state.globals()),
-            Standing::Completed { .. } | Standing::Cancelled { .. }
-        )
+        match Standing::of(head.as_deref(), now, state.globals()) {
+            Standing::Cancelled { .. } => !Feature::WholeCancellation.is_on(state.globals()),
+            standing => matches!(standing, Standing::Completed { .. }),
+        }
     })
 }
 
@@ -168,7 +222,7 @@ pub(super) fn is_needed(state: &impl State, step: &RecordRef, terms: &Terms, now
 /// A release from a backup doesn't count, because the lost cluster may have run the step afterwards.
 pub(super) fn awaits_first_run(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
     head.terms.recovery.is_some_and(|recovery| !recovery.may_have_acted())
-        && head.grant().is_some_and(|grant| grant.granted.position >= state.globals().fence_floor)
+        && head.grant().is_some_and(|grant| grant.granted.position >= loss(state).floor)
         && is_needed(state, step, &head.terms, now)
 }
 

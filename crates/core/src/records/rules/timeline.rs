@@ -49,7 +49,14 @@ pub fn history(head: Option<&Head>, rows: &[Arc<Row>], now: Time, globals: &Glob
         }
     }
     if let Some(grant) = head.grant().filter(|_| !head.is_cancelled()) {
-        current(&mut events, head, grant, &standing, now);
+        // R40: an attempt that was freed, and that a late success has brought back, has its row already.
+        let frees = |row: &Row| {
+            row.verdict == Some(VerdictWord::NoEffect) || (row.kind == RowKind::Released && row.actor.is_none())
+        };
+        if !rows.iter().any(|row| frees(row) && row.fence == Some(grant.fence())) {
+            current(&mut events, head, grant, now);
+        }
+        completion(&mut events, head, grant, &standing);
     }
     // Of one command the cause comes first: a checkpoint implies begin, a verdict completes.
     let rank = |event: &HistoryEvent| match event.kind {
@@ -96,7 +103,7 @@ fn attempt(events: &mut Vec<HistoryEvent>, row: &Row, past: &PastAttempt) {
     }
 }
 
-fn current(events: &mut Vec<HistoryEvent>, head: &Head, grant: &Grant, standing: &Standing<'_>, now: Time) {
+fn current(events: &mut Vec<HistoryEvent>, head: &Head, grant: &Grant, now: Time) {
     let (fence, actor) = (Some(grant.fence()), Some(&grant.actor));
     events.push(event("claimed", grant.granted.at, grant.granted.position, fence, actor));
     if let Some(begun) = grant.begun {
@@ -105,6 +112,10 @@ fn current(events: &mut Vec<HistoryEvent>, head: &Head, grant: &Grant, standing:
     if let Some(at) = head.lapsed_at(now) {
         events.push(event("lapsed", at, grant.granted.position, fence, None));
     }
+}
+
+fn completion(events: &mut Vec<HistoryEvent>, head: &Head, grant: &Grant, standing: &Standing<'_>) {
+    let (fence, actor) = (Some(grant.fence()), Some(&grant.actor));
     if let Stored::Completed(_, done) = &head.stored {
         let by = actor.filter(|_| !done.by_verdict);
         let reported = done.outcome.as_ref().map(|outcome| outcome.fence).or(fence);

@@ -113,7 +113,13 @@ impl Writer {
         let resolver =
             recovers(&["", "", " services=*", " services=pay resend", " services=* resend", " basis=receipt"]);
         let in_flight = recovers(&["", " in_flight", " in_flight ended"]);
+        let details = if self.level >= 7 {
+            pick(more[5], &["", "", " refusal", " receipt=own", " receipt=own", " receipt=lost"])
+        } else {
+            ""
+        };
         match verb % 32 {
+            14 | 27 if self.level >= 7 && self.restores && more[0] > 127 => "trust-receipts".into(),
             9 | 10 if self.level >= 6 && !["s", "t"].contains(&key) => {
                 let names = if self.names { pick(more[1], &NAMES[..4]) } else { "" };
                 format!("claim {key}{} fp=none cancel", names.replace("KEY", key))
@@ -122,7 +128,9 @@ impl Writer {
             11 | 12 => format!("begin {key} {fence}{lease}"),
             13 => format!("renew {key} {fence}{lease}"),
             14 => format!("checkpoint {key} {fence} point={}", pick(more[1], &["p", "q"])),
-            15..=17 => format!("complete {key} {fence} body={}", pick(more[1], &["x", "x", "y", "*60", "*2000"])),
+            15..=17 => {
+                format!("complete {key} {fence}{details} body={}", pick(more[1], &["x", "x", "y", "*60", "*2000"]))
+            }
             18 if self.level >= 6 && more[2] > 127 => format!("release {key} {fence} evidence=log ended"),
             18 => format!("release {key} {fence}{}", pick(more[1], &[" evidence=log", " evidence=log", ""])),
             19 | 20 => format!("suspend {key} {fence}{in_flight}{}", pick(more[1], &["", " reason=lost"])),
@@ -157,7 +165,7 @@ impl Writer {
                 )
             }
             31 if self.level >= 6 => {
-                format!("{} report={}", self.claim(key, more), pick(more[0], &["own", "before", "1"]))
+                format!("{}{details} report={}", self.claim(key, more), pick(more[0], &["own", "before", "1"]))
             }
             _ => self.claim(key, more),
         }
@@ -250,7 +258,7 @@ impl Writer {
 /// has not been swept applies again if its record comes back.
 fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
     let seed = (any::<u8>(), any::<u8>(), any::<[u8; 8]>(), any::<u8>());
-    let levels = prop::sample::select(vec![(1, 4), (5, 6), (6, 6), (6, 6)]);
+    let levels = prop::sample::select(vec![(1, 4), (5, 6), (6, 7), (7, 7), (7, 7), (7, 7)]);
     (any::<[bool; 4]>(), levels, prop::collection::vec(seed, 1..60), 0..40_usize).prop_map(
         |([quotas, restores, names, steps], (level, upgraded), seeds, upgrade)| {
             let names = names && level >= 5;
@@ -260,6 +268,9 @@ fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
             let lines = lines.iter().map(|line| Line::parse(line)).collect();
             let mut writer =
                 Writer { now: 0, commands: 0, quotas, restores, raised: false, level, names, steps, lines };
+            if restores && steps && level >= 7 && upgrade % 2 == 0 {
+                writer.lines.push(Line::parse("restored kept=0s"));
+            }
             // The cluster is upgraded at the start, on the way, or never.
             for (index, seed) in seeds.iter().enumerate() {
                 if index == upgrade {

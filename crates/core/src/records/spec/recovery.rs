@@ -1,4 +1,4 @@
-//! What feature levels 5 and 6 store. The scenarios check their answers.
+//! What feature levels 5 to 7 store. The scenarios check their answers.
 
 use super::{
     bytes::is_golden,
@@ -79,6 +79,31 @@ fn level_6_keeps_its_bytes_and_stops_older_releases() {
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 3, "a version that 0.3.0 rejects");
 }
 
+/// Writes every value of level 7.
+fn story_of_level_7() -> World {
+    let mut world = World::new(Sweeps::AsTold, None);
+    let mut run = |lines: &[&str]| lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
+    run(&["raise level=7", "claim freed", "resolve freed verdict=no_effect version=now at=1h"]);
+    (0..17).for_each(|number| run(&[&format!("claim n{number} names=n{number},old shared")]));
+    run(&["restored moved", "end-doubt", "restored kept=1h", "trust-receipts"]);
+    run(&["claim new steps", "claim row of=new on_failure=receipt", "complete row fence=own receipt=own"]);
+    run(&["claim mail of=lost on_failure=hold report=lost refusal"]);
+    world
+}
+
+#[test]
+fn level_7_keeps_its_bytes_and_stops_older_releases() {
+    let mut world = story_of_level_7();
+    world.restart_from_dump();
+    let rows = world.state.dump().into_iter().map(|(key, value)| format!("{} {}", hex(&key), hex(&value)));
+    is_golden("evidence.hex", &world.log.iter().map(|entry| hex(entry)).chain(rows).collect::<Vec<_>>());
+    let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
+    let levels: Vec<_> =
+        commands.filter(|command| codec::encode(command)[1] == 31).map(|command| command.feature_level()).collect();
+    assert_eq!(levels, [1, 7, 7, 7, 7], "the raise, and the commands that need it");
+    assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 4, "a version that 0.4.0 rejects");
+}
+
 #[test]
 fn an_erasure_that_a_restore_repeats_reaches_a_waiting_report() {
     let mut world = World::new(Sweeps::AsTold, None);
@@ -145,7 +170,9 @@ fn fuzz_extensions() {
     let field = heads.iter().find_map(|(_, head)| head.grant()?.labels.clone()).unwrap();
     let reserved = heads.iter().find(|(_, head)| codec::split(&head.id).is_some()).unwrap().1.id.bytes.0.to_vec();
     let mut good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
-    for (_, head) in story_of_level_6().state.heads_after(None, usize::MAX) {
+    for (_, head) in
+        [story_of_level_6(), story_of_level_7()].iter().flat_map(|world| world.state.heads_after(None, usize::MAX))
+    {
         let slot = head.grant().map_or(Some(&head.id), |grant| grant.labels.as_ref());
         good.extend(slot.map(|field| field.bytes.0.to_vec()));
     }

@@ -25,6 +25,12 @@ const CORRECTED_BY_LEVEL_6: &[&str] = &[
     "former-names-count-toward-bytes-max.txt",
 ];
 
+/// The same for level 7.
+const CORRECTED_BY_LEVEL_7: &[&str] = &[
+    // A success overrules a verdict (R40).
+    "an-abandoned-retake-record-can-be-settled.txt",
+];
+
 #[test]
 fn scenarios_hold() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/records/testscripts");
@@ -45,11 +51,14 @@ fn scenarios_hold() {
             assert_eq!(before, after, "{name}: tombstones change an answer");
             assert_eq!(after, newest, "{name}: feature level 5 changes an answer");
         }
-        // Level 6 gives the same answers too, except where it corrects them.
-        if !as_told_only && !text.contains("level=6") {
-            let [before, after] = [5, 6].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
-            if (before != after) != CORRECTED_BY_LEVEL_6.contains(&name.as_str()) {
-                failures.push(format!("{name} at feature level 6: {after:#?}"));
+        // Later levels give the same answers too, except where they correct them.
+        if !as_told_only && !text.contains("level=7") {
+            let [five, six, seven] = [5, 6, 7].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
+            if (five != six) != CORRECTED_BY_LEVEL_6.contains(&name.as_str()) && !text.contains("level=6") {
+                failures.push(format!("{name} at feature level 6: {six:#?}"));
+            }
+            if (six != seven) != CORRECTED_BY_LEVEL_7.contains(&name.as_str()) {
+                failures.push(format!("{name} at feature level 7: {seven:#?}"));
             }
         }
         for sweeps in modes {

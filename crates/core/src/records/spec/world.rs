@@ -17,7 +17,7 @@ use crate::{
         data::{
             self, Basis, Blob, Cancellation, Claim, ClaimOptions, Deed, DoubtEnded, ExpiredClaims, FeatureRaised,
             Fingerprints, Forget, Identities, Identity, Init, Investigate, KeyedDigest, LapseRule, Leads, Limits,
-            LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeLabels, Oversize,
+            LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeDetails, Oversize,
             OwnerAction, OwnerCommand, OwnerOption, Patch, Policy, PolicyPatch, PolicySet, ProposedOutcome,
             ProposedPoint, Reconciler, RecordRef, RecoveryPatch, Request, Resolve, ResolverOptions, Restored, Sealed,
             SearchTerm, StepOf, TenantOpened, Token, Verdict, Wrapped, WritesEnded,
@@ -119,7 +119,7 @@ impl World {
     }
 
     /// A fence or version: a number, `own` (the last grant of this key), `before` (the one before that), `now` (the
-    /// record's version) or `other` (none of these).
+    /// record's version), `lost` (one from the last gap) or `other` (none of these).
     fn position(&self, line: &Line, name: &str) -> Option<Position> {
         let grant = |back| self.own.get(&reference(line, line.key()))?.iter().rev().nth(back).copied();
         match line.value(name)? {
@@ -129,6 +129,7 @@ impl World {
                 let head = self.state.load(&reference(line, line.key()));
                 return Some(head.map_or(Position(1), |head| head.version));
             }
+            "lost" => return Some(Position(self.state.globals().fence_floor.0.saturating_sub(1))),
             "other" => return Some(Position(1)),
             _ => {}
         }
@@ -291,9 +292,11 @@ impl World {
                 };
                 codec::pack(data::Command::Investigate(Cow::Owned(investigate), resolver(line)))
             }
-            "resolve" => {
-                codec::pack(data::Command::Resolve(Cow::Owned(self.resolve(line, number)), resolver(line), None))
-            }
+            "resolve" => codec::pack(data::Command::Resolve(
+                Cow::Owned(self.resolve(line, number)),
+                resolver(line),
+                self.details(line),
+            )),
             "forget" => Command::Forget(Box::new(Forget {
                 record: self.record(line),
                 actor: actor(line),
@@ -309,6 +312,9 @@ impl World {
                     gap_end: line.ms("gap_end").map(|ms| self.time(ms)),
                     actor: actor(line),
                 };
+                if line.flag("moved") {
+                    return codec::pack(data::Command::Moved(Cow::Owned(restored), None));
+                }
                 codec::pack(restore::command(self.state.globals(), restored, line.ms("kept").map(|ms| self.time(ms))))
             }
             "end-doubt" => Command::DoubtEnded(DoubtEnded { actor: actor(line) }),
@@ -325,6 +331,10 @@ impl World {
                 actor: actor(line),
                 detail: sealed("{}"),
             }),
+            "trust-receipts" => {
+                let noted = Noted { deed: Deed::BackupMade, actor: actor(line), detail: sealed("{}") };
+                codec::pack(data::Command::ReceiptsTrusted(Cow::Owned(noted)))
+            }
             "clocks" => {
                 let leads =
                     Leads { least_ms: line.ms("least").expect("a lead"), most_ms: line.ms("most").expect("a lead") };
@@ -339,12 +349,21 @@ impl World {
                     action: owner_action(line),
                     actor: actor(line),
                 };
-                let labels = OutcomeLabels { search: terms(line), labels: line.value("labels").map(sealed) };
-                let labels = (!labels.search.is_empty()).then_some(OwnerOption::Labels(labels));
-                let option = line.flag("ended").then_some(OwnerOption::Ended).or(labels);
+                let option =
+                    line.flag("ended").then_some(OwnerOption::Ended).or(self.details(line).map(OwnerOption::Details));
                 codec::pack(data::Command::Owner(Cow::Owned(owner), option))
             }
         }
+    }
+
+    fn details(&self, line: &Line) -> Option<OutcomeDetails> {
+        let details = OutcomeDetails {
+            search: terms(line),
+            labels: line.value("labels").map(sealed),
+            receipt: self.position(line, "receipt").map(|at| Fence(at.0)),
+            is_refusal: line.flag("refusal"),
+        };
+        (details != OutcomeDetails::default()).then_some(details)
     }
 
     fn record(&mut self, line: &Line) -> RecordRef {
@@ -385,7 +404,20 @@ impl World {
         };
         let request = Request::new(claim, options);
         if let Some(fence) = self.position(line, "report") {
-            data::Command::LateReport(request, LostReport { fence: Fence(fence.0), outcome: outcome(line) }.into())
+            let lost =
+                line.value("of").filter(|_| data::Feature::LateEvidence.is_on(self.state.globals())).map(|key| {
+                    let record = reference(line, key);
+                    self.names.keys.insert(record.record, key.to_owned());
+                    let id = sealed(&format!("{} {} {key}", line.tenant(), line.operation()));
+                    Claim { record, id, ..(*request.claim).clone() }
+                });
+            let report = LostReport {
+                fence: Fence(fence.0),
+                outcome: outcome(line),
+                is_refusal: line.flag("refusal"),
+                request: lost,
+            };
+            data::Command::LateReport(request, report.into())
         } else if line.flag("cancel") {
             data::Command::Cancel(request, Cancellation { actor: actor(line), evidence: sealed("cancelled") }.into())
         } else {
@@ -493,8 +525,18 @@ fn token() -> Token {
 
 /// Whether a line is proposed, not read.
 pub(crate) fn is_command(line: &Line) -> bool {
-    const VERBS: [&str; 9] =
-        ["clocks", "policy", "restored", "end-doubt", "end-writes", "open", "retire", "raise", "note"];
+    const VERBS: [&str; 10] = [
+        "clocks",
+        "trust-receipts",
+        "policy",
+        "restored",
+        "end-doubt",
+        "end-writes",
+        "open",
+        "retire",
+        "raise",
+        "note",
+    ];
     line.is_record_command() || VERBS.contains(&line.verb.as_str())
 }
 

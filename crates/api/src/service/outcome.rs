@@ -1,0 +1,40 @@
+//! What the state machine is told of an outcome, which it can't read.
+
+use semel_core::{
+    id::Fence,
+    records::{
+        data::{Feature, OutcomeDetails},
+        rules::State,
+    },
+    refusal::Refusal,
+};
+
+use super::{
+    Log,
+    replica::{Replica, Target},
+    request::{Labels, Outcome},
+};
+
+impl<L: Log> Replica<L> {
+    /// The details that the cluster's feature level allows, if there are any. `fence` is the reporter's, and 0 for a verdict.
+    pub(super) async fn outcome_details(
+        &self,
+        target: &Target,
+        outcome: &Outcome,
+        labels: &Labels,
+        fence: u64,
+        receipt: Option<Fence>,
+    ) -> Result<Option<OutcomeDetails>, Refusal> {
+        let mut details = self.outcome_labels(target, outcome, labels, fence).await?;
+        if receipt.is_some() && Box::pin(self.supports(Feature::ReceiptEvidence)).await? {
+            details.receipt = receipt;
+        }
+        details.is_refusal = fence > 0 && self.is_refusal(outcome);
+        Ok((details != OutcomeDetails::default()).then_some(details))
+    }
+
+    /// R41: whether an outcome has an HTTP error status. False until the cluster can be told.
+    pub(super) fn is_refusal(&self, outcome: &Outcome) -> bool {
+        (400..600).contains(&outcome.status) && Feature::LateEvidence.is_on(self.records.read().globals())
+    }
+}

@@ -1,0 +1,298 @@
+//! Refuses to say that nothing has happened under a name that is probably a mistake (R40).
+
+use std::collections::BTreeMap;
+
+use semel_core::{
+    id::{Key, Operation, Principal, RecordId, Uuid},
+    planted,
+    records::{
+        data::{Head, RecordRef},
+        rules::{State, read::holders},
+    },
+    refusal::Refusal,
+    routes,
+};
+
+use super::{
+    Log, lookup, misspelling,
+    replica::{Replica, Target},
+    search,
+    users::is_form_of,
+    webhooks,
+};
+use crate::{admission::work, auth::Caller};
+
+/// Records of an operation that show whether its keys have principals.
+const SAMPLE_RECORDS: usize = 128;
+/// Names of an operation without records that show where its requests are stored.
+const SAMPLE_POINTERS: usize = 8;
+/// Other routes that stand in for one without records.
+const SAMPLE_ROUTES: usize = 4;
+
+/// The method and path of an operation that is written like a route.
+pub(super) fn route(operation: &str) -> Option<(&str, &str)> {
+    let (method, target) = operation.split_once(' ')?;
+    let is_route = target.starts_with('/') && method.bytes().all(|byte| byte.is_ascii_alphabetic());
+    is_route.then(|| (method, target.split('?').next().unwrap_or(target)))
+}
+
+fn is_pattern(path: &str) -> bool {
+    path.contains(['{', '<']) || path.contains("/:")
+}
+
+pub(super) fn as_guest(id: &RecordId) -> RecordId {
+    RecordId { principal: Principal::parse("").expect("a principal may be empty"), ..id.clone() }
+}
+
+/// What some records of a key's operations look like.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sample {
+    sampled: usize,
+    with_principal: usize,
+    of_webhooks: usize,
+    steps: usize,
+}
+
+impl Sample {
+    pub(super) fn of(replica: &Replica<impl Log>, names: &[Target]) -> Result<Self, Refusal> {
+        let operations: BTreeMap<_, _> = names.iter().map(|one| (one.record.operation, one)).collect();
+        let mut sample = Self::default();
+        for (operation, Target { names, record, .. }) in operations {
+            let heads = replica.records.read().scan_heads(&record.tenant, Some(operation), None, SAMPLE_RECORDS).found;
+            for (other, head) in heads.iter().filter(|(_, head)| is_request(head)) {
+                let id = names.opened_id(other, &head.id)?;
+                sample.sampled += 1;
+                sample.with_principal += usize::from(!id.principal.as_str().is_empty());
+                sample.steps += usize::from(head.terms.step_of.is_some());
+                sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
+            }
+        }
+        Ok(sample)
+    }
+
+    /// Whether there are records, and none of them has a principal.
+    pub(super) fn has_only_guests(&self) -> bool {
+        self.sampled > 0 && self.with_principal == 0
+    }
+}
+
+/// A key that has no record under any of its names.
+pub(super) struct Unused<'a, L> {
+    pub replica: &'a Replica<L>,
+    pub caller: &'a Caller,
+    /// Never empty. The first has the key as it was given.
+    pub names: &'a [Target],
+    /// The operation as it was given.
+    pub operation: &'a str,
+    /// None if the request left it out.
+    pub principal: Option<&'a str>,
+    pub sample: Sample,
+}
+
+impl<L: Log> Unused<'_, L> {
+    /// Refuses to say that nothing has happened under a name that no request would have had.
+    pub(super) async fn check_plausible(&self) -> Result<(), Refusal> {
+        let given = self.operation;
+        let texts = [given, self.names[0].id.key.as_str(), self.principal.unwrap_or_default()];
+        if texts.iter().any(|text| text.trim() != *text) {
+            return Err(Refusal::invalid("the operation, key or principal starts or ends with a space; remove it"));
+        }
+        if self.sample.sampled > 0 && self.sample.steps == self.sample.sampled {
+            return Err(Refusal::invalid("this operation is a step; give the operation and key of its request"));
+        }
+        let has_run_as_guest = |name: &Target| {
+            let guest = Target::under(name.names.clone(), as_guest(&name.id));
+            let head = self.replica.records.read().load(&guest.record);
+            guest.id != name.id && head.is_some_and(|head| is_request(&head))
+        };
+        if self.names.iter().any(has_run_as_guest) {
+            return Err(Refusal::invalid(
+                "this user has no such key, but a guest has; if that is the same customer, give an empty principal",
+            ));
+        }
+        self.check_key_spelling()?;
+        self.check_not_a_label().await?;
+        let sample = if self.sample.sampled == 0 { self.check_unused(given).await? } else { self.sample };
+        if self.principal.is_none() && sample.sampled > 0 && sample.with_principal == sample.sampled {
+            return Err(Refusal::invalid(
+                "keys like this one belong to users; give the user's id as principal. Give an empty one only if a guest \
+                 sent the request",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses to say that nothing has happened to a webhook's event, whose deliveries have keys of their own.
+    pub(super) fn check_not_an_event(&self) -> Result<(), Refusal> {
+        // The operation's first delivery may have come since the sample was taken.
+        let sample = if self.sample.sampled == 0 { Sample::of(self.replica, self.names)? } else { self.sample };
+        if sample.of_webhooks * 2 > sample.sampled && webhooks::event_of(&self.names[0].id.key).is_none() {
+            return Err(Refusal::invalid(
+                "this operation's keys are a webhook's, which have the form ID@SCOPE with a scope for each subscriber; \
+                 take the scope from `semel list`, and give the whole key",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks an operation that has no records. A path with an id is new for each id, so this returns a sample of the
+    /// other routes.
+    async fn check_unused(&self, given: &str) -> Result<Sample, Refusal> {
+        let (replica, own) = (self.replica, &self.names[0]);
+        let path = route(given).map(|(_, path)| routes::fold(path.as_bytes()));
+        check_not_a_pattern(given)?;
+        if let Some(operation) = self.stored_under()? {
+            return Err(Refusal::invalid(format!(
+                "no record has this operation, because its requests are stored under `{operation}`; give that instead"
+            )));
+        }
+        let mut other_routes = Vec::new();
+        let operations = lookup::operations(replica, &own.id.tenant, &own.names).await?;
+        // The operation itself is listed if its first request has come since the sample was taken.
+        let is_other = |operation: &Operation| self.names.iter().all(|name| name.id.operation != *operation);
+        for operation in operations.into_iter().filter(|one| is_other(one) && self.caller.allows(one)) {
+            let _turn = work::exclusive().await;
+            let under = |name: &Target| {
+                Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
+            };
+            let is_same_route = same_operation(&own.id.operation, &operation);
+            let has_key = || self.names.iter().any(|name| has_run(replica, &under(name)));
+            if let Some(records) = misspelling::records_to_suspect(given, operation.as_str()).filter(|_| !is_same_route)
+                && (Sample::of(replica, &[under(own)])?.sampled >= records || has_key())
+            {
+                return Err(Refusal::invalid(format!(
+                    "no record has this operation, but some have `{}`; check its spelling",
+                    operation.as_str()
+                )));
+            }
+            let Some(path) = &path else { continue };
+            // The route may have an `operation` of its own, or be mounted under a prefix.
+            let other_path = route(operation.as_str()).map(|(_, other)| other);
+            let may_be_meant =
+                other_path.is_none_or(|other| is_pattern(other) || other.ends_with(path) || path.ends_with(other));
+            if may_be_meant && has_key() {
+                return Err(Refusal::invalid(format!(
+                    "no record has this operation, but the key has one under `{}`; give that as the operation",
+                    operation.as_str()
+                )));
+            }
+            if other_path.is_some() && other_routes.len() < SAMPLE_ROUTES {
+                other_routes.push(under(own));
+            }
+        }
+        Sample::of(replica, &other_routes)
+    }
+
+    /// The operation that this one's names point to, as a route's path does if the route has an `operation`.
+    fn stored_under(&self) -> Result<Option<Operation>, Refusal> {
+        let state = self.replica.records.read();
+        let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
+        let operations: BTreeMap<_, _> = self.names.iter().map(|one| (one.record.operation, one)).collect();
+        for (operation, Target { names, record, .. }) in operations {
+            let pointers = state.scan_heads(&record.tenant, Some(operation), None, SAMPLE_POINTERS).found;
+            // Only an operation that is being renamed has an empty reservation. Requests look under that name too.
+            if pointers.iter().any(|(_, head)| head.holders() == Some(&[])) {
+                continue;
+            }
+            for (name, head) in pointers {
+                let holders = holders(&*state, &name.tenant, &head, state.globals().time);
+                for (holder, head) in holders.iter().filter(|(holder, _)| !is_own(holder)) {
+                    let other = names.opened_id(holder, &head.id)?.operation;
+                    // Another spelling of the path reserves the folded one, so a cancellation reaches it.
+                    let is_spelling = route(other.as_str()).is_some_and(|(_, path)| !is_pattern(path));
+                    if !is_spelling && self.caller.allows(&other) && is_request(head) {
+                        return Ok(Some(other));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Refuses a key that the same user has sent in a similar spelling.
+    fn check_key_spelling(&self) -> Result<(), Refusal> {
+        let given = &self.names[0].id.key;
+        for key in similar_keys(given.as_str()).filter(|key| self.names.iter().all(|name| name.id.key != *key)) {
+            for name in self.names.iter().filter(|name| name.id.key == *given) {
+                let similar = Target::under(name.names.clone(), RecordId { key: key.clone(), ..name.id.clone() });
+                if has_run(self.replica, &similar) && !planted!(KeyCaseMatters) {
+                    return Err(Refusal::invalid(format!(
+                        "no record has this key, but one has `{}`; give the key as it was sent",
+                        key.as_str()
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a text that is not the key of a request, but finds it, as its order number does.
+    async fn check_not_a_label(&self) -> Result<(), Refusal> {
+        let own = &self.names[0];
+        // Where keys differ only in their digits, a label such as `replaces` may well name another key.
+        let shape = |key: &Key| key.as_str().replace(|c: char| c.is_ascii_digit(), "");
+        let is_meant = |id: &RecordId| {
+            let mut names = self.names.iter().filter(|name| same_operation(&name.id.operation, &id.operation));
+            let is_users = |name: &Target| {
+                self.principal.is_none() || is_form_of(id.principal.as_str(), name.id.principal.as_str())
+            };
+            names.any(is_users) && shape(&id.key) != shape(&own.id.key)
+        };
+        if search::indexed_requests(self.replica, self.caller, own).await?.iter().any(is_meant)
+            && !planted!(LabelTakenForKey)
+        {
+            return Err(Refusal::invalid(
+                "this is a request's label or downstream key, not its idempotency key; look the request up with \
+                 `semel find`, and give its key",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether two operations are equal, or are spellings of one route.
+fn same_operation(one: &Operation, other: &Operation) -> bool {
+    let folded = |operation: &Operation| {
+        route(operation.as_str()).map(|(method, path)| routes::canonical_operation(method, path))
+    };
+    one == other || (folded(one).is_some() && folded(one) == folded(other))
+}
+
+/// A key in the other forms that tools show: in either case, and a UUID with or without its hyphens and braces.
+fn similar_keys(given: &str) -> impl Iterator<Item = Key> {
+    let bare = given.trim_matches(['"', '\'', '{', '}']);
+    let digits = bare.to_ascii_lowercase().trim_start_matches("urn:uuid:").replace('-', "");
+    let mut forms = vec![given.to_owned(), bare.to_owned()];
+    forms.extend(
+        Uuid::parse(&digits)
+            .into_iter()
+            .flat_map(|uuid| [uuid.hyphenated(), format!("{{{}}}", uuid.hyphenated()), digits.clone()]),
+    );
+    let cased = forms.into_iter().flat_map(|form| [form.to_ascii_lowercase(), form.to_ascii_uppercase(), form]);
+    cased.filter_map(|form| Key::parse(&form).ok())
+}
+
+/// Checks the spelling of an operation that has no records.
+pub(super) fn check_not_a_pattern(given: &str) -> Result<(), Refusal> {
+    if route(given).map_or(given.starts_with('/') || given.contains("://"), |(_, path)| is_pattern(path)) {
+        return Err(Refusal::invalid(
+            "no record has this operation; give the request's method and path, such as `POST /orders/7/pay`, and \
+             not a URL or its route's pattern",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether a name has or points to a record that is not a cancellation.
+fn has_run(replica: &Replica<impl Log>, name: &Target) -> bool {
+    let state = replica.records.read();
+    let Some(head) = state.load(&name.record) else { return false };
+    let holders = holders(&*state, &name.record.tenant, &head, state.globals().time);
+    let mut heads = holders.into_iter().map(|(_, head)| head).chain([head]);
+    heads.any(|head| is_request(&head))
+}
+
+/// Whether a head is that of a request that no cancellation has made or marked.
+fn is_request(head: &Head) -> bool {
+    head.grant().is_some() && !head.terms.is_barred
+}

@@ -1,0 +1,96 @@
+//! Outcomes that come after a verdict, a cancellation or another attempt's effect (R40 and R41).
+
+use super::{Grant, Model, Record, Said, State, Word, record::Doubtful, steps::is_open};
+use crate::{
+    id::Fence,
+    records::data::{Claim, Name, ProposedOutcome, ReasonTag, RecordRef, STEPS_MAX, StepOf},
+};
+
+impl Model {
+    /// Whether an attempt after the one with this fence may have done more than its outcome says.
+    pub(super) fn is_outdated(&self, grant: &Grant, fence: u64) -> bool {
+        let later = grant.earlier.iter().chain([&grant.fence]).filter(|other| **other > fence).min();
+        let Some(later) = later.filter(|_| self.level >= 7) else { return false };
+        let Some(steps) = &grant.steps else { return self.is_refusal && grant.attempt > 0 };
+        steps.started.iter().any(|(step, is_optional)| {
+            let counts = self.is_refusal || (!is_optional && fence >= self.loss.floor);
+            counts && self.read(step).is_some_and(|(_, step)| step.grant.attempt > 0 && step.grant.fence > *later)
+        })
+    }
+
+    /// A freed record as it was before, if a late success may bring it back.
+    fn returned(&self, of: &RecordRef) -> Option<Record> {
+        let mut record = self.records.get(of).filter(|record| !record.is_over(self.now))?.clone();
+        let State::Gone { may_return: true, .. } = record.state else { return None };
+        (record.grant.has_returned, record.grant.point) = (true, None);
+        Some(Record { state: State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner)), ..record })
+    }
+
+    /// The success of an attempt that a verdict has freed.
+    pub(super) fn overrule(&mut self, of: &RecordRef, fence: u64, outcome: &ProposedOutcome) -> Option<Said> {
+        let record = self.returned(of).filter(|Record { grant, .. }| {
+            !self.is_refusal && grant.steps.is_none() && (grant.fence == fence || grant.earlier.contains(&fence))
+        })?;
+        let request = record.grant.step_of.as_ref().map(Name::of);
+        let said = self.complete(of, record, fence, outcome);
+        if let (Said::Changed { .. }, Some(request)) = (&said, request) {
+            self.return_step(of, fence, &StepOf { request, fence: Fence(fence), is_optional: false }, None);
+        }
+        Some(said)
+    }
+
+    /// Lists a step that a late success has completed, and brings its request back if need be.
+    pub(super) fn return_step(&mut self, step: &RecordRef, fence: u64, of: &StepOf, lost: Option<&Claim>) {
+        let named = of.request.within(&step.tenant);
+        let cancellation = self.records_under(&named).into_iter().find(|one| {
+            self.read(one).is_some_and(|(word, Record { grant, .. })| {
+                grant.is_cancelled || (grant.is_barred && grant.method.is_none() && matches!(word, Word::Doubtful(_)))
+            })
+        });
+        match (&cancellation, lost) {
+            (Some(cancellation), _) => self.reopen(cancellation),
+            _ if self.read(&named).is_some() => {}
+            (None, Some(claim)) => self.infer(claim, self.records[step].grant.service.clone()),
+            (None, None) => {
+                if let Some(record) = self.returned(&named).filter(|record| record.grant.steps.is_some()) {
+                    self.put(&named, record);
+                }
+            }
+        }
+        let request = cancellation.unwrap_or(named);
+        let Some((_, Record { grant, .. })) = self.read(&request).filter(|(word, _)| is_open(word)) else { return };
+        let is_same = grant.is_inferred
+            || grant.earlier.iter().chain([&grant.fence]).any(|attempt| *attempt < fence)
+            || grant.prints.iter().any(|print| self.records[step].grant.prints.contains(print));
+        if is_same && grant.steps.iter().any(|steps| steps.started.len() < STEPS_MAX) {
+            let is_news =
+                (fence + 1..=grant.fence).contains(&self.loss.floor) && (self.doubt.is_none() || grant.attempt > 0);
+            self.adopt(step, &StepOf { request: Name::of(&request), ..*of });
+            if is_news {
+                self.learn_of_loss(&request, fence);
+            }
+        }
+    }
+
+    fn reopen(&mut self, of: &RecordRef) {
+        let mut record = self.records[of].clone();
+        if record.grant.is_cancelled {
+            record.state = State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner));
+            let (lease_ms, deadline) = (self.lease_ms(&self.policy(of), None), self.now);
+            let (replay_asked, evidence_asked, replay_ms, evidence_ms, is_cancelled) = Default::default();
+            record.grant = Grant {
+                lease_ms,
+                deadline,
+                replay_asked,
+                evidence_asked,
+                replay_ms,
+                evidence_ms,
+                is_cancelled,
+                ..record.grant
+            };
+        }
+        record.grant.steps.get_or_insert_default();
+        record.grant.is_inferred = true;
+        self.put(of, record);
+    }
+}

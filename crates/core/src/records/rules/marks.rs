@@ -1,0 +1,48 @@
+//! Remembers how an operation is used, for the decisions after a restore (R29 and R43).
+//!
+//! A mark is an empty reservation under a fixed record hash, so it is backed up, counted and swept like any other.
+
+use super::{reservation, state::State};
+use crate::{
+    id::{KeyedHash, Time},
+    records::data::{Head, Moment, RecordRef, Stored},
+};
+
+// Replicas must agree on these numbers.
+
+/// How long a mark outlasts the last claim that set it, s.
+const KEPT_S: u32 = 30 * 24 * 3600;
+/// How often it is written anew at most, s.
+const REFRESH_S: u32 = 24 * 3600;
+
+/// What has been seen of an operation. The number is each byte of its record hash.
+#[derive(Clone, Copy)]
+pub(super) enum Mark {
+    /// New code reserves its names. So a request of old code, which lists no other name, may have run under another.
+    Renamed = 0,
+    /// It is a transaction that starts beside another step. So that step may have run although its receipt is missing.
+    Concurrent = 1,
+}
+
+impl Mark {
+    /// Marks the record's operation.
+    pub(super) fn set(self, state: &mut impl State, record: &RecordRef, moment: Moment) {
+        let place = self.place(record);
+        let old = state.load(&place);
+        if !lasts_beyond(old.as_deref(), moment.at.plus_s(KEPT_S)) {
+            reservation::store(state, &place, old.as_ref(), Vec::new(), moment.at.plus_s(KEPT_S + REFRESH_S), moment);
+        }
+    }
+
+    pub(super) fn is_set(self, state: &impl State, record: &RecordRef, now: Time) -> bool {
+        lasts_beyond(state.load(&self.place(record)).as_deref(), now)
+    }
+
+    fn place(self, record: &RecordRef) -> RecordRef {
+        RecordRef { record: KeyedHash([self as u8; 16]), ..record.clone() }
+    }
+}
+
+fn lasts_beyond(mark: Option<&Head>, time: Time) -> bool {
+    mark.is_some_and(|head| matches!(head.stored, Stored::Reserved { until, .. } if time < until))
+}
