@@ -176,14 +176,7 @@ fn calls(times: u64) {
                 body: Payload(Bytes::from_static(&[b'x'; 300])),
                 valid_until: None,
             };
-            let request = OwnerRequest {
-                record,
-                fence,
-                action: OwnerAction::Complete(outcome),
-                ended: false,
-                claim: None,
-                labels: Default::default(),
-            };
+            let request = OwnerRequest::new(record, fence, OwnerAction::Complete(outcome));
             service.owner(&caller, request.into()).await.expect("the claim is held");
         }
     });

@@ -38,7 +38,7 @@ pub mod request {
     frozen! {
         #[derive(Eq)] OwnerRequest {
             record: RecordName, fence: Fence, action: OwnerAction,
-        } added { ended, claim, labels }
+        } added { ended, claim, labels, receipt_fence }
         #[derive(Eq)] BatchRequest {
             items: Vec<Result<Command, Refusal>> => each_ok,
         } added {}
@@ -52,7 +52,7 @@ pub mod request {
         #[derive(Eq)] ResolveRequest {
             record: RecordName, version: Position, verdict: Verdict, actor: Option<Actor>, evidence: Statement,
             request_id: Option<Uuid>,
-        } added { resolver }
+        } added { resolver, receipt_fence }
         #[derive(Eq)] SetPolicyRequest {
             tenant: Option<Tenant>, operation: Option<Operation>, patch: PolicyPatch,
         } added { recovery }

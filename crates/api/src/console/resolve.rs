@@ -169,6 +169,7 @@ fn request(
         evidence,
         request_id,
         resolver: Default::default(),
+        receipt_fence: None,
     }
 }
 

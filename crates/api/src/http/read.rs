@@ -202,6 +202,7 @@ messages! {
         outcome: outcome,
         claim: |f| f.opt_object("claim")?.map(|claim| Message::read(claim).map(Box::new)).transpose(),
         proof: |f| f.opt_string_or_empty("proof"),
+        receipt_fence: |f| f.opt_u64_text("receipt_fence"),
         labels: |f| Ok(f.opt_strings("labels")?.unwrap_or_default().into_iter().collect()),
     }
     ReleaseRequest {
@@ -246,6 +247,7 @@ messages! {
         request_id: |f| f.opt_string_or_empty("request_id"),
         services: |f| strings(f, "services"),
         basis: |f| word::<wire::Basis>(f, "basis"),
+        receipt_fence: |f| f.opt_u64_text("receipt_fence"),
     }
     FormerIdentity {
         operation: |f| f.string("operation"),

@@ -152,6 +152,7 @@ impl ToJson for wire::ClaimAnswer {
             ("steps", self.steps.into()),
             ("step", opt(self.step.as_deref())),
             ("earlier_steps", if self.earlier_steps.is_empty() { Json::Null } else { list(&self.earlier_steps) }),
+            ("wants_receipt_fence", self.wants_receipt_fence.into()),
         ]));
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)
@@ -238,6 +239,7 @@ impl ToJson for wire::Record {
             ("may_act_from", time(self.may_act_from.as_ref())),
             ("may_act_until", time(self.may_act_until.as_ref())),
             ("refuses_no_effect", self.refuses_no_effect.into()),
+            ("wants_receipt_fence", self.wants_receipt_fence.into()),
         ];
         Json::object(members.into_iter().chain(if_set(recovery)))
     }

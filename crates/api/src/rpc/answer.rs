@@ -98,6 +98,7 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             steps: claim.recovery.has_steps.then_some(true),
             step: claim.recovery.step.map(|id| Box::new((*id).into())),
             earlier_steps: claim.recovery.earlier_steps.into_iter().map(Into::into).collect(),
+            wants_receipt_fence: claim.recovery.wants_receipt_fence.then_some(true),
             ..wire::ClaimAnswer::default()
         };
         match claim.found {
@@ -176,6 +177,7 @@ impl From<Record> for wire::Record {
             step_of,
             request_labels,
             step_count,
+            wants_receipt_fence,
             freeing,
         } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
@@ -220,6 +222,7 @@ impl From<Record> for wire::Record {
             may_act_from: freeing.may_act_from.map(time),
             may_act_until: freeing.may_act_until.map(time),
             refuses_no_effect: freeing.refuses_no_effect.then_some(true),
+            wants_receipt_fence: wants_receipt_fence.then_some(true),
         }
     }
 }

@@ -249,14 +249,7 @@ impl TryFrom<wire::BeginRequest> for OwnerRequest {
 
     fn try_from(m: wire::BeginRequest) -> Checked<Self> {
         let action = OwnerAction::Begin { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest {
-            record: record(m.record)?,
-            fence: fence(m.fence)?,
-            action,
-            ended: false,
-            claim: None,
-            labels: Default::default(),
-        })
+        Ok(OwnerRequest::new(record(m.record)?, fence(m.fence)?, action))
     }
 }
 
@@ -265,14 +258,7 @@ impl TryFrom<wire::RenewRequest> for OwnerRequest {
 
     fn try_from(m: wire::RenewRequest) -> Checked<Self> {
         let action = OwnerAction::Renew { lease_ms: positive(m.lease_ms) };
-        Ok(OwnerRequest {
-            record: record(m.record)?,
-            fence: fence(m.fence)?,
-            action,
-            ended: false,
-            claim: None,
-            labels: Default::default(),
-        })
+        Ok(OwnerRequest::new(record(m.record)?, fence(m.fence)?, action))
     }
 }
 
@@ -283,7 +269,7 @@ impl TryFrom<wire::CheckpointRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let name = CheckpointName::parse("name", m.name)?;
         let action = OwnerAction::Checkpoint(Checkpoint { name, data: Payload(m.data.unwrap_or_default()) });
-        Ok(OwnerRequest { record, fence, action, ended: false, claim: None, labels: Default::default() })
+        Ok(OwnerRequest::new(record, fence, action))
     }
 }
 
@@ -298,7 +284,8 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
             (None, None) => None,
             _ => return Err(Refusal::invalid("claim and proof go together; give both or neither")),
         };
-        Ok(OwnerRequest { record, fence, action, ended: false, claim, labels: Labels::parse(m.labels)? })
+        let (labels, receipt_fence) = (Labels::parse(m.labels)?, m.receipt_fence.map(Fence));
+        Ok(OwnerRequest { claim, labels, receipt_fence, ..OwnerRequest::new(record, fence, action) })
     }
 }
 
@@ -309,14 +296,7 @@ impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let evidence = m.evidence.map(evidence).transpose()?;
         let ended = m.fenced.unwrap_or(false);
-        Ok(OwnerRequest {
-            record,
-            fence,
-            action: OwnerAction::Release { evidence },
-            ended,
-            claim: None,
-            labels: Default::default(),
-        })
+        Ok(OwnerRequest { ended, ..OwnerRequest::new(record, fence, OwnerAction::Release { evidence }) })
     }
 }
 
@@ -328,14 +308,7 @@ impl TryFrom<wire::SuspendRequest> for OwnerRequest {
             return Err(Refusal::invalid("ended needs an in-flight suspend; set in_flight, or call SuspendInFlight"));
         }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        Ok(OwnerRequest {
-            record,
-            fence,
-            action: OwnerAction::Suspend { reason: reason(m.reason)? },
-            ended: false,
-            claim: None,
-            labels: Default::default(),
-        })
+        Ok(OwnerRequest::new(record, fence, OwnerAction::Suspend { reason: reason(m.reason)? }))
     }
 }
 
@@ -353,14 +326,8 @@ impl TryFrom<Suspend> for OwnerRequest {
             return m.try_into();
         }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        Ok(OwnerRequest {
-            record,
-            fence,
-            action: OwnerAction::SuspendInFlight { reason: reason(m.reason)? },
-            ended: m.ended == Some(true),
-            claim: None,
-            labels: Default::default(),
-        })
+        let action = OwnerAction::SuspendInFlight { reason: reason(m.reason)? };
+        Ok(OwnerRequest { ended: m.ended == Some(true), ..OwnerRequest::new(record, fence, action) })
     }
 }
 
@@ -531,6 +498,9 @@ impl TryFrom<wire::ResolveRequest> for ResolveRequest {
     type Error = Refusal;
 
     fn try_from(m: wire::ResolveRequest) -> Checked<Self> {
+        if m.receipt_fence.is_some() && m.verdict() != wire::Verdict::Completed {
+            return Err(Refusal::invalid("receipt_fence is allowed only with the verdict completed"));
+        }
         Ok(ResolveRequest {
             record: record(m.record)?,
             version: m.version.map(Position).ok_or_else(|| missing("version"))?,
@@ -543,6 +513,7 @@ impl TryFrom<wire::ResolveRequest> for ResolveRequest {
                 resend: false,
                 basis: recovery::basis(m.basis)?,
             },
+            receipt_fence: m.receipt_fence.map(Fence),
         })
     }
 }

@@ -24,7 +24,7 @@ use super::{
     Log, Seen,
     answer::{ClaimAnswer, Found, New, Reason, Replay},
     draft::Draft,
-    recovery::AnswerRecovery,
+    recovery::{AnswerRecovery, wants_receipt_fence},
     replica::{Passed, Replica, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
     steps::naming_step,
@@ -459,6 +459,10 @@ impl<L: Log> Claims<L> {
                     recovery.has_steps = request.recovery.has_steps;
                     if recovery.has_steps {
                         self.replica.add_earlier_steps(caller, target, head, &mut recovery);
+                    }
+                    if request.recovery.step_of.is_some() {
+                        recovery.wants_receipt_fence =
+                            wants_receipt_fence(self.replica.records.read().globals(), &head.terms);
                     }
                     recovery.recovering = grant.begun_before;
                     recovery.proof = (!recovery.nested).then(|| target.names.proof(request, grant.fence()));

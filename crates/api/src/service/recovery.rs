@@ -3,7 +3,7 @@
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     records::{
-        data::{ClaimOptions, OnFailure},
+        data::{ClaimOptions, Feature, Globals, OnFailure, Terms},
         rules::repeat::Outlook,
     },
 };
@@ -98,6 +98,8 @@ pub struct AnswerRecovery {
     pub earlier_steps: Vec<RecordId>,
     /// The key has expired because it was cancelled.
     pub is_cancelled: bool,
+    /// The owner should report the fence in the step's receipt.
+    pub wants_receipt_fence: bool,
 }
 
 /// What a record shows about recovery.
@@ -123,7 +125,16 @@ pub struct RecordRecovery {
     pub request_labels: Labels,
     /// For a step: how many steps with its operation its request has.
     pub step_count: Option<u32>,
+    /// The investigating resolver should report the fence in the step's receipt.
+    pub wants_receipt_fence: bool,
     pub(crate) freeing: Freeing,
+}
+
+/// Whether a record is a transaction step whose outcome should come with `receipt_fence`. Older nodes refuse that field.
+pub(super) fn wants_receipt_fence(globals: &Globals, terms: &Terms) -> bool {
+    terms.step_of.is_some()
+        && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt)
+        && Feature::ReceiptEvidence.is_on(globals)
 }
 
 /// Most downstream keys in one request.

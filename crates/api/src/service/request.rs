@@ -378,6 +378,15 @@ pub struct OwnerRequest {
     pub claim: Option<Box<ProvenClaim>>,
     /// With a completion: labels to add.
     pub labels: Labels,
+    /// With the completion of a transaction step: the fence of the attempt that committed its receipt.
+    pub receipt_fence: Option<Fence>,
+}
+
+impl OwnerRequest {
+    /// A command without options.
+    pub fn new(record: RecordName, fence: Fence, action: OwnerAction) -> Self {
+        Self { record, fence, action, ended: false, claim: None, labels: Labels::default(), receipt_fence: None }
+    }
 }
 
 /// Reads a record.
@@ -494,6 +503,8 @@ pub struct ResolveRequest {
     pub request_id: Option<Uuid>,
     /// What an automatic resolver adds.
     pub resolver: ResolverOptions,
+    /// With the outcome of a transaction step: the fence of the attempt that committed its receipt.
+    pub receipt_fence: Option<Fence>,
 }
 
 /// Erases an outcome early.

@@ -232,7 +232,7 @@ fn name() -> RecordName {
 }
 
 fn owner(fence: Fence, action: OwnerAction) -> Box<OwnerRequest> {
-    Box::new(OwnerRequest { record: name(), fence, action, ended: false, claim: None, labels: Default::default() })
+    Box::new(OwnerRequest::new(name(), fence, action))
 }
 
 fn list_of_all(page_size: u32, cursor: Option<String>) -> ListRequest {

@@ -249,6 +249,7 @@ async fn every_form_of_an_outcome() {
         record: id("k"),
         fence: Some(0),
         outcome: Some(outcome(body)),
+        receipt_fence: Some(u64::MAX),
         ..Default::default()
     };
     let bodies: [(&str, Option<&'static [u8]>); 5] = [
@@ -260,7 +261,8 @@ async fn every_form_of_an_outcome() {
     ];
     for (member, body) in bodies {
         let rest = format!(
-            r#""fence":"0","outcome":{{"status":-7,"headers":{{"location":"/x"}},"content_type":"application/json",
+            r#""fence":"0","receipt_fence":"18446744073709551615",
+            "outcome":{{"status":-7,"headers":{{"location":"/x"}},"content_type":"application/json",
             "valid_until":"1970-01-01T00:00:01.5Z"{member}}}"#
         );
         alike!(server, "/v1/complete", with("k", &rest), records.complete(complete(body)));
@@ -300,9 +302,9 @@ async fn reads_and_verdicts() {
     let check_again_at = Some(Timestamp { seconds: 2, nanos: 0 });
     let message = wire::ResolveRequest { check_again_at, ..resolve(wire::Verdict::Unknown) };
     alike!(server, "/v1/resolve", json, records.resolve(message));
-    let json = with("k", &format!(r#"{rest},"verdict":"completed","outcome":{{"status":200}}"#));
+    let json = with("k", &format!(r#"{rest},"verdict":"completed","outcome":{{"status":200}},"receipt_fence":"4""#));
     let outcome = Some(wire::Outcome { status: Some(200), ..Default::default() });
-    let message = wire::ResolveRequest { outcome, ..resolve(wire::Verdict::Completed) };
+    let message = wire::ResolveRequest { outcome, receipt_fence: Some(4), ..resolve(wire::Verdict::Completed) };
     alike!(server, "/v1/resolve", json, records.resolve(message));
 
     let message = wire::ForgetRequest { record: id("k"), reason: Some("erasure".into()) };
@@ -576,6 +578,10 @@ async fn what_is_wrong_with_an_outcome_or_a_verdict() {
     let with_outcome = wire::ResolveRequest { outcome: headers(&[]), ..no_effect.clone() };
     let json = with("k", &format!(r#"{rest},"verdict":"no_effect","outcome":{{"status":1}}"#));
     alike!(server, "/v1/resolve", json, records.resolve(with_outcome));
+    let json = with("k", &format!(r#"{rest},"verdict":"no_effect","receipt_fence":"4""#));
+    let message = wire::ResolveRequest { receipt_fence: Some(4), ..no_effect.clone() };
+    let (asked, _) = alike!(server, "/v1/resolve", json, records.resolve(message));
+    assert!(asked.is_empty());
     let check_again_at = Some(Timestamp::default());
     let json = with("k", &format!(r#"{rest},"verdict":"no_effect","check_again_at":"1970-01-01T00:00:00Z""#));
     let message = wire::ResolveRequest { check_again_at, ..no_effect.clone() };

@@ -55,8 +55,16 @@ async fn before_the_upgrade_claims_with_options_fail_and_resolvers_work() {
         (options("*", Some(Basis::AdoptedReceipt)), None),
     ] {
         let (verdict, evidence) = (Verdict::NoEffect, evidence().unwrap());
-        let request =
-            ResolveRequest { record: name(), version, verdict, actor: None, evidence, request_id: None, resolver };
+        let request = ResolveRequest {
+            record: name(),
+            version,
+            verdict,
+            actor: None,
+            evidence,
+            request_id: None,
+            resolver,
+            receipt_fence: None,
+        };
         assert_eq!(service.resolve(caller, request).await.err().map(|error| error.code), expected);
     }
 }

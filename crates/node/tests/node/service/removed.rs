@@ -24,6 +24,7 @@ async fn suspended(running: &Running, key: String) -> ResolveRequest {
         evidence: evidence().unwrap(),
         request_id: None,
         resolver: Default::default(),
+        receipt_fence: None,
     }
 }
 
