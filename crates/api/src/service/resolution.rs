@@ -5,6 +5,7 @@
 //! the same [`User::is_other`] decides whose it is.
 
 use semel_core::{
+    id::RecordId,
     records::{
         data::{Head, NameOwner, Standing},
         rules::{State, read},
@@ -15,7 +16,7 @@ use semel_core::{
 use super::{
     Log,
     replica::{Replica, Target},
-    users::User,
+    users::{User, hash},
 };
 use crate::auth::Caller;
 
@@ -35,14 +36,16 @@ impl<L: Log> Replica<L> {
         let (now, mut found) = (state.globals().time, Resolution::default());
         let Some(head) = state.load(&named.record) else { return Ok(found) };
         // This user's hashed id is somebody else's readable one.
-        found.has_others = head.terms.owner == NameOwner::Readable
-            && named.id.principal.as_str() != principal
-            && Standing::of(Some(&head), now, state.globals()).present().is_some();
+        let is_lookalike = |id: &RecordId, head: &Head| {
+            head.terms.owner == NameOwner::Readable && id.principal.as_str() == hash(principal)
+        };
+        found.has_others =
+            is_lookalike(&named.id, &head) && Standing::of(Some(&head), now, state.globals()).present().is_some();
         let holders = read::holders(&*state, &named.record.tenant, &head, now);
         drop(state);
         for (record, head) in holders {
             let id = named.names.opened_id(&record, &head.id)?;
-            if User::named(named.id.principal.as_str()).is_other(id.principal.as_str()) {
+            if is_lookalike(&id, &head) || User::named(named.id.principal.as_str()).is_other(id.principal.as_str()) {
                 found.has_others |= !is_cancellation(&head);
             } else if found.holders.iter().all(|known| known.id != id) {
                 found.holders.push(Target::under(named.names.clone(), id));

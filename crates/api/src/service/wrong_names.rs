@@ -214,8 +214,7 @@ impl<L: Log> Unused<'_, L> {
         let given = &self.names[0].id.key;
         for key in similar_keys(given.as_str()).filter(|key| self.names.iter().all(|name| name.id.key != *key)) {
             for name in self.names.iter().filter(|name| name.id.key == *given) {
-                let similar = Target::under(name.names.clone(), RecordId { key: key.clone(), ..name.id.clone() });
-                if has_run(self.replica, &similar) && !planted!(KeyCaseMatters) {
+                if has_run(self.replica, &with_key(name, &key)) && !planted!(KeyCaseMatters) {
                     return Err(Refusal::invalid(format!(
                         "no record has this key, but one has `{}`; give the key as it was sent",
                         key.as_str()
@@ -236,7 +235,9 @@ impl<L: Log> Unused<'_, L> {
             let is_users = |name: &Target| {
                 self.principal.is_none() || is_form_of(id.principal.as_str(), name.id.principal.as_str())
             };
-            names.any(is_users) && shape(&id.key) != shape(&own.id.key)
+            // The operation may be a former name of the request's.
+            let has_key = |name: &Target| has_run(self.replica, &with_key(name, &id.key));
+            (names.any(is_users) || self.names.iter().any(has_key)) && shape(&id.key) != shape(&own.id.key)
         };
         if search::indexed_requests(self.replica, self.caller, own).await?.iter().any(is_meant)
             && !planted!(LabelTakenForKey)
@@ -248,6 +249,10 @@ impl<L: Log> Unused<'_, L> {
         }
         Ok(())
     }
+}
+
+fn with_key(name: &Target, key: &Key) -> Target {
+    Target::under(name.names.clone(), RecordId { key: key.clone(), ..name.id.clone() })
 }
 
 /// Whether two operations are equal, or are spellings of one route.

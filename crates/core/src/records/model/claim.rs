@@ -85,6 +85,8 @@ impl Model {
             return self.start(claim, options, declared, actual);
         };
         let grant = &record.grant;
+        let is_tombstone =
+            self.level >= 7 && matches!(&record.state, State::Done(done) if self.now >= done.replay_until);
         match (found, &word) {
             (Found::Enclosing, _) => {
                 let outer = grant.method.map_or(OnFailure::Hold, |method| method.on_failure);
@@ -92,7 +94,9 @@ impl Model {
                     || options.has_steps != grant.steps.is_some();
                 Ok(if is_ruled_out { Said::Refused(Code::InvalidArgument) } else { granted(record, true) })
             }
-            (Found::Conflict, _) if !grant.is_inferred && (!grant.is_barred || grant.steps.is_some()) => {
+            (Found::Conflict, _)
+                if !grant.is_inferred && (!grant.is_barred || (grant.steps.is_some() && !is_tombstone)) =>
+            {
                 Ok(Said::Conflict { state: word.state(), since: record.since(&word) })
             }
             (Found::Conflict, _) if let State::Done(done) = &record.state => Ok(Said::Expired {
@@ -244,6 +248,7 @@ impl Model {
         let options =
             ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
         let declared = self.declared(claim, &options, claim.record.operation).expect("retry needs no settings");
+        self.records.retain(|of, old| *of != claim.record || !old.is_over(self.now));
         self.grant(claim, &options, declared, Start::Lost);
         let grant = &mut self.records.get_mut(&claim.record).expect("it was just stored").grant;
         grant.is_inferred = true;

@@ -190,7 +190,7 @@ fn decided<'a>(
             return Ok(Decided::Answer(ClaimAnswer::New { head: head.clone(), repeated: true }));
         }
         // R37. A cancellation doesn't know its key's request, so it can neither replay to this one nor call it another.
-        (Relation::Conflict, Some((head, _))) if head.terms.is_barred && head.terms.steps.is_none() => {
+        (Relation::Conflict, Some((head, _))) if head.terms.is_barred && !has_steps(state, head, now) => {
             if let Standing::Completed { done, .. } = standing {
                 let (completed_at, evidence_until) = (Some(done.completed.at), Some(done.evidence_until));
                 let reason = ExpiredReason::Forgotten;
@@ -276,6 +276,12 @@ fn decided<'a>(
         steps::check_start(state, of, &claim.record, now)?;
     }
     Ok(decided)
+}
+
+/// Whether a record has steps. The sweep drops them after its replay window, and an answer must not depend on when.
+fn has_steps(state: &impl State, head: &Head, now: Time) -> bool {
+    let is_over = matches!(&head.stored, Stored::Completed(_, done) if now >= done.replay_until);
+    head.terms.steps.is_some() && !(is_over && Feature::WholeCancellation.is_on(state.globals()))
 }
 
 /// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
