@@ -163,14 +163,14 @@ func TestKilledImportLeavesOneRowInDoubt(t *testing.T) {
 	})
 	named := params.Params
 	params.Params = func(row int) semel.Params { p := named(row); p.Lease = 2 * time.Second; return p }
-	semel.Import(ctx, test.Client(t, semel.Config{WrapTransport: dies, Timeout: time.Second, RecordTimeout: time.Second}), firstRows(30), params)
+	semel.Import(ctx, test.Client(t, semel.Config{WrapTransport: dies, Timeout: 3 * time.Second, RecordTimeout: 3 * time.Second}), firstRows(30), params)
 	stats, err := semel.Import(t.Context(), test.Client(t, semel.Config{}), firstRows(30), params)
 	test.HasCode(t, err, semel.CodeIndeterminate)
 	test.Equal(t, stats, semel.ImportStats{Skipped: 10, Indeterminate: 1, Applied: 19})
 }
 
 func TestImportKeepsRowsThatWaitLongerThanALease(t *testing.T) {
-	const lease = time.Second
+	const lease = 2 * time.Second
 	params := newImport(t, func(row int) error { time.Sleep(lease * 3 / 2 * time.Duration(1-row)); return nil })
 	named := params.Params
 	params.Params = func(row int) semel.Params { p := named(row); p.Lease = lease; return p }

@@ -134,22 +134,23 @@ class Runs(WithNode):
 
     def test_the_lease_is_renewed_while_the_handler_runs(self) -> None:
         def slow(claim: semel.Claim) -> Outcome:
-            time.sleep(1.5)
+            time.sleep(5)
             claim.check()
             self.assertFalse(claim.lost.is_set())
             return Outcome(200, b"late")
 
-        done = self.client.run("charge", self.key, slow, request=1, lease_s=0.6)
+        done = self.client.run("charge", self.key, slow, request=1, lease_s=2)
         self.assertEqual(done.outcome.body, b"late")
 
     def test_a_lease_that_lapsed_is_no_permission(self) -> None:
-        once = self.client.claim("charge", self.key, request=1, lease_s=0.2)
+        once = self.client.claim("charge", self.key, request=1, lease_s=2)
         assert once.claim is not None
         once.claim.renew_until(0)
         once.claim.begin()
         until("it lapses", lambda: not once.claim.is_live if once.claim else None)
         self.assertRaises(semel.LeaseSpent, once.claim.check)
-        time.sleep(0.1)
+        record = once.claim.record
+        until("it lapses in the store", lambda: self.client.records.get(record)["state"] == "indeterminate")
         with self.assertRaises(semel.Indeterminate) as caught:
             self.client.run("charge", self.key, self.charge, request=1)
         self.assertEqual(caught.exception.reason, "lease_lapsed")
@@ -172,7 +173,7 @@ class Runs(WithNode):
         self.assertFalse(self.client.run("charge", self.key, self.charge, request=1).replayed)
 
     def test_a_takeover_gets_the_checkpoint_and_the_old_owner_nothing(self) -> None:
-        once = self.client.claim("charge", self.key, request=1, lease_s=0.2, on_lapse="retake")
+        once = self.client.claim("charge", self.key, request=1, lease_s=2, on_lapse="retake")
         old = once.claim
         assert old is not None
         old.renew_until(0)
@@ -331,7 +332,7 @@ class Runs(WithNode):
         child = os.fork()
         if child == 0:
             try:
-                done = self.client.run("charge", self.key + "c", lambda claim: time.sleep(0.5), request=1, lease_s=0.3)
+                done = self.client.run("charge", self.key + "c", lambda claim: time.sleep(3), request=1, lease_s=2)
                 os.write(write, str(done.outcome.value()).encode())
             finally:
                 os._exit(0)

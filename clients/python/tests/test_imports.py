@@ -111,7 +111,7 @@ class WithReceipts(ClientTest):
             connection.executemany("INSERT INTO items VALUES (:id)", new)
             after()
 
-        return self.receipts.import_batches(self.operation, rows, insert, key=itemgetter("id"), lease_s=1)
+        return self.receipts.import_batches(self.operation, rows, insert, key=itemgetter("id"), lease_s=2)
 
     def assert_each_row_once(self):
         self.assertEqual([{"id": row[0]} for row in self.database.execute("SELECT id FROM items ORDER BY id")], ROWS)

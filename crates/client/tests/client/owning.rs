@@ -107,7 +107,7 @@ async fn a_dropped_claim_is_free_when_staged_and_indeterminate_when_begun() {
 async fn a_handler_that_runs_for_many_leases_keeps_its_record() {
     let single = TestNode::start().await;
     let client = single.client().await;
-    let operation = charge(&client, "k").lease(Duration::from_millis(600));
+    let operation = charge(&client, "k").lease(Duration::from_secs(2));
     let done = operation
         .run(async |claim| {
             let deadline_ms = async || {
@@ -115,7 +115,7 @@ async fn a_handler_that_runs_for_many_leases_keeps_its_record() {
                 deadline.seconds * 1000 + i64::from(deadline.nanos) / 1_000_000
             };
             let granted_ms = deadline_ms().await;
-            let later = async || deadline_ms().await > granted_ms + 3 * 600;
+            let later = async || deadline_ms().await > granted_ms + 3 * 2000;
             until("three leases were granted after the first", later).await;
             assert!(claim.is_live());
             Verdict::completed(201, "")
