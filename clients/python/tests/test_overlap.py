@@ -60,6 +60,38 @@ class Overlap(ClientTest, unittest.IsolatedAsyncioTestCase):
                 sent = await self.requests_of(checkout, key)
                 assert sent == "claim claim complete+claim complete+claim complete complete"
 
+    async def test_a_found_receipt_is_reported_before_the_next_claim_and_from_the_queue(self):
+        engine = create_async_engine(engine_url(database_on("SEMEL_TEST_POSTGRES")))
+        self.addAsyncCleanup(engine.dispose)
+        receipts = AsyncReceipts(self.aio, AsyncSQLAlchemy(engine))
+        await receipts.create_table()
+        async with AsyncSession(engine) as joined:
+            for key, session in [("own", None), ("joined", joined)]:
+
+                async def checkout(steps, session=session):
+                    await steps.transaction("order", receipts, lambda _: asyncio.sleep(0), session=session)
+                    await steps.once("mail", lambda: None)
+
+                reports = [await self.lose_completion(checkout, key) for _ in range(2)]
+                assert [report["receipt_fence"] for report in reports] == [reports[0]["fence"]] * 2
+                assert await self.requests_of(checkout, key) == "claim claim complete claim complete complete"
+
+    async def lose_completion(self, handler, key):
+        """Returns the report that was queued, after suspending its step in place of waiting for the lease."""
+        send = self.aio.records._owner
+
+        def lose(verb, *arguments, **options):
+            if verb == "complete":
+                raise semel.TimedOut(1)
+            return send(verb, *arguments, **options)
+
+        losing = mock.patch.object(self.aio.records, "_owner", lose)
+        with losing, mock.patch.object(self.aio.blocking._reports, "add") as queue, pytest.raises(semel.Unrecorded):
+            await self.play(handler, key)
+        [report] = [call.args[0].body for call in queue.call_args_list]
+        self.client.records.suspend(report["record"], report["fence"])
+        return report
+
     async def test_a_completion_does_not_wait_for_another_step(self):
         async def handler(steps):
             await charge(steps)

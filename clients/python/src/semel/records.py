@@ -314,6 +314,7 @@ class Commands(Generic[R]):
         request_id: Optional[str] = None,
         services: Optional[Iterable[str]] = None,
         basis: Optional[str] = None,
+        receipt_fence: Optional[str] = None,
     ) -> R:
         """Settles an indeterminate record: `completed` with its outcome, `no_effect`, or `unknown` until `check_again_at`.
         `owner_may_act` is left to the caller: by the time that it may be repeated, the evidence is old."""
@@ -327,6 +328,7 @@ class Commands(Generic[R]):
             check_again_at=check_again_at,
             services=_services(services),
             basis=basis,
+            receipt_fence=receipt_fence,
             request_id=request_id or str(uuid.uuid4()),
         )
         return self.call("/v1/resolve", body)

@@ -57,6 +57,8 @@ class Question:
     request: Any = None
     #: For how much longer the resolver may send the request again. At 0 it must not.
     resend_ms_left: int = 0
+    #: Whether a `completed` verdict should have `receipt_fence`.
+    wants_receipt_fence: bool = False
 
     def downstream_uuid(self, step: str | None = None) -> str:
         """What `Claim.downstream_uuid` gave the handler."""
@@ -85,6 +87,7 @@ class Question:
             attempt=int(wire.get("attempt", 1)),
             request=json.loads(wire["kept_request"]) if wire.get("kept_request") else wire.get("request"),
             resend_ms_left=int(wire.get("resend_ms_left") or 0),
+            wants_receipt_fence=wire.get("wants_receipt_fence") is True,
         )
 
 
@@ -97,6 +100,8 @@ class Verdict:
     outcome: Outcome | None = None
     #: `receipt` or `adopted_receipt` if `no_effect` rests on a missing receipt.
     basis: str | None = None
+    #: The fence in a transaction step's receipt, in decimal, if the question wants it.
+    receipt_fence: str | None = None
 
     def __post_init__(self) -> None:
         if self.verdict != "unknown" and not self.evidence.strip():
@@ -120,7 +125,13 @@ class Verdict:
     def to_wire(self) -> dict[str, Any]:
         """As the resolver protocol's response."""
         outcome = given(**self.outcome.to_wire()) if self.outcome else None
-        return given(verdict=self.verdict, evidence=statement(self.evidence) or None, outcome=outcome, basis=self.basis)
+        return given(
+            verdict=self.verdict,
+            evidence=statement(self.evidence) or None,
+            outcome=outcome,
+            basis=self.basis,
+            receipt_fence=self.receipt_fence,
+        )
 
 
 class Resolver:

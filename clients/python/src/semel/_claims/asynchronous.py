@@ -225,6 +225,7 @@ class AsyncClaim(Owner):
     async def _complete_or_omit(self, outcome: Outcome) -> None:
         # After a lapse, the store refuses the next claim until it has this result.
         may_overlap = self._is_step and self.on_failure in ("receipt", "resend") and self.is_live
+        may_overlap &= not self._reports_earlier_receipt
         if self._completions and may_overlap and self._runner._transport.can_share:
             self._completions.start(self, outcome, super()._complete_or_omit)
         else:

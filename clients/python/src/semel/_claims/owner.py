@@ -126,6 +126,8 @@ class Owner:
         self._is_cancelled = False
         self._progress = Progress(grant) if grant.get("steps") else None
         self._is_step = "step_of" in self._proof.get("claim", ())
+        self._wants_receipt_fence = grant.get("wants_receipt_fence") is True
+        self._receipt_fence: str | None = None
         self._records = records
         # Serializes this owner's commands, so that a retry never overtakes a later command.
         self._order = order
@@ -169,6 +171,15 @@ class Owner:
     def _may_run_again(self) -> bool:
         """For messages only: the store decides."""
         return self.on_failure not in (None, "hold")
+
+    @property
+    def _reports_earlier_receipt(self) -> bool:
+        """Whether this step's completion may prove that a restore has lost an attempt."""
+        return self._receipt_fence not in (None, self.fence)
+
+    def _note_receipt_fence(self, fence: int) -> None:
+        if self._wants_receipt_fence:
+            self._receipt_fence = str(fence)
 
     def downstream_uuid(self, step: str | None = None) -> str:
         """The downstream key as a UUID. Name a `step` for each call if the handler makes several."""
@@ -228,6 +239,18 @@ class Owner:
     async def _renew(self, records: Commands[Any], **limits: float) -> None:
         sent_at = time.monotonic()
         self._extend(sent_at, await self._send(records, "renew", **limits))
+
+    async def _refresh_method(self, records: Commands[Any]) -> None:
+        """Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new."""
+        if self._reported or not self.is_live:  # The claim would start another attempt.
+            return
+        try:
+            answer = await resolved(records._call_for_claim("/v1/claim", {**self._proof["claim"], "wait_ms": 0}))
+        except SemelError as error:
+            log.debug("could not repeat a claim: %s", error)
+            return
+        if answer.get("fence") == self.fence:
+            self.on_failure = answer["on_failure"]
 
     async def _checkpoint(self, name: str, data: bytes) -> None:
         async with self._order:
@@ -432,6 +455,8 @@ class Owner:
                 self._count("unrecorded")
             elif value is not False:
                 body[name] = statement(value) if isinstance(value, str) else value
+        if verb == "complete" and self._receipt_fence:
+            body["receipt_fence"] = self._receipt_fence
         report = Report(self._name, verb, body, self._trace, unless_retake, self._proof, self._labels.copy())
         self._client._reports.add(report)
 
@@ -452,6 +477,8 @@ class Owner:
             return {}
 
         def send(more: Mapping[str, Any]) -> Any:
+            if verb == "complete" and self._receipt_fence:
+                more = {**more, "receipt_fence": self._receipt_fence}
             if not more:
                 return getattr(records, verb)(self.record, self.fence, **fields)
             members = {"outcome": fields["outcome"].to_wire(), **more}

@@ -23,8 +23,10 @@ class Progress:
         self._taken: set[tuple[str, str]] = set()
         #: The steps that have failed, each with whether its function started. If not, the store may not know.
         self._failed: dict[tuple[str, str], bool] = {}
-        #: The error of a completion that failed after its step had returned. That step stays open in this attempt.
+        #: The error of a completion that later steps depend on. They fail with it, and its step stays open.
         self.unrecorded: BaseException | None = None
+        #: The name of a required step that is held because a restore may have lost an attempt at it.
+        self.held: str | None = None
 
     def obstacle(self, status: int) -> str | None:
         """Why this attempt may not record an outcome, as far as it knows without the store."""

@@ -14,7 +14,7 @@ from .._transport.bridge import resolved, run_blocking
 from .._values.codec import register_result_of
 from .._values.recovery import resend_seconds
 from .._values.step_names import StepId, step_key
-from ..errors import ConfigurationError, Indeterminate, InProgress, NotStored, OwnershipLost
+from ..errors import ConfigurationError, Indeterminate, InProgress, NotStored, OwnershipLost, Unrecorded
 from ..fingerprint import Fingerprint
 from .completions import Completions
 from .owner import Owner
@@ -99,6 +99,8 @@ class _Steps:
             options["_completions"] = None if is_optional else completions
         elif completions:
             await completions.repeat(self._client.records)
+        elif self._claim._progress and self._claim._progress.unrecorded:
+            raise self._claim._progress.unrecorded
 
     async def _run(
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool, **method: Any
@@ -123,6 +125,9 @@ class _Steps:
             except Exception as error:
                 if isinstance(error, OwnershipLost) and not has_started:
                     await self._claim._explain_loss(self._client.records, error)
+                is_held = isinstance(error, Indeterminate) and error.reason == "restored" and not has_started
+                if is_held and not is_optional and self._claim._progress:
+                    self._claim._progress.held = name
                 # Otherwise the step may not be in the queue, and would be lost.
                 is_queued = has_started or isinstance(error, (Indeterminate, InProgress, NotStored))
                 if not (is_optional and is_queued):
@@ -149,10 +154,24 @@ class _Steps:
         with self._step(name, item, function) as (key, options, start):
             await self._before_claim(options)
             try:
-                return _value(await receipts._step(self._client, name, key, start, {**options, "session": session}))
+                done = await receipts._step(self._client, name, key, start, {**options, "session": session})
             except OwnershipLost as error:
                 await self._claim._explain_loss(self._client.records, error)
                 raise
+            except Exception as error:
+                if isinstance(error, Unrecorded) and self._claim._progress:
+                    self._claim._progress.unrecorded = error
+                await self._after_transaction(options)
+                raise
+            await self._after_transaction(options)
+            return _value(done)
+
+    async def _after_transaction(self, options: Mapping[str, Any]) -> None:
+        """After a restore, the step's report may have shown that the request is new, so a refusal can be recorded."""
+        if self._claim.on_failure == "resend":
+            if completions := options.get("_completions"):
+                await completions.answered()
+            await self._claim._refresh_method(self._client.records)
 
 
 async def _own(claim: Owner, call: Callable[[Owner], Awaitable[Done]]) -> Done:

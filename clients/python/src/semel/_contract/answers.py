@@ -61,6 +61,10 @@ def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
     return response._replace(headers=headers)
 
 
+def held_at(step: str) -> Problem:
+    return _problem(Answer("indeterminate", step=step), False)
+
+
 def _problem(answer: Answer, binds: bool) -> Problem:
     kind, reason, after = answer.kind, answer.reason, answer.retry_after_ms
     if kind == "conflict":

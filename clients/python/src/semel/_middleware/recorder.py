@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from .._claims.commits import Commits
 from .._claims.owner import Owner, has_ended, proves_no_effect
-from .._contract import claims, outcomes, rules, verdicts
+from .._contract import answers, claims, outcomes, rules, verdicts
 from .._contract.message import Headers, Request
 from .._contract.problems import Problem
 from .._contract.settings import Settings
@@ -128,7 +128,14 @@ class Recorder:
             await self._report()
         if self.claim._is_cancelled:
             raise Problem(rules.PROBLEM_CANCELLED)
+        if self._status >= 500:
+            self._refuse_if_held()
         return bytes(self._held)
+
+    def _refuse_if_held(self) -> None:
+        """The attempt that finds a step held gets the same response as its retries."""
+        if self.claim._progress and self.claim._progress.held:
+            raise answers.held_at(self.claim._progress.held)
 
     def _later(self) -> Callable[[], None]:
         """A function that reports the response from any thread."""
@@ -163,7 +170,7 @@ class Recorder:
             await self.fail(reason, ended=self._verdict == "failed" and not self._may_still_run)
 
     async def raised(self, error: BaseException) -> None:
-        """Reports an exception that reaches the middleware. Raises `Problem` if the request was cancelled."""
+        """Reports an exception that reaches the middleware. Raises `Problem` if the request is cancelled or held."""
         self.caught(error)
         self._check_promise(succeeded=False)
         # Once the view has answered, NoEffect from its stream or background task says nothing about the view.
@@ -175,6 +182,8 @@ class Recorder:
             if not isinstance(error, Expired):
                 log.warning("%s failed, and its key is cancelled", self.claim.record["operation"], exc_info=error)
             raise Problem(rules.PROBLEM_CANCELLED) from error
+        if has_ended(error) and not self._has_started:
+            self._refuse_if_held()
 
     async def fail(self, reason: str, *, ended: bool) -> None:
         if not (self.claim._reported or self.claim._is_nested or self.claim._is_cancelled):

@@ -66,6 +66,8 @@ class Rollback(Exception):
 
 class ReceiptProtocol(Generic[Tx]):
     _is_async: bool
+    #: Set only in the copy that runs one step: why the receipt that it found could not be reported.
+    _unrecorded: SemelError | None = None
 
     def __init__(
         self,
@@ -198,7 +200,10 @@ class ReceiptProtocol(Generic[Tx]):
         bound._optional_client = client
         joined = self._database._join(options["session"])
         async with joined.committing() if joined else contextlib.AsyncExitStack():
-            return await bound._run(name, key, lambda tx, _: handler(tx), options, strict=True)
+            done = await bound._run(name, key, lambda tx, _: handler(tx), options, strict=True)
+        if bound._unrecorded:
+            raise bound._unrecorded
+        return done
 
     async def _run_joined(
         self, joined: Joined[Tx], claim: Owner, attempt: Attempt, work: Callable[[Tx], Any], strict: bool
@@ -284,6 +289,8 @@ class ReceiptProtocol(Generic[Tx]):
             # A second transaction or savepoint, so that an ORM also drops its pending objects and hooks.
             result = rollback.result
             return await self._commit(attempt, lambda _: result, claim, joined)
+        if claim:
+            claim._note_receipt_fence(attempt.fence if receipt is None else receipt.fence)
         if receipt is None:
             return results[-1]
         if receipt.outcome is None:
@@ -335,21 +342,23 @@ class ReceiptProtocol(Generic[Tx]):
     async def _recover(self, claim: Owner, attempt: Attempt, reason: str) -> Outcome | None:
         """Asks the database whether the transaction committed, and reports the answer if there is one."""
         try:
-            outcome = (await self._table.fence_off([attempt]))[attempt.id].outcome_for(attempt)
+            receipt = (await self._table.fence_off([attempt]))[attempt.id]
         except Exception as failure:
             log.warning("could not read the receipt of a transaction; a retry will: %s", failure)
             return None
-        if outcome is None:
+        if (outcome := receipt.outcome_for(attempt)) is None:
             await claim._try_free(f"no receipt in {self._table.name}, and fenced off: {reason}", fenced=True)
         else:
+            claim._note_receipt_fence(receipt.fence)
             await self._complete(claim, outcome)
         return outcome
 
-    @staticmethod
-    async def _complete(claim: Owner, outcome: Outcome) -> None:
+    async def _complete(self, claim: Owner, outcome: Outcome) -> None:
         try:
             await claim._complete_or_omit(outcome)
         except SemelError as error:
+            if claim._reports_earlier_receipt:
+                self._unrecorded = error
             log.warning("a transaction committed, and its key will be settled from the receipt: %s", error)
 
     def _adopts(self, question: Question) -> bool:
@@ -358,12 +367,10 @@ class ReceiptProtocol(Generic[Tx]):
     async def _verdict(self, question: Question) -> Verdict:
         attempt, table = _last_attempt(question), self._table
         basis = "receipt" if question.on_failure == "receipt" else "adopted_receipt" if self._adopts(question) else None
-        if basis is None:
-            outcome = await table.committed(attempt)
-        else:
-            outcome = (await table.fence_off([attempt]))[attempt.id].outcome_for(attempt)
-        if outcome is not None:
-            return Verdict.completed(outcome, f"{table.name} has a receipt for this request")
+        receipt = await table.read(attempt) if basis is None else (await table.fence_off([attempt]))[attempt.id]
+        if (outcome := receipt.outcome_for(attempt)) is not None:
+            fence = str(receipt.fence) if question.wants_receipt_fence else None
+            return Verdict("completed", f"{table.name} has a receipt for this request", outcome, receipt_fence=fence)
         if basis is None:
             return Verdict("unknown", f"{table.name} has no receipt, but the attempt did not promise one; see `adopt`")
         evidence = f"{table.name} has no receipt for this request, and its owner is fenced off"
@@ -382,7 +389,8 @@ class ReceiptProtocol(Generic[Tx]):
         try:
             # Read first, so that retries of a held key do not get in its resolver's way.
             held = Question.of_wire(await resolved(records.get(record)))
-            if not self._adopts(held) and await self._table.committed(_last_attempt(held)) is None:
+            last = _last_attempt(held)
+            if not self._adopts(held) and (await self._table.read(last)).outcome_for(last) is None:
                 return Settling.HELD
             found: Answer = await resolved(records.investigate(record, lease_ms=INVESTIGATION_MS, **by))
             try:

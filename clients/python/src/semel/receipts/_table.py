@@ -146,10 +146,10 @@ class Table(Generic[Tx]):
         """Returns each attempt's row, after committing a tombstone above its fence where there is no outcome."""
         return await self._transact(lambda tx: self._lock(tx, [one._replace(fence=one.fence + 1) for one in attempts]))
 
-    async def committed(self, attempt: Attempt) -> Outcome | None:
-        """The outcome in the request's receipt. Unlike `fence_off`, it does not stop an owner."""
+    async def read(self, attempt: Attempt) -> Receipt:
+        """The attempt's row. Unlike `fence_off`, it does not stop an owner."""
         rows = await self._transact(lambda tx: self._lock(tx, [attempt._replace(fence=0)]))
-        return rows[attempt.id].outcome_for(attempt)
+        return rows[attempt.id]
 
     async def has_outcome(self, attempt: Attempt) -> bool:
         """For an owner whose transaction has ended, so it needs no lock."""
