@@ -11,37 +11,23 @@ import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
-import java.lang.reflect.InvocationTargetException;
-import java.lang.reflect.UndeclaredThrowableException;
 import java.time.Duration;
-import java.util.Collections;
 import java.util.Comparator;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
-import java.util.WeakHashMap;
-import java.util.concurrent.CancellationException;
-import java.util.concurrent.CompletionException;
-import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
-import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.stream.Stream;
 
 /** Ownership of a key. Its lease is renewed until it is completed, released, suspended or closed. Thread-safe. */
 public final class Claim implements ClaimResult, AutoCloseable {
     static final String NOT_STARTED = "the handler was never started";
     static final String CANCELLED = "cancelled";
-    private static final int MAX_CAUSES = 32;
     private static final int KEY_HASH_DIGITS = 16;
     private static final Set<String> OWNERSHIP_LOST =
             Set.of("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable", "not_found");
-    private static final Set<Class<?>> WRAPPERS = Set.of(CompletionException.class, ExecutionException.class,
-            UndeclaredThrowableException.class, InvocationTargetException.class);
-    private static final Set<Throwable> USED_EVIDENCE =
-            Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
 
     private final Api api;
     private final SemelClient client;
@@ -66,6 +52,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private volatile boolean gaveDownstreamKey;
     private volatile boolean usesReceipt;
     private volatile boolean hasCommittedReceipt;
+    private volatile Long receiptFence;
+    private volatile boolean isNewAfterAll;
     private volatile boolean renewing;
     private volatile Outcome recorded;
     private volatile Lease deferral;
@@ -131,7 +119,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     /** The recovery method that the request or the policy declared. */
     public Optional<OnFailure> onFailure() {
-        return Wire.onFailure(grant);
+        return isNewAfterAll ? Optional.of(OnFailure.RETRY) : Wire.onFailure(grant);
     }
 
     /** Whether an earlier attempt may have had an effect. Known only if a recovery method is declared. */
@@ -288,46 +276,20 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     /** Reports the exception that ended a handler: releases for a {@link NoEffectException}, and suspends otherwise. */
     public void fail(Throwable error) {
-        if (provesNoEffect(error)) {
+        if (Throwables.provesNoEffect(error)) {
             try {
-                finish("no_effect", releaseUnlessRetaken(unwrap(error).getMessage()));
+                finish("no_effect", releaseUnlessRetaken(Throwables.unwrap(error).getMessage()));
             } catch (SemelException e) {
                 e.addSuppressed(error);
                 throw e;
             }
         } else {
-            reportFailure(client.reasonFor(error), hasEnded(error));
+            reportFailure(client.reasonFor(error), Throwables.hasEnded(error));
         }
     }
 
     private void reportFailure(String reason, boolean ended) {
         Background.bestEffort(() -> finish("failed", suspension(suspendCommand(reason, ended))));
-    }
-
-    /** A handler that was interrupted, or gave up on a future, may have left its work running in another thread. */
-    static boolean hasEnded(Throwable error) {
-        return !Thread.currentThread().isInterrupted() && causes(error)
-                .noneMatch(cause -> cause instanceof InterruptedException || cause instanceof CancellationException
-                        || cause instanceof TimeoutException);
-    }
-
-    static Stream<Throwable> causes(Throwable error) {
-        return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(MAX_CAUSES);
-    }
-
-    /** Evidence frees one key. When it escapes from a nested run, it says nothing about the outer handler. */
-    static boolean provesNoEffect(Throwable error) {
-        return unwrap(error) instanceof NoEffectException evidence && USED_EVIDENCE.add(evidence);
-    }
-
-    /** Like {@link #provesNoEffect}, without using the evidence up. */
-    static boolean isEvidence(Throwable error) {
-        return unwrap(error) instanceof NoEffectException evidence && !USED_EVIDENCE.contains(evidence);
-    }
-
-    /** What a future, a proxy or reflection has wrapped. An application's own wrapper may mean something else. */
-    static Throwable unwrap(Throwable error) {
-        return causes(error).dropWhile(cause -> WRAPPERS.contains(cause.getClass())).findFirst().orElse(error);
     }
 
     /** Gives up a claim that is still open: suspends it if it has begun, and releases it otherwise. */
@@ -378,6 +340,9 @@ public final class Claim implements ClaimResult, AutoCloseable {
     /** Sends an outcome, and again with the grant's proof if a restore may have lost the claim. */
     private void send(Api.Sender sender, JsonNode outcome) {
         ObjectNode command = command().set("outcome", outcome);
+        if (receiptFence != null && grant.path("wants_receipt_fence").asBoolean()) {
+            command.put("receipt_fence", receiptFence.toString());
+        }
         // A server that gives no proof refuses labels.
         if (proven != null) {
             labels.addTo(command);
@@ -429,6 +394,23 @@ public final class Claim implements ClaimResult, AutoCloseable {
     /** From now on the same holds for the outcome. */
     void receiptCommitted() {
         hasCommittedReceipt = usesReceipt;
+    }
+
+    /** Takes the fence of the attempt that wrote this step's receipt, for its completion to report. */
+    void noteReceiptFence(long writer) {
+        receiptFence = writer;
+    }
+
+    /** Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new. */
+    void refreshMethod() {
+        // After the lease, the claim would start another attempt.
+        if (proven != null && onFailure().equals(Optional.of(OnFailure.RESEND)) && isLive()) {
+            Background.bestEffort(() -> {
+                JsonNode answer = api.onceUnlessDown("claim", proven.<ObjectNode>deepCopy().without("wait_ms"));
+                isNewAfterAll = answer.path("fence").asLong() == fence
+                        && Wire.onFailure(answer).equals(Optional.of(OnFailure.RETRY));
+            });
+        }
     }
 
     boolean gaveDownstreamKey() {

@@ -69,7 +69,7 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     void suspend(Claim claim, Throwable error) {
-        JsonNode command = claim.suspendCommand(client.reasonFor(error), Claim.hasEnded(error));
+        JsonNode command = claim.suspendCommand(client.reasonFor(error), Throwables.hasEnded(error));
         reports.put(claim, new Pending(claim.suspension(command), item("suspend", command)));
     }
 

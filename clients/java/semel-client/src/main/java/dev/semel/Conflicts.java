@@ -39,7 +39,7 @@ final class Conflicts {
     }
 
     private static Stream<SQLException> sqlErrors(Exception error) {
-        return Claim.causes(error).filter(SQLException.class::isInstance).map(SQLException.class::cast);
+        return Throwables.causes(error).filter(SQLException.class::isInstance).map(SQLException.class::cast);
     }
 
     private static boolean hasState(SQLException error, String pattern) {

@@ -195,11 +195,11 @@ public final class Importer<R> {
             try {
                 sink.write(group.stream().map(Owned::row).toList());
             } catch (Throwable e) {
-                if (!Claim.provesNoEffect(e)) {
+                if (!Throwables.provesNoEffect(e)) {
                     group.forEach(row -> batch.suspend(row.claim(), e));
                     throw e;
                 }
-                String evidence = Claim.unwrap(e).getMessage();
+                String evidence = Throwables.unwrap(e).getMessage();
                 for (Owned<R> row : group) {
                     batch.release(row.claim(), evidence);
                     results.add(new Result<>(row.value(), ImportStatus.NO_EFFECT, evidence));

@@ -110,9 +110,10 @@ public final class JdbcReceipts implements Resolver {
     @Override
     public Verdict resolve(ResolverRequest request) throws SQLException {
         boolean promised = adopts(request) || request.onFailure().equals(Optional.of(OnFailure.RECEIPT));
-        Optional<Outcome> outcome = findOutcome(request, promised);
-        if (outcome.isPresent()) {
-            return Verdict.completed(outcome.get(), "found its receipt in " + table);
+        Optional<ReceiptTable.Row> receipt = findReceipt(request, promised);
+        if (receipt.isPresent()) {
+            Verdict completed = Verdict.completed(receipt.get().outcome(), "found its receipt in " + table);
+            return request.wantsReceiptFence() ? completed.withReceiptFence(receipt.get().fence()) : completed;
         }
         String evidence = "no receipt for this request in " + table + "; earlier owners cannot commit";
         return promised ? Verdict.missingReceipt(evidence, adopts(request)) : Verdict.unknown();
@@ -122,7 +123,7 @@ public final class JdbcReceipts implements Resolver {
         return adopt && request.onFailure().isEmpty();
     }
 
-    private Optional<Outcome> findOutcome(ResolverRequest request, boolean fenceOff) throws SQLException {
+    private Optional<ReceiptTable.Row> findReceipt(ResolverRequest request, boolean fenceOff) throws SQLException {
         try (Transaction transaction = open()) {
             ReceiptTable.Row receipt = table.lock(transaction.connection(), request.downstreamKey());
             if (receipt.outcome() == null) {
@@ -133,8 +134,8 @@ public final class JdbcReceipts implements Resolver {
                 table.fenceOff(transaction.connection(), request.downstreamKey(), request.version());
             }
             transaction.commit();
-            return Optional.ofNullable(receipt.outcome())
-                    .filter(outcome -> request.fingerprints().contains(receipt.fingerprint()));
+            return Optional.of(receipt)
+                    .filter(row -> row.outcome() != null && request.fingerprints().contains(row.fingerprint()));
         }
     }
 
@@ -245,11 +246,12 @@ public final class JdbcReceipts implements Resolver {
             }
             // Read first, so that retries of a held key do not get in its resolver's way.
             ResolverRequest held = ResolverRequest.fromJson(current);
-            if (!adopts(held) && findOutcome(held, false).isEmpty()) {
+            if (!adopts(held) && findReceipt(held, false).isEmpty()) {
                 throw doubt;
             }
             // Concurrent retries share one investigation. A new one would invalidate the others' version.
-            if (!current.hasNonNull("investigation")) {
+            // A step has no concurrent retries, and only this answer says whether to report its receipt's fence.
+            if (!current.hasNonNull("investigation") || current.has("step_count")) {
                 long lease = lockTimeout.plusSeconds(1).toMillis();
                 current = api.call("investigate", command.deepCopy().put("lease_ms", lease));
             }

@@ -62,12 +62,12 @@ public final class MiddlewareSupport {
 
     /** Whether {@link Claim#fail} would free a key for this exception. */
     public static boolean isEvidence(Throwable error) {
-        return Claim.isEvidence(error);
+        return Throwables.isEvidence(error);
     }
 
     /** The exception that a future, a proxy or reflection has wrapped in this one, or else this one. */
     public static Throwable unwrap(Throwable error) {
-        return Claim.unwrap(error);
+        return Throwables.unwrap(error);
     }
 
     /** Like {@link Fingerprint#ofJson}, but empty if exponents expand the text beyond the limit. */
@@ -169,6 +169,11 @@ public final class MiddlewareSupport {
     /** Whether the claim has found that a cancel took its key before any effect. */
     public static boolean isCancelled(Claim claim) {
         return claim.isCancelled();
+    }
+
+    /** The name of a required step that is held because a restore may have lost an attempt at it. */
+    public static Optional<String> heldStep(Claim claim) {
+        return Optional.ofNullable(claim.progress()).flatMap(StepProgress::held);
     }
 
     /** Replays only to this caller. Others get a conflict, or with {@code ownKeys} their own record. */

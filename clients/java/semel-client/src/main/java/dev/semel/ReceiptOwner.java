@@ -66,7 +66,8 @@ final class ReceiptOwner {
                 // The rollback has detached the entities that were loaded earlier, so changes to them would be lost.
                 boolean hasStaleEntities = OptionalLibraries.SPRING_JDBC && SpringTransaction.hasOpenSession();
                 if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e) || hasStaleEntities) {
-                    String evidence = Claim.provesNoEffect(e) ? Claim.unwrap(e).getMessage() : e.getClass().getName();
+                    String evidence = Throwables.provesNoEffect(e)
+                            ? Throwables.unwrap(e).getMessage() : e.getClass().getName();
                     // Otherwise the step would stay open, and its request could never record a refusal.
                     boolean isFenced = claim.isStep() && claim.isRecovering() && receipts.fenceOffEarlier(claim);
                     Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence, isFenced));
@@ -109,7 +110,7 @@ final class ReceiptOwner {
             return new Written<>(outcome, value, false);
         } catch (SQLException | RuntimeException | Error e) {
             // Uses up the evidence, which says nothing about an enclosing handler.
-            Claim.provesNoEffect(e);
+            Throwables.provesNoEffect(e);
             ambient.preventCommit(e);
             throw e;
         } finally {
@@ -177,6 +178,7 @@ final class ReceiptOwner {
             if (!isOwn(row)) {
                 throw new ConflictException();
             }
+            claim.noteReceiptFence(row.fence());
             return row.outcome();
         }
         if (row.fence() > claim.fence()) {
@@ -186,6 +188,7 @@ final class ReceiptOwner {
         claim.confirmOwnership();
         boolean settles = recorded.isEmpty() || recorded.contains(fingerprint);
         receipts.table().writeProvisional(db, claim, settles ? fingerprint : recorded.get(0));
+        claim.noteReceiptFence(claim.fence());
         return null;
     }
 

@@ -65,6 +65,10 @@ public record ResolverRequest(
         return left.isNegative() ? Duration.ZERO : left;
     }
 
+    boolean wantsReceiptFence() {
+        return source().path("wants_receipt_fence").asBoolean();
+    }
+
     private JsonNode source() {
         return labels instanceof Received received ? received.question : MissingNode.getInstance();
     }

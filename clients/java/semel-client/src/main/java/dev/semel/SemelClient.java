@@ -251,7 +251,7 @@ public final class SemelClient implements AutoCloseable {
             if (claim.isOpen()) {
                 claim.fail(e);
             }
-            boolean isOwnFailure = e instanceof Exception && !(e instanceof ExpiredException) && Claim.hasEnded(e);
+            boolean isOwnFailure = e instanceof Exception && !(e instanceof ExpiredException) && Throwables.hasEnded(e);
             if (claim.isCancelled() && isOwnFailure) {
                 ExpiredException expired = new ExpiredException(Claim.CANCELLED);
                 expired.addSuppressed(e);

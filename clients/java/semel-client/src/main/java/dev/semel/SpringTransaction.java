@@ -91,7 +91,7 @@ final class SpringTransaction implements Transaction {
     }
 
     private static SQLException sqlCause(TransactionException error) {
-        return Claim.causes(error).filter(SQLException.class::isInstance).map(SQLException.class::cast)
+        return Throwables.causes(error).filter(SQLException.class::isInstance).map(SQLException.class::cast)
                 .findFirst().orElseThrow(() -> error);
     }
 

@@ -96,6 +96,8 @@ final class Step<T> {
                 // This is no refusal by the function, so the step stays open.
                 own = null;
                 throw unstorable(e);
+            } finally {
+                request.refreshMethod();
             }
         });
         value = result.value();

@@ -2,6 +2,8 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.IndeterminateException;
+import dev.semel.exception.UnrecordedException;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
@@ -24,6 +26,9 @@ final class StepProgress {
     private final Set<Name> taken = new HashSet<>();
     /** The steps that have failed, each with whether its function started. If not, the store may not know. */
     private final Map<Name, Boolean> failed = new HashMap<>();
+    /** The error of a step that found a receipt, which the store must know of before any later step. */
+    private UnrecordedException unrecorded;
+    private String held;
 
     StepProgress(JsonNode grant) {
         grant.path("earlier_steps")
@@ -58,14 +63,21 @@ final class StepProgress {
         try {
             return work.run();
         } catch (Throwable e) {
-            giveBack(step, hasStarted.getAsBoolean());
+            giveBack(step, hasStarted.getAsBoolean(), e);
             throw e;
         } finally {
             enclosing.remove();
         }
     }
 
+    synchronized Optional<String> held() {
+        return Optional.ofNullable(held);
+    }
+
     private synchronized void take(Name step) {
+        if (unrecorded != null) {
+            throw unrecorded;
+        }
         if (!taken.add(step)) {
             throw new ConfigurationException("The request has two steps '" + step.operation()
                     + "'. In a loop, use steps.forItem(id) with each item's own id.");
@@ -74,7 +86,13 @@ final class StepProgress {
         failed.remove(step);
     }
 
-    private synchronized void giveBack(Name step, boolean hasStarted) {
+    private synchronized void giveBack(Name step, boolean hasStarted, Throwable error) {
+        if (!hasStarted && error instanceof UnrecordedException failure) {
+            unrecorded = failure;
+        }
+        if (!hasStarted && error instanceof IndeterminateException doubt && "restored".equals(doubt.reason())) {
+            held = step.operation();
+        }
         taken.remove(step);
         failed.put(step, hasStarted);
     }

@@ -9,8 +9,13 @@ public final class Verdict {
     private final String evidence;
     private final Outcome outcome;
     private final String basis;
+    private final Long receiptFence;
 
     private Verdict(String kind, String evidence, Outcome outcome, String basis) {
+        this(kind, evidence, outcome, basis, null);
+    }
+
+    private Verdict(String kind, String evidence, Outcome outcome, String basis, Long receiptFence) {
         if (evidence == null || evidence.isBlank()) {
             throw new IllegalArgumentException("evidence must say how the verdict is known");
         }
@@ -18,6 +23,7 @@ public final class Verdict {
         this.evidence = Wire.statement(evidence);
         this.outcome = outcome;
         this.basis = basis;
+        this.receiptFence = receiptFence;
     }
 
     /** The effect happened. The result is an {@link Outcome}, or a value to store with the default object mapper. */
@@ -53,6 +59,10 @@ public final class Verdict {
         return kind + ": " + evidence;
     }
 
+    Verdict withReceiptFence(long fence) {
+        return new Verdict(kind, evidence, outcome, basis, fence);
+    }
+
     ObjectNode toJson() {
         ObjectNode json = Wire.object().put("verdict", kind);
         if (!kind.equals("unknown")) {
@@ -60,6 +70,9 @@ public final class Verdict {
         }
         if (basis != null) {
             json.put("basis", basis);
+        }
+        if (receiptFence != null) {
+            json.put("receipt_fence", receiptFence.toString());
         }
         return outcome == null ? json : json.set("outcome", outcome.toJson());
     }

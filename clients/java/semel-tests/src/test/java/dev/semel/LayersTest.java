@@ -20,7 +20,7 @@ class LayersTest {
     private static final String CLAIMS = """
             AmbientConnections AmbientTransaction Claim ClaimAnswer ClaimBatch ClaimResult Handler JoinedSteps
             OptionalLibraries Replay Report ReportQueue SemelClient SemelClientBuilder ShutdownHook StepProgress
-            Withdrawal
+            Throwables Withdrawal
             """;
 
     @Test

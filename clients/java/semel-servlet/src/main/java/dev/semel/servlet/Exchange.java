@@ -119,6 +119,10 @@ final class Exchange implements AsyncListener {
                     withhold(Rules.PROBLEM_CANCELLED);
                     return;
                 }
+                if (e instanceof Exception && !async && isHeld()) {
+                    answerHeld();
+                    return;
+                }
             }
             throw e;
         }
@@ -132,6 +136,19 @@ final class Exchange implements AsyncListener {
     /** Whether a cancel has stopped the handler at its first step. Whatever it made of that error is not sent. */
     private boolean isCancelled() {
         return claim != null && MiddlewareSupport.isCancelled(claim);
+    }
+
+    private boolean isHeld() {
+        return claim != null && MiddlewareSupport.heldStep(claim).isPresent() && !response.getResponse().isCommitted();
+    }
+
+    /** The attempt that finds a step held gets the same response as its retries. */
+    private void answerHeld() throws IOException {
+        String detail = Rules.HELD_STEP.replace("{value}", MiddlewareSupport.heldStep(claim).orElseThrow());
+        Problem problem = new Problem(Rules.PROBLEM_INDETERMINATE, detail, Rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS);
+        HttpServletResponse original = (HttpServletResponse) response.getResponse();
+        ServletMessages.resetKeepingCors(original);
+        ServletMessages.send(problem.toReply(settings, head), original);
     }
 
     private long lingerMillis() {
@@ -259,6 +276,8 @@ final class Exchange implements AsyncListener {
         }
         if (isCancelled()) {
             withhold(Rules.PROBLEM_CANCELLED);
+        } else if (isHeld() && response.getStatus() >= HttpServletResponse.SC_INTERNAL_SERVER_ERROR) {
+            answerHeld();
         } else if (answer == null) {
             response.deliver();
         } else {
