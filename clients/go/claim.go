@@ -51,6 +51,8 @@ type Claim struct {
 	hasSteps  bool        // it begins only with its first step
 	cancelled atomic.Bool // the store has said so
 
+	receiptFence *uint64 // see call.Options; nil unless the store wants it
+
 	mu            sync.Mutex
 	lease         time.Duration
 	usableUntil   time.Time
@@ -285,6 +287,9 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 		dropped, err := storeOutcome(outcome, func(outcome *Outcome) error {
 			request := c.grant
 			request.Outcome, request.Labels = outcome, labels
+			if c.receiptFence != nil {
+				request.ReceiptFence = *c.receiptFence
+			}
 			err := call("complete", request, nil)
 			if request.mayBeRefusedForLabels(err) {
 				request.Labels = nil
@@ -301,6 +306,16 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 		}
 		return err
 	}}
+}
+
+// isNewAfterAll repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new.
+func (c *Claim) isNewAfterAll(ctx context.Context) bool {
+	if c.proof == nil || c.Check() != nil { // After the lease, the claim would start another attempt.
+		return false
+	}
+	request := c.proof.Claim
+	answer, err := c.client.claim(ctx, &request, 0)
+	return err == nil && answer.Fence == c.grant.Fence && answer.OnFailure == OnFailureRetry
 }
 
 // needsProof reports whether a complete that failed like this may succeed with the grant's proof.

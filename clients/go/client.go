@@ -117,6 +117,9 @@ func (c *Client) do(
 	}
 	claim := newClaim(ctx, c, request, answer)
 	claim.fenced = options.Fenced
+	if answer.WantsReceiptFence {
+		claim.receiptFence = options.ReceiptFence
+	}
 	c.reports.track(claim)
 	defer c.reports.untrack(claim)
 	defer claim.end(nil)
@@ -145,7 +148,7 @@ func (c *Client) do(
 	}
 	var steps *stepAttempt
 	if request.Steps {
-		steps = newStepAttempt(claim, answer.EarlierSteps)
+		steps = newStepAttempt(claim, answer.EarlierSteps, options.HTTP)
 		invoke = steps.around(invoke)
 	}
 	if err := claim.invoke(ctx, invoke); err != nil {

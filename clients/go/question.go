@@ -17,7 +17,8 @@ type Question struct {
 	// read_outcomes permission.
 	Request json.RawMessage `json:"request"`
 
-	resendUntil time.Time
+	resendUntil       time.Time
+	wantsReceiptFence bool
 }
 
 // ResendLeft returns for how much longer the resolver may start to send the request again, with the same downstream key.
@@ -34,13 +35,17 @@ func QuestionFromContext(ctx context.Context) Question {
 }
 
 func questionOf(a *recordAnswer) Question {
-	return Question{Record: a.Record, Service: a.Service, OnFailure: a.OnFailure, Attempt: a.Attempt, Request: a.request()}
+	return Question{
+		Record: a.Record, Service: a.Service, OnFailure: a.OnFailure, Attempt: a.Attempt, Request: a.request(),
+		wantsReceiptFence: a.WantsReceiptFence,
+	}
 }
 
 func parseQuestion(body []byte, receivedAt time.Time) (Question, bool) {
 	var wire struct {
 		Question
-		ResendMSLeft uint32 `json:"resend_ms_left"`
+		ResendMSLeft      uint32 `json:"resend_ms_left"`
+		WantsReceiptFence bool   `json:"wants_receipt_fence"`
 	}
 	wire.State = StateIndeterminate
 	err := json.Unmarshal(body, &wire)
@@ -48,5 +53,6 @@ func parseQuestion(body []byte, receivedAt time.Time) (Question, bool) {
 		wire.Request = nil
 	}
 	wire.resendUntil = receivedAt.Add(millis(wire.ResendMSLeft))
+	wire.wantsReceiptFence = wire.WantsReceiptFence
 	return wire.Question, err == nil && wire.ID.Key != "" && wire.DownstreamKey != "" && wire.Version != 0
 }

@@ -46,7 +46,8 @@ type Resolution struct {
 
 type resolverAnswer struct {
 	Resolution
-	Basis call.Basis `json:"basis,omitempty"`
+	Basis        call.Basis `json:"basis,omitempty"`
+	ReceiptFence uint64     `json:"receipt_fence,string,omitempty"`
 }
 
 // A Resolver finds out whether an indeterminate request took effect, usually by looking up its downstream key at the
@@ -55,7 +56,7 @@ type Resolver func(ctx context.Context, record *Record) (Resolution, error)
 
 // ask calls the resolver and checks its answer. With an error the verdict is unknown.
 func (r Resolver) ask(ctx context.Context, question Question) (resolverAnswer, error) {
-	ctx, citedBasis := call.CollectBasis(context.WithValue(ctx, questionKey{}, question))
+	ctx, cited := call.CollectCitation(context.WithValue(ctx, questionKey{}, question))
 	resolution, err := r(ctx, &question.Record)
 	resolution.Evidence = statement(resolution.Evidence)
 	switch verdict := resolution.Verdict; {
@@ -67,7 +68,9 @@ func (r Resolver) ask(ctx context.Context, question Question) (resolverAnswer, e
 	case (verdict == VerdictCompleted) != (resolution.Outcome != nil):
 		err = invalid("VerdictCompleted needs an Outcome, and no other verdict can have one")
 	case verdict == VerdictNoEffect:
-		return resolverAnswer{Resolution: resolution, Basis: citedBasis()}, nil
+		return resolverAnswer{Resolution: resolution, Basis: cited().Basis}, nil
+	case question.wantsReceiptFence:
+		return resolverAnswer{Resolution: resolution, ReceiptFence: cited().ReceiptFence}, nil
 	default:
 		return resolverAnswer{Resolution: resolution}, nil
 	}

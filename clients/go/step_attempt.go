@@ -46,6 +46,8 @@ type stepAttempt struct {
 	request       ownerRequest
 	params        Params // those that all steps share
 	downstreamKey string
+	claim         *Claim
+	route         *call.HTTP // nil for a call
 
 	mu        sync.Mutex
 	ended     bool
@@ -53,11 +55,13 @@ type stepAttempt struct {
 	taken     map[stepName]bool
 	failed    map[stepName]bool // whether its function started; if not, the store may not know
 	running   map[string]string // the step on each goroutine
+
+	unrecorded error // of a step that found a receipt, which the store must know of before any later step
 }
 
-func newStepAttempt(claim *Claim, earlier []RecordID) *stepAttempt {
+func newStepAttempt(claim *Claim, earlier []RecordID, route *call.HTTP) *stepAttempt {
 	a := &stepAttempt{
-		client: claim.client, request: claim.grant, downstreamKey: claim.DownstreamKey,
+		client: claim.client, request: claim.grant, downstreamKey: claim.DownstreamKey, claim: claim, route: route,
 		params: Params{Tenant: claim.ID.Tenant, Fingerprints: slices.Clone(claim.Fingerprints)},
 		taken:  map[stepName]bool{}, failed: map[stepName]bool{}, running: map[string]string{},
 	}
@@ -69,11 +73,15 @@ func newStepAttempt(claim *Claim, earlier []RecordID) *stepAttempt {
 
 // Transaction is how package receipt runs a step.
 func (a *stepAttempt) Transaction(ctx context.Context, name string, options []StepOption, do stepCall) error {
-	return a.run(ctx, name, options, Recovery{}, do)
+	err := a.run(ctx, name, options, Recovery{}, do)
+	if a.route != nil && a.claim.OnFailure == OnFailureResend && !a.route.IsNew.Load() && a.claim.isNewAfterAll(ctx) {
+		a.route.IsNew.Store(true)
+	}
+	return err
 }
 
 // run checks a step before it has any effect. A step that fails may be called again. A transaction has no method.
-func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption, method Recovery, do stepCall) error {
+func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption, method Recovery, do stepCall) (err error) {
 	var settings stepSettings
 	for _, option := range options {
 		if option == nil {
@@ -100,13 +108,19 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 		if delete(a.failed, step); !succeeded {
 			a.failed[step] = started
 		}
+		if !started && ErrorCode(err) == CodeUnrecorded {
+			a.unrecorded = err
+		}
 	}()
 
 	client, params := a.client.withMethod(method), a.params
 	client.stepOf = &stepOf{Record: a.request.Record, Fence: a.request.Fence, Optional: settings.optional}
 	params.Operation, params.Key = step.name, step.key
-	started, err := do(context.WithValue(ctx, call.InStepKey{}, runningStep{a, name}), client, params)
+	started, err = do(context.WithValue(ctx, call.InStepKey{}, runningStep{a, name}), client, params)
 	succeeded = err == nil
+	if a.route != nil && !started && ErrorCode(err) == CodeIndeterminate && details(err).Reason == "restored" {
+		a.route.HeldStep.Store(&name)
+	}
 	return err
 }
 
@@ -120,6 +134,8 @@ func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine string)
 	switch {
 	case a.ended:
 		return misconfigured("the step %q comes after its request has ended; wait for it before the handler returns", step.name)
+	case a.unrecorded != nil:
+		return a.unrecorded
 	case outer != "":
 		return misconfigured("the step %q is inside the step %q; call one after the other", step.name, outer)
 	case a.taken[step]:

@@ -98,6 +98,8 @@ type claimAnswer struct {
 	Steps         bool        `json:"steps"`
 	EarlierSteps  []RecordID  `json:"earlier_steps"`
 	Step          RecordID    `json:"step"`
+
+	WantsReceiptFence bool `json:"wants_receipt_fence"`
 }
 
 // proof returns nil if the server gave none.
@@ -164,6 +166,8 @@ type ownerRequest struct {
 	Labels   map[string]string `json:"labels,omitempty"`
 	*Checkpoint
 	*grantProof
+
+	ReceiptFence uint64 `json:"receipt_fence,string,omitempty"`
 }
 
 // mayBeRefusedForLabels reports whether a complete that failed like this may succeed without its labels, as on a node
@@ -198,6 +202,8 @@ type recordAnswer struct {
 	OwnerMayActMS uint32     `json:"owner_may_act_ms"`
 	HasSteps      bool       `json:"has_steps"`
 	Steps         []struct{} `json:"steps"`
+
+	WantsReceiptFence bool `json:"wants_receipt_fence"`
 }
 
 func (a *recordAnswer) request() json.RawMessage {

@@ -127,6 +127,9 @@ func (a *attempt) decide() {
 	}
 	found := a.out.observer.Findings()
 	state := contract.Attempt{OnFailure: string(a.claim.OnFailure), Recovering: a.claim.Recovering, Raised: found.Raised}
+	if a.extras.IsNew.Load() {
+		state.OnFailure = string(semel.OnFailureRetry)
+	}
 	var invitesRetry bool
 	a.verdict, invitesRetry = a.settings.Decide(a.head, a.out.status, lowerCase(a.out.sent), state)
 	if found.Running {
@@ -179,8 +182,12 @@ func (a *attempt) finish(err error) {
 			logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it")
 		}
 	}
+	held := a.extras.HeldStep.Load()
 	switch isUnfinished := errors.Is(err, call.ErrUnfinished); {
 	case a.out.detached:
+	case held != nil && a.out.status >= http.StatusInternalServerError && !a.out.streaming:
+		// The attempt that finds a step held gets the same response as its retries.
+		writeResponse(a.w, a.settings.Respond(a.head, a.scope, contract.Answer{Kind: string(semel.CodeIndeterminate), Step: *held}))
 	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut && !isUnfinished && !isCancelled, a.extras.Durable && a.extras.Queued:
 		a.out.finish()
 	case a.out.streaming:

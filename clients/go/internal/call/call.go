@@ -63,6 +63,8 @@ type Options struct {
 	Replayed *bool
 	// Fenced is set by the handler of a step if it found no receipt, and has committed a fence row.
 	Fenced *bool
+	// ReceiptFence is set by the handler of a step to the fence of the attempt that committed its receipt.
+	ReceiptFence *uint64
 	// EventOperation replaces the operation in events, which must not show a path.
 	EventOperation string
 	// HTTP is set by the middleware.
@@ -79,6 +81,10 @@ type HTTP struct {
 	Nested bool
 	// Durable is like that of Options, and is set by the handler.
 	Durable bool
+	// IsNew is set by a step, once a request that may have lost steps in a restore has turned out to be new.
+	IsNew atomic.Bool
+	// HeldStep is set to the name of a required step that is held because a restore may have lost an attempt at it.
+	HeldStep atomic.Pointer[string]
 	// Queued is set afterwards, if the outcome waits in the background queue.
 	Queued bool
 }
@@ -116,18 +122,26 @@ const (
 	BasisAdoptedReceipt Basis = "adopted_receipt"
 )
 
-type basisKey struct{}
-
-// CollectBasis returns a context for a resolver, and a function that reads the basis that it cited, if any.
-func CollectBasis(ctx context.Context) (context.Context, func() Basis) {
-	var cited atomic.Value
-	cited.Store(Basis(""))
-	return context.WithValue(ctx, basisKey{}, &cited), func() Basis { return cited.Load().(Basis) }
+// A Citation is what a resolver has found in the receipts table.
+type Citation struct {
+	// Basis goes with a no_effect verdict.
+	Basis Basis
+	// ReceiptFence goes with a completed verdict.
+	ReceiptFence uint64
 }
 
-// CiteBasis sets the basis of the verdict that a resolver is about to return.
-func CiteBasis(ctx context.Context, basis Basis) {
-	if cited, ok := ctx.Value(basisKey{}).(*atomic.Value); ok {
-		cited.Store(basis)
+type citationKey struct{}
+
+// CollectCitation returns a context for a resolver, and a function that reads what it cited, if anything.
+func CollectCitation(ctx context.Context) (context.Context, func() Citation) {
+	var cited atomic.Value
+	cited.Store(Citation{})
+	return context.WithValue(ctx, citationKey{}, &cited), func() Citation { return cited.Load().(Citation) }
+}
+
+// Cite adds to the verdict that a resolver is about to return.
+func Cite(ctx context.Context, citation Citation) {
+	if cited, ok := ctx.Value(citationKey{}).(*atomic.Value); ok {
+		cited.Store(citation)
 	}
 }

@@ -33,10 +33,14 @@ type attempt[T any] struct {
 	conflict      bool // it had another request's
 	receiptUnread bool // an earlier attempt may have committed, and this one has not found out
 	fenced        bool // it had none, and no earlier attempt can commit any more
+
+	receiptFence uint64 // of the attempt that wrote the receipt
 }
 
 func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Result[semel.Outcome], error) {
-	ctx = call.With(ctx, call.Options{Receipt: true, Durable: !a.isStep, Replayed: &a.replayed, Fenced: &a.fenced})
+	ctx = call.With(ctx, call.Options{
+		Receipt: true, Durable: !a.isStep, Replayed: &a.replayed, Fenced: &a.fenced, ReceiptFence: &a.receiptFence,
+	})
 	if a.joined != nil {
 		return a.join(ctx, params)
 	}
@@ -63,7 +67,7 @@ func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Resu
 func (a *attempt[T]) fenceOff(ctx context.Context, claim *semel.Claim, failure error) (none semel.Outcome, err error) {
 	row, err := a.receipts.fenceOff(ctx, claim.DownstreamKey, claim.Fence+1)
 	if err == nil && row.outcome != nil && row.matches(a.accepted) {
-		a.replayed = true
+		a.replayed, a.receiptFence = true, row.fence
 		return *row.outcome, nil
 	}
 	a.fenced = err == nil && row.outcome == nil
@@ -160,7 +164,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 	a.receiptUnread = false
 	switch {
 	case row.outcome != nil && row.matches(a.accepted):
-		a.replayed = true
+		a.replayed, a.receiptFence = true, row.fence
 		return *row.outcome, nil
 	case row.outcome != nil:
 		a.conflict = true
@@ -183,6 +187,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 	if err != nil {
 		return none, err
 	}
+	a.receiptFence = claim.Fence
 	return outcome, t.write(ctx, claim, a.digest, outcome)
 }
 

@@ -56,7 +56,7 @@ func (r *Receipts) lookUp(ctx context.Context, record *semel.Record) (unknown se
 	case err != nil || row.outcome == nil || !row.matches(record.Fingerprints):
 		return unknown, err
 	default:
-		return row.completed(), nil
+		return row.completed(ctx, record), nil
 	}
 }
 
@@ -75,10 +75,10 @@ func (r *Receipts) resolve(ctx context.Context, record *semel.Record) (unknown s
 		return unknown, err
 	}
 	if row.outcome == nil || !row.matches(record.Fingerprints) {
-		call.CiteBasis(ctx, basis)
+		call.Cite(ctx, call.Citation{Basis: basis})
 		return semel.Resolution{Verdict: semel.VerdictNoEffect, Evidence: "no receipt of this request can commit"}, nil
 	}
-	return row.completed(), nil
+	return row.completed(ctx, record), nil
 }
 
 // fenceOff returns a key's row. If that has no outcome, no attempt below the fence can commit any more.

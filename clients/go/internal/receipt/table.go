@@ -38,7 +38,10 @@ func storedDigest(fingerprints []fingerprint.Fingerprint) []byte {
 	return fingerprints[max(0, i)].Digest[:]
 }
 
-func (r receipt) completed() semel.Resolution {
+func (r receipt) completed(ctx context.Context, record *semel.Record) semel.Resolution {
+	if semel.QuestionFromContext(ctx).DownstreamKey == record.DownstreamKey {
+		call.Cite(ctx, call.Citation{ReceiptFence: r.fence})
+	}
 	return semel.Resolution{Verdict: semel.VerdictCompleted, Evidence: "its receipt committed", Outcome: r.outcome}
 }
 
