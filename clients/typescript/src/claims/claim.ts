@@ -51,6 +51,8 @@ export class Claim {
   readonly downstreamKey: string;
   /** The last checkpoint of an earlier attempt. */
   readonly lastCheckpoint: Checkpoint | undefined;
+  /** @internal The name of a required step that is held because a restore may have lost an attempt at it. */
+  heldStep: string | undefined;
   readonly #transport: Transport;
   readonly #grant: Grant;
   readonly #lease: Lease;
@@ -64,6 +66,7 @@ export class Claim {
   #decided = false;
   #cancelled = false;
   #hasReceipt = false;
+  #receiptFence: string | undefined;
   #omittedResult = false;
   #steps: Steps | undefined;
   /** Set for a step that need not wait for its own completion. */
@@ -217,6 +220,25 @@ export class Claim {
     this.#hasReceipt = !this.#steps;
   }
 
+  /** @internal Takes the fence of the attempt that committed this step's receipt, for `complete` to report. */
+  noteReceiptFence(fence: string | undefined): void {
+    if (!this.#grant.wants_receipt_fence) return;
+    this.#receiptFence = fence;
+    // An earlier attempt's receipt may prove that a restore has lost later steps, so their claims must wait for it.
+    if (fence !== this.fence) this.#completions = undefined;
+  }
+
+  /** @internal Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new. */
+  async refreshMethod(): Promise<void> {
+    if (this.onFailure !== 'resend') return;
+    await this.#steps?.completions.answered();
+    // The claim would then start another attempt.
+    if (this.#decided || this.#gaveUp || !this.#lease.isLive) return;
+    const call = { signal: this.#cancel, trace: this.#trace, forClaim: true };
+    const answer = await this.#transport.call<Grant>('claim', { ...this.#grant.claim }, call).catch(() => undefined);
+    if (answer?.fence === this.fence) Object.assign(this, { onFailure: answer.on_failure });
+  }
+
   /** @internal See `Lease.confirm`. */
   confirm(): Promise<void> {
     return this.#lease.confirm();
@@ -283,7 +305,7 @@ export class Claim {
     const complete = (call: Call): Promise<unknown> =>
       sendComplete(
         this.#transport,
-        { record: this.record, fence: this.fence, outcome: stored, labels },
+        { record: this.record, fence: this.fence, outcome: stored, labels, receipt_fence: this.#receiptFence },
         this.#grant,
         call,
       );

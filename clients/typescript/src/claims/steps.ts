@@ -1,6 +1,6 @@
 // Runs each effect of a request as a record of its own. The store decides what may run; see conformance/steps.md.
 import type { CallOptions } from '../transport/options.js';
-import { ConfigurationError, hasCode, messageOf } from '../values/errors.js';
+import { ConfigurationError, hasCode, IndeterminateError, messageOf } from '../values/errors.js';
 import { refuseHiddenFields } from '../values/hidden-fields.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import type { Jsonified } from '../values/outcome.js';
@@ -96,11 +96,21 @@ export class Steps {
     const params = { ...this.#params(name, work, { id }), strict: true };
     return this.#step(name, params.key, async (granted) => {
       await this.completions.beforeClaim(false);
-      const result = await receipts.run(params as never, async (tx) => {
-        granted();
-        return refuseHiddenFields(name, await work(tx));
-      });
-      return storedValue(result as RunResult<T>);
+      let hasStarted = false;
+      try {
+        const result = await receipts.run(params as never, async (tx) => {
+          hasStarted = true;
+          granted();
+          return refuseHiddenFields(name, await work(tx));
+        });
+        return storedValue(result as RunResult<T>);
+      } catch (error) {
+        // No later step may start until the store knows of the receipt that this one has found.
+        if (!hasStarted && hasCode(error, 'unrecorded')) this.completions.failure ??= error;
+        throw error;
+      } finally {
+        await this.#request.refreshMethod();
+      }
     });
   }
 
@@ -178,6 +188,8 @@ export class Steps {
           return refuseHiddenFields(name, await effect(claim));
         });
       } catch (error) {
+        const isHeld = !own && error instanceof IndeterminateError && error.reason === 'restored';
+        if (isHeld && !stepOf?.optional) this.#request.heldStep = name;
         // Otherwise the step may not be in the queue, and would be lost.
         const isQueued = own !== undefined || hasCode(error, 'indeterminate', 'in_progress', 'not_stored');
         if (!stepOf?.optional || !isQueued) throw error;

@@ -32,6 +32,8 @@ export interface Question {
   request?: unknown;
   /** The time left to start sending the request again. At 0 the resolver must not. */
   resendMsLeft?: number;
+  /** @internal Whether a verdict from a receipt should have its fence. */
+  wantsReceiptFence?: boolean;
   /** What `Claim.downstreamUuid` gave the handler. */
   downstreamUuid?(step?: string): string;
 }
@@ -96,6 +98,7 @@ function parseQuestion(body: Buffer): Required<Question> | undefined {
       attempt: wire.attempt ?? 1,
       request: wire.request ?? null,
       resendMsLeft: wire.resend_ms_left ?? 0,
+      wantsReceiptFence: wire.wants_receipt_fence === true,
       downstreamUuid: (step) => downstreamUuid(downstream_key, step),
     };
   } catch {

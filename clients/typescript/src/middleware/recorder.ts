@@ -1,7 +1,7 @@
 import { isUtf8 } from 'node:buffer';
 import { type Claim, provesNoEffect } from '../claims/claim.js';
 import { RequestCommits } from '../claims/request-commits.js';
-import { refusal } from '../contract/answers.js';
+import { heldAt, refusal } from '../contract/answers.js';
 import { proofOfRefusal } from '../contract/claims.js';
 import { encodeUtf8, HeaderLines, type HttpRequest, type HttpResponse, toBuffer } from '../contract/message.js';
 import { mergeHeader, toOutcome } from '../contract/outcomes.js';
@@ -163,7 +163,14 @@ export class Recorder {
   async finish(status: number, headers: HeaderLines): Promise<HttpResponse | undefined> {
     const { verdict } = this.#decide(status, headers);
     const reason = `${this.#raised ? 'an uncaught error was answered with' : 'the handler answered'} ${status}`;
-    if (isFailure(verdict)) return this.abandon(reason, verdict === 'failed');
+    if (isFailure(verdict)) {
+      const instead = await this.abandon(reason, verdict === 'failed');
+      // The attempt that finds a step held gets the same response as its retries.
+      const { heldStep } = this.claim;
+      return (
+        instead ?? (heldStep && status >= 500 ? refusal(this.settings, this.request, heldAt(heldStep)) : undefined)
+      );
+    }
     if (verdict === 'released') return this.#end(() => this.claim.release(this.#noEffect?.message ?? reason));
     if (this.#cut) return this.abandon(CUT_OFF);
     if (status < 400 && !this.commits.isEmpty && !(await this.commits.allCommitted())) {

@@ -71,11 +71,19 @@ export type Prepared = ClaimParams & { fingerprints: WireFingerprint[]; strict?:
 export type Settlement = { committed: boolean; reported?: Promise<unknown> };
 type Applied = { outcome: Outcome; replayed: boolean };
 
-type Attempt = Pick<Question, 'downstreamKey' | 'version' | 'fingerprints' | 'onFailure'>;
+type Attempt = Pick<Question, 'downstreamKey' | 'version' | 'fingerprints' | 'onFailure'> & {
+  /** @internal */
+  wantsReceiptFence?: boolean;
+};
 type Finding = Exclude<Verdict, { verdict: 'unknown' }>;
 
 function lastAttempt(record: StoredRecord): Attempt {
-  return { ...record, downstreamKey: record.downstream_key, onFailure: record.on_failure ?? null };
+  return {
+    ...record,
+    downstreamKey: record.downstream_key,
+    onFailure: record.on_failure ?? null,
+    wantsReceiptFence: record.wants_receipt_fence,
+  };
 }
 
 function hasEmptyFields(fingerprints: WireFingerprint[]): boolean {
@@ -214,6 +222,7 @@ export class BaseReceipts<Tx> {
           cause: error,
         });
       }
+      claim.noteReceiptFence(result.replayed ? receipt?.fence : claim.fence);
       await claim.complete(result.outcome);
       return toResult(result);
     }
@@ -346,12 +355,13 @@ export class BaseReceipts<Tx> {
     return this.#adopt && !onFailure;
   }
 
-  #completed({ fingerprints }: Attempt, receipt: Receipt | undefined): Finding | undefined {
+  #completed({ fingerprints, wantsReceiptFence }: Attempt, receipt: Receipt | undefined): Finding | undefined {
     if (!receipt?.outcome || !fingerprints.some(({ digest }) => digest === receipt.fingerprint)) return undefined;
     return {
       verdict: 'completed',
       evidence: `receipt in ${this.#table.name} with fence ${receipt.fence}`,
       result: decodeOutcome(JSON.parse(receipt.outcome)),
+      ...(wantsReceiptFence && { receiptFence: receipt.fence }),
     };
   }
 

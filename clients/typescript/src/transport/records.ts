@@ -11,7 +11,13 @@ const ACTOR = 'semel-typescript';
 
 /** What happened to an indeterminate record. `result` is what the handler would have returned. */
 export type Verdict =
-  | { verdict: 'completed'; evidence: string; result: unknown }
+  | {
+      verdict: 'completed';
+      evidence: string;
+      result: unknown;
+      /** @internal The fence in a transaction step's receipt, if the question wants it. */
+      receiptFence?: string;
+    }
   | {
       verdict: 'no_effect';
       evidence: string;
@@ -43,7 +49,9 @@ export function verdictToWire(verdict: Verdict): object {
   if (verdict?.evidence?.trim()) {
     const wire = { verdict: verdict.verdict, evidence: toNote(verdict.evidence) };
     if (verdict.verdict === 'no_effect') return { ...wire, basis: verdict.basis };
-    if (verdict.verdict === 'completed' && 'result' in verdict) return { ...wire, outcome: fromValue(verdict.result) };
+    if (verdict.verdict === 'completed' && 'result' in verdict) {
+      return { ...wire, outcome: fromValue(verdict.result), receipt_fence: verdict.receiptFence };
+    }
   }
   throw new InvalidInputError(
     "A verdict is 'completed' with evidence and result, 'no_effect' with evidence, or 'unknown'.",

@@ -99,6 +99,8 @@ export interface StoredRecord {
   has_steps?: boolean;
   /** From `get`: the steps that have or may have taken effect. A step's name is its operation. */
   steps?: { record: RecordId; state: State; optional?: boolean }[];
+  /** @internal From `investigate`: a verdict from a receipt should have its fence. */
+  wants_receipt_fence?: boolean;
 }
 
 export interface Grant {
@@ -121,6 +123,8 @@ export interface Grant {
   steps?: boolean;
   /** The required steps of earlier attempts. */
   earlier_steps?: RecordId[];
+  /** The completion should have the fence in the step's receipt. */
+  wants_receipt_fence?: boolean;
   /** The test kit's relay adds it. */
   test_kit?: boolean;
 }
