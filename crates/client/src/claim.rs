@@ -73,6 +73,9 @@ pub struct Claim {
     attempt_id: String,
     on_failure: Option<OnFailure>,
     recovering: bool,
+    #[cfg(feature = "postgres")]
+    wants_receipt_fence: bool,
+    receipt_fence: Option<u64>,
     handler_panicked: AtomicBool,
     downstream_key: String,
     last_checkpoint: Option<Checkpoint>,
@@ -219,6 +222,9 @@ impl Claim {
             attempt_id: grant.attempt_id,
             on_failure: grant.on_failure,
             recovering: grant.recovering,
+            #[cfg(feature = "postgres")]
+            wants_receipt_fence: grant.wants_receipt_fence,
+            receipt_fence: None,
             handler_panicked: AtomicBool::new(false),
             downstream_key: grant.downstream_key,
             last_checkpoint: grant.checkpoint.map(Checkpoint::of_message),
@@ -262,6 +268,12 @@ impl Claim {
         self.progress.as_ref().is_some_and(|progress| progress.is_cancelled())
     }
 
+    /// The name of a required step that is held because a restore may have lost an attempt at it.
+    #[doc(hidden)]
+    pub fn held_step(&self) -> Option<&str> {
+        self.progress.as_ref()?.held.get().map(String::as_str)
+    }
+
     /// Whether a cancel can still win against this attempt. With steps, only the store knows whether one has started.
     fn may_be_cancelled(&self) -> bool {
         self.progress.is_some() || !self.owner.begun.load(Ordering::Acquire)
@@ -296,7 +308,14 @@ impl Claim {
 
     /// The recovery method that the claim or the policy declared.
     pub fn on_failure(&self) -> Option<OnFailure> {
-        self.on_failure
+        let is_new = self.progress.as_ref().is_some_and(|progress| progress.is_new_after_all());
+        if is_new { Some(OnFailure::Retry) } else { self.on_failure }
+    }
+
+    /// Takes the fence of the attempt that wrote this step's receipt, for its completion to report.
+    #[cfg(feature = "postgres")]
+    pub(super) fn note_receipt_fence(&mut self, fence: i64) {
+        self.receipt_fence = u64::try_from(fence).ok().filter(|_| self.wants_receipt_fence);
     }
 
     /// The idempotency key to send to the provider. It is the same for every attempt, even after a release.
@@ -514,6 +533,7 @@ impl Claim {
             fence: Some(self.owner.fence),
             outcome: Some(message),
             labels: self.labels.take(),
+            receipt_fence: self.receipt_fence,
             ..Default::default()
         };
         let mut report = Report::from(Command::Complete(request));

@@ -188,6 +188,8 @@ pub(super) struct Grant {
     pub(super) downstream_key: String,
     pub(super) checkpoint: Option<v1::CheckpointData>,
     pub(super) proof: Option<String>,
+    #[cfg(feature = "postgres")]
+    pub(super) wants_receipt_fence: bool,
     /// Set if the request may have steps.
     pub(super) earlier_steps: Option<Vec<wire::RecordId>>,
 }
@@ -241,6 +243,8 @@ fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         on_failure: OnFailure::from_wire(m.on_failure()),
         recovering: m.recovering(),
         nested: m.nested(),
+        #[cfg(feature = "postgres")]
+        wants_receipt_fence: m.wants_receipt_fence(),
         attempt_id: m.attempt_id,
         lease_ms: m.lease_ms.ok_or(Error::Protocol { missing: "lease_ms" })?,
         downstream_key: m.downstream_key.ok_or(Error::Protocol { missing: "downstream_key" })?,

@@ -166,6 +166,8 @@ impl<'a> Investigation<'a> {
             Finding::Completed { outcome, .. } => {
                 request.set_verdict(wire::Verdict::Completed);
                 request.outcome = Some(outcome.into_message());
+                request.receipt_fence =
+                    self.question.receipt_fence.get().copied().filter(|_| self.question.wants_receipt_fence);
             }
             Finding::NoEffect { .. } => {
                 // Without services the server is old, and treats every verdict as it would an adopted receipt.

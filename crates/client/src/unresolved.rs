@@ -49,6 +49,9 @@ pub struct Unresolved {
     pub(crate) resend_until: Option<Instant>,
     /// Travels back from the resolver with the question, because [`Finding`](crate::Finding) can't gain fields.
     pub(crate) basis: Arc<OnceLock<wire::Basis>>,
+    pub(crate) wants_receipt_fence: bool,
+    /// The fence in the receipt that the resolver has found. It travels back like `basis`.
+    pub(crate) receipt_fence: Arc<OnceLock<u64>>,
 }
 
 impl Unresolved {
@@ -105,6 +108,8 @@ impl Unresolved {
             request: record.kept_request.clone(),
             resend_until: None,
             basis: Arc::default(),
+            wants_receipt_fence: record.wants_receipt_fence(),
+            receipt_fence: Arc::default(),
         }
     }
 }

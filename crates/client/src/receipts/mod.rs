@@ -172,7 +172,7 @@ impl Receipts {
             Ok(claim) => claim,
             Err(done) => return Ok(*done),
         };
-        match self.transact(&operation.request().fingerprints, &claim, claimed_at, db, handler).await {
+        match self.transact(&operation.request().fingerprints, &mut claim, claimed_at, db, handler).await {
             Ok(Transacted::Committed(outcome)) => Ok(Done::Ran(complete(claim, outcome, is_step).await?)),
             Ok(Transacted::Found(outcome)) => {
                 claim.run.end("replayed");
@@ -207,16 +207,18 @@ impl Receipts {
     async fn transact<E>(
         &self,
         fingerprints: &[v1::Fingerprint],
-        claim: &Claim,
+        claim: &mut Claim,
         claimed_at: SystemTime,
         db: &mut tokio_postgres::Client,
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Transacted, ReceiptError<E>> {
-        let (id, fence) = (claim.downstream_key(), bigint(claim.fence()));
+        let fence = bigint(claim.fence());
         // The attempts at a typed request can differ in scheme 1, and the receipt must have the record's digest.
         let earlier = if fingerprints.len() > 1 { claim.earlier_fingerprints().await? } else { Vec::new() };
         let fingerprints = [&earlier[..], fingerprints].concat();
-        let (mut transaction, receipt) = self.table.lock(db, id).await?;
+        let (mut transaction, receipt) = self.table.lock(db, claim.downstream_key()).await?;
+        claim.note_receipt_fence(if receipt.outcome.is_some() { receipt.fence } else { fence });
+        let id = claim.downstream_key();
         match evidence(&receipt, |digest| fingerprints.iter().any(|own| own.digest == digest))? {
             Evidence::Matches(outcome) => return Ok(Transacted::Found(outcome)),
             Evidence::OtherRequest => return Ok(Transacted::Conflict),
@@ -350,7 +352,12 @@ impl Receipts {
     #[doc(hidden)]
     pub fn finding(&self, receipt: &Receipt, record: &Unresolved) -> Result<Finding, ReceiptError> {
         Ok(match evidence(receipt, |digest| record.fingerprints.iter().any(|own| own.digest() == digest))? {
-            Evidence::Matches(outcome) => Finding::completed(outcome, "the database has its receipt"),
+            Evidence::Matches(outcome) => {
+                if let Ok(fence) = u64::try_from(receipt.fence) {
+                    record.receipt_fence.get_or_init(|| fence);
+                }
+                Finding::completed(outcome, "the database has its receipt")
+            }
             _ if !self.expects_receipt(record) => Finding::unknown(
                 "no receipt, but the attempt promised none; check its effect, or adopt it if it did use receipts",
                 Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into()),

@@ -27,7 +27,7 @@ pub fn encode_question(question: &Unresolved) -> String {
     let checkpoint = question.checkpoint.as_ref().map(|checkpoint| {
         Json::object([("name", checkpoint.name.as_str().into()), ("data", STANDARD.encode(&checkpoint.data).into())])
     });
-    let mut text = Json::object([
+    let members = [
         ("record", record),
         ("downstream_key", question.downstream_key.as_str().into()),
         ("fence", Json::u64_text(question.fence)),
@@ -42,8 +42,9 @@ pub fn encode_question(question: &Unresolved) -> String {
         ("attempt", question.attempt.into()),
         ("downstream_uuid", question.downstream_uuid("").into()),
         ("resend_ms_left", ms(question.resend_left()).into()),
-    ])
-    .to_text();
+    ];
+    let wanted = question.wants_receipt_fence.then(|| ("wants_receipt_fence", true.into()));
+    let mut text = Json::object(members.into_iter().chain(wanted)).to_text();
     // The store has checked that it is JSON. It is not parsed again, so that numbers keep their spelling. Line breaks can
     // only be white space in it, and a command may read the question as one line.
     let request = question.request().unwrap_or("null").replace(['\r', '\n'], " ");
@@ -59,7 +60,7 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Finding, String> {
     finding(&parse(bytes)?)
 }
 
-/// Like [`decode_answer`], and passes the answer's `basis` on with the question.
+/// Like [`decode_answer`], and passes the answer's `basis` and `receipt_fence` on with the question.
 ///
 /// # Errors
 /// As for [`decode_answer`].
@@ -71,6 +72,11 @@ pub fn decode_answer_to(question: &Unresolved, bytes: &[u8]) -> Result<Finding, 
         Some(Some("receipt")) => question.cite_missing_receipt(false),
         Some(Some("adopted_receipt")) => question.cite_missing_receipt(true),
         Some(_) => return Err("`basis` must be receipt or adopted_receipt".to_owned()),
+    }
+    if let Some(fence) = answer.member("receipt_fence").filter(|fence| **fence != Json::Null) {
+        let fence =
+            fence.as_str().and_then(|text| text.parse().ok()).ok_or("`receipt_fence` must be a decimal string")?;
+        question.receipt_fence.get_or_init(|| fence);
     }
     Ok(finding)
 }

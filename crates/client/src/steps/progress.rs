@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -30,11 +30,17 @@ pub(crate) struct Progress {
     pub(super) link: Arc<Link>,
     pub(super) downstream_key: String,
     pub(crate) labels: OutcomeLabels,
+    /// The name of a required step that is held because a restore may have lost an attempt at it.
+    pub(crate) held: OnceLock<String>,
     record: Option<wire::RecordId>,
     fence: u64,
     fingerprints: Vec<wire::Fingerprint>,
     service: Option<String>,
     is_cancelled: AtomicBool,
+    /// The request's claim, if a restore may have lost some of its steps.
+    #[cfg(feature = "postgres")]
+    claim: Option<Box<wire::ClaimRequest>>,
+    is_new_after_all: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -46,6 +52,8 @@ struct State {
     /// The steps that are running or have returned.
     taken: BTreeSet<Id>,
     has_ended: bool,
+    /// A step has found a receipt, which the store must know of before any later step, and could not report it.
+    has_unreported_receipt: bool,
 }
 
 impl Progress {
@@ -61,6 +69,7 @@ impl Progress {
         link.options.name(&mut record);
         Some(Arc::new(Self {
             labels: OutcomeLabels::default(),
+            held: OnceLock::new(),
             link: Arc::clone(link),
             downstream_key: grant.downstream_key.clone(),
             record,
@@ -68,11 +77,18 @@ impl Progress {
             fingerprints: request.fingerprints.clone(),
             service: request.service.clone(),
             is_cancelled: AtomicBool::new(false),
+            #[cfg(feature = "postgres")]
+            claim: (grant.on_failure == Some(crate::OnFailure::Resend)).then(|| {
+                let attempt_id = Some(grant.attempt_id.clone());
+                Box::new(wire::ClaimRequest { attempt_id, wait_ms: None, ..request.clone() })
+            }),
+            is_new_after_all: AtomicBool::new(false),
             state: Mutex::new(State {
                 unreached: earlier.collect(),
                 failed: BTreeMap::new(),
                 taken: BTreeSet::new(),
                 has_ended: false,
+                has_unreported_receipt: false,
             }),
         }))
     }
@@ -80,6 +96,32 @@ impl Progress {
     /// Whether a step has learned that the request's key was cancelled.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.is_cancelled.load(Ordering::Acquire)
+    }
+
+    /// Whether a request that may have lost steps in a restore has turned out to be new.
+    pub(crate) fn is_new_after_all(&self) -> bool {
+        self.is_new_after_all.load(Ordering::Acquire)
+    }
+
+    /// Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new.
+    #[cfg(feature = "postgres")]
+    pub(super) async fn refresh_method(&self) {
+        let Some(claim) = self.claim.as_deref().filter(|_| !self.is_new_after_all() && !self.lock().has_ended) else {
+            return;
+        };
+        // After the lease, the claim would start another attempt.
+        let renew = wire::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
+        if Box::pin(self.link.owner(wire::item::Command::Renew(renew), self.link.deadline())).await.is_ok()
+            && let Ok(answer) = Box::pin(self.link.claim(claim.clone())).await
+        {
+            let is_new = answer.fence == Some(self.fence) && answer.on_failure() == wire::OnFailure::Retry;
+            self.is_new_after_all.store(is_new, Ordering::Release);
+        }
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(super) fn note_unreported_receipt(&self) {
+        self.lock().has_unreported_receipt = true;
     }
 
     /// Takes the error of a step's claim.
@@ -103,6 +145,9 @@ impl Progress {
     pub(super) fn enter(self: &Arc<Self>, name: &str, key: String) -> Result<Entered<'_>, Error> {
         let outer = ENCLOSING.try_with(|(request, outer)| Arc::ptr_eq(request, self).then(|| outer.clone()));
         let (id, mut state) = ((name.to_owned(), key), self.lock());
+        if state.has_unreported_receipt {
+            return Err(Error::Unfinished { reason: STEP_OPEN.to_owned() });
+        }
         let problem = if state.has_ended {
             "its request has ended; await the step before the handler returns".to_owned()
         } else if let Ok(Some(outer)) = outer {

@@ -88,7 +88,12 @@ impl Steps {
             step.note_known();
             function(transaction).await.map(|value| Outcome::from_value(first.insert(value)))
         });
-        let ended = match (step.enclose(Box::pin(run)).await, first) {
+        let result = step.enclose(Box::pin(run)).await;
+        if first.is_none() && matches!(result, Err(ReceiptError::Semel(Error::Unrecorded { .. }))) {
+            self.progress.note_unreported_receipt();
+        }
+        self.progress.refresh_method().await;
+        let ended = match (result, first) {
             (Ok(Done::Ran(outcome)), Some(value)) => {
                 Ended::Ran { value, is_stored: !outcome.headers.contains_key(NOT_STORED) }
             }
@@ -169,7 +174,12 @@ impl Steps {
                 let key = claim.downstream_key().to_owned();
                 Box::pin(Ended::report(name, claim, step.enclose(async { function(key).await }))).await
             }
-            Err(done) => Ended::Found(done),
+            Err(done) => {
+                if !is_optional && matches!(&*done, Done::Indeterminate(held) if held.reason == "restored") {
+                    self.progress.held.get_or_init(|| name.to_owned());
+                }
+                Ended::Found(done)
+            }
         };
         let is_queued = match &ended {
             Ended::Found(done) => is_optional && !matches!(**done, Done::Conflict(_) | Done::Expired(_)),

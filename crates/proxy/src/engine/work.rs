@@ -32,6 +32,7 @@ use crate::{
         upstream::{self, Failure, ResponseDue, UNTAKEN, Upstream, Way},
     },
     protocol::{
+        answer,
         body::Body,
         bounds, grpc,
         problem::Problem,
@@ -282,6 +283,7 @@ impl Work {
     }
 
     async fn answered(&mut self, told: Told, claim: Claim, received: Received, is_head: bool) {
+        self.classifier.note_method(claim.on_failure());
         let Received { mut head, body: held, trailers, rest } = received;
         if let Some(rest) = rest {
             return self.stream(told, claim, head, held, rest).await;
@@ -297,7 +299,14 @@ impl Work {
         }
         let decision = self.decide(&head, trailers.as_ref(), !held.is_empty(), &mut outcome).await;
         self.instruct(&claim, &decision, &mut head);
-        let answer = Response::from_parts(head, replay::whole(held, trailers));
+        let answer = match claim.held_step().filter(|_| head.status.is_server_error()) {
+            // The attempt that finds a step held gets the same response as its retries.
+            Some(step) => {
+                let retry_after = Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into());
+                self.door.tell(&answer::indeterminate(&self.rules, None, Some(step), Duration::ZERO, retry_after))
+            }
+            None => Response::from_parts(head, replay::whole(held, trailers)),
+        };
         self.conclude(claim, decision, outcome, Caller::waits(told, answer)).await;
     }
 

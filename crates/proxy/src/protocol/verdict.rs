@@ -114,6 +114,11 @@ impl Classifier {
         self.forwarded = Some((attempt_id.to_owned(), method.clone(), target.clone()));
     }
 
+    /// Takes the claim's current method, which a transaction step can change after a restore.
+    pub(crate) fn note_method(&mut self, on_failure: Option<OnFailure>) {
+        self.attempt.on_failure = on_failure;
+    }
+
     /// The attempt has been given up, so another one may run beside it.
     pub(crate) fn note_overlap(&mut self) {
         self.attempt.recovering = true;
