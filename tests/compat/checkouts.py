@@ -1,4 +1,4 @@
-"""Runs the `checkout` program of an SDK against a mock provider, for make_steps.py and test_steps.py."""
+"""Runs the `checkout` program of an SDK against a mock provider, for make_steps.py and the tests of steps."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Case(TypedDict):
 
 
 class Checkout:
-    def __init__(self, box: Sandbox, sdk: str, clients: Path, node: Node, database_url: str) -> None:
+    def __init__(self, box: Sandbox, sdk: str, clients: Path, node: Node, database_url: str, **settings: str) -> None:
         #: What the provider has received for each cart.
         self.calls: defaultdict[str, list[Call]] = defaultdict(list)
         #: The carts and points at which the provider acts and then fails, or waits for `unblocked`.
@@ -66,7 +66,7 @@ class Checkout:
         else:
             command = BUILDERS[sdk](clients / sdk, box.dir, "checkout")
         port = box.port()
-        self.url = box.serve(port, *command, port, **env)
+        self.url = box.serve(port, *command, port, **env | settings)
 
     def send(self, case: Case, key: str = "") -> Response:
         headers = {"Idempotency-Key": key or case["name"], "X-User": USER, "X-Merchant-Id": "m1"}

@@ -2,6 +2,7 @@ package checkout;
 
 import dev.semel.AbandonedRequest;
 import dev.semel.JdbcReceipts;
+import dev.semel.ResolverHandler;
 import dev.semel.SemelClient;
 import dev.semel.Steps;
 import dev.semel.spring.IdempotencyFilterCustomizer;
@@ -18,6 +19,7 @@ import java.util.UUID;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.context.annotation.Bean;
+import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
@@ -78,6 +80,33 @@ public class Checkout {
     @Idempotent(steps = true, keepRequest = true)
     String[] route(@RequestBody Cart cart, Steps steps) throws SQLException {
         return place(cart, steps);
+    }
+
+    void tryOrder(Cart cart, Steps steps) {
+        try {
+            steps.transaction("order", receipts, String.class, db -> call(cart, "order", ""));
+        } catch (SQLException | RuntimeException error) {
+            System.err.println(error);
+        }
+    }
+
+    @PostMapping("/refuse")
+    @Idempotent(steps = true)
+    ResponseEntity<Void> refuse(@RequestBody Cart cart, Steps steps) {
+        tryOrder(cart, steps);
+        return ResponseEntity.status(410).build();
+    }
+
+    @PostMapping("/careless")
+    @Idempotent(steps = true)
+    String careless(@RequestBody Cart cart, Steps steps) {
+        tryOrder(cart, steps);
+        return steps.once("ship", String.class, () -> call(cart, "parcel", ""));
+    }
+
+    @PostMapping("/resolve")
+    String resolve(InputStream question) throws IOException {
+        return ResolverHandler.unsigned(receipts).handle(name -> null, question).body();
     }
 
     @PostMapping("/run")

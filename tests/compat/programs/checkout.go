@@ -88,10 +88,22 @@ func main() {
 	must(receipts.DB.Exec(semelsql.Schema))
 	user := func(r *http.Request) string { return r.Header.Get("X-User") }
 
-	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}, semelhttp.WithSteps("POST /route")))
+	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}, semelhttp.WithSteps("POST /route", "POST /refuse", "POST /careless")))
 	http.Handle("POST /route", idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
 		return place(r.Context(), receipts, cart)
 	})))
+	tryOrder := func(ctx context.Context, cart Cart) {
+		semelsql.Transaction(ctx, receipts, "order", func(context.Context, semelsql.Tx) (string, error) { return cart.call("order", "") })
+	}
+	http.Handle("POST /refuse", idempotent(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		tryOrder(r.Context(), must(parse(must(io.ReadAll(r.Body)))))
+		w.WriteHeader(http.StatusGone)
+	})))
+	http.Handle("POST /careless", idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
+		tryOrder(r.Context(), cart)
+		return semel.Once(r.Context(), "ship", func(context.Context) (string, error) { return cart.call("parcel", "") })
+	})))
+	http.Handle("POST /resolve", must(semel.NewResolverHandler(receipts.Resolver("order"), semel.ResolverConfig{InsecureUnsigned: true})))
 	http.Handle("POST /run", serve(func(r *http.Request, cart Cart) (any, error) {
 		params := semel.Params{Operation: "checkout", Key: r.Header.Get("Idempotency-Key"), Principal: user(r), Request: cart}
 		result, err := semel.RunSteps(r.Context(), client, params, func(ctx context.Context) ([5]string, error) {

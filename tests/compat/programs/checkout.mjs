@@ -1,7 +1,7 @@
 // Steps and typed requests in the TypeScript SDK: `node checkout.mjs PORT`. See ../README.md.
 import express from 'express';
 import pg from 'pg';
-import { Semel, stepsOf } from 'semel';
+import { createResolver, Semel, stepsOf } from 'semel';
 import { idempotency } from 'semel/express';
 import { Receipts } from 'semel/pg';
 
@@ -40,13 +40,23 @@ async function resume(cart, left, steps) {
   return place(cart, steps);
 }
 
+const tryOrder = (cart, steps) => steps.transaction('order', receipts, () => call(cart, 'order')).catch(() => {});
 const principal = (req) => req.get('x-user');
 const options = { steps: true, keepRequest: true };
 
 express()
+  .post('/resolve', createResolver({ secret: false }, receipts.resolve).node)
   .use(express.json())
   .post('/route', idempotency(semel, { principal, ...options }), async (req, res) => {
     res.json(await place(req.body, stepsOf(req)));
+  })
+  .post('/refuse', idempotency(semel, { principal, ...options }), async (req, res) => {
+    await tryOrder(req.body, stepsOf(req));
+    res.sendStatus(410);
+  })
+  .post('/careless', idempotency(semel, { principal, ...options }), async (req, res) => {
+    await tryOrder(req.body, stepsOf(req));
+    res.json(await stepsOf(req).once('ship', () => call(req.body, 'parcel')));
   })
   .post('/run', async (req, res) => {
     const request = Object.assign(new Cart(), req.body);

@@ -1,5 +1,6 @@
 """Steps and typed requests in the Python SDK: `checkout.py PORT`. See ../README.md."""
 
+import contextlib
 import os
 import sys
 import uuid
@@ -9,9 +10,10 @@ from urllib.request import urlopen
 
 import semel
 import uvicorn
-from fastapi import Depends, FastAPI, Header
+from fastapi import Depends, FastAPI, Header, Request, Response
 from semel.fastapi import idempotent, install
 from semel.receipts import Psycopg, Receipts
+from semel.resolver import Resolver
 
 client = semel.Client()
 receipts = Receipts(client, Psycopg(os.environ["DATABASE_URL"]))
@@ -53,6 +55,27 @@ def current_user(x_user: str = Header()) -> str:
 @idempotent(principal=Depends(current_user), steps=True, keep_request=True)
 def route(cart: Cart, steps: semel.Steps) -> list[str]:
     return place(cart, steps)
+
+
+@app.post("/refuse", status_code=410)
+@idempotent(principal=Depends(current_user), steps=True)
+def refuse(cart: Cart, steps: semel.Steps) -> None:
+    with contextlib.suppress(Exception):
+        steps.transaction("order", receipts, lambda _: call(cart, "order"))
+
+
+@app.post("/careless")
+@idempotent(principal=Depends(current_user), steps=True)
+def careless(cart: Cart, steps: semel.Steps) -> str:
+    with contextlib.suppress(Exception):
+        steps.transaction("order", receipts, lambda _: call(cart, "order"))
+    return steps.once("ship", lambda: call(cart, "parcel"))
+
+
+@app.post("/resolve")
+async def resolve(request: Request) -> Response:
+    status, body = await Resolver(receipts.resolve, secret=None).handle_async(await request.body(), request.headers)
+    return Response(body, status)
 
 
 @app.post("/run")

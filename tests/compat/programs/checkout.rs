@@ -78,6 +78,13 @@ async fn route(Extension(steps): Extension<Steps>, body: String) -> Result<Strin
     serde_json::to_string(&place(&cart, steps).await.map_err(failure)?).map_err(failure)
 }
 
+async fn refuse(Extension(steps): Extension<Steps>, body: String) -> Result<StatusCode, Failure> {
+    let cart = serde_json::from_str(&body).map_err(failure)?;
+    let (order, mut db) = (call(&cart, "order", String::new()), database().await.map_err(failure)?);
+    drop(steps.transaction("order", &Receipts::default(), &mut db, async |_| order.await).await);
+    Ok(StatusCode::GONE)
+}
+
 async fn run(State(semel): State<Client>, headers: HeaderMap, body: String) -> Result<String, Failure> {
     let cart: Cart = serde_json::from_str(&body).map_err(failure)?;
     let (key, user) = (header(&headers, "idempotency-key"), header(&headers, "x-user"));
@@ -98,9 +105,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Receipts::default().create_table(&database().await?).await?;
     let idempotent = IdempotencyLayer::connect(Builder::from_env()?)?
         .who(|head| Ok(Who { tenant: None, principal: Some(header(&head.headers, "x-user")) }))
-        .options(Options::default().steps(["POST /route"]))?
+        .options(Options::default().steps(["POST /route", "POST /refuse"]))?
         .recovery(Recovery::default().keep_request(true))?;
     let app = Router::new()
+        .route("/refuse", post(refuse).layer(idempotent.clone()))
         .route("/route", post(route).layer(idempotent))
         .route("/run", post(run))
         .route("/finish", post(finish))
