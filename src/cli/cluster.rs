@@ -129,6 +129,19 @@ Start the nodes at their new addresses first. If a majority has moved, name them
         #[command(flatten)]
         connection: AdminConnection,
     },
+    /// State that the applications' receipts are complete, so that new requests with steps run after a restore.
+    ///
+    /// You state that no application database has lost or cleaned up a receipt since the gap's start, which `semel cluster
+    /// status` shows, and that handlers which begin with a transaction did so then too and let its error end them. A request
+    /// whose first step is a transaction that finds no receipt then counts as new, also if it is already held.
+    ///
+    /// If the statement is false, a `once` step can run twice. It covers all tenants and can't be withdrawn. The next
+    /// restore with a gap resets it.
+    #[command(after_help = "Example: semel cluster trust-receipts")]
+    TrustReceipts {
+        #[command(flatten)]
+        connection: AdminConnection,
+    },
     /// Make a superseded or copied cluster the active one. The other cluster at its `backup.url` stops serving.
     ///
     /// This cluster lacks the other's writes, so it goes into quarantine. Nothing changes if it is already active.
@@ -267,6 +280,9 @@ impl ClusterCommand {
             }
             ClusterCommand::EndQuarantine { connection } => {
                 change(&connection.connection(), "end_doubt", Members::default(), 0)
+            }
+            ClusterCommand::TrustReceipts { connection } => {
+                change(&connection.connection(), "trust_receipts", Members::default(), 0)
             }
             ClusterCommand::Snapshot { id, connection } => snapshot(id, &connection.connection()),
         }

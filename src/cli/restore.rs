@@ -15,7 +15,7 @@ use semel_archive::{Scratch, Store, replay, revocations, snapshot, static_tokens
 use semel_core::{
     id::{ClusterId, DiskId, Time},
     json::Json,
-    records::data::{OuterKey, Sealed},
+    records::data::{Feature, OuterKey, Sealed},
 };
 use semel_raft::{
     Member as RaftMember, restore,
@@ -96,6 +96,9 @@ pub(super) struct Restore {
     /// A time by which the old cluster had certainly stopped (RFC 3339).
     #[arg(long, value_name = "TIME", value_parser = moment)]
     gap_end: Option<Time>,
+    /// Make the statement of `semel cluster trust-receipts` before the first request arrives. Read its help first.
+    #[arg(long, conflicts_with = "no_gap")]
+    trust_receipts: bool,
     /// Key ring for an encrypted backup: an exported file, or the cluster's `backup.keyring_url`.
     #[arg(long, value_name = "FILE|URL")]
     keyring: Option<PathBuf>,
@@ -158,6 +161,8 @@ impl Restore {
         let actor = Sealed::plain(actor.into_bytes());
         let is_final = verified.manifest.origin.is_final;
         let first = FirstCommand::new(&verified.globals, is_final, wall, self.gap(), actor)?;
+        let mut is_trusted = self.trust_receipts && Feature::ReceiptEvidence.is_on(&verified.globals);
+        let first = if is_trusted { first.trusting_receipts(Sealed::plain(restore::RECEIPTS_TRUSTED)) } else { first };
         match &self.data_dir {
             Some(data_dir) => {
                 let owner = owner::Owner::of(data_dir).with_context(|| data_dir.display().to_string())?;
@@ -171,10 +176,13 @@ impl Restore {
                     eprintln!("semel: the data is encrypted; the node's [seal] key_file must hold key {id}");
                 }
             }
-            None => self.online(&verified, ring.as_ref())?,
+            // An earlier attempt may have been made without the statement.
+            None => is_trusted &= self.online(&verified, ring.as_ref(), is_trusted)?,
         }
         if !self.no_gap {
             self.explain_gap(verified.globals.time, wall);
+            // The gap of a backup that was taken in quarantine starts earlier.
+            self.explain_receipts(verified.globals.doubt.is_none().then_some(verified.globals.time), is_trusted);
         }
         Ok(())
     }
@@ -195,6 +203,22 @@ impl Restore {
         );
     }
 
+    fn explain_receipts(&self, gap_start: Option<Time>, is_trusted: bool) {
+        let statement = restore::receipts_statement(gap_start);
+        if is_trusted {
+            eprintln!("semel: you have stated that {statement}");
+        } else if self.trust_receipts {
+            eprintln!(
+                "semel: warning: --trust-receipts has no effect on a backup from before release 0.5.0, or on a \
+                 repeated restore; run `semel cluster trust-receipts` once the cluster is up"
+            );
+        } else {
+            eprintln!(
+                "semel: to let new requests run their `once` steps, run `semel cluster trust-receipts` if {statement}"
+            );
+        }
+    }
+
     fn gap(&self) -> Gap {
         match (self.no_gap, self.gap_end) {
             (true, _) => Gap::None,
@@ -211,7 +235,7 @@ impl Restore {
 
     /// Points `self.dir` at a local full backup, which is downloaded or rebuilt into temporary space if necessary.
     fn fetch(&mut self) -> Result<Option<Scratch>, Failure> {
-        let to = self.to;
+        let (to, gap) = (self.to, self.gap());
         match self.source.open(&self.dir)? {
             Source::Continuous(catalog) => {
                 if let Some(gap_end) = self.gap_end {
@@ -230,6 +254,8 @@ impl Restore {
                     let scratch = Scratch::new()?;
                     let warn = &mut |problem| note(format!("semel: warning: {problem}"));
                     let records = replay::rebuild(&catalog, to, &scratch, warn)?;
+                    let last_write = revocations::last_write(&catalog, &records)?;
+                    FirstCommand::check_clock(SystemClock::default().wall(), last_write, gap)?;
                     let (cluster, time) = (catalog.cluster_id, time_text(records.figures().time));
                     note(format!("semel: restoring cluster {cluster} as of {time}"));
                     let revocations::Carried { tokens, outcomes, cancellations } =
@@ -322,7 +348,8 @@ impl Restore {
         Ok(())
     }
 
-    fn online(&self, verified: &Verified, ring: Option<&Ring>) -> Result<(), Failure> {
+    /// Returns whether this call created the cluster.
+    fn online(&self, verified: &Verified, ring: Option<&Ring>, trust_receipts: bool) -> Result<bool, Failure> {
         let connection = self.connection.clone().connection();
         let node = Node::of(&connection)?;
         for member in &self.nodes {
@@ -352,12 +379,16 @@ impl Restore {
             head.text("keyring_bytes", &ring.len().to_string());
         }
         head.flag("close_missing", self.close_missing);
+        if trust_receipts {
+            head.flag("trust_receipts", true);
+        }
+        let path = format!("/v1/admin/restore?clock={}", SystemClock::default().wall().0);
         let parts = Arc::new(joined(&self.dir, manifest));
         let answer = Watch::wait(node, Jobs::RESTORE, UPLOAD_TIMEOUT, move |node| {
-            node.upload("/v1/admin/restore", &head.json(), &ring, parts)
+            node.upload(&path, &head.json(), &ring, parts)
         })?;
         print(&connection, &answer);
-        Ok(())
+        Ok(answer.json.member("created") == Some(&Json::Bool(true)))
     }
 }
 

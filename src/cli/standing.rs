@@ -108,6 +108,8 @@ impl Standing {
         }
         if let Some(quarantine @ Json::Object(_)) = best.member("quarantine") {
             text += &format!("{}\n{}\n", show::member(quarantine, "summary"), show::member(quarantine, "advice"));
+        } else if best.member("receipts_trusted") == Some(&Json::Bool(true)) {
+            text += "\nReceipts are trusted for the gap of the last restore.\n";
         }
         text
     }

@@ -189,6 +189,17 @@ pub fn carry_forward(
     Ok(carried)
 }
 
+/// The time of the newest write that any cluster of this lineage has uploaded.
+///
+/// # Errors
+/// The storage's.
+pub fn last_write(catalog: &Catalog, records: &Records) -> Result<Time> {
+    let formed = records.read().globals().formed.clone();
+    let members = formed.map(|formed| lineage::members(&catalog.root, formed.lineage_id)).transpose()?;
+    let mut others = members.into_iter().flatten().filter(|id| *id != catalog.cluster_id);
+    others.try_fold(catalog.last_time(), |last, id| Ok(last.max(Catalog::read_recent(&catalog.root, id)?.last_time())))
+}
+
 /// Proposes again what a rolled-back or superseded cluster revoked after log entry `index`.
 pub(super) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Result<()> {
     let mut lost = 0;

@@ -19,6 +19,7 @@ mod observed;
 mod operating;
 mod operations;
 mod quarantine;
+mod receipts;
 mod refusals;
 mod restores;
 mod sealing;

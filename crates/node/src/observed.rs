@@ -20,7 +20,10 @@ use semel_core::{
     limits,
     records::{
         data::Deed,
-        rules::{State, quarantine::Gap},
+        rules::{
+            State,
+            quarantine::{Gap, loss},
+        },
     },
     refusal::Refusal,
 };
@@ -203,6 +206,7 @@ impl Observed for Observing {
             (state.globals().position.0, state.globals().total.records)
         };
         let gap = Gap::of(&*records.read());
+        let are_receipts_trusted = loss(&*records.read()).are_receipts_trusted;
         let topology = Topology::of(&self.consensus);
         let whole = standing::Whole {
             jobs,
@@ -215,6 +219,7 @@ impl Observed for Observing {
             records: total,
             time_rate: self.consensus.time_rate(),
             gap,
+            are_receipts_trusted,
             diverged: self.consensus.diverged_members(),
             wal_stall: self.consensus.wal_stall(),
             client_tls: self.secure.has_client_tls(),

@@ -1,4 +1,4 @@
-//! The operators' calls that a cluster is backed up and restored with: streams of bytes.
+//! The operators' calls that a cluster is backed up and restored with.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use semel_api::{
     http::{operations::first_contact, problem},
 };
 use semel_core::{
+    id::{Time, parse_decimal},
     json::Json,
     limits,
     refusal::{Code, Refusal},
@@ -17,6 +18,7 @@ use semel_core::{
 use super::{
     backup_actions::{Action, Actions},
     backups::{Asked, Backups},
+    receipts,
     restores::Restores,
 };
 
@@ -31,6 +33,11 @@ pub(super) struct Operations {
 /// The routes of these calls.
 pub(super) fn routes(operations: Arc<Operations>) -> Router {
     let only_post = async || problem::method_not_allowed("POST");
+    let trusting = Arc::clone(&operations);
+    let trust_receipts = move |request: Request| {
+        let operations = Arc::clone(&trusting);
+        async move { answered(operations.trust_receipts(request).await.map(response)) }
+    };
     let (backing_up, restoring) = (Arc::clone(&operations), operations);
     let back_up = move |request: Request| {
         let operations = Arc::clone(&backing_up);
@@ -43,6 +50,7 @@ pub(super) fn routes(operations: Arc<Operations>) -> Router {
     Router::new()
         .route("/v1/admin/backup", post(back_up).fallback(only_post))
         .route("/v1/admin/restore", post(restore).fallback(only_post))
+        .route("/v1/admin/trust_receipts", post(trust_receipts).fallback(only_post))
 }
 
 fn answered(answer: Result<Response<Body>, Refusal>) -> Response<Body> {
@@ -79,7 +87,24 @@ impl Operations {
             Some(actor) => actor,
             None => self.permitted(&request, Method::Restore)?.actor(None).to_owned(),
         };
-        self.restores.restore(request.into_body(), &actor).await
+        // In the query, because nodes before 0.5.0 ignore that but refuse an unknown field.
+        let clock =
+            request.uri().query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("clock=")));
+        let parse =
+            |text| parse_decimal(text).map(Time).ok_or_else(|| Refusal::invalid("clock must be a Unix time in ms"));
+        let clock = clock.map(parse).transpose()?;
+        self.restores.restore(request.into_body(), &actor, clock).await
+    }
+
+    async fn trust_receipts(&self, request: Request) -> Result<Json, Refusal> {
+        // It shares this permission, because the released enum cannot gain variants.
+        let caller = self.permitted(&request, Method::EndDoubt)?;
+        let body = body(request).await?;
+        if !body.trim_ascii().is_empty() && !matches!(Json::parse(&body), Ok(Json::Object(fields)) if fields.is_empty())
+        {
+            return Err(Refusal::invalid("this request takes no fields"));
+        }
+        receipts::trust(&self.actions.consensus, caller.actor(None)).await
     }
 }
 

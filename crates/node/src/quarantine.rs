@@ -1,16 +1,27 @@
 //! Tells operators about a quarantine. `cluster status`, `doctor` and the console show the texts of [`status`].
 
 use semel_core::{id::Time, json::Json, records::rules::quarantine::Gap};
+use semel_raft::restore::receipts_statement;
 
 /// The `quarantine` member of a node's status.
-pub(super) fn status(gap: Gap) -> Json {
+pub(super) fn status(gap: Gap, are_receipts_trusted: bool) -> Json {
+    let (mut summary, mut advice) = (summary(gap), advice(gap));
+    if are_receipts_trusted {
+        summary +=
+            " Receipts are trusted: a request whose first step is a transaction that finds no receipt counts as new.";
+    } else {
+        advice += &format!(
+            " To let new requests run their `once` steps, run `semel cluster trust-receipts` if {}.",
+            receipts_statement(gap.start)
+        );
+    }
     let time = |time: Option<Time>| time.map_or(Json::Null, |time| Json::String(time.text()));
     Json::object([
         ("gap_start", time(gap.start)),
         ("gap_end", time(Some(gap.end))),
         ("new_after", time(gap.new_after)),
-        ("summary", Json::String(summary(gap))),
-        ("advice", Json::String(advice(gap))),
+        ("summary", Json::String(summary)),
+        ("advice", Json::String(advice)),
     ])
 }
 

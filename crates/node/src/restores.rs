@@ -1,6 +1,6 @@
 //! A backup that is streamed into a node which is in no cluster, and becomes its state. `POST /v1/admin/restore`: one line of
-//! JSON, `{"nodes", "bytes", "sha256", "gap_end"?, "no_gap"?, "keyring_bytes"?, "close_missing"?}`, a line feed, so many bytes of a key ring,
-//! and the bytes of the backup's parts, joined.
+//! JSON, `{"nodes", "bytes", "sha256", "gap_end"?, "no_gap"?, "keyring_bytes"?, "close_missing"?, "trust_receipts"?}`, a line feed,
+//! so many bytes of a key ring, and the bytes of the backup's parts, joined. The query `clock=MS` has the sender's Unix time.
 
 use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc};
 
@@ -8,11 +8,11 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use semel_core::{
-    id::{ClusterId, NodeId},
+    id::{ClusterId, NodeId, Time},
     json::{Fields, Json},
     limits,
     records::{
-        data::{Globals, Sealed},
+        data::{Feature, Globals, Sealed},
         driver::MemoryState,
         rules::State,
     },
@@ -60,6 +60,7 @@ struct Head {
     gap: Gap,
     ring_bytes: u64,
     close_missing: bool,
+    trust_receipts: bool,
     ring: Option<Ring>,
 }
 
@@ -77,12 +78,16 @@ impl Head {
         let no_gap = fields.opt_bool("no_gap").map_err(|error| invalid(&error))?.unwrap_or(false);
         let ring_bytes = fields.opt_u64_text("keyring_bytes").map_err(|error| invalid(&error))?.unwrap_or(0);
         let close_missing = fields.opt_bool("close_missing").map_err(|error| invalid(&error))?.unwrap_or(false);
+        let trust_receipts = fields.opt_bool("trust_receipts").map_err(|error| invalid(&error))?.unwrap_or(false);
         fields.finish().map_err(|error| invalid(&error))?;
         if ring_bytes > limits::KEY_RING_BYTES_MAX {
             return Err(Refusal::invalid("keyring_bytes is too large for a key ring"));
         }
         let gap = match (gap_end, no_gap) {
             (Some(_), true) => return Err(Refusal::invalid("gap_end and no_gap can't both be set")),
+            (None, true) if trust_receipts => {
+                return Err(Refusal::invalid("trust_receipts and no_gap can't both be set"));
+            }
             (None, true) => Gap::None,
             (None, false) => Gap::Unknown,
             (Some(end), false) => {
@@ -90,7 +95,7 @@ impl Head {
                 Gap::EndedBy(end.ok_or_else(|| Refusal::invalid("gap_end must be an RFC 3339 time"))?)
             }
         };
-        Ok(Self { nodes, bytes, sha256, gap, ring_bytes, close_missing, ring: None })
+        Ok(Self { nodes, bytes, sha256, gap, ring_bytes, close_missing, trust_receipts, ring: None })
     }
 }
 
@@ -111,7 +116,12 @@ impl Restores {
 
     /// Takes a backup in and forms a cluster from it. Broken off, nothing of it is left. Once all of it is here, whoever
     /// sent it may go away: it is carried through all the same.
-    pub(super) async fn restore(self: &Arc<Self>, body: Body, actor: &str) -> Result<Json, Refusal> {
+    pub(super) async fn restore(
+        self: &Arc<Self>,
+        body: Body,
+        actor: &str,
+        senders_clock: Option<Time>,
+    ) -> Result<Json, Refusal> {
         let busy = |_| Refusal::new(Code::WrongState, "another restore into this node is in progress");
         let alone = Arc::clone(&self.under_way).try_lock_owned().map_err(busy)?;
         if self.consensus.has_log() {
@@ -127,7 +137,7 @@ impl Restores {
         let (this, actor) = (Arc::clone(self), actor.to_owned());
         let forming = tokio::spawn(async move {
             let _alone = alone;
-            let formed = this.form(head, &actor).await;
+            let formed = this.form(head, &actor, senders_clock).await;
             if formed.is_err() {
                 this.clear().await?;
             }
@@ -172,7 +182,7 @@ impl Restores {
     }
 
     /// Reads what was sent to its end, and forms the cluster from it.
-    async fn form(&self, head: Head, actor: &str) -> Result<Json, Refusal> {
+    async fn form(&self, head: Head, actor: &str, senders_clock: Option<Time>) -> Result<Json, Refusal> {
         let (disk, path) = (Arc::clone(&self.disk), restore::incoming(&self.dir));
         let job = semel_raft::jobs(&self.consensus).start(Jobs::RESTORE);
         let checked = blocking(move || {
@@ -189,8 +199,22 @@ impl Restores {
         let (ring, held, now) = (head.ring.as_ref(), self.consensus.keys().held(), self.clock.wall());
         let joining = Joining::of(&keys, origin.lineage_id, ring, &held, head.close_missing, now);
         let joining = joining.map_err(|error| Refusal::new(Code::WrongState, error.to_string()))?;
-        let actor = self.sealed_actor(actor, &globals, &joining)?;
+        let actor = self.sealed(Field::AuditActor, actor.as_bytes(), &globals, &joining)?;
         let first = FirstCommand::new(&globals, origin.is_final, self.clock.wall(), head.gap, actor)?;
+        let mut first = senders_clock.into_iter().fold(first, FirstCommand::with_clock);
+        if head.trust_receipts {
+            if !Feature::ReceiptEvidence.is_on(&globals) {
+                return Err(Refusal::invalid(
+                    "this backup is too old for trust_receipts; restore without it, then run `semel cluster trust-receipts`",
+                ));
+            }
+            first = first.trusting_receipts(self.sealed(
+                Field::AuditDetail,
+                restore::RECEIPTS_TRUSTED,
+                &globals,
+                &joining,
+            )?);
+        }
         let first_position = first.first_position();
         let rows = SnapshotRows::of(file).map_err(|error| failed(&error))?;
         let rows = rows.map(|row| row.map_err(|error| EngineError::Source(EngineCause::new(error))));
@@ -215,8 +239,8 @@ impl Restores {
         ]))
     }
 
-    /// Who restores, sealed as everything is in the cluster that comes of it. A node that lacks its keys takes no restore.
-    fn sealed_actor(&self, actor: &str, globals: &Globals, joining: &Joining) -> Result<Sealed, Refusal> {
+    /// Encrypts a field of an audit row for the restored cluster. A node that lacks its keys takes no restore.
+    fn sealed(&self, field: Field, text: &[u8], globals: &Globals, joining: &Joining) -> Result<Sealed, Refusal> {
         let mut state = MemoryState::default();
         *state.globals_mut() = globals.clone();
         joining.table.rows().for_each(|row| state.put_key(row));
@@ -227,7 +251,7 @@ impl Restores {
             }
             error => error.into(),
         })?;
-        Ok(cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec()))
+        Ok(cipher.seal(field, Subject::Audit, text.to_vec()))
     }
 
     /// Writes what arrives into the file of incoming backups, and compares length and checksum.

@@ -116,6 +116,7 @@ pub(super) struct Whole {
     /// In thousandths, of a leader.
     pub time_rate: Option<u64>,
     pub gap: Option<Gap>,
+    pub are_receipts_trusted: bool,
     /// Members whose committed log contradicts this node's.
     pub diverged: Vec<NodeId>,
     pub wal_stall: Duration,
@@ -156,7 +157,8 @@ pub(super) fn shown(status: &Status, whole: &Whole) -> Json {
         ("round_trip_max_ms", milliseconds(whole.topology.round_trip_max)),
         ("members", Json::Array(members.collect())),
         ("in_doubt", Json::Bool(whole.gap.is_some())),
-        ("quarantine", whole.gap.map_or(Json::Null, super::quarantine::status)),
+        ("quarantine", whole.gap.map_or(Json::Null, |gap| super::quarantine::status(gap, whole.are_receipts_trusted))),
+        ("receipts_trusted", Json::Bool(whole.are_receipts_trusted)),
         ("diverged", Json::Array(whole.diverged.iter().map(number).collect())),
         ("wal_stall_ms", number(whole.wal_stall.as_millis())),
         ("jobs", Json::Array(whole.jobs.iter().map(job).collect())),

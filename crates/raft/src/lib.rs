@@ -36,8 +36,12 @@ mod transport;
 pub mod restore {
     pub use crate::{
         base::error::{RestoreError, failed},
+        base::types::POSITION_BITS,
         cluster::restore::Incoming,
-        storage::restore::{FirstCommand, Gap, POSITION_BITS, Restoring, begin, clear, incoming, lay_out},
+        storage::restore::{
+            FirstCommand, Gap, RECEIPTS_TRUSTED, Restoring, begin, clear, incoming, lay_out, receipts_statement,
+            receipts_trusted,
+        },
     };
 }
 

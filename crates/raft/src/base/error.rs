@@ -13,6 +13,8 @@ use semel_storage::{
     wal::WalError,
 };
 
+use super::types::POSITION_BITS;
+
 /// Why a node can't take part.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -172,9 +174,11 @@ pub enum RestoreError {
     Unformed,
     /// The clock is behind.
     #[error(
-        "this machine's clock is behind: a restore at {} would start at position \
-             {first_position}, but the backup needs at least {least}; correct the clock",
-        at.text()
+        "the restoring machine's clock is behind: it shows {}, but the old cluster had reached {}; correct the clock. If it \
+         is right and the old cluster's time ran ahead, pass --gap-end with a time by which that cluster had stopped, \
+         by its own clock",
+        at.text(),
+        Time(least.0.div_ceil(1 << POSITION_BITS)).text()
     )]
     ClockBehind {
         /// The time it shows.

@@ -43,6 +43,12 @@ pub struct Incoming<R> {
 }
 
 impl Consensus {
+    /// Whether the cluster id in this node's state is still the backup's, because the restore is not applied yet.
+    #[doc(hidden)]
+    pub fn is_replacing(&self, stored: ClusterId) -> bool {
+        self.shared.running.load().as_ref().is_some_and(|running| running.identity.cluster_id != stored)
+    }
+
     /// The cluster that an earlier restore into this node has formed, if it was to be of exactly these members: its id, its
     /// lineage, and the first position. Returns once its first command is applied here.
     ///
@@ -101,6 +107,9 @@ impl Consensus {
             return Err(FormError::WaitingForReplace);
         }
         let hellos = shared.ask_founders(&founders).await?;
+        let own_clock = options.clock.wall();
+        let faster_clocks = hellos.iter().map(|(_, _, hello)| hello.wall).filter(|clock| *clock > own_clock);
+        let first = faster_clocks.fold(first, FirstCommand::with_clock);
         let plan = match shared.adopted(&founders, &hellos)? {
             Adopted::Free => Plan { lineage_id, cluster_id, founders },
             // An earlier attempt broke off behind its promises.

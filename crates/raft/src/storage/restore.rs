@@ -10,6 +10,8 @@
 //! - T3. No node leads that holds the restored state and not the first command: a member to which the snapshot was sent, and
 //!   the log behind it not yet, asks nobody for a vote. Were two of them to elect one, the command would be undone before it
 //!   was decided, and the cluster would go on as if nothing had been lost.
+//! - T4. Unless the operator gives the gap's end, it is no earlier than any known write or any clock that was consulted.
+//!   Otherwise a lost request could prove that it is new.
 
 use std::{
     borrow::Cow,
@@ -21,13 +23,14 @@ use std::{
 use bytes::Bytes;
 use semel_core::{
     id::{NodeId, Position, Time},
+    planted,
     records::{
         codec::{
             keys::StoreKey,
             pack,
             packed::{Command, Entry},
         },
-        data::{self, DoubtEnded, Feature, Globals, Restored, Sealed},
+        data::{self, Deed, DoubtEnded, Feature, Globals, Noted, Restored, Sealed},
     },
 };
 use semel_storage::{
@@ -44,7 +47,10 @@ use crate::{
     base::{
         codec,
         error::RestoreError,
-        types::{LeaderId, LogEntry, LogId, Member, Membership, Payload, Proposal, StoredMembership, Vote, log_id},
+        types::{
+            LeaderId, LogEntry, LogId, Member, Membership, POSITION_BITS, Payload, Proposal, StoredMembership, Vote,
+            log_id,
+        },
     },
     storage::log_store::LogStore,
 };
@@ -53,9 +59,6 @@ use crate::{
 const BASE_INDEX: u64 = 1;
 /// Its term, in which the restoring node leads.
 const BASE_TERM: u64 = 1;
-/// Bits of a position below the milliseconds of a restore.
-#[doc(hidden)]
-pub const POSITION_BITS: u32 = 20;
 
 /// What is known of the time between the backup and the old cluster's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,9 +78,15 @@ pub struct FirstCommand {
     first_position: Position,
     gap_start: Option<Time>,
     gap_end: Option<Time>,
+    /// Whether the gap ends now, and so depends on the clocks.
+    ends_now: bool,
     actor: Sealed,
     /// Follows the restore if nothing was lost.
     ended: Option<DoubtEnded>,
+    /// Whether nothing was lost, and the backup's feature level can record that.
+    is_move: bool,
+    /// The operator's statement about receipts.
+    statement: Option<Command>,
 }
 
 impl FirstCommand {
@@ -94,10 +103,14 @@ impl FirstCommand {
             }
             _ => {}
         }
-        // Far beyond what a clock can show: the end of positions.
-        let first_position = Position(wall.0.checked_shl(POSITION_BITS).filter(|_| wall.0 >> 44 == 0).unwrap_or(0));
+        Self::check_clock(wall, globals.time, gap)?;
         // The entry's sweep and the command itself come first.
         let least = globals.position.0.saturating_add(2).saturating_add(formed.limits.restore_position_gap);
+        let first_position = match gap {
+            // The old cluster was itself restored by a clock that ran ahead.
+            Gap::EndedBy(end) if position_at(wall).0 < least => position_at(end),
+            _ => position_at(wall),
+        };
         if first_position.0 < least {
             return Err(RestoreError::ClockBehind { at: wall, first_position, least: Position(least) });
         }
@@ -109,7 +122,40 @@ impl FirstCommand {
         // A final backup that was taken in quarantine still lacks what was lost before.
         let ended = (gap == Gap::None && globals.doubt.is_none()).then(|| DoubtEnded { actor: actor.clone() });
         let gap_start = Feature::LostAttempts.is_on(globals).then_some(globals.time);
-        Ok(Self { time: wall, first_position, gap_start, gap_end, actor, ended })
+        let (ends_now, is_move) = (gap == Gap::Unknown, ended.is_some() && Feature::Moves.is_on(globals));
+        Ok(Self { time: wall, first_position, gap_start, gap_end, ends_now, actor, ended, is_move, statement: None })
+    }
+
+    /// Checks that the clock can date the gap's end (T4). One that is before a write is late by an unknown amount, unless
+    /// the old cluster's time ran ahead. Only the operator can tell, and then gives the end.
+    ///
+    /// # Errors
+    /// [`RestoreError::ClockBehind`].
+    #[doc(hidden)]
+    pub fn check_clock(wall: Time, last_write: Time, gap: Gap) -> Result<(), RestoreError> {
+        if gap == Gap::Unknown && wall < last_write && !planted!(RestoreClockTrusted) {
+            let (first_position, least) = (position_at(wall), position_at(last_write));
+            return Err(RestoreError::ClockBehind { at: wall, first_position, least });
+        }
+        Ok(())
+    }
+
+    /// Extends the gap to what another machine's clock shows (T4). Cluster time stays, because that clock may be the wrong
+    /// one, and a jump would expire records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_clock(mut self, clock: Time) -> Self {
+        if self.ends_now && clock > self.gap_end.unwrap_or(self.time) && !planted!(RestoreClockTrusted) {
+            self.gap_end = Some(clock);
+        }
+        self
+    }
+
+    /// Adds the operator's statement about receipts. The backup must have [`Feature::ReceiptEvidence`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trusting_receipts(self, detail: Sealed) -> Self {
+        Self { statement: Some(receipts_trusted(self.actor.clone(), detail)), ..self }
     }
 
     /// Every fence below it is stale in the restored cluster.
@@ -124,11 +170,38 @@ impl FirstCommand {
             gap_end: self.gap_end,
             actor: self.actor,
         };
-        let restored = pack(data::Command::Restored(Cow::Owned(restored), self.gap_start));
-        let commands = [restored].into_iter().chain(self.ended.map(Command::DoubtEnded));
+        let command = if self.is_move { data::Command::Moved } else { data::Command::Restored };
+        let restored = pack(command(Cow::Owned(restored), self.gap_start));
+        let commands = [restored].into_iter().chain(self.ended.map(Command::DoubtEnded)).chain(self.statement);
         let commands = commands.map(Arc::new).collect();
         Entry { time: self.time, commands }
     }
+}
+
+/// The first position of a restore at this time, or 0 if the time is too large to have one.
+fn position_at(time: Time) -> Position {
+    Position(time.0.checked_mul(1 << POSITION_BITS).unwrap_or(0))
+}
+
+/// The audit log's detail for [`receipts_trusted`].
+#[doc(hidden)]
+pub const RECEIPTS_TRUSTED: &[u8] = br#"{"receipts_trusted":true}"#;
+
+/// The command that records the operator's statement about receipts.
+#[doc(hidden)]
+pub fn receipts_trusted(actor: Sealed, detail: Sealed) -> Command {
+    // The command ignores the deed.
+    pack(data::Command::ReceiptsTrusted(Cow::Owned(Noted { deed: Deed::BackupMade, actor, detail })))
+}
+
+/// What an operator states with [`receipts_trusted`], as a clause.
+#[doc(hidden)]
+pub fn receipts_statement(gap_start: Option<Time>) -> String {
+    let since = gap_start.map_or_else(|| "the gap's start".to_owned(), |start| start.text());
+    format!(
+        "no application database has lost or cleaned up a receipt since {since}, and handlers that begin with a \
+         transaction did so then too and let its error end them"
+    )
 }
 
 /// The places of a restore in a data directory.
@@ -358,4 +431,11 @@ fn write_log(
         durable += 1;
     }
     if durable < 3 { Err(WalError::Closed.into()) } else { Ok(()) }
+}
+
+#[cfg(test)]
+impl FirstCommand {
+    pub(crate) fn time_and_gap_end(&self) -> (Time, Time) {
+        (self.time, self.gap_end.unwrap_or(self.time))
+    }
 }

@@ -141,6 +141,33 @@ async fn a_gap_and_a_clock_that_do_not_fit_the_backup_are_refused() {
     assert!(command(Time(now.0 + 2)).is_ok());
 }
 
+/// T4, for every order of the backup's last write, a later write, three clocks and the operator's end of the gap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_late_clock_shrinks_the_gap() {
+    let (node, _) = worked().await;
+    let mut globals = node.consensus.records().read().globals().clone();
+    node.consensus.shutdown().await;
+    let times =
+        [-3_600_000, -60_000, -1, 0, 1, 60_000, 3_600_000].map(|ms| Time(globals.time.0.saturating_add_signed(ms)));
+    // The second is that of a cluster which was itself restored a second before its backup.
+    for position in [globals.position, Position((globals.time.0 - 1000) << 20)] {
+        globals.position = position;
+        for case in 0..times.len().pow(5) {
+            let drawn = [0, 1, 2, 3, 4].map(|digit| times[case / times.len().pow(digit) % times.len()]);
+            let [wall, write, operator, peer, end] = drawn;
+            let restore = |gap| {
+                FirstCommand::check_clock(wall, write, gap).ok()?;
+                let first = FirstCommand::new(&globals, false, wall, gap, Sealed::default()).ok()?;
+                assert!(first.first_position() > position, "{drawn:?}");
+                Some(first.with_clock(operator).with_clock(peer).time_and_gap_end())
+            };
+            let by_clocks = (wall >= write.max(globals.time)).then_some((wall, wall.max(operator).max(peer)));
+            assert_eq!(restore(Gap::Unknown), by_clocks, "{drawn:?}");
+            assert_eq!(restore(Gap::EndedBy(end)), (end >= globals.time).then_some((wall, end)), "{drawn:?}");
+        }
+    }
+}
+
 /// Whichever call of the disk fails, and whatever a crash then takes: the node is in no cluster and can be restored again, or
 /// it is restored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
