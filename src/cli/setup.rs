@@ -118,6 +118,7 @@ impl Plan {
     fn write(&self, directory: &Directory, previous: Option<&Plan>, out: &str) -> Result<Report> {
         let (authorities, mut copies) = (Authorities::read(directory, self)?, Copies::open(directory)?);
         tokens::update_files(&mut copies, matches!(self.target, Target::Kubernetes(_)))?;
+        directory.replace("app/app.env", &self.app_variables())?;
         let next = match &self.target {
             Target::Hosts(hosts) => {
                 hosts.write(&mut copies, self, previous, &authorities)?;
@@ -131,6 +132,23 @@ impl Plan {
         directory.replace(HISTORY, &copies.history)?;
         directory.replace(PLAN, &(serde_json::to_string_pretty(self)? + "\n"))?;
         Ok(Report { next, notes: copies.notes, conflicts: copies.conflicts })
+    }
+
+    /// Unquoted, so that a shell, systemd, Docker and kubectl all read the same values.
+    fn app_variables(&self) -> String {
+        let endpoints = match &self.target {
+            Target::Hosts(hosts) => hosts.endpoints(7171),
+            Target::Kubernetes(release) => release.endpoints(),
+        };
+        format!(
+            "# Your application's environment. The paths are relative to its working directory.
+# `semel setup --renew` replaces this file.
+SEMEL_ENDPOINT={endpoints}
+SEMEL_CA=app/clients-ca.pem
+SEMEL_TOKEN=@app/claim.token
+SEMEL_FOLLOW_RESTORES=true
+"
+        )
     }
 
     fn hosts(&self) -> Option<&Hosts> {
@@ -153,6 +171,7 @@ impl Setup {
                 println!("Refresh that copy now: an old one has deleted tokens and lacks new keys.");
             }
             println!("The certificates last {} days; `semel setup --renew --out {word}` issues new ones.", plan.days);
+            println!("Give your application the directory {word}/app, and the variables in its app.env.");
             println!("\nNext:\n  {}", next.join("\n  "));
         }
         notes.iter().for_each(|note| eprintln!("semel: {}", printable(note)));

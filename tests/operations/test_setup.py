@@ -35,6 +35,15 @@ def test_a_host_gets_only_its_own_secrets(box):
     assert not [path for path in box.dir.rglob("*") if path.stat().st_mode & 0o077]
 
 
+@pytest.mark.parametrize("target, host", [(HOSTS, "c.example"), (CHART, "semel-3.semel-nodes.shop.svc.cluster.local")])
+def test_an_application_gets_its_variables_and_follows_a_restore(box, target, host):
+    box.run("setup", *target, "--no-backup")
+    variables = dict(re.findall(r"^(\w+)=(.*)", files(box)["app/app.env"], re.M))
+    assert variables["SEMEL_ENDPOINT"].endswith(f",https://{host}:7171")
+    assert {variables["SEMEL_CA"], variables["SEMEL_TOKEN"].removeprefix("@")} <= files(box).keys()
+    assert variables["SEMEL_FOLLOW_RESTORES"] == "true"
+
+
 def test_the_proxys_configuration_requires_a_key_and_a_user(box):
     box.run("setup", *HOSTS, "--no-backup")
     settings, ledger = files(box, "app")["proxy.toml"], Ledger(box)

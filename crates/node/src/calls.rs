@@ -370,7 +370,7 @@ impl Calls for NodeCalls {
     }
 
     fn cluster_id(&self) -> Option<ClusterId> {
-        self.service.cluster_id()
+        self.service.cluster_id().filter(|id| !self.consensus.is_replacing(*id))
     }
 
     fn lineage(&self) -> Option<(LineageId, Position)> {
@@ -393,6 +393,11 @@ impl NodeCalls {
             }
         })?;
         self.consensus.check_gate()
+    }
+
+    /// Whether calls can succeed on this node, as far as it knows without asking another.
+    pub(super) fn can_serve(&self) -> bool {
+        self.check_local().is_ok() && self.consensus.hears_quorum() && self.consensus.check_gate().is_ok()
     }
 
     /// Why calls fail on this node, as far as it knows without asking another.

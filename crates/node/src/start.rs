@@ -263,7 +263,7 @@ impl Parts {
         let door = Door { calls: Arc::clone(calls), auth: Arc::clone(auth), stopping: stopping.subscribe() };
         let api = Clients::new(door, port.address.ip().is_loopback()).with_body_idle(config.limits.requests.body_idle);
         let failures = &calls.results.failures;
-        let api = Arc::new(api.with_failures(Arc::clone(failures)));
+        let api = Arc::new(api.with_failures(Arc::clone(failures)).with_readiness(NodeCalls::can_serve));
         let answer = move |mut request: ::http::Request<_>, peer| {
             request.extensions_mut().insert(peer);
             Arc::clone(&api).answer(request)

@@ -60,6 +60,11 @@ impl Recent {
             let summary = format!("{failed} of the last {total} {requests} failed, mostly with {}", cause.as_str());
             return Some(Finding::new(Critical, summary, advice(cause)));
         }
+        // Such a client never recovers, however many others are served.
+        if let Some(refused) = self.failed.get(&Cause::ClusterChanged).filter(|count| **count >= FAILURES_MIN) {
+            let summary = format!("{refused} recent {requests} were meant for another cluster (cluster_changed)");
+            return Some(Finding::new(Warning, summary, advice(Cause::ClusterChanged)));
+        }
         let (rejected, cause) = self.sum(true).filter(|_| self.served == 0.0)?;
         let summary = format!("{rejected} {requests} were rejected, mostly with {}, and none served", cause.as_str());
         Some(Finding::new(Warning, summary, advice(cause)))
@@ -82,7 +87,10 @@ fn advice(cause: Cause) -> &'static str {
         Cause::HandlerFailed => "Check the application and its providers, then `semel list --state indeterminate`.",
         Cause::UpstreamUnreachable => "Check the upstream and auth_url. The proxy's log has the error.",
         Cause::StoreUnreachable => "Check the nodes, the network, and the proxy's --endpoint and --ca.",
-        Cause::ClusterChanged => "Check the proxy's --endpoint. After an intended restore, restart the proxy.",
+        Cause::ClusterChanged => {
+            "The caller expects another cluster, so check its endpoint. After an intended restore, restart the \
+             application or proxy; with SEMEL_FOLLOW_RESTORES=true it follows the next one by itself."
+        }
         Cause::Tls => "Check the callers' CA bundle and client certificates. The nodes' logs have the error.",
         Cause::TimedOut => "Callers give up before the answer. Check the upstream's latency and the nodes' disks.",
         Cause::SettingRefused | Cause::InvalidRequest => "Correct the request, route or policy that the log names.",

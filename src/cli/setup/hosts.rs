@@ -140,10 +140,12 @@ impl Hosts {
         steps
     }
 
+    pub(super) fn endpoints(&self, port: u16) -> String {
+        self.0.values().map(|host| format!("https://{}:{port}", bracketed(host))).collect::<Vec<_>>().join(",")
+    }
+
     fn admin_variables(&self) -> String {
-        let [clients, admins] = [7171, 7173].map(|port| {
-            self.0.values().map(|host| format!("https://{}:{port}", bracketed(host))).collect::<Vec<_>>().join(",")
-        });
+        let [clients, admins] = [7171, 7173].map(|port| self.endpoints(port));
         format!(
             r#"# Source this in bash or zsh to run `semel` as the cluster's administrator.
 semel_setup=$(CDPATH= cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" && pwd)
@@ -194,7 +196,7 @@ exec semel cluster init --wait --admin-token-file "$semel_setup/{ADMIN_TOKEN}" \
         let allow_http = if backup.is_some_and(Backup::uses_http) { "export AWS_ALLOW_HTTP=true\n" } else { "" };
         format!(
             r#"#!/bin/sh
-# Restores the backup into running, empty nodes. Arguments such as --gap-end go to `semel restore`.
+# Restores the backup into running, empty nodes. Arguments such as --gap-end and --trust-receipts go to `semel restore`.
 set -eu
 . "$(dirname -- "$0")/admin.env"
 # The nodes' S3 key, unless you have exported another.

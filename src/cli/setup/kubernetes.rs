@@ -77,6 +77,16 @@ impl Release {
         if self.name.contains("semel") { self.name.clone() } else { format!("{}-semel", self.name) }
     }
 
+    fn host(&self, id: u8) -> String {
+        let (prefix, Self { namespace, cluster_domain, .. }) = (self.prefix(), self);
+        format!("{prefix}-{id}.{prefix}-nodes.{namespace}.svc.{cluster_domain}")
+    }
+
+    /// The chart's `semel.endpoints`.
+    pub(super) fn endpoints(&self) -> String {
+        (1..=self.replicas).map(|id| format!("https://{}:7171", self.host(id))).collect::<Vec<_>>().join(",")
+    }
+
     pub(super) fn write(
         &self,
         copies: &mut Copies<'_>,
@@ -119,7 +129,7 @@ impl Release {
         let (prefix, Self { namespace, cluster_domain, .. }) = (self.prefix(), self);
         for id in 1..=self.replicas {
             let hosts = [
-                format!("{prefix}-{id}.{prefix}-nodes.{namespace}.svc.{cluster_domain}"),
+                self.host(id),
                 format!("{prefix}.{namespace}.svc.{cluster_domain}"),
                 format!("{prefix}.{namespace}.svc"),
                 format!("{prefix}.{namespace}"),

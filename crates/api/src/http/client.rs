@@ -28,7 +28,7 @@ use tower::Service;
 
 use super::{
     announced::Announced,
-    body, calls, problem,
+    body, calls, cluster_pin, problem,
     read::{self, Message},
     uploads::Uploads,
     watch,
@@ -72,12 +72,13 @@ pub fn name_cluster(response: &mut Response<Body>, cluster_id: Option<ClusterId>
 
 /// Adds the cluster's id and lineage, if the node is in a cluster.
 pub fn identify(response: &mut Response<Body>, calls: &impl Calls) {
-    // Read first: if a restore is applied in between, the predecessor's id must not get the higher epoch.
+    // Read first: a restored node has an id only once it has the new epoch too.
+    let Some(cluster_id) = calls.cluster_id() else { return };
     if let Some((id, epoch)) = calls.lineage() {
         let lineage = HeaderValue::try_from(format!("{id}/{epoch}")).expect("digits are valid in a header");
         response.headers_mut().insert(LINEAGE, lineage);
     }
-    name_cluster(response, calls.cluster_id());
+    name_cluster(response, Some(cluster_id));
 }
 
 /// The clients' port of a node.
@@ -92,6 +93,7 @@ pub struct Clients<C> {
     body_idle: Duration,
     uploads: Uploads,
     failures: Option<Arc<Failures>>,
+    can_serve: fn(&C) -> bool,
 }
 
 impl<C: Calls> Clients<C> {
@@ -101,12 +103,27 @@ impl<C: Calls> Clients<C> {
         let guard_origin = door.auth.is_open() && listens_on_loopback;
         let body_idle = Duration::from_millis(limits::BODY_IDLE_MS);
         let (grpc, records) = (door.routes(), door.records());
-        Self { grpc, records, door, guard_origin, body_idle, uploads: Uploads::new(), failures: None }
+        Self {
+            grpc,
+            records,
+            door,
+            guard_origin,
+            body_idle,
+            uploads: Uploads::new(),
+            failures: None,
+            can_serve: |_| true,
+        }
     }
 
     /// Counts the claims that are refused here, before they reach the service.
     pub fn with_failures(self, failures: Arc<Failures>) -> Self {
         Self { failures: Some(failures), ..self }
+    }
+
+    /// Sets how to tell whether the node can serve. Only then is a call for another cluster reported as the client's problem.
+    #[doc(hidden)]
+    pub fn with_readiness(self, can_serve: fn(&C) -> bool) -> Self {
+        Self { can_serve, ..self }
     }
 
     /// The same, with bodies that may pause for so long.
@@ -187,6 +204,10 @@ impl<C: Calls> Clients<C> {
             (Some(method), _) => caller.permit(method).map_err(forbidden)?,
             (None, _) => {}
         }
+        if let Err(refusal) = cluster_pin::check(&head.headers, &*self.door.calls) {
+            let cause = if self.is_misdirected(head) { Cause::ClusterChanged } else { Cause::Unavailable };
+            return Err(self.deny(method, Denied::other(refusal, cause)));
+        }
         if Self::stays_here(head, method)
             && let Err(refusal) = self.door.calls.leading()
         {
@@ -197,6 +218,12 @@ impl<C: Calls> Clients<C> {
             return Err(refusal);
         }
         Ok(Some(Arc::new(caller)))
+    }
+
+    /// Whether this node could serve, but the request is meant for another cluster.
+    fn is_misdirected(&self, head: &Parts) -> bool {
+        let calls = &*self.door.calls;
+        calls.cluster_id().is_some() && cluster_pin::check(&head.headers, calls).is_err() && (self.can_serve)(calls)
     }
 
     /// No future of its own, which would keep room for the request until the call is answered.
@@ -248,7 +275,13 @@ impl<C: Calls> Clients<C> {
         let method = method.filter(|method| served(*method));
         let caller = match self.admit(&head, method) {
             Ok(caller) => caller,
-            Err(refusal) => return refused_unread(&refusal, body, http_1, waits),
+            Err(refusal) => {
+                let mut response = refused_unread(&refusal, body, http_1, waits);
+                if self.is_misdirected(&head) {
+                    response.headers_mut().insert(cluster_pin::MISMATCH, HeaderValue::from_static("1"));
+                }
+                return response;
+            }
         };
         let (Some(method), Some(caller)) = (method, caller) else {
             if !waits {

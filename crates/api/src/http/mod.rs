@@ -10,6 +10,7 @@ mod announced;
 mod body;
 mod calls;
 pub mod client;
+mod cluster_pin;
 mod envelope;
 mod moment;
 pub mod operations;

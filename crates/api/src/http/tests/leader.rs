@@ -1,4 +1,4 @@
-//! `semel-no-forward`: the leader's own answer, or its name.
+//! The headers that restrict which node may answer: `semel-no-forward` and `semel-expect-cluster`.
 
 use semel_core::{json::Json, refusal::Leader};
 use semel_proto::wire::{self, item::Command, item_answer::Answer};
@@ -90,4 +90,29 @@ async fn a_session_is_told_when_its_leader_leads_no_more() {
     assert_eq!((refused.code.as_str(), refused.leader.unwrap().id), ("unavailable", 2));
     let status = server.records.clone().session(marked(tokio_stream::empty())).await.unwrap_err();
     assert_eq!(named(&status).0.as_deref(), Some("2"));
+}
+
+#[tokio::test]
+async fn no_call_for_another_cluster_reaches_the_service() {
+    fn pinned<T>(message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert("semel-expect-cluster", "another".parse().unwrap());
+        request
+    }
+    let server = Server::start().await;
+    for (verb, path) in crate::http::client::routes().map(|(_, verb, path)| (verb, path)).chain([("POST", "/v1/calls")])
+    {
+        let reply = server.send(verb, path, &[("semel-expect-cluster", "another")], "").await;
+        assert_eq!(reply.code(), "unavailable", "{path}");
+        assert_eq!(reply.field("semel-cluster-mismatch"), "1", "{path}");
+    }
+    let mut records = server.records.clone();
+    for status in [
+        records.claim(pinned(wire::ClaimRequest::default())).await.unwrap_err(),
+        records.batch(pinned(wire::BatchRequest::default())).await.unwrap_err(),
+        records.session(pinned(tokio_stream::empty())).await.unwrap_err(),
+    ] {
+        assert_eq!(named(&status), (None, None));
+    }
+    assert!(server.calls.asked().is_empty());
 }
