@@ -69,7 +69,7 @@ fn inspect_segment(
                 let behind = tape.behind(at, header.salt)?;
                 let what = match (behind.durable_upto > at || end.is_some(), behind.salted) {
                     (true, _) => "DAMAGED: synced frames follow or the segment is sealed",
-                    (false, true) => "torn tail: not acknowledged",
+                    (false, true) => "torn tail: no later frame shows that it was synced",
                     (false, false) => "end",
                 };
                 line(format!("  {at:>10}  no frame ({no:?}); {what}; {} valid frames follow", behind.frames));

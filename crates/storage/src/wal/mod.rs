@@ -11,8 +11,8 @@
 //! - W2 Calls take effect and are acknowledged in the order in which they were made.
 //! - W3 After a crash the log is a prefix of what was written, and the prefix holds all that was acknowledged.
 //! - W4 A failed write or sync is final. The log answers every later call with that error; nothing is tried again.
-//! - W5 Damage to what was acknowledged is never taken for a torn tail. The one gap: the last batch before a crash that
-//!   came within 10 ms, where a flipped bit looks like a tear. It's reported, and peers who remember more decide.
+//! - W5 Damage before the last batch is never taken for a torn tail. In an unsealed last batch the two look the same, so
+//!   the cut is recorded durably before it is made, and the other members decide whether anything is missing.
 //! - W6 The newest vote, purge and peer marks are repeated at the head of each segment, so that older ones can go.
 //! - W7 A frame of an earlier life of a recycled file never counts: its salt differs.
 //!
@@ -20,6 +20,8 @@
 //! (segments ahead of use), `tape` and `recovery` (opening), `read`, `scrub`, `inspect`; of a stopped node's log `verify`
 //! and `view`, which leave it as it lies.
 
+#[doc(hidden)]
+pub mod cut;
 mod error;
 mod frame;
 mod handle;
@@ -140,8 +142,7 @@ impl Options {
     }
 }
 
-/// What was cut behind the last frame when a log was opened. Nothing of it was acknowledged, as far as the log can know
-/// (see W5).
+/// What was cut behind the last frame when a log was opened. It may have been acknowledged (see W5).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment.

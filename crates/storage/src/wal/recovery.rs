@@ -15,7 +15,7 @@ use semel_core::{
 };
 
 use super::{
-    Purged, TornTail,
+    Purged, TornTail, cut,
     error::{Damage, Flaw, WalError},
     frame::{Frame, HEAD_BYTES, Kind, NoFrame, PeerMark, frame_bytes},
     map::Map,
@@ -405,10 +405,22 @@ fn cut_torn_tail(
     for (_, name) in &copies[..excess] {
         disk.remove(&dir.join(name))?;
     }
+    if !is_only_a_seal(segment, at)? {
+        cut::record(disk, dir)?;
+    }
     disk.sync_dir(dir)?;
     segment.file.zero_fill(at, segment.bytes())?;
     let file = segment.file.path().to_owned();
     Ok(Some(TornTail { file, offset: at, bytes: end - at, frames: behind.frames, copy }))
+}
+
+/// Whether the tail at `at` is a seal with one flipped bit and nothing after it. A seal acknowledges nothing.
+fn is_only_a_seal(segment: &Segment, at: u64) -> Result<bool, DiskError> {
+    let (mut seal, salt, end) = (Vec::new(), segment.header.salt, at + HEAD_BYTES as u64);
+    Frame { kind: Kind::Seal, index: 0, term: 0, durable_upto: at, payload: &[] }.encode(salt, &mut seal);
+    let mut tape = Tape::new(&*segment.file, segment.bytes());
+    let flipped: u32 = tape.view(at, HEAD_BYTES)?.iter().zip(&seal).map(|(is, was)| (is ^ was).count_ones()).sum();
+    Ok(flipped == 1 && !is_torn(segment, end, &tape.behind(end, salt)?))
 }
 
 fn copy_number(name: &str) -> Option<u64> {

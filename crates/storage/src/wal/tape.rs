@@ -22,7 +22,7 @@ pub(super) struct Behind {
     pub(super) durable_upto: u64,
     /// Valid frames there.
     pub(super) frames: u64,
-    /// Something carries this life's salt where a frame's salt would be.
+    /// Something carries this life's salt where a frame's salt would be, or did before it was damaged.
     pub(super) salted: bool,
     /// One behind the last byte that isn't zero, 0 where all are.
     pub(super) data_end: u64,
@@ -77,9 +77,23 @@ impl<'f> Tape<'f> {
         Ok(decode(self.view(offset, whole as usize)?, salt))
     }
 
+    /// Whether the bytes at `offset` are a frame with a damaged salt. In a recycled file, only the checksum tells such
+    /// a frame from an old one.
+    fn has_damaged_salt(&mut self, offset: u64, salt: u32) -> Result<bool, DiskError> {
+        let Some(head) = self.view(offset, HEAD_BYTES)?.get(..HEAD_BYTES) else { return Ok(false) };
+        let found = u32_at(head, SALT_AT);
+        let Some(whole) = announced_bytes(head, found).ok().filter(|_| found != salt) else { return Ok(false) };
+        let Some(frame) = self.view(offset, whole as usize)?.get(..whole as usize) else { return Ok(false) };
+        let mut crc = crc32fast::Hasher::new();
+        for part in [&frame[4..SALT_AT], &salt.to_le_bytes(), &frame[HEAD_BYTES..]] {
+            crc.update(part);
+        }
+        Ok(crc.finalize() == u32_at(frame, 0))
+    }
+
     /// Looks at every place behind the hole at `hole` where a frame could begin.
     pub(super) fn behind(&mut self, hole: u64, salt: u32) -> Result<Behind, DiskError> {
-        let mut behind = Behind::default();
+        let mut behind = Behind { salted: self.has_damaged_salt(hole, salt)?, ..Behind::default() };
         let mut at = hole;
         while at < self.limit {
             // A stretch that is looked through for the salt before any frame is tried.

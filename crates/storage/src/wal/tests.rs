@@ -1,6 +1,7 @@
 //! The log against a disk that fails on demand. `Rig` drives it without threads: what is told, and when, is exact.
 
 mod basics;
+mod cuts;
 mod faults;
 mod flips;
 mod format;
