@@ -31,3 +31,16 @@ def test_a_snapshot_waits_for_entries_that_are_applied_but_not_synced(cluster):
     leader.stall.unlink()
     assert snapshot.wait(WAIT_S) == 0
     assert leader.metric("semel_snapshot_position") > fence
+
+
+def test_a_transfer_waits_for_a_member_that_is_behind(cluster):
+    leader, heir, _ = cluster.form()
+    heir.stall.touch()
+    leader.complete("before")
+    transfer = leader.spawn("transfer", heir.id)
+    until(lambda: heir.metric("semel_wal_stall_seconds") >= 4)
+    leader.complete("during")
+    heir.stall.unlink()
+    assert transfer.wait(WAIT_S) == 0
+    # A handover that is declined stops the cluster until the next election. The catching up may race with one.
+    assert heir.log.read_text().count("could not take over leadership") <= 1

@@ -37,6 +37,7 @@ impl Handover {
                 return Ok(!led_before);
             }
             if role.leading.is_some() {
+                self.wait_until_caught_up(to, until).await?;
                 // It is asked anew now and then: it declines while its log is behind.
                 let asked = self.forward.raft.trigger().transfer_leader(to).await;
                 asked.map_err(|_| unavailable("the node is stopping"))?;
@@ -57,6 +58,24 @@ impl Handover {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Waits until a member has the log as it is now, or this node no longer leads. A handover stops all commands, and
+    /// one that the member declines costs an election, which restarts its catching up.
+    async fn wait_until_caught_up(&self, node: NodeId, until: Instant) -> Result<(), Refusal> {
+        let last = self.forward.raft.metrics().borrow_watched().last_log_index;
+        let waiting = self.forward.raft.wait(Some(until.saturating_duration_since(Instant::now())));
+        let caught_up = waiting.metrics(
+            |metrics| {
+                let matched = metrics.replication.as_ref().and_then(|all| all.get(&node));
+                matched.is_none_or(|matched| matched.map(|id| id.index) >= last)
+            },
+            "the next leader to catch up",
+        );
+        caught_up
+            .await
+            .map(drop)
+            .map_err(|_| unavailable("timed out waiting for the member to catch up with the leader"))
     }
 
     /// As [`Self::transfer`], but only to a member that responds: no commands are accepted during a handover.
