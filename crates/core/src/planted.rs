@@ -69,6 +69,7 @@ bugs! {
     SnapshotWithoutRecount = "snapshot_without_recount": "An installed snapshot leaves out the counters.";
     SnapshotWithoutDeadlines = "snapshot_without_deadlines": "An installed snapshot leaves out the deadline index.";
     OldDiskVotes = "old_disk_votes": "A node that starts again votes at once, whatever others remember of it.";
+    CutTailDenied = "cut_tail_denied": "A node that has cut a damaged end off its log votes as if it had never held it.";
     ApplyReadsClock = "apply_reads_clock": "What is applied depends on the clock of the node that applies it.";
     AppliedTwice = "applied_twice": "After a restart the last applied entry is applied again.";
     QuotaCountedTwice = "quota_counted_twice": "A state that is opened after a restart counts its records again.";

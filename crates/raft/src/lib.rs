@@ -455,6 +455,10 @@ impl Consensus {
     fn running(&self) -> Result<Arc<Running>, Refusal> {
         self.shared.running.load_full().ok_or_else(|| match self.shared.state() {
             NodeState::Unvouched if !self.diverged_members().is_empty() => running::proposals::diverged(),
+            NodeState::Unvouched if !self.shared.standing.lock().awaited.is_empty() => {
+                let detail = cluster::cut::waiting_for(&self.shared.standing.lock().awaited);
+                Refusal { detail: detail.into(), ..unavailable("") }
+            }
             NodeState::Unvouched if self.shared.rejoin == Rejoin::AllVoters => unavailable(
                 "this node has restarted and is waiting for all voters to confirm its log (raft.wait_for_all_members)",
             ),

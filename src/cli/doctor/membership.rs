@@ -23,6 +23,12 @@ const REGAIN_QUORUM: &str = "Start the stopped nodes; check peer ports, certific
     surviving one, then `semel restore`.";
 const START_ALL: &str = "Start every voter; the log names the missing ones. If one has lost its disk, start the others \
     once with raft.wait_for_all_members = false, and run `semel cluster replace` for it.";
+const CONFIRM_CUT: &str = "Start every voter: a node's last write is damaged, and a stopped voter may have the only \
+    copy. If that voter is lost for good, run `semel backup --from-data-dir` on a surviving disk, then `semel restore`.";
+
+fn has_cut_its_log(node: &Probe) -> bool {
+    node.ready.as_ref().is_err_and(|why| why.contains("last write is damaged"))
+}
 
 fn waits_for_all(node: &Probe) -> bool {
     node.ready.as_ref().is_err_and(|why| why.contains("raft.wait_for_all_members"))
@@ -68,7 +74,13 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
         let up = voters.iter().filter(|one| survey.node(&member(one, "id")).is_some_and(|node| node.responds)).count();
         let count =
             if total == 0 { String::new() } else { format!(": {up} of {total} voters respond, {needed} needed") };
-        let advice = if survey.nodes.iter().any(waits_for_all) { START_ALL } else { REGAIN_QUORUM };
+        let advice = if survey.nodes.iter().any(has_cut_its_log) {
+            CONFIRM_CUT
+        } else if survey.nodes.iter().any(waits_for_all) {
+            START_ALL
+        } else {
+            REGAIN_QUORUM
+        };
         return Finding::new(Critical, format!("no node that responds can accept a claim{count}"), advice);
     }
     if total == 0 {

@@ -1,5 +1,6 @@
 """Wrong names, wildcards and new addresses."""
 
+import shutil
 import time
 
 import pytest
@@ -76,14 +77,15 @@ def test_a_follower_at_another_ip_is_unreachable_until_set_address(cluster):
 def test_all_nodes_are_renumbered_without_a_quorum(cluster):
     nodes = cluster.form("--admin-token-file=admin.token")
     disks = [node.status()["disk_id"] for node in nodes]
-    nodes[2].stop()
     for node in nodes:
         node.kill()
+    # As if the store had never been flushed. The token is then only in the log.
+    shutil.rmtree(nodes[0].data / "store")
     for node in nodes:
         node.ip = f"127.0.0.{20 + node.id}"
         node.launch()
     until(lambda: all(node.status() for node in nodes))
-    nodes[2].run("set-address", *(node.member for node in nodes), token="@admin.token")
+    nodes[0].run("set-address", *(node.member for node in nodes), token="@admin.token")
     for node in nodes:
         node.kill()
     for node in nodes:

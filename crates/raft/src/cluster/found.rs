@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use semel_storage::{store::records::Records, wal::Identity};
+use semel_core::planted;
+use semel_storage::{
+    store::records::Records,
+    wal::{Identity, cut},
+};
 
 use crate::{
     base::{blocking::blocking, codec::message::Promise, error::StartError},
@@ -57,6 +61,10 @@ impl Options {
             tracing::warn!("the log ends before the last recorded commit; acknowledged writes may be missing");
             peers.history.clear();
         }
+        if unvouched.has_cut {
+            // There is no other copy to wait for.
+            self.clear_cut().await?;
+        }
         let running = Arc::new(Running::begin(self, identity, opened, peers).await?);
         Ok(Found { records, promise, running: Some(running), unvouched: None })
     }
@@ -74,7 +82,8 @@ impl Options {
         let (wal, opened) = blocking(open).await?;
         let inspect = async move {
             let opened = opened?;
-            let (unvouched, position_bound) = opened.unvouched(identity, promise).await?;
+            let has_cut = cut::is_recorded(&*self.disk, &self.wal_dir())? && !planted!(CutTailDenied);
+            let (unvouched, position_bound) = opened.unvouched(identity, promise, has_cut).await?;
             peers.history.set_position_bound(position_bound);
             Ok((opened, unvouched))
         };

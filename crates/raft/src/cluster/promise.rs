@@ -4,7 +4,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use semel_core::{
-    id::{ClusterId, DiskId, LineageId},
+    id::{ClusterId, DiskId, LineageId, NodeId},
     limits,
 };
 use semel_runtime::entropy;
@@ -35,6 +35,8 @@ pub(crate) struct Standing {
     pub claimed_by: Option<ClusterId>,
     /// It has a log, and waits until a quorum has vouched for it.
     pub unvouched: Option<Unvouched>,
+    /// The voters that it waits for because it has cut its log.
+    pub awaited: Vec<NodeId>,
     /// Old quarantines were cleared away, since this node takes part.
     pub is_tidy: bool,
 }

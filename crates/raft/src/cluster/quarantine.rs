@@ -153,6 +153,7 @@ impl Shared {
         }
         self.peers.roster.forget_all();
         self.peers.history.close();
+        self.peers.require_log(None);
         let mut standing = self.standing.lock();
         standing.promise = promise;
         standing.unvouched = None;

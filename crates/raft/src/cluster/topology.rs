@@ -89,6 +89,7 @@ fn quorum_problem(consensus: &Consensus, running: &Running) -> Option<String> {
             (round_trip.as_millis() * 5).next_multiple_of(100),
         ),
         _ if is_in_touch => return None,
+        _ if forward.peers.required_log().is_some() => super::cut::waiting_for(&[]),
         (None, _) => "a majority of the voters is not responding; check the nodes and their peer ports".to_owned(),
         _ if role.leading.is_some() => "a majority is not acknowledging the leader's heartbeats".to_owned(),
         (_, Some(leader)) => format!("the leader, node {leader}, is not responding"),

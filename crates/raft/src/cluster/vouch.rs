@@ -7,6 +7,8 @@
 //! - V2. Who remembers more than is here has seen acknowledgements that this disk has lost: the directory is put aside, and
 //!   the node heals under a new disk.
 //! - V3. No timer ends the waiting.
+//!
+//! A node that has cut its log needs more than a quorum: see [`cut`].
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,9 +30,9 @@ use crate::{
             message::{Acknowledged, End, Founder, Hello, NodeState, Promise},
         },
         error::StartError,
-        types::{Member, Payload, StoredMembership},
+        types::{LogId, Member, Payload, StoredMembership},
     },
-    cluster::shared::Shared,
+    cluster::{cut, shared::Shared},
     running::{Running, start::Opened, tasks::damaged},
     storage::restore,
     transport::peer::link::LinkError,
@@ -56,6 +58,8 @@ pub(crate) struct Unvouched {
     pub membership: StoredMembership,
     /// Whom this node's promise names: the others, where no log tells of any.
     pub named: Vec<Founder>,
+    /// Whether recovery has cut off a tail that may have been acknowledged.
+    pub has_cut: bool,
 }
 
 /// What another has said.
@@ -96,7 +100,7 @@ impl Unvouched {
     }
 
     /// The newest membership that is told of, here or by another of this cluster.
-    fn newest<'a>(&'a self, said: &'a BTreeMap<NodeId, Said>) -> &'a StoredMembership {
+    pub(super) fn newest<'a>(&'a self, said: &'a BTreeMap<NodeId, Said>) -> &'a StoredMembership {
         let told = said.values().filter(|said| said.cluster_id == self.identity.cluster_id);
         let told = told.map(|said| &said.hello.membership);
         told.chain([&self.membership]).max_by_key(|membership| *membership.log_id()).unwrap_or(&self.membership)
@@ -180,6 +184,7 @@ impl Opened {
         &self,
         identity: Identity,
         promise: Option<&Promise>,
+        has_cut: bool,
     ) -> Result<(Unvouched, Position), StartError> {
         let mark = self.state.records.mark();
         let kept = |error| StartError::Kept(std::io::Error::other(error));
@@ -222,7 +227,7 @@ impl Opened {
         let reached = newest.and_then(|meta| meta.last_log_id).max(applied);
         let own = Acknowledged { vote: self.log.vote(), log: self.log.highest_held().max(reached) };
         let named = promise.filter(|promise| promise.cluster_id == identity.cluster_id).map(Promise::named);
-        Ok((Unvouched { identity, own, membership, named: named.unwrap_or_default() }, Position(position)))
+        Ok((Unvouched { identity, own, membership, named: named.unwrap_or_default(), has_cut }, Position(position)))
     }
 }
 
@@ -269,12 +274,15 @@ impl Shared {
 
     /// Starts the consensus core over what was vouched for. The core reads the log as it starts: where it finds damage, the
     /// node heals instead.
-    async fn take_part_again(&self, unvouched: Unvouched, opened: Opened) {
+    async fn take_part_again(self: &Arc<Self>, unvouched: Unvouched, opened: Opened) {
         let wal = opened.wal.clone();
         let error = match Running::begin(&self.options, unvouched.identity, opened, &self.peers).await {
             Ok(running) => {
                 self.running.store(Some(Arc::new(running)));
                 self.standing.lock().unvouched = None;
+                if unvouched.has_cut {
+                    self.tasks.lock().push(tokio::spawn(cut::catch_up(Arc::downgrade(self), unvouched)));
+                }
                 return;
             }
             Err(error) => error,
@@ -292,7 +300,11 @@ impl Shared {
     async fn vouched(&self, opened: &Opened) {
         let mut said = BTreeMap::new();
         let mut say = Instant::now() + Duration::from_millis(limits::HELLO_FRESH_MS);
+        let mut unapplied_commit = self.peers.history.last();
+        // A candidate waits this long for a vote.
+        let old_elections_end = Instant::now() + self.options.times.election_max;
         loop {
+            let old_elections_are_over = Instant::now() >= old_elections_end;
             let Some(unvouched) = self.standing.lock().unvouched.clone() else { return };
             self.ask_all(&unvouched, &mut said).await;
             let is_ours = |said: &Said| said.cluster_id == unvouched.identity.cluster_id;
@@ -311,9 +323,28 @@ impl Shared {
                     verdict = Verdict::Wait;
                 }
             }
+            let mut awaited = Vec::new();
+            match unvouched.has_cut.then(|| cut::bound(&unvouched, &said, old_elections_are_over)) {
+                Some(Ok(bound)) if verdict == Verdict::Vouched => {
+                    if cut::adopt_vote(opened.log.clone(), bound.vote).await.is_err() {
+                        // The log has already ended the process, or was closed.
+                        return;
+                    }
+                    self.peers.require_log(bound.log);
+                }
+                Some(Err(missing)) if matches!(verdict, Verdict::Vouched | Verdict::Wait) => {
+                    (verdict, awaited) = (Verdict::Wait, missing);
+                }
+                _ => {}
+            }
+            self.standing.lock().awaited.clone_from(&awaited);
             if verdict != Verdict::Wait {
                 *self.verdict.lock() = Some((verdict, unvouched));
                 return;
+            }
+            // Only `set-address` may end this wait, and its token may be in entries that the store has not flushed.
+            if let Some(committed) = unapplied_commit.take() {
+                self.apply_while_waiting(opened, committed).await;
             }
             if Instant::now() >= say {
                 say = Instant::now() + Duration::from_millis(limits::VOUCH_SAY_MS);
@@ -322,13 +353,26 @@ impl Shared {
                     Rejoin::Quorum => "a quorum",
                     Rejoin::AllVoters => "all voters (raft.wait_for_all_members)",
                 };
-                tracing::warn!(last, ?missing, "restarted; waiting for {whom} to confirm this node's log");
+                if awaited.is_empty() {
+                    tracing::warn!(last, ?missing, "restarted; waiting for {whom} to confirm this node's log");
+                } else {
+                    tracing::warn!(last, "{}", cut::waiting_for(&awaited));
+                }
             }
             tokio::time::sleep(Duration::from_millis(limits::VOUCH_MS)).await;
         }
     }
 
-    async fn ask_all(&self, unvouched: &Unvouched, said: &mut BTreeMap<NodeId, Said>) {
+    async fn apply_while_waiting(&self, opened: &Opened, committed: LogId) {
+        // `semel cluster replace` empties the store under this lock.
+        let _alone = self.forming.lock().await;
+        let is_waiting = self.standing.lock().unvouched.is_some();
+        if is_waiting && let Err(error) = opened.state.apply_committed(committed).await {
+            tracing::warn!(%error, "could not apply the log; this node may not know the newest tokens");
+        }
+    }
+
+    pub(super) async fn ask_all(&self, unvouched: &Unvouched, said: &mut BTreeMap<NodeId, Said>) {
         let newest = unvouched.newest(said);
         let members: Vec<_> = match newest.log_id() {
             Some(_) => newest.membership().nodes().map(|(id, m)| (*id, m.clone())).collect(),
@@ -366,6 +410,7 @@ impl Shared {
             own: Acknowledged::default(),
             membership: StoredMembership::default(),
             named: promise.named(),
+            has_cut: false,
         };
         let said = self.ask_members(identity, unvouched.named.iter().map(named_member).collect()).await;
         match unvouched.judge_by_promise(&said) {

@@ -18,8 +18,8 @@ use crate::{
         codec::{
             LogCodecError,
             message::{
-                Append, AskPromise, AskVote, Asked, Change, End, Envelope, Hello, PEER_VERSION, Reached, Told,
-                decode_append, decode_ask_vote, decode_propose, decode_transfer, encode_append_answer,
+                Append, AskPromise, AskVote, Asked, Change, End, Envelope, Hello, NodeState, PEER_VERSION, Reached,
+                Told, decode_append, decode_ask_vote, decode_propose, decode_transfer, encode_append_answer,
                 encode_bare_vote, encode_vote_answer,
             },
         },
@@ -264,7 +264,14 @@ impl Peer for Door {
         let asked = envelope(certified, &asking)?;
         self.0.judge_receiver(&asked)?;
         let theirs = Hello::decode(&asking.body).map_err(|error| unreadable(&error))?;
-        let (cluster_id, from, ours) = self.0.hello(asked.from.node_id);
+        let (cluster_id, from, mut ours) = self.0.hello(asked.from.node_id);
+        if theirs.state == NodeState::Unvouched
+            && let Some(running) = &*self.0.running.load()
+        {
+            // A leader sends entries before it has synced them, so the restarted node may have acknowledged those too.
+            // That node keeps no record of this answer.
+            ours.last_log = ours.last_log.max(running.log.last());
+        }
         self.0.heard(&asked, theirs);
         Ok(Response::new(frame(spoken(&asked), cluster_id, from, asked.from, ours.encode())))
     }

@@ -15,7 +15,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
 use parking_lot::Mutex;
-use semel_core::{id::Time, planted, records::codec::packed::Entry};
+use semel_core::{id::Time, limits, planted, records::codec::packed::Entry};
 use semel_runtime::{
     fatal,
     metrics::{Metrics, gauge_value},
@@ -167,6 +167,37 @@ impl StateMachine {
         }
     }
 
+    /// Applies the log up to an entry that is known to be committed, before the core runs. Nothing flushes the store
+    /// yet, so this stops once the store's memory is full.
+    pub(crate) async fn apply_committed(&self, committed: LogId) -> io::Result<()> {
+        // A commit may be ahead of this disk. An earlier entry of the same leader is committed too, with all before it.
+        let end = 1 + committed.index.min(self.log.last().map_or(0, |id| id.index));
+        let last = self.log.read(end - 1..end, 0).await?.pop();
+        if last.is_none_or(|last| last.log_id.leader_id != committed.leader_id) {
+            return Ok(());
+        }
+        let mut membership = self.applied_membership();
+        while self.records.has_room() {
+            let next = self.progress.applied().map_or(0, |index| index + 1);
+            let entries = self.log.read(next..end, limits::LOG_READ_BYTES_MAX).await?;
+            if entries.first().is_none_or(|first| first.log_id.index != next) {
+                break;
+            }
+            for entry in entries {
+                self.apply_entry(&entry, &mut membership);
+                self.progress.set_applied(entry.log_id.index);
+                tokio::task::consume_budget().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// The encoded membership as of the last applied entry.
+    fn applied_membership(&self) -> Bytes {
+        let membership = self.records.mark().membership;
+        if membership.is_empty() { codec::encode_stored_membership(&StoredMembership::default()) } else { membership }
+    }
+
     /// The newest verified snapshot.
     pub(crate) fn newest_snapshot(&self) -> io::Result<Option<CoreSnapshot>> {
         let newest = self.snapshots.newest_verified().map_err(io::Error::other)?;
@@ -297,10 +328,7 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut membership = self.records.mark().membership;
-        if membership.is_empty() {
-            membership = codec::encode_stored_membership(&StoredMembership::default());
-        }
+        let mut membership = self.applied_membership();
         let mut ahead = VecDeque::new();
         while let Some((mut entry, responder)) = entries.try_next().await? {
             if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.is_deferred()) {

@@ -60,6 +60,8 @@ pub(crate) struct Peers {
     pub static_tokens: Mutex<Option<StaticTokens>>,
     /// The log that a candidate needs for this node's vote, and until when.
     preferred: Mutex<Option<(LogId, Instant)>>,
+    /// The same without a time limit, while this node may lack entries that it has acknowledged.
+    required: Mutex<Option<LogId>>,
     pub awaiting: Awaiting,
     /// The highest feature level that this node understands.
     pub understands: AtomicU32,
@@ -81,6 +83,7 @@ impl Peers {
             candidacy: Mutex::default(),
             static_tokens: Mutex::default(),
             preferred: Mutex::default(),
+            required: Mutex::default(),
             awaiting: Awaiting::default(),
             understands,
             damage: Mutex::default(),
@@ -102,11 +105,20 @@ impl Peers {
         *self.preferred.lock() = last.map(|last| (last, Instant::now() + PREFERENCE_TTL));
     }
 
+    /// Supports only candidates with this log, until it is called again.
+    pub(crate) fn require_log(&self, last: Option<LogId>) {
+        *self.required.lock() = last;
+    }
+
+    pub(crate) fn required_log(&self) -> Option<LogId> {
+        *self.required.lock()
+    }
+
     /// Whether a candidate with this log has every commit that this node has heard of. One that doesn't could win only
     /// with the vote of a rolled-back disk.
     pub(crate) fn may_lead(&self, last: Option<LogId>) -> bool {
         let preferred = self.preferred.lock().filter(|(_, until)| Instant::now() < *until).map(|(id, _)| id);
-        last >= self.history.newest_known().max(preferred)
+        last >= self.history.newest_known().max(preferred).max(self.required_log())
     }
 
     /// What this node keeps is damaged: it must not go on with it.

@@ -25,7 +25,7 @@ fn unvouched() -> Unvouched {
     let (lineage_id, cluster_id) = (LineageId([7; 16]), ClusterId([8; 16]));
     let identity = Identity { lineage_id, cluster_id, node_id: 1, disk_id: DiskId([1; 16]) };
     let own = Acknowledged { vote: Some(vote(4)), log: Some(id(4, 90)) };
-    Unvouched { identity, own, membership: membership(5, 1), named: named() }
+    Unvouched { identity, own, membership: membership(5, 1), named: named(), has_cut: false }
 }
 
 fn named() -> Vec<Founder> {
@@ -190,4 +190,46 @@ async fn a_member_whose_answer_was_lost_is_asked_again_and_one_that_is_down_is_n
     assert!(is_heard_after(limits::VOUCH_TRIES_MAX - 1, &lost).await);
     assert!(!is_heard_after(limits::VOUCH_TRIES_MAX, &lost).await);
     assert!(!is_heard_after(1, &down).await);
+}
+
+/// Tries every state of the other voters in clusters of two to five. Node 1 has lost entry 91 of term 5, or its vote.
+#[test]
+fn the_bound_after_a_cut_covers_whatever_a_quorum_has_acknowledged() {
+    for size in 2..=5_u8 {
+        let member = |node: u8| (node.into(), Member { disk_id: DiskId([node; 16]), ..Member::default() });
+        let nodes: BTreeMap<NodeId, _> = (1..=size).map(member).collect();
+        let members = Membership::new(vec![nodes.keys().copied().collect()], nodes).unwrap();
+        let node = Unvouched { membership: StoredMembership::new(Some(id(1, 6)), members), ..unvouched() };
+        for case in 0..1_u32 << (3 * (size - 1)) {
+            let flag = |node: u8, flag: u8| (case >> (3 * (node - 2) + flag)) & 1 == 1;
+            let (holds, is_up, is_running) = (|node| flag(node, 0), |node| flag(node, 1), |node| flag(node, 2));
+            let answer = |node: u8| {
+                let (mut said, has) = (said(node, None), if holds(node) { known(5, 91) } else { known(4, 90) });
+                Acknowledged { vote: said.hello.vote, log: said.hello.last_log } = has.unwrap();
+                said.hello.state = if is_running(node) { NodeState::Taking } else { NodeState::Unvouched };
+                said.hello.leader = (2..=size).find(|other| holds(*other) == holds(node)).map(NodeId::from);
+                (NodeId::from(node), said)
+            };
+            let said: BTreeMap<_, _> = (2..=size).filter(|node| is_up(*node)).map(answer).collect();
+            let had_quorum = 1 + (2..=size).filter(|node| holds(*node)).count() > usize::from(size / 2);
+            let serving = (2..=size).take_while(|node| holds(*node) && is_up(*node) && is_running(*node)).count();
+            match cut::bound(&node, &said, true) {
+                Ok(bound) => assert!(!had_quorum || Some(bound) == known(5, 91), "{size} nodes, case {case:o}"),
+                Err(_) => {
+                    assert!(!(2..=size).all(is_up) && serving * 2 < usize::from(size), "{size} nodes, case {case:o}")
+                }
+            }
+            assert_eq!(cut::bound(&node, &said, false).is_ok(), (2..=size).all(is_up));
+        }
+    }
+}
+
+#[test]
+fn after_a_cut_an_empty_disk_is_an_answer_and_another_cluster_is_not() {
+    let bound = |cluster_id| {
+        let said = BTreeMap::from([(2, said(2, None)), (3, Said { cluster_id, ..said(0, None) })]);
+        cut::bound(&unvouched(), &said, true)
+    };
+    assert!(bound(ClusterId::default()).is_ok());
+    assert_eq!(bound(ClusterId([9; 16])), Err(vec![3]));
 }
