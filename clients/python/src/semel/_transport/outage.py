@@ -59,6 +59,10 @@ class Outage:
         is_silent = self._answered_at < sent_at < time.monotonic() - SILENT_AFTER_S
         return is_silent or (self._failures is not None and self._failures[1] > sent_at)
 
+    @property
+    def node_count(self) -> int:
+        return len(self._nodes)
+
     def ends_claim(self, failures: int) -> bool:
         return failures >= len(self._nodes) and self.is_down
 

@@ -11,7 +11,7 @@ import threading
 import time
 from typing import Any, Awaitable, Callable, Literal, Optional, TypeVar, Union
 
-from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError
+from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError, Unreachable
 from .bridge import resolved
 from .outage import Outage, is_failure
 
@@ -82,7 +82,7 @@ async def repeat(
     failure ends the call."""
     backoff = Backoff()
     doubt: Optional[SemelError] = None
-    redirects = failures = 0
+    redirects = failures = last_tries = 0
     while True:
         try:
             answer = await resolved(attempt())
@@ -105,6 +105,11 @@ async def repeat(
         is_down = outage is not None and outage.is_down
         is_over = (failures > 0 and not repeats) or (outage is not None and outage.ends_claim(failures))
         pause = 0.0 if is_probe and is_down and is_failure(error) else backoff.pause_s(error.retry_after_ms)
+        if is_over and repeats and not is_probe and outage is not None and isinstance(error, Unreachable):
+            # One dead node says nothing about the others, which may have elected a leader during the last pause.
+            last_tries += 1
+            if last_tries < outage.node_count:
+                is_over, pause, redirects = False, 0.0, 0
         # An attempt that has no time left could only blur what the last one learnt.
         goes_on = not is_over and time.monotonic() + pause + TRY_S_MIN < give_up
         # A probe's few tries are free: the outage may have emptied the budget.
