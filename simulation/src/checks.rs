@@ -1,7 +1,7 @@
 //! All checks over what a run left behind: invariants, witness, black box.
 
 use crate::{
-    history::{Name, Operation},
+    history::{Micros, Name, Operation},
     invariants::{self, Broken, Evidence, Names},
     report::Failure,
     story, wgl, witness,
@@ -28,12 +28,13 @@ pub fn check(evidence: &Evidence) -> Result<u64, Failure> {
 fn all(evidence: &Evidence) -> Result<u64, Broken> {
     invariants::check(evidence)?;
     let certified = witness::check(evidence, &Names::of(evidence)?)?;
-    // A restore loses what its backup did not hold: no order of the calls explains that, and none has to.
-    if !evidence.was_restored() {
-        let is_long = |name: &Name| name.operation == LONG;
-        let operations: Vec<Operation> = evidence.operations.clone();
-        wgl::check_all(&operations, is_long)?;
-    }
+    // A restore goes back to its backup, which no order of the calls explains. So the history ends at the first one.
+    let restore = evidence.steps.iter().find(|step| evidence.restores.contains_key(&step.position));
+    let is_before = |time: &Micros| restore.is_none_or(|step| *time < step.seen);
+    let sent = evidence.operations.iter().filter(|one| is_before(&one.invoked));
+    let operations: Vec<_> =
+        sent.map(|one| Operation { returned: one.returned.filter(is_before), ..one.clone() }).collect();
+    wgl::check_all(&operations, |name: &Name| name.operation == LONG)?;
     Ok(certified)
 }
 

@@ -185,19 +185,25 @@ impl Evidence {
             .flat_map(|step| step.commands.iter().map(move |(command, applied)| (&**command, applied, step)))
     }
 
-    /// Whether the log goes on after a restore somewhere: what the backup did not hold is lost on purpose.
-    pub fn was_restored(&self) -> bool {
-        !self.restores.is_empty() || self.commands().any(|(command, ..)| matches!(command, Command::Restored(_)))
+    /// Whether a restore has undone `position` by the time of the position `at`.
+    pub fn is_lost_at(&self, position: u64, at: u64) -> bool {
+        self.restores.range(..=at).any(|(first, backup)| (backup + 1..*first).contains(&position))
     }
 
     /// Whether what stands at this position was undone by a restore.
     pub fn is_lost(&self, position: u64) -> bool {
-        self.restores.iter().any(|(first, backup)| (backup + 1..*first).contains(&position))
+        self.is_lost_at(position, u64::MAX)
     }
 
-    /// Whether somebody has said of a restored cluster that it need not doubt: then a lost effect is on him.
-    pub fn doubt_was_ended(&self) -> bool {
-        self.commands().any(|(command, ..)| match command {
+    /// Whether a restore lies between two positions, and an operator has lifted its quarantine before the later one.
+    pub fn is_quarantine_lifted_between(&self, one: u64, other: u64) -> bool {
+        let (earlier, later) = (one.min(other), one.max(other));
+        let Some((&restored, _)) = self.restores.range(earlier..later).next() else { return false };
+        let mut since = self
+            .commands()
+            .filter(|(.., step)| step.position >= restored)
+            .filter(|(_, applied, _)| applied.index.0 < later);
+        since.any(|(command, ..)| match command {
             Command::DoubtEnded(_) => true,
             Command::Restored(restored) => restored.gap_end.is_some(),
             _ => false,

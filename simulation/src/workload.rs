@@ -85,9 +85,9 @@ impl Setting {
 
     /// How the provider treats the next request.
     fn manner(&self, rng: &mut SmallRng) -> Manner {
-        // The wait for an in-flight request is not guaranteed across a restore, or while every clock is wrong.
+        // The wait for an in-flight request is not guaranteed while every clock is wrong.
         let has_steps = self.options.has(FaultKind::ClockJump) || self.options.has(FaultKind::ClockStrobe);
-        let is_guaranteed = !self.options.has(FaultKind::Restore) && (!has_steps || self.options.keeps_right_clocks());
+        let is_guaranteed = !has_steps || self.options.keeps_right_clocks();
         if is_guaranteed && self.fires(FaultKind::RequestInFlight, rng) { Manner::InFlight } else { Manner::draw(rng) }
     }
 

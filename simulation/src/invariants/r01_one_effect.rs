@@ -51,7 +51,10 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             let was_false = moments
                 .iter()
                 .any(|moment| moment.kind != Kind::Settled && pair[0].fence <= moment.of && moment.seen < pair[0].at);
-            if !may_repeat && (!cleared || was_false) && !evidence.doubt_was_ended() {
+            if !may_repeat
+                && (!cleared || was_false)
+                && !evidence.is_quarantine_lifted_between(pair[0].fence, pair[1].fence)
+            {
                 let detail = format!(
                     "two effects, under fence {} at {} µs and under fence {} at {} µs, and nobody stated truly in \
                      between that none happened",
@@ -197,7 +200,23 @@ mod tests {
         made.evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
         assert!(checked(&made).is_err());
         made.run(Command::DoubtEnded(semel_core::records::data::DoubtEnded { actor: made::sealed("ops") }));
-        assert_eq!(checked(&made), Ok(()), "somebody knew better");
+        assert!(checked(&made).is_err(), "the quarantine ended only after the second grant");
+    }
+
+    #[test]
+    fn the_end_of_a_quarantine_excuses_only_the_effect_that_was_lost() {
+        let mut made = Made::new();
+        let name = made::name("a");
+        let dump = made.evidence().dumps.remove(0).2;
+        let lost = made.claim(made::claim(&name, 1, 1), &name).expect("it is new");
+        made.effect(&name, lost);
+        made.restore(&dump);
+        made.run(Command::DoubtEnded(semel_core::records::data::DoubtEnded { actor: made::sealed("ops") }));
+        let second = made.claim(made::claim(&name, 2, 1), &name).expect("the quarantine is over");
+        made.effect(&name, second);
+        assert_eq!(checked(&made), Ok(()));
+        made.effect(&name, second);
+        assert!(checked(&made).is_err());
     }
 
     #[test]

@@ -29,15 +29,13 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     in_final_states(evidence, names)
 }
 
-/// What was completed last is still there, unless its evidence is over or a restore came.
+/// What was completed last is still there, unless its evidence is over or a restore has lost it.
 fn in_final_states(evidence: &Evidence, names: &Names) -> Checked {
-    if evidence.was_restored() {
-        return Ok(());
-    }
     let mut completed = BTreeMap::new();
     for (command, applied, _) in evidence.commands() {
         if let Command::Owner(owner) = command
             && let OwnerAction::Complete(outcome) = &owner.action
+            && !evidence.is_lost(applied.index.0)
             && changed(applied).is_some_and(|left| left.version == Some(applied.index))
         {
             completed.insert(&owner.record, (applied.index.0, outcome.digest));

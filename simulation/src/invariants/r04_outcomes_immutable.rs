@@ -74,7 +74,8 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             None => true,
             Some(None) => {
                 let mut reports = waiting.get(&operation.name).into_iter().flatten().filter(|(at, _)| *at <= index);
-                evidence.was_restored()
+                // The success of an attempt that a restore has lost arrives with its claim.
+                fences.iter().any(|(name, fence)| **name == operation.name && evidence.is_lost_at(*fence, index))
                     || reports.any(|(_, one)| shown.not_stored || agrees_with_body(Some(&one.body), shown))
             }
         };

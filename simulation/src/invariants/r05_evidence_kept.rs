@@ -15,9 +15,6 @@ use crate::{
 };
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
-    if evidence.was_restored() {
-        return Ok(());
-    }
     // Of each record: until when, by the position at which it was promised.
     let mut promised: BTreeMap<&Name, BTreeMap<u64, u64>> = BTreeMap::new();
     for operation in evidence.answered() {
@@ -31,12 +28,18 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             *known = (*known).max(until);
         }
     }
-    let mut runs_again = BTreeMap::new();
+    let (mut runs_again, mut policies) = (BTreeMap::new(), Vec::new());
     for (command, applied, _) in evidence.commands() {
         if let Command::PolicySet(set) = command
             && applied.answer.is_ok()
         {
             note(set, &mut runs_again);
+            policies.push((applied.index.0, set));
+        }
+        if let Command::Restored(_) = command {
+            policies.retain(|(index, _)| !evidence.is_lost_at(*index, applied.index.0));
+            runs_again.clear();
+            policies.iter().for_each(|(_, set)| note(set, &mut runs_again));
         }
         let Command::Claim(claim) = command else { continue };
         let (Some(new), Some(name)) = (granted(applied), names.name(&claim.record)) else { continue };
@@ -45,7 +48,9 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             .filter_map(|level| runs_again.get(&(claim.record.tenant.clone(), level)).copied().flatten())
             .next_back()
             .unwrap_or(false);
-        let before = promised.get(name).and_then(|of| of.range(..new.fence.0).next_back());
+        let before = promised
+            .get(name)
+            .and_then(|of| of.range(..new.fence.0).rfind(|(index, _)| !evidence.is_lost_at(**index, new.fence.0)));
         if let Some((index, until)) = before
             && applied.now.0 < *until
             && !chosen

@@ -138,6 +138,8 @@ pub struct Slot {
     pub is_wounded: Cell<bool>,
     /// It has the disk of a time before, and may have lost what it acknowledged since.
     pub is_old: Cell<bool>,
+    /// A bit has flipped in its last write, which recovery may cut like a torn one.
+    pub has_damaged_tail: Cell<bool>,
     /// It belongs to the cluster, or is about to: what clients know of it.
     pub is_member: Cell<bool>,
     /// Whether it waits for all voters at its next start.
@@ -215,6 +217,7 @@ impl Slot {
             node: RefCell::default(),
             is_wounded: Cell::default(),
             is_old: Cell::default(),
+            has_damaged_tail: Cell::default(),
             is_member: Cell::default(),
             is_strict: Cell::default(),
             lives: Cell::default(),
@@ -241,6 +244,11 @@ impl Slot {
             path.iter().nth(2).and_then(|part| part.to_str()).is_some_and(|part| part.starts_with("quarantine-"))
         };
         !self.is_wounded.get() && self.disk.borrow().inner().paths().iter().any(is_aside)
+    }
+
+    /// Whether its disk says that the log may lack acknowledged entries.
+    pub fn remembers_cut(&self) -> bool {
+        self.disk.borrow().inner().contents(format!("/{}/wal/cut", name(self.id))).is_some()
     }
 
     /// What it has applied, while it runs.

@@ -3,7 +3,8 @@
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
-use rand::{Rng, rngs::SmallRng, seq::IteratorRandom};
+use futures_util::future::join_all;
+use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
 use semel_core::json::{Fields, Json};
 
 use super::{
@@ -21,6 +22,8 @@ const PAUSE_MS: u64 = 200;
 const OUTCOME_BYTES: usize = 6_000;
 /// Most outcomes that are asked for again.
 const SCANNED_MAX: usize = 50;
+/// How many of them are asked for one after another. Across regions, all in turn would take most of the liveness bound.
+const SCANNED_IN_TURN: usize = 10;
 /// How often one request is tried while faults happen: then its client gives up, and nobody knows.
 const TRIES: u32 = 40;
 
@@ -28,6 +31,7 @@ const TRIES: u32 = 40;
 pub type Acknowledged = Rc<RefCell<BTreeMap<String, String>>>;
 
 /// One client.
+#[derive(Clone)]
 pub struct Plain {
     /// Its way to the nodes.
     pub net: SimNet,
@@ -70,7 +74,16 @@ impl Plain {
     pub async fn scan(&mut self) -> u64 {
         let acknowledged = self.shelf.acknowledged.borrow().clone();
         let chosen = acknowledged.iter().choose_multiple(&mut self.rng, SCANNED_MAX);
-        for (key, outcome) in &chosen {
+        let scans = chosen.chunks(SCANNED_IN_TURN).map(|part| {
+            let mut client = Self { rng: SmallRng::from_rng(&mut self.rng), ..self.clone() };
+            async move { client.read_back(part).await }
+        });
+        join_all(scans).await;
+        chosen.len() as u64
+    }
+
+    async fn read_back(&mut self, outcomes: &[(&String, &String)]) {
+        for (key, outcome) in outcomes {
             let found = self.claim(key).await;
             let held = found
                 .as_ref()
@@ -81,7 +94,6 @@ impl Plain {
                 self.break_with(format!("the outcome of {key} was acknowledged, and is now: {found}"));
             }
         }
-        chosen.len() as u64
     }
 
     /// The outcome that was acknowledged, in base64.

@@ -1,4 +1,4 @@
-//! The last phase of a run with `old_disk`: disks are rolled back while every node that knows better is down.
+//! The last phase of a run with `old_disk` or `rotten_crash`: disks are rolled back while every node that knows better is down.
 //!
 //! That forks the log, so the other checks take their evidence before. What holds instead, for a key that was completed after
 //! the copy, once those witnesses are back:
@@ -6,6 +6,7 @@
 //! - The key is indeterminate, and new fences are above its fence. Every node reports the rollback, and the witnesses keep
 //!   their logs.
 //! - With `wait_for_all_members`, nothing is served before, and the key is replayed.
+//! - So it is if the writes were lost to a damaged tail, which the node can see.
 
 use std::{
     cell::RefCell,
@@ -27,7 +28,7 @@ use super::{
     net::SimNet,
     operator,
     restores::END_DOUBT,
-    trace,
+    trace, wounds,
 };
 use crate::fault::FaultKind;
 
@@ -48,8 +49,9 @@ struct Scenario<'r, 'a> {
 
 pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     let mut nodes: Vec<_> = run.faults.members.ids().map(|id| run.faults.slot(id)).collect();
+    let (has_old, has_rot) = (run.options.has(FaultKind::OldDisk), run.options.has(FaultKind::RottenCrash));
     // Undiscovered damage would take one more node away.
-    if !run.options.has(FaultKind::OldDisk) || nodes.len() < 3 || !run.faults.wounds.is_open() {
+    if !(has_old || has_rot) || nodes.len() < 3 || !run.faults.wounds.is_open() {
         return Ok(());
     }
     let mut rng = run.options.rng("rollback");
@@ -62,8 +64,11 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     // In a cluster of even size, the remaining nodes are no quorum that could rebuild them.
     let is_strict = rng.random_ratio(1, 3) && rolled_back.len() == 1;
     let (loses_power, reelects): (bool, bool) = (rng.random(), rng.random());
+    let is_torn = has_rot && rolled_back.len() == 1 && (!has_old || rng.random());
+    let is_strict = is_strict && !is_torn;
     trace::tell(|| {
-        format!("rollback of n{}: strict {is_strict}, power loss {loses_power}, election {reelects}", after[0].id)
+        let id = after[0].id;
+        format!("rollback of n{id}: strict {is_strict}, torn {is_torn}, power loss {loses_power}, election {reelects}")
     });
 
     let mut scenario = Scenario::new(run);
@@ -87,12 +92,30 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     };
     scenario.kill(before, if loses_power { Crash::LoseUnsynced } else { Crash::KeepUnsynced });
     for (slot, copy) in rolled_back.iter().zip(copies) {
+        if is_torn {
+            wounds::tear(&copy, slot);
+        }
         slot.engines.delete();
         slot.disk.replace(SimDisk::new(slot.id, copy));
     }
     nodes.iter().for_each(|slot| slot.is_strict.set(is_strict));
     scenario.start(after);
 
+    if is_torn {
+        // The second start finds a clean log, and only the record of the cut.
+        scenario.pass(SETTLE_MS)?;
+        scenario.kill(rolled_back, Crash::LoseUnsynced);
+        scenario.start(rolled_back);
+        scenario.pass(SETTLE_MS)?;
+        // The witnesses return just long enough to answer it.
+        scenario.start(witnesses);
+        scenario.pass(rng.random_range(0..SETTLE_MS / 3))?;
+        scenario.kill(witnesses, Crash::LoseUnsynced);
+        scenario.pass(SETTLE_MS)?;
+        scenario.start(witnesses);
+        let answer = text(&scenario.claim(&absent[0], LOST_KEY, 2)?, "answer");
+        return require(answer == "completed", &format!("a completed key is {answer} after a damaged tail was cut"));
+    }
     if is_strict {
         scenario.pass(SETTLE_MS)?;
         let waits = |slot: &Rc<Slot>| slot.status().is_none_or(|status| status.applied.is_none());

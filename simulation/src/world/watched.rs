@@ -57,6 +57,8 @@ pub struct Watched {
     ahead: BTreeMap<u64, u64>,
     /// A quorum's clocks were ahead at one time, and cluster time rightly followed.
     is_excused: bool,
+    /// The most that any clock was ahead, ms. Cluster time may then follow that far.
+    most_ahead_ms: u64,
 }
 
 impl Watched {
@@ -95,6 +97,10 @@ impl Watched {
         if is_old && status.applied.is_none() {
             return None;
         }
+        // Until it has the entries again, it must remember the cut and must not lead.
+        if slot.has_damaged_tail.get() && slot.remembers_cut() && status.role != RoleWord::Leader {
+            return None;
+        }
         self.lives.insert(slot.id, slot.lives.get());
         let held = *self.held.get(&(slot.id, status.disk_id?))?;
         let held = if is_old { held.before[1] } else { held.last };
@@ -107,6 +113,7 @@ impl Watched {
         let date = interpose::date_ms(now);
         for slot in slots.iter().filter(|slot| slot.clock.wall().0 > date + AHEAD_MS) {
             self.ahead.insert(slot.id, now);
+            self.most_ahead_ms = self.most_ahead_ms.max(slot.clock.wall().0.saturating_sub(date));
         }
         let ahead: BTreeSet<u64> =
             self.ahead.iter().filter(|(_, at)| *at + REMEMBERED_MS > now).map(|(id, _)| *id).collect();
@@ -114,7 +121,7 @@ impl Watched {
         let has_just_started = slots[0].lives.get() > 1 && now < slots[0].started_ms.get() + REMEMBERED_MS;
         self.is_excused |= ahead.len() > founders / 2 && (founders > 1 || has_just_started);
         let by = log.time().saturating_sub(date);
-        (by > LEEWAY_MS && !self.is_excused)
+        (by > LEEWAY_MS + if self.is_excused { self.most_ahead_ms } else { 0 })
             .then(|| format!("cluster time is {by} ms ahead, and only the clocks of {ahead:?} were of late"))
     }
 }

@@ -1,10 +1,7 @@
 //! Disks that lose or change what was durable. The model has a minority of such nodes: here one at a time, until it is
 //! healed.
 
-use std::{
-    path::{Path, PathBuf},
-    rc::Rc,
-};
+use std::{path::PathBuf, rc::Rc};
 
 use rand::{Rng, rngs::SmallRng, seq::IndexedRandom};
 use semel_raft::{MemberStanding, RoleWord, Status};
@@ -19,6 +16,8 @@ use crate::{fault::FaultKind, options::Options};
 
 /// How many bytes are looked at to find one that was written.
 const LOOKS: usize = 200;
+/// Bytes of a log frame before its payload.
+const FRAME_HEAD_BYTES: usize = 40;
 /// How long an operator waits before asking again, ms.
 const AGAIN_MS: u64 = 2_000;
 /// How old a disk's copy is at least, ms.
@@ -102,22 +101,18 @@ impl Wounds {
         // What was never written is read by nobody.
         let written = (0..LOOKS).map(|_| rng.random_range(0..bytes.len())).find(|at| bytes[*at] != 0);
         let Some(offset) = written else { return false };
-        // If the node dies before it writes again, its log can't tell this from a torn write. It then comes back without its
-        // last entries, like an old disk, and the rejoin check must catch that.
-        let last = proven_frames(disk.inner(), format!("/{}/wal", name(slot.id)).as_ref());
-        slot.is_old.set(last.is_some_and(|(segment, _, proven)| segment == path && offset >= proven));
         self.turn(slot, path, offset, bytes[offset], rng);
         true
     }
 
-    /// Turns over a bit of the segment that a dead node wrote last, in a frame with others behind it that prove it was synced: of
-    /// the very last one nothing on this disk can tell that it was ever whole. False where there is too little.
+    /// Flips a bit in a frame of the segment that a dead node wrote last, often in the last frame. False if there is none.
     pub fn rot(&mut self, slot: &Slot, rng: &mut SmallRng) -> bool {
         let disk = slot.disk.borrow().inner().clone();
-        let Some((path, frames, _)) = proven_frames(&disk, format!("/{}/wal", name(slot.id)).as_ref()) else {
+        let Some((path, frames, _)) = last_frames(&disk, slot) else {
             return false;
         };
-        let Some(offset) = frames.choose(rng).copied() else { return false };
+        let frame = if rng.random_ratio(1, 3) { frames.last() } else { frames.choose(rng) };
+        let Some(offset) = frame.map(|at| at + rng.random_range(0..FRAME_HEAD_BYTES)) else { return false };
         let Some(was) = disk.contents(&path).and_then(|bytes| bytes.get(offset).copied()) else { return false };
         self.turn(slot, path, offset, was, rng);
         true
@@ -126,6 +121,8 @@ impl Wounds {
     fn turn(&mut self, slot: &Slot, path: PathBuf, offset: usize, was: u8, rng: &mut SmallRng) {
         let bit = rng.random_range(0..8);
         let disk = slot.disk.borrow();
+        let last = last_frames(&disk.inner().copy(), slot);
+        slot.has_damaged_tail.set(last.is_some_and(|(segment, _, proven)| segment == path && offset >= proven));
         disk.inner().flip_bit(&path, offset as u64, bit);
         disk.will_fail();
         slot.is_wounded.set(true);
@@ -174,9 +171,9 @@ impl Wounds {
             Wound::Byte { node, path, offset, is } => {
                 let contents = slot(slots, node).disk.borrow().inner().contents(&path);
                 let is_there = contents.is_some_and(|bytes| bytes.get(offset) == Some(&is));
-                if !is_there && is_healed(slots, node) {
+                if !is_there && !slot(slots, node).remembers_cut() && is_healed(slots, node) {
                     self.wound = None;
-                    slot(slots, node).is_old.set(false);
+                    slot(slots, node).has_damaged_tail.set(false);
                 }
                 None
             }
@@ -184,12 +181,21 @@ impl Wounds {
     }
 }
 
-/// The segment of a log that was written last, and where its frames begin of which later ones say that they were synced,
-/// and up to where they say so.
-fn proven_frames(disk: &FaultDisk, dir: &Path) -> Option<(PathBuf, Vec<usize>, usize)> {
+/// Appends the remains of a frame to a stopped node's log.
+pub fn tear(disk: &FaultDisk, slot: &Slot) {
+    let (path, frames, _) = last_frames(disk, slot).expect("a member has a log");
+    let (bytes, at) = (disk.contents(&path).expect("it was just read"), frames[frames.len() - 1]);
+    let mut head = bytes[at..at + FRAME_HEAD_BYTES].to_vec();
+    let payload = u32::from_le_bytes(head[4..8].try_into().expect("four bytes")) as usize;
+    head[0] ^= 0xff;
+    disk.overwrite(&path, (at + FRAME_HEAD_BYTES + payload).next_multiple_of(8) as u64, &head);
+}
+
+/// The segment that was written last, the offsets of its frames, and up to where later frames prove that it was synced.
+fn last_frames(disk: &FaultDisk, slot: &Slot) -> Option<(PathBuf, Vec<usize>, usize)> {
     // Of each segment its frames, and up to where they were synced. One that was made ready and not begun has none.
     let mut segments: Vec<(PathBuf, Vec<usize>, usize)> = Vec::new();
-    let looked = inspect(disk, dir, &|_, _| String::new(), &mut |line| {
+    let looked = inspect(disk, format!("/{}/wal", name(slot.id)).as_ref(), &|_, _| String::new(), &mut |line| {
         if let Some(name) = line.strip_prefix("segment ").and_then(|rest| rest.split(':').next()) {
             segments.push((name.into(), Vec::new(), 0));
         }
@@ -201,8 +207,7 @@ fn proven_frames(disk: &FaultDisk, dir: &Path) -> Option<(PathBuf, Vec<usize>, u
             *proven = synced.max(*proven);
         }
     });
-    let (path, mut frames, proven) = segments.into_iter().rfind(|(_, frames, _)| !frames.is_empty())?;
-    frames.retain(|at| *at < proven);
+    let (path, frames, proven) = segments.into_iter().rfind(|(_, frames, _)| !frames.is_empty())?;
     looked.ok().map(|()| (path, frames, proven))
 }
 
