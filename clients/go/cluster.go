@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,7 +32,26 @@ type clusterPin struct {
 
 	mu     sync.Mutex
 	pinned clusterIdentity
-	left   map[string]bool // one entry for each restore
+	left   []string // one entry for each restore
+}
+
+// expectation is the request header with which a node refuses a call whose answer check would reject.
+func (p *clusterPin) expectation() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	text := p.pinned.id
+	if p.followRestores && p.pinned.lineage != "" {
+		text += "; follow=" + p.pinned.lineage + "/" + strconv.FormatUint(p.pinned.epoch, 10)
+		if len(p.left) > 0 {
+			text += "; except=" + strings.Join(p.left, "; except=")
+		}
+	}
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r > '~' {
+			return '?'
+		}
+		return r
+	}, text)
 }
 
 // check accepts or rejects an answer. Only a success moves the pin: a node without a quorum may be of a retired cluster.
@@ -45,13 +65,13 @@ func (p *clusterPin) check(seen clusterIdentity, success bool) *Error {
 		if success && seen.epoch >= p.pinned.epoch {
 			p.pinned = seen
 		}
-	case p.left[seen.id], p.followRestores && related && seen.epoch < p.pinned.epoch:
+	case slices.Contains(p.left, seen.id), p.followRestores && related && seen.epoch < p.pinned.epoch:
 		const format = "cluster %q answered, but %q has replaced it; if it has taken over again, restart this process"
 		return unavailable(fmt.Errorf(format, seen.id, p.pinned.id))
 	case p.followRestores && related && seen.epoch > p.pinned.epoch:
 		if success {
 			p.logger.Warn("semel: following a restored cluster", "from", p.pinned.id, "to", seen.id)
-			p.left[p.pinned.id] = true
+			p.left = append(p.left, p.pinned.id)
 			p.pinned = seen
 		}
 	default:

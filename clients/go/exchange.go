@@ -25,6 +25,7 @@ var errNoAnswer = errors.New("timed out waiting for an answer")
 // A target is what calls must have in common to share a request.
 type target struct {
 	endpoint, token string
+	cluster         string
 	forward         bool
 }
 
@@ -32,6 +33,9 @@ func (t target) header(contentType string) http.Header {
 	header := http.Header{"Content-Type": {contentType}}
 	if !t.forward {
 		header["Semel-No-Forward"] = []string{"1"}
+	}
+	if t.cluster != "" {
+		header["Semel-Expect-Cluster"] = []string{t.cluster}
 	}
 	if t.token != "" {
 		header["Authorization"] = []string{t.token}

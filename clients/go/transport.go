@@ -56,7 +56,7 @@ func newTransport(config Config, settings *settings) (*transport, error) {
 	t.telemetry, t.answered = telemetry{settings, config.Logger}, make(chan struct{}, 1)
 	t.cluster = clusterPin{
 		followRestores: settings.followRestores.or(false), logger: config.Logger,
-		pinned: clusterIdentity{id: config.ClusterID}, left: map[string]bool{},
+		pinned: clusterIdentity{id: config.ClusterID},
 	}
 	if t.token, err = newTokenSource(config.Token); err != nil {
 		return nil, err
@@ -164,7 +164,7 @@ func (t *transport) send(ctx context.Context, timeout time.Duration, verb string
 	endpoint, forward := t.nodes.pick()
 	token := t.token.get(tokenReloadInterval)
 	result := t.sharing.send(ctx, &outgoing{
-		target: target{endpoint: endpoint, token: token, forward: forward},
+		target: target{endpoint: endpoint, token: token, cluster: t.cluster.expectation(), forward: forward},
 		verb:   verb, trace: t.telemetry.trace(ctx), request: request, body: body, deadline: time.Now().Add(timeout),
 	})
 	if result.err != nil {
@@ -188,7 +188,8 @@ func (t *transport) interpret(endpoint string, result reply, answer any) *Error 
 	status, body := result.status, result.body
 	if err := t.cluster.check(identityOf(result.header), status == http.StatusOK); err != nil {
 		// A retired node without a quorum is a failed endpoint like any other.
-		err.retryable = err.retryable || status == http.StatusServiceUnavailable
+		isDown := status == http.StatusServiceUnavailable && result.header.Get("Semel-Cluster-Mismatch") == ""
+		err.retryable = err.retryable || isDown
 		t.nodes.leave(endpoint, false)
 		return err
 	}

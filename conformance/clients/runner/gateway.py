@@ -107,8 +107,10 @@ class Gateway:
 
     async def forward(self, request: Request) -> Response:
         """Passes a request to the node, which needs no token."""
+        expected = request.headers.get("semel-expect-cluster")
+        pin = f"semel-expect-cluster: {expected}\r\n" if expected else ""
         head = (
-            f"POST /v1/{request.verb} HTTP/1.1\r\nhost: 127.0.0.1\r\n"
+            f"POST /v1/{request.verb} HTTP/1.1\r\nhost: 127.0.0.1\r\n{pin}"
             f"content-type: {request.headers['content-type']}\r\ncontent-length: {len(request.body)}\r\n\r\n"
         )
         reader, writer = await asyncio.open_connection("127.0.0.1", self._node_port)

@@ -14,7 +14,7 @@ from typing import Any
 import kit
 
 from .driver import DEADLINE_MS
-from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal, stay_silent
+from .gateway import Gateway, Handler, Request, Response, always, echo, in_turn, refusal, stay_silent
 from .session import Scenarios, Session, about, until
 from .steps import expect
 
@@ -407,6 +407,33 @@ async def a_client_follows_a_restore_and_never_goes_back(s: Session) -> None:
     }.items():
         await ask(s, False, cluster(name, lineage))
     await ask(s, True, new)
+
+
+@scenarios.add()
+async def every_request_names_the_clusters_that_may_answer(s: Session) -> None:
+    await s.connect({"SEMEL_FOLLOW_RESTORES": "true"}, hold=True)
+    s.gateway.default = echo
+    for name, epoch, header in [("old", 1, "old; follow=shop/1"), ("new", 2, "new; follow=shop/2; except=old")]:
+        s.gateway.headers = {"semel-cluster-id": name, "semel-lineage": f"shop/{epoch}"}
+        await s.done(s.send(s.attempt("pin", "claim", request=1)), "answered")
+        s.gateway.take()
+        await s.done(s.send(s.attempt("alone")), "answered")
+        await s.together(*map(s.attempt, "ab"))
+        sent = {request.verb: request.headers.get("semel-expect-cluster") for request in s.gateway.take()}
+        expect("the headers", sent, {"get": header, "calls": header})
+
+
+@scenarios.add()
+async def a_claim_for_another_cluster_leaves_no_record(s: Session) -> None:
+    other = await asyncio.to_thread(kit.start_dev, s.box, name=s.operation)
+    for follows in ("false", "true"):
+        await s.connect({"SEMEL_FOLLOW_RESTORES": follows})
+        s.gateway.default = Gateway(other.ports["client"]).forward
+        await s.perform_run(f"pin-{follows}", result="ran")
+        s.gateway.default = s.gateway.forward
+        await s.done(s.send(s.run("k")), code="cluster_changed")
+        expect("the record", await s.states("k"), ["absent"])
+    other.kill()
 
 
 @scenarios.add()

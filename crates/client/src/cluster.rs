@@ -6,7 +6,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use semel_core::id::{ClusterId, parse_decimal};
-use tonic::metadata::MetadataMap;
+use tonic::{Request, metadata::MetadataMap};
 
 use super::error::Error;
 
@@ -14,6 +14,8 @@ use super::error::Error;
 pub(super) const CLUSTER_ID_METADATA: &str = "semel-cluster-id";
 /// `LINEAGE/EPOCH`, since 0.3.0.
 const LINEAGE_METADATA: &str = "semel-lineage";
+/// Names the clusters that may serve a request. Nodes before 0.5.0 ignore it.
+const EXPECT_METADATA: &str = "semel-expect-cluster";
 
 /// The cluster that an answer came from.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -75,6 +77,20 @@ impl Cluster {
         if state.pinned.id != Some(id) {
             state.pinned = Origin { id: Some(id), lineage: None };
         }
+    }
+
+    /// Asks the node to refuse the request if [`check`](Self::check) would refuse its answer.
+    pub(super) fn restrict<Q>(&self, mut request: Request<Q>) -> Request<Q> {
+        let state = self.lock();
+        let Some(mut text) = state.pinned.id.map(|id| id.to_string()) else { return request };
+        if let Some((lineage, epoch)) = state.pinned.lineage.as_ref().filter(|_| self.follows_restores) {
+            text += &format!("; follow={lineage}/{epoch}");
+            text.extend(state.left.iter().map(|id| format!("; except={id}")));
+        }
+        request
+            .metadata_mut()
+            .insert(EXPECT_METADATA, text.parse().expect("its parts are digits or came from metadata"));
+        request
     }
 
     /// Accepts or refuses an answer. Only a success changes the pin: a node without quorum names its cluster too.
@@ -144,6 +160,8 @@ mod tests {
         answer(&cluster, "2", "a/10", false).unwrap();
         assert_eq!(cluster.known(), Some(ClusterId([0x11; 16])));
         answer(&cluster, "2", "a/10", true).unwrap();
+        let expected = format!("{}; follow=a/10; except={}", "2".repeat(32), "1".repeat(32));
+        assert_eq!(cluster.restrict(Request::new(())).metadata().get(EXPECT_METADATA).unwrap(), expected.as_str());
         for (id, lineage) in [("1", "a/9"), ("1", "a/11"), ("0", "a/0")] {
             assert!(matches!(answer(&cluster, id, lineage, true), Err(Error::Unreachable { .. })), "{lineage}");
         }

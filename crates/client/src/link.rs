@@ -334,7 +334,7 @@ impl Link {
         let node = self.nodes.current();
         let started = Instant::now();
         let until = (started + attempt).min(give_up);
-        let mut request = self.options.request(message.clone());
+        let mut request = self.cluster.restrict(self.options.request(message.clone()));
         request.set_timeout(until.saturating_duration_since(started));
         let authorization = authorization_of(&request);
         match timeout_at(until, rpc(node.clone(), request)).await {

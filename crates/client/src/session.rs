@@ -355,7 +355,7 @@ impl Driver {
 
     async fn open(&self, node: &Node) -> Result<Stream, Error> {
         let (frames, receiver) = mpsc::channel(limits::CLIENT_FRAMES_MAX);
-        let mut request = self.options.request(ReceiverStream::new(receiver));
+        let mut request = self.cluster.restrict(self.options.request(ReceiverStream::new(receiver)));
         let at_leader = Instant::now() >= self.leader_wanted_at;
         if at_leader {
             request.metadata_mut().insert(NO_FORWARD_METADATA, MetadataValue::from_static("1"));

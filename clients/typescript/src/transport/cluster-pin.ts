@@ -30,6 +30,16 @@ export class ClusterPin {
     return this.#id;
   }
 
+  /** The request header with which a node refuses a call whose answer `check` would reject. */
+  get expectation(): string {
+    let text = this.#id ?? '';
+    if (this.#follow && this.#lineage) {
+      text += `; follow=${this.#lineage.id}/${this.#lineage.epoch}`;
+      for (const left of this.#left) text += `; except=${left}`;
+    }
+    return text.replace(/[^ -~]/g, '?');
+  }
+
   trust(id: string): void {
     this.#id = id;
     this.#lineage = undefined;

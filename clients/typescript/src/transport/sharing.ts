@@ -24,6 +24,7 @@ interface Target {
   endpoint: string;
   token: string | undefined;
   noForward: boolean;
+  cluster: string;
 }
 
 export interface Outgoing extends Target {
@@ -81,15 +82,17 @@ function parseReplies({ headers, body }: HttpResponse, count: number): (Reply | 
   return replies.every((reply) => reply !== undefined) ? replies : undefined;
 }
 
-function headersFor({ token, noForward }: Target, contentType: string, trace?: TraceContext): Record<string, string> {
+function headersFor(target: Target, contentType: string, trace?: TraceContext): Record<string, string> {
+  const { token, noForward, cluster } = target;
   const headers: Record<string, string> = { 'content-type': contentType, ...trace };
   if (token) headers.authorization = `Bearer ${token}`;
   if (noForward) headers['semel-no-forward'] = '1';
+  if (cluster) headers['semel-expect-cluster'] = cluster;
   return headers;
 }
 
 function isSameTarget(a: Target, b: Target): boolean {
-  return a.endpoint === b.endpoint && a.token === b.token && a.noForward === b.noForward;
+  return a.endpoint === b.endpoint && a.token === b.token && a.noForward === b.noForward && a.cluster === b.cluster;
 }
 
 export class Sharing {

@@ -233,7 +233,8 @@ export class Transport {
     signal?.throwIfAborted();
     const endpoint = this.#endpoints.current;
     const token = this.#token?.current();
-    const outgoing = { endpoint, token, noForward: this.#endpoints.wantsLeader, method, trace, body };
+    const cluster = this.cluster.expectation;
+    const outgoing = { endpoint, token, cluster, noForward: this.#endpoints.wantsLeader, method, trace, body };
 
     const cancellation = new Cancellation();
     const abort = (): void => cancellation.cancel(new Error(`no response within ${limitMs} ms`));
@@ -265,7 +266,7 @@ export class Transport {
     const sender = clusterId && this.cluster.check(clusterId, headers.get('semel-lineage') ?? null, succeeded);
     if (clusterId && sender !== 'accepted') {
       this.#endpoints.failed(endpoint);
-      if (sender === 'other' && status !== 503)
+      if (sender === 'other' && (status !== 503 || headers.get('semel-cluster-mismatch')))
         return { error: new ClusterChangedError(String(this.cluster.id), clusterId) };
       const advice = sender === 'predecessor' ? '; if it has taken over again, restart this process' : '';
       const message = `${endpoint} belongs to cluster ${clusterId}, not ${this.cluster.id}${advice}`;

@@ -15,7 +15,7 @@ from typing import Any, Callable, Dict, Iterator, Mapping, Optional, Tuple, Unio
 
 from ..errors import ClusterChanged, ConfigurationError, Lost, ProtocolError, Refused, SemelError, TimedOut, Unreachable
 from ..errors import refused as refusal_of
-from .cluster import Cluster
+from .cluster import EXPECT_CLUSTER, Cluster
 from .connections import Connection, TlsConnection
 from .groups import Group
 from .nodes import Node, Nodes
@@ -68,6 +68,8 @@ class Transport:
         headers = self._authorized()
         if self.nodes.asks_for_leader():
             headers["semel-no-forward"] = "1"
+        if expectation := self.cluster.expectation:
+            headers[EXPECT_CLUSTER] = expectation
         return headers, _to_json(body).encode("utf-8")
 
     def post(self, path: str, body: Mapping[str, Any], until: float) -> Dict[str, Any]:

@@ -10,6 +10,8 @@ from ..errors import ClusterChanged
 
 log = logging.getLogger("semel")
 
+EXPECT_CLUSTER = "semel-expect-cluster"
+
 
 class Cluster:
     def __init__(self, known: str | None, follow_restores: bool) -> None:
@@ -27,6 +29,15 @@ class Cluster:
             self._lineage, self._epoch = "", 0
             #: The headers of the latest accepted success. The same ones again change nothing.
             self._accepted: tuple[str, str | None] | None = None
+            #: The request header with which a node refuses a call whose answer `check` would reject.
+            self.expectation = self._describe()
+
+    def _describe(self) -> str:
+        text = self.known or ""
+        if self._follows and self._lineage:
+            text += f"; follow={self._lineage}/{self._epoch}"
+            text += "".join(f"; except={left}" for left in self._left if left)
+        return re.sub(r"[^ -~]", "?", text)
 
     def check(self, found: str | None, lineage_header: str | None, succeeded: bool) -> None:
         """Raises `ClusterChanged` for an answer of another cluster. It is retryable if that is a predecessor."""
@@ -54,5 +65,6 @@ class Cluster:
             self.known, self._accepted = found, (found, lineage_header)
             if lineage:
                 self._lineage, self._epoch = lineage, max(epoch, self._epoch)
+            self.expectation = self._describe()
         if known != found:
             log.warning("following a restore: the cluster id changed from %s to %s", known, found)

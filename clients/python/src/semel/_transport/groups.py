@@ -9,15 +9,16 @@ from collections.abc import Callable, Mapping
 from typing import Optional
 
 from ..errors import Lost, SemelError, TimedOut, Unreachable
+from .cluster import EXPECT_CLUSTER
 from .nodes import Node, Nodes
 from .sharing import REQUEST_BYTES_MAX, Call, Reply, parse_lines
 
 #: Only calls with equal targets share a request.
-Target = tuple[Node, Optional[str], Optional[str]]
+Target = tuple[Node, Optional[str], Optional[str], Optional[str]]
 
 
 def target_of(node: Node, headers: Mapping[str, str]) -> Target:
-    return node, headers.get("authorization"), headers.get("semel-no-forward")
+    return node, headers.get("authorization"), headers.get("semel-no-forward"), headers.get(EXPECT_CLUSTER)
 
 
 def _is_refusal(data: bytes) -> bool:

@@ -6,6 +6,7 @@ import dev.semel.exception.UnavailableException;
 import java.math.BigInteger;
 import java.time.Duration;
 import java.util.HashSet;
+import java.util.Objects;
 import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
@@ -13,6 +14,7 @@ import java.util.regex.Pattern;
 /** The cluster whose answers count. A restored or replaced one may not know keys that this client saw completed. */
 final class ClusterPin {
     private static final Pattern LINEAGE = Pattern.compile("([^/]+)/([0-9]{1,20})");
+    private static final Pattern UNPRINTABLE = Pattern.compile("[^ -~]");
     private static final int MAX_FOLLOWED = 1024;
 
     private final boolean followRestores;
@@ -31,6 +33,16 @@ final class ClusterPin {
         left.add(id);
         id = clusterId;
         lineage = null;
+    }
+
+    /** The request header with which a node refuses a call whose answer would not count. Empty without a pin. */
+    synchronized String expectation() {
+        StringBuilder text = new StringBuilder(id == null ? "" : id);
+        if (followRestores && lineage != null) {
+            text.append("; follow=").append(lineage).append('/').append(epoch);
+            left.stream().filter(Objects::nonNull).forEach(one -> text.append("; except=").append(one));
+        }
+        return UNPRINTABLE.matcher(text).replaceAll("?");
     }
 
     /** Throws unless the answer counts. Only a successful one moves the pin. */

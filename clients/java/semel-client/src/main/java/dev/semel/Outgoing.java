@@ -9,7 +9,7 @@ import java.util.function.Supplier;
 /** One attempt of a call. The body is made when it is needed, because a claim's has the wait that is left. */
 record Outgoing(Target target, String verb, Supplier<JsonNode> body, Map<String, String> trace, long deadline) {
     /** Everything that calls must have in common to share a request. The token may be null. */
-    record Target(URI node, String token, boolean noForward) {
+    record Target(URI node, String token, boolean noForward, String cluster) {
         Request request(String verb, String contentType, byte[] body) {
             Map<String, String> headers = new HashMap<>();
             headers.put("Content-Type", contentType);
@@ -18,6 +18,9 @@ record Outgoing(Target target, String verb, Supplier<JsonNode> body, Map<String,
             }
             if (noForward) {
                 headers.put("Semel-No-Forward", "1");
+            }
+            if (!cluster.isEmpty()) {
+                headers.put("Semel-Expect-Cluster", cluster);
             }
             return new Request(node, "/v1/" + verb, headers, body);
         }

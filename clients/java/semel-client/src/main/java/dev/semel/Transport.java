@@ -49,7 +49,7 @@ final class Transport {
             throws InterruptedException {
         URI node = endpoints.current();
         String bearer = token == null ? null : token.get();
-        Outgoing.Target target = new Outgoing.Target(node, bearer, endpoints.shouldProbeLeader());
+        Outgoing.Target target = new Outgoing.Target(node, bearer, endpoints.shouldProbeLeader(), pin.expectation());
         Reply response;
         try {
             response = sharing.send(new Outgoing(target, verb, body, trace, System.nanoTime() + timeoutNanos));

@@ -119,7 +119,7 @@ class SharingTest {
 
     /** Makes a call, whose answer must repeat its body. */
     private Object send(String verb) throws Exception {
-        Outgoing.Target target = new Outgoing.Target(URI.create("http://" + node.address()), null, false);
+        Outgoing.Target target = new Outgoing.Target(URI.create("http://" + node.address()), null, false, "");
         JsonNode body = Wire.object().put("caller", "é\n" + UUID.randomUUID());
         long deadline = System.nanoTime() + Fixtures.PATIENCE.toNanos();
         Reply reply = sharing.send(new Outgoing(target, verb, () -> body, Map.of(), deadline));
