@@ -57,6 +57,8 @@ pub struct Options {
     pub checkouts: bool,
     /// Whether cancellations race requests.
     pub cancels: bool,
+    /// Whether the shop's people make mistakes, and repeat shipments after a restore.
+    pub mistakes: bool,
     /// The faults, with their rates.
     pub faults: BTreeMap<FaultKind, u32>,
 }
@@ -100,6 +102,7 @@ impl Options {
             wan_ms: if seed % 16 == 5 { WAN_MS[(seed / 16 % 3) as usize] } else { 0 },
             checkouts: true,
             cancels: true,
+            mistakes: true,
             faults: BTreeMap::new(),
         };
         // One run in sixteen is calm: what fails there fails without any fault.
@@ -157,7 +160,7 @@ impl fmt::Display for Options {
         write!(
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
-             operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} faults={}",
+             operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} mistakes={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -172,6 +175,7 @@ impl fmt::Display for Options {
             self.wan_ms,
             u8::from(self.checkouts),
             u8::from(self.cancels),
+            u8::from(self.mistakes),
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
         )
     }
@@ -205,6 +209,7 @@ impl FromStr for Options {
                     (options.latency_min_ms, options.latency_max_ms) = (number(min)?, number(max)?);
                 }
                 "wan_ms" => options.wan_ms = number(value)?,
+                "mistakes" => options.mistakes = number::<u8>(value)? != 0,
                 "cancels" => options.cancels = number::<u8>(value)? != 0,
                 "checkouts" => options.checkouts = number::<u8>(value)? != 0,
                 "faults" => options.faults = faults(value)?,

@@ -7,7 +7,7 @@ mod disk;
 mod encryption;
 mod faults;
 mod host;
-mod interpose;
+pub mod interpose;
 mod members;
 mod net;
 mod operator;

@@ -34,6 +34,7 @@ type Timeline<'a> = [(&'a Command, &'a Applied, &'a Step)];
 type Judged = Result<(), (&'static str, String)>;
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
+    gaps_cover_lost_writes(evidence)?;
     let mut by_record: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut released = BTreeSet::new();
     for entry @ (command, applied, _) in evidence.commands() {
@@ -70,6 +71,22 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             .and_then(|()| policy_window(&order, &timeline, names.record(name)))
             .and_then(|()| attempts(&order, &timeline))
             .map_err(|(what, detail)| Broken::of(what, Some(name), detail))?;
+    }
+    Ok(())
+}
+
+/// R21: a gap ends no earlier than the last write that it has lost.
+fn gaps_cover_lost_writes(evidence: &Evidence) -> Checked {
+    let mut last_write = 0;
+    for (command, applied, step) in evidence.commands() {
+        if let Command::Restored(restored) = command
+            && restored.gap_end.unwrap_or(applied.now).0 + CLOCK_SLACK_MS < last_write
+        {
+            let detail = format!("the gap of the restore at position {} ends before a lost write", applied.index.0);
+            return Err(Broken::of("R21", None, detail));
+        }
+        // Cluster time may have run ahead of the date.
+        last_write = step.time.min(crate::world::interpose::date_ms(step.seen / 1_000));
     }
     Ok(())
 }

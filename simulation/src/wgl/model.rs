@@ -26,6 +26,8 @@ pub struct Model {
     earlier_life: u64,
     /// An earlier attempt's outcome, which stands as soon as the present one fails.
     waiting: Option<Bytes>,
+    /// A verdict has freed it, which a success of its attempts may overrule (R40).
+    is_freed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -61,6 +63,14 @@ impl Model {
         let Some(body) = request.outcome.as_ref().map(|outcome| outcome.body.clone().unwrap_or_default()) else {
             return Vec::new();
         };
+        let is_freed = self.is_freed && self.state == State::Absent;
+        if is_freed && let Some(known) = self.with_fence(request.fence()) {
+            return Model { state: State::Doubtful, ..known }
+                .after_call(call, answered)
+                .into_iter()
+                .filter(|one| one.state == State::Completed)
+                .collect();
+        }
         if !self.was_taken_over || request.fence == self.fence || request.fence() <= self.earlier_life {
             return Vec::new();
         }
@@ -70,7 +80,7 @@ impl Model {
             answered.is_none_or(|told| matches!(told, Answered::Owner(told) if told.state() == v1::State::Completed));
         let may_wait =
             answered.is_none_or(|told| matches!(told, Answered::Refused { code, .. } if code == "stale_fence"));
-        let taken = (may_be_taken && (is_open || is_repeat)).then(|| self.completed(body.clone()));
+        let taken = (may_be_taken && (is_open || is_repeat || is_freed)).then(|| self.completed(body.clone()));
         let waits =
             (may_wait && is_open && self.state == State::Owned).then(|| Model { waiting: Some(body), ..self.clone() });
         taken.into_iter().chain(waits).collect()
@@ -141,6 +151,7 @@ impl Model {
             was_taken_over: self.state == State::Owned && (self.begun || self.was_taken_over),
             earlier_life: if self.state == State::Absent { self.highest } else { self.earlier_life },
             waiting: None,
+            is_freed: false,
         }
     }
 
@@ -272,7 +283,7 @@ impl Model {
                 let body = request.outcome.as_ref().map(|outcome| outcome.body.clone().unwrap_or_default());
                 Model { state: State::Completed, body, ..doubtful }
             }
-            v1::Verdict::NoEffect => Model { state: State::Absent, ..doubtful },
+            v1::Verdict::NoEffect => Model { state: State::Absent, is_freed: true, ..doubtful },
             _ => doubtful,
         })
     }

@@ -3,12 +3,15 @@
 //! It uses the HTTP API, so that only the store stands between a retry and a second effect. `caller` claims an order,
 //! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`]. Beside
 //! them, `users` sends the same keys for several principals, `checkout` sends requests with steps, and `cancels` gives up on some.
+//! `mistakes` makes the mistakes of people, and `shipments` repeats orders with receipts after a restore.
 
 mod attempt;
 mod caller;
 mod cancels;
 mod checkout;
+mod mistakes;
 mod resolver;
+mod shipments;
 mod users;
 
 use std::{
@@ -120,6 +123,12 @@ impl Shop {
         if self.starts_upgraded() {
             operations.push(INVITE);
             spawn_local(users::run(Rc::clone(&self)));
+            if self.setting.options.mistakes {
+                spawn_local(mistakes::run(Rc::clone(&self), Rc::clone(&shelf)));
+                if self.setting.options.has(FaultKind::Restore) {
+                    spawn_local(shipments::run(Rc::clone(&self), Rc::clone(&shelf)));
+                }
+            }
             if self.setting.options.cancels {
                 spawn_local(cancels::run(Rc::clone(&self), shelf));
             }
@@ -197,8 +206,15 @@ impl Shop {
 
     /// None if the call was refused or got no answer.
     async fn post(&self, method: &str, body: Value) -> Option<Value> {
-        let (request, body) = (format!("POST /v1/{method}"), body.to_string());
         let may_lack_settings = [FaultKind::Upgrade, FaultKind::Restore].map(|kind| self.setting.options.has(kind));
+        let answer = self.ask(method, body.clone()).await?;
+        assert!(answer["code"] != "invalid_argument" || may_lack_settings.contains(&true), "{body} got {answer}");
+        answer["code"].is_null().then_some(answer)
+    }
+
+    /// The answer or the error. None if the call got neither.
+    async fn ask(&self, method: &str, body: Value) -> Option<Value> {
+        let (request, body) = (format!("POST /v1/{method}"), body.to_string());
         for _ in (0..TRIES_MAX).take_while(|_| self.goes_on()) {
             let members = self.slots.iter().filter(|slot| slot.is_member.get()).map(|slot| slot.id);
             let node = self.node.take().or_else(|| members.choose(&mut *self.rng.borrow_mut()))?;
@@ -206,9 +222,8 @@ impl Shop {
             trace::tell(|| format!("shop: {method} {body}: {answer:?}"));
             assert!(!answer.as_ref().is_ok_and(|answer| answer.status == 500), "{body} got {answer:?}");
             if let Some(answer) = answer.ok().filter(|answer| answer.status < 429) {
-                assert!(answer.status != 400 || may_lack_settings.contains(&true), "{body} got {}", answer.body);
                 self.node.set(Some(node));
-                return serde_json::from_str(&answer.body).ok().filter(|_| answer.is_ok());
+                return serde_json::from_str(&answer.body).ok();
             }
             pause(300).await;
         }

@@ -49,6 +49,8 @@ const TAKING_MS: u64 = 15_000;
 const DOUBT_MS: (u64, u64) = (500, 8_000);
 /// An operator restores on a machine whose clock is right to so many ms.
 const CLOCK_MS: u64 = 400;
+/// How far behind the clock is when an operator first tries a restore without checking it, ms.
+const LATE_CLOCK_MS: i64 = 600_000;
 /// The old cluster was surely dead so long after it died, ms.
 const GAP_MS: u64 = 1_000;
 
@@ -137,12 +139,23 @@ pub struct Restores {
     log: Log,
     phase: Phase,
     rng: SmallRng,
+    /// Whether the first try of a restore may meet a late clock.
+    is_careless: bool,
+    /// The node that has one until the next try.
+    late: Option<u64>,
 }
 
 impl Restores {
     /// Nothing is lost yet.
     pub fn new(options: &Options, shelf: Rc<Shelf>, log: Log) -> Self {
-        Self { shelf, log, phase: Phase::Quiet, rng: options.rng("restores") }
+        Self {
+            shelf,
+            log,
+            phase: Phase::Quiet,
+            rng: options.rng("restores"),
+            is_careless: options.mistakes,
+            late: None,
+        }
     }
 
     /// Whether there is a cluster that can be changed.
@@ -187,6 +200,7 @@ impl Faults {
                 self.lose_all(sim, now);
             }
             Phase::Restoring { .. } if shelf.is_restored.get() => {
+                self.correct_clock();
                 shelf.is_waiting.set(false);
                 trace::tell(|| "the cluster is restored".to_owned());
                 // Half of the time nobody ever says that the doubt is over.
@@ -234,12 +248,15 @@ impl Faults {
         self.fired.hit(FaultKind::Restore);
         // Now and then somebody knows when the old cluster was surely dead.
         let dead = interpose::date_ms(now).max(self.restores.log.time()) + GAP_MS;
-        let gap_end = Some(dead).filter(|_| self.restores.rng.random_ratio(1, 4));
+        // The restore insists on it if the old cluster's time ran ahead.
+        let ran_ahead = self.restores.log.time() > interpose::date_ms(now) + GAP_MS;
+        let gap_end = Some(dead).filter(|_| self.restores.rng.random_ratio(1, 4) || ran_ahead);
         self.restores.phase = Phase::Restoring { node: None, head: None, gap_end };
     }
 
     /// Asks the node that was asked before, or now and then another one.
     fn ask_restore(&mut self, before: Option<u64>, head: Option<String>, gap_end: Option<u64>) {
+        self.correct_clock();
         let rng = &mut self.restores.rng;
         let is_right =
             |slot: &Rc<Slot>| slot.clock.wall().0.abs_diff(interpose::date_ms(interpose::now() / 1_000_000)) < CLOCK_MS;
@@ -250,8 +267,25 @@ impl Faults {
         let Some(node) = before.filter(|node| can.contains(node) && rng.random_ratio(3, 4)).or(any) else { return };
         let head = head.or_else(|| self.head(&members, gap_end));
         let Some(head) = head else { return };
+        // No restore can tell a late clock if the old cluster's was as late.
+        let shows = self.restores.log.time().saturating_add_signed(LATE_CLOCK_MS / 2) > self.slot(node).clock.wall().0;
+        if self.restores.is_careless
+            && before.is_none()
+            && gap_end.is_none()
+            && shows
+            && self.restores.rng.random_ratio(1, 3)
+        {
+            self.slot(node).clock.jump(-LATE_CLOCK_MS);
+            self.restores.late = Some(node);
+        }
         self.asked.push(Asked::of(node, RESTORE, head.clone()));
         self.restores.phase = Phase::Restoring { node: Some(node), head: Some(head), gap_end };
+    }
+
+    fn correct_clock(&mut self) {
+        if let Some(node) = self.restores.late.take() {
+            self.slot(node).clock.heal();
+        }
     }
 
     /// The line in front of the backup's bytes.

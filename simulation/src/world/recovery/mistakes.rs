@@ -1,0 +1,137 @@
+//! Short stories in which a wrong name, a wrong verdict or a late report could hide an effect (R23 and R39 to R41).
+//!
+//! A story ends as soon as a fault keeps one of its calls from succeeding.
+
+use std::rc::Rc;
+
+use serde_json::{Value, json};
+
+use super::{PAY, Shop, fingerprints, pause};
+use crate::{
+    orders::{NEW_SCHEME, TENANT},
+    world::restores::Shelf,
+};
+
+const OPERATION: &str = "parcel";
+const LEASE_MS: u64 = 1_000;
+/// One more than a name can list.
+const CROWD: usize = 17;
+
+/// What a story has found wrong.
+type Finding = Option<String>;
+
+/// Tells one story after another for as long as the run goes on.
+pub async fn run(shop: Rc<Shop>, shelf: Rc<Shelf>) {
+    while shop.goes_on() {
+        let (story, losses) =
+            (Story { shop: &shop, key: format!("abc{}", &shop.attempt_id()[3..]) }, shelf.losses.get());
+        let finding = match shop.draw(0..11) {
+            0 | 1 => story.guest_asks().await,
+            2 | 3 => story.support_mistypes().await,
+            4 | 5 => story.first_click_is_cancelled().await,
+            6 | 7 => story.paused_attempt_refuses().await,
+            8 | 9 => story.verdict_is_wrong().await,
+            _ => story.name_is_crowded().await,
+        };
+        // A restore loses a part of the story. `shipments` covers what must hold then.
+        if let Some(finding) = finding.filter(|_| shelf.losses.get() == losses) {
+            panic!("{finding} ({})", story.key);
+        }
+        pause(shop.draw(1_000..5_000)).await;
+    }
+}
+
+fn name(principal: &str, operation: &str, key: &str) -> Value {
+    json!({"tenant": TENANT, "principal": principal, "operation": operation, "key": key})
+}
+
+struct Story<'a> {
+    shop: &'a Shop,
+    /// A UUID in lower case.
+    key: String,
+}
+
+impl Story<'_> {
+    async fn claim(&self, record: &Value, mut options: Value) -> Option<Value> {
+        (options["record"], options["fingerprints"]) = (record.clone(), fingerprints(100, NEW_SCHEME));
+        (options["attempt_id"], options["lease_ms"]) = (self.shop.attempt_id().into(), LEASE_MS.into());
+        self.shop.post("claim", options).await
+    }
+
+    /// The record and the fence of a claim that was granted.
+    async fn own(&self, record: &Value, options: Value) -> Option<Value> {
+        let answer = self.claim(record, options).await.filter(|answer| answer["answer"] == "new")?;
+        Some(json!({"record": record, "fence": answer["fence"]}))
+    }
+
+    /// The answer, or the error.
+    async fn complete(&self, mut owner: Value, status: u32) -> Option<Value> {
+        owner["outcome"] = json!({"status": status});
+        self.shop.ask("complete", owner).await
+    }
+
+    async fn guest_asks(&self) -> Finding {
+        let formerly = json!([{"principal": "", "operation": OPERATION, "key": self.key}]);
+        self.own(&name("ann", OPERATION, &self.key), json!({"formerly": formerly, "staged": self.shop.one_in(2)}))
+            .await?;
+        let call = self.shop.choose(&["key-status", "cancel"]);
+        let answer = self.shop.ask(call, json!({"record": name("", OPERATION, &self.key)})).await?;
+        answer["state"].is_string().then(|| format!("R39: a guest's {call} reached a user's request: {answer}"))
+    }
+
+    async fn support_mistypes(&self) -> Finding {
+        let number = self.shop.draw(0..1 << 40).to_string();
+        self.own(&name("ann", OPERATION, &self.key.to_uppercase()), json!({"labels": {"order": number}})).await?;
+        let typed = self.shop.choose(&[&self.key, &number]);
+        let answer = self.shop.ask("cancel", json!({"record": name("ann", OPERATION, typed)})).await?;
+        (answer["state"] == "cancelled").then(|| format!("R40: {typed} is cancelled, although its request has begun"))
+    }
+
+    async fn first_click_is_cancelled(&self) -> Finding {
+        let [first, second] = [1, 2].map(|click| name("ann", OPERATION, &format!("{}-{click}", self.key)));
+        let content = json!({"principal": "ann", "operation": OPERATION, "key": self.key, "window_s": 600});
+        let options = json!({"formerly": [content], "staged": true});
+        self.own(&first, options.clone()).await?;
+        self.claim(&second, options.clone()).await.filter(|answer| answer["answer"] == "in_progress")?;
+        self.shop.post("cancel", json!({"record": first})).await.filter(|answer| answer["state"] == "cancelled")?;
+        self.own(&second, options).await.map(|_| "R40: a known duplicate of a cancelled key runs".to_owned())
+    }
+
+    async fn paused_attempt_refuses(&self) -> Finding {
+        let (record, options) =
+            (name("ann", OPERATION, &self.key), json!({"on_failure": "resend", "resend_for_s": 3_600}));
+        let paused = self.own(&record, options.clone()).await?;
+        pause(2 * LEASE_MS).await;
+        let next = self.own(&record, options).await?;
+        self.shop.post("suspend", next).await?;
+        let answer = self.complete(paused, 409).await?;
+        (answer["state"] == "completed").then(|| "R41: a refusal hides the next attempt's charge".to_owned())
+    }
+
+    async fn verdict_is_wrong(&self) -> Finding {
+        let record = name("ann", PAY.name, &self.key);
+        let paused = self.own(&record, json!({})).await?;
+        pause(2 * LEASE_MS + PAY.effect_ms_max).await;
+        let verdict =
+            json!({"record": record, "version": paused["fence"], "verdict": "no_effect", "evidence": "a guess"});
+        self.shop.post("resolve", verdict).await?;
+        let answer = self.complete(paused, 201).await?;
+        // A delayed copy of the claim is a retry, which the verdict has allowed.
+        let now = self.shop.ask("get", json!({"record": record})).await?;
+        (now["code"] == "not_found").then(|| format!("R40: a success after a wrong verdict got {answer}"))
+    }
+
+    async fn name_is_crowded(&self) -> Finding {
+        let former = json!({"principal": "ann", "operation": OPERATION, "key": self.key, "shared": true});
+        let mut owners = Vec::new();
+        for number in 0..CROWD {
+            let record = name("ann", &format!("{OPERATION}-{number}"), &self.key);
+            owners.push(self.own(&record, json!({"formerly": [former], "staged": number > 0})).await?);
+        }
+        for owner in owners.split_off(1) {
+            self.shop.post("release", owner).await?;
+        }
+        let old = self.own(&name("ann", OPERATION, &self.key), json!({})).await;
+        old.map(|_| "R23: old code runs a request that has begun under a new name".to_owned())
+    }
+}
