@@ -107,7 +107,8 @@ impl Standing {
             text += "\nThe cluster is in quarantine until `semel cluster end-quarantine`.\n";
         }
         if let Some(quarantine @ Json::Object(_)) = best.member("quarantine") {
-            text += &format!("{}\n{}\n", show::member(quarantine, "summary"), show::member(quarantine, "advice"));
+            let lines = ["summary", "advice", "receipts"].into_iter().filter(|name| quarantine.member(name).is_some());
+            text.extend(lines.map(|name| show::member(quarantine, name) + "\n"));
         } else if best.member("receipts_trusted") == Some(&Json::Bool(true)) {
             text += "\nReceipts are trusted for the gap of the last restore.\n";
         }

@@ -5,23 +5,14 @@ use semel_raft::restore::receipts_statement;
 
 /// The `quarantine` member of a node's status.
 pub(super) fn status(gap: Gap, are_receipts_trusted: bool) -> Json {
-    let (mut summary, mut advice) = (summary(gap), advice(gap));
-    if are_receipts_trusted {
-        summary +=
-            " Receipts are trusted: a request whose first step is a transaction that finds no receipt counts as new.";
-    } else {
-        advice += &format!(
-            " To let new requests run their `once` steps, run `semel cluster trust-receipts` if {}.",
-            receipts_statement(gap.start)
-        );
-    }
     let time = |time: Option<Time>| time.map_or(Json::Null, |time| Json::String(time.text()));
     Json::object([
         ("gap_start", time(gap.start)),
         ("gap_end", time(Some(gap.end))),
         ("new_after", time(gap.new_after)),
-        ("summary", Json::String(summary)),
-        ("advice", Json::String(advice)),
+        ("summary", Json::String(summary(gap))),
+        ("advice", Json::String(advice(gap))),
+        ("receipts", Json::String(receipts(gap, are_receipts_trusted))),
     ])
 }
 
@@ -49,6 +40,14 @@ fn advice(gap: Gap) -> String {
          have recorded every lost request. Until then, resolve the held keys; see docs/operations/restore.md.",
         gap.end.text()
     )
+}
+
+fn receipts(gap: Gap, are_trusted: bool) -> String {
+    if are_trusted {
+        return "Receipts are trusted: a request whose first step is a transaction that finds no receipt counts as new.".to_owned();
+    }
+    let statement = receipts_statement(gap.start);
+    format!("To let new requests run their `once` steps, run `semel cluster trust-receipts` if {statement}.")
 }
 
 /// Logs the start and the end of each quarantine, and the first claim that it holds.

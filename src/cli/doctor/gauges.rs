@@ -110,7 +110,8 @@ fn quarantine(survey: &Survey) -> Finding {
     let metrics = survey.nodes.iter().filter_map(|node| node.metrics.as_ref().ok());
     let held: f64 = metrics.filter_map(|metrics| metrics.get("semel_quarantine_held_claims_total").ok()).sum();
     let what = format!("{what}. {} Claims held since the nodes started: {held}", show::member(details, "summary"));
-    Finding::new(Warning, what, show::member(details, "advice"))
+    let advice = format!("{} {}", show::member(details, "advice"), show::member(details, "receipts"));
+    Finding::new(Warning, what, advice.trim_end().to_owned())
 }
 
 pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
