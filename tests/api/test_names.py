@@ -155,3 +155,23 @@ def test_a_label_that_names_another_key_does_not_stop_its_cancellation(post):
     post("claim", {"record": name, "fingerprints": PRINTS, "labels": {"replaces": "order-6", "number": "1234"}})
     for other in [{"key": "order-6"}, {"operation": "refund", "key": "1234"}]:
         assert post("cancel", {"record": {**name, **other}}).get("state") == "cancelled", other
+
+
+def test_a_number_is_not_taken_for_a_key_where_keys_are_uuids(post):
+    for _ in range(3):
+        Order(post, "guest", "none", "indeterminate")
+    assert "keys are UUIDs" in post("cancel", {"record": {"operation": "checkout", "key": "73021"}}).get("detail", "")
+
+
+def test_a_cancellation_that_omits_a_former_name_hides_no_record(post):
+    early, late = [{"operation": "order", "key": str(uuid.uuid4())} for _ in range(2)]
+    for name in [early, late]:
+        fence = post("claim", {"record": name, "fingerprints": PRINTS})["fence"]
+        post("complete", {"record": name, "fence": fence, "outcome": OUTCOME})
+    # Before the new code's first request, nothing links the two operations.
+    post("cancel", {"record": {**early, "operation": "buy"}})
+    retry = {"record": {**early, "operation": "buy"}, "formerly": [early], "fingerprints": PRINTS}
+    assert post("claim", retry)["answer"] == "completed"
+    Order(post, "guest", "renamed", "completed")
+    assert "add order as" in post("cancel", {"record": {**late, "operation": "buy"}}).get("detail", "")
+    assert post("cancel", {"record": {**late, "operation": "refund"}})["state"] == "cancelled"

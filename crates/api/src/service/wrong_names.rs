@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use semel_core::{
-    id::{Key, Operation, Principal, RecordId, Uuid},
+    id::{Key, Operation, Principal, RecordId, Uuid, is_guessable_key},
     planted,
     records::{
         data::{Head, RecordRef},
-        rules::{State, read::holders},
+        rules::{State, names, read::holders},
     },
     refusal::Refusal,
     routes,
@@ -26,6 +26,8 @@ use crate::{admission::work, auth::Caller};
 const SAMPLE_RECORDS: usize = 128;
 /// Names of an operation without records that show where its requests are stored.
 const SAMPLE_POINTERS: usize = 8;
+/// Records with UUIDs that make a short key of their operation unlikely.
+const UUIDS_MIN: usize = 3;
 /// Other routes that stand in for one without records.
 const SAMPLE_ROUTES: usize = 4;
 
@@ -51,6 +53,7 @@ pub(super) struct Sample {
     with_principal: usize,
     of_webhooks: usize,
     steps: usize,
+    uuids: usize,
 }
 
 impl Sample {
@@ -62,6 +65,7 @@ impl Sample {
             for (other, head) in heads.iter().filter(|(_, head)| is_request(head)) {
                 let id = names.opened_id(other, &head.id)?;
                 sample.sampled += 1;
+                sample.uuids += usize::from(Uuid::parse_hyphenated(&id.key.as_str().to_ascii_lowercase()).is_some());
                 sample.with_principal += usize::from(!id.principal.as_str().is_empty());
                 sample.steps += usize::from(head.terms.step_of.is_some());
                 sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
@@ -111,7 +115,10 @@ impl<L: Log> Unused<'_, L> {
             ));
         }
         self.check_key_spelling()?;
-        self.check_not_a_label().await?;
+        if !planted!(LabelTakenForKey) {
+            self.check_not_a_label().await?;
+        }
+        self.check_not_renamed().await?;
         let sample = if self.sample.sampled == 0 { self.check_unused(given).await? } else { self.sample };
         if self.principal.is_none() && sample.sampled > 0 && sample.with_principal == sample.sampled {
             return Err(Refusal::invalid(
@@ -239,13 +246,48 @@ impl<L: Log> Unused<'_, L> {
             let has_key = |name: &Target| has_run(self.replica, &with_key(name, &id.key));
             (names.any(is_users) || self.names.iter().any(has_key)) && shape(&id.key) != shape(&own.id.key)
         };
-        if search::indexed_requests(self.replica, self.caller, own).await?.iter().any(is_meant)
-            && !planted!(LabelTakenForKey)
-        {
+        if search::indexed_requests(self.replica, self.caller, own).await?.iter().any(is_meant) {
             return Err(Refusal::invalid(
                 "this is a request's label or downstream key, not its idempotency key; look the request up with \
                  `semel find`, and give its key",
             ));
+        }
+        // A request may get its labels only with its outcome.
+        if self.sample.uuids >= self.sample.sampled.max(UUIDS_MIN) && is_guessable_key(own.id.key.as_str()) {
+            return Err(Refusal::invalid(
+                "this operation's keys are UUIDs; give the request's idempotency key, which `semel list` shows",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses a key that has run under a former name of its operation, which the caller has left out.
+    async fn check_not_renamed(&self) -> Result<(), Refusal> {
+        let (replica, own) = (self.replica, &self.names[0]);
+        let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
+        let leads_here = |name: &RecordRef| {
+            let state = replica.records.read();
+            let heads = state.scan_heads(&name.tenant, Some(name.operation), None, SAMPLE_RECORDS).found;
+            let mut holders = heads.iter().flat_map(|(_, head)| head.holders().unwrap_or_default());
+            holders.any(|holder| is_own(&holder.name.within(&name.tenant)))
+        };
+        for operation in lookup::operations(replica, &own.id.tenant, &own.names).await? {
+            let _turn = work::exclusive().await;
+            let under = |name: &Target| {
+                Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
+            };
+            let former = under(own).record;
+            let is_renamed = names::is_renamed(&*replica.records.read(), &former);
+            if is_renamed
+                && !is_own(&former)
+                && self.names.iter().any(|name| has_run(replica, &under(name)))
+                && leads_here(&former)
+            {
+                let shown = if self.caller.allows(&operation) { operation.as_str() } else { "its former name" };
+                return Err(Refusal::invalid(format!(
+                    "this key has a record from before its operation was renamed; add {shown} as `formerly`"
+                )));
+            }
         }
         Ok(())
     }

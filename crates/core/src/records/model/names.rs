@@ -30,6 +30,7 @@ struct Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Found {
     Same,
+    Cancelled,
     Conflict,
     Duplicate,
     Enclosing,
@@ -82,7 +83,7 @@ impl Model {
                 } else if !is_same && name.window_s.is_some() {
                     continue;
                 } else if record.grant.is_cancelled && name.window_s.is_none() {
-                    Found::Same
+                    if self.level >= 7 { Found::Cancelled } else { Found::Same }
                 } else if !is_same {
                     Found::Conflict
                 } else if self.may_start_afresh(&to) {

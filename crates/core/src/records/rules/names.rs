@@ -10,7 +10,7 @@ use super::{change::load_for_update, clocks::Clocks, marks::Mark, policy::effect
 use crate::{
     id::{KeyedHash, Time},
     records::data::{
-        Claim, ExpiredClaims, Grant, Head, Holder, Identities, Identity, KeyedDigest, Moment, Name, NameOwner,
+        Claim, ExpiredClaims, Feature, Grant, Head, Holder, Identities, Identity, KeyedDigest, Moment, Name, NameOwner,
         RecordRef, Standing,
     },
     refusal::{Code, Refusal},
@@ -23,6 +23,8 @@ const MOVED: &str = "the key's record moved to another of its identities; retry 
 pub(super) enum Relation {
     /// An earlier attempt at the same request.
     Same,
+    /// R40: a cancellation. It ranks below a record that it has missed, because that request has acted after all.
+    Cancelled,
     /// Another request.
     Conflict,
     /// The same request, found only by a name with a window.
@@ -99,6 +101,9 @@ fn visit(
             let relation = match (is_same, identity.window_s) {
                 _ if is_running && names.within == Some(grant.attempt_id) => Relation::Enclosing,
                 // R37. A name with a window stands for the content, which another key may still send.
+                (_, None) if head.is_cancelled() && Feature::WholeCancellation.is_on(state.globals()) => {
+                    Relation::Cancelled
+                }
                 (_, None) if head.is_cancelled() => Relation::Same,
                 (false, None) => Relation::Conflict,
                 (false, Some(_)) => continue,
@@ -250,6 +255,11 @@ fn is_vacant(state: &impl State, record: &RecordRef, standing: Standing<'_>, now
         }
         Standing::Absent { .. } | Standing::Indeterminate { .. } | Standing::Cancelled { .. } => false,
     }
+}
+
+/// Whether new code has lately listed the record's operation as a former name.
+pub fn is_renamed(state: &impl State, record: &RecordRef) -> bool {
+    Mark::Renamed.is_set(state, record, state.globals().time)
 }
 
 pub(super) fn moved() -> Refusal {
