@@ -182,8 +182,21 @@ fn is_report(command: &Command) -> bool {
 
 /// Once a success is in the log, whatever it was answered, its record is never granted or indeterminate again.
 fn outcome_kept(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judged {
-    let mut reported = BTreeMap::new();
+    let (mut reported, mut resent) = (BTreeMap::new(), None);
     for (command, applied, _) in timeline {
+        // R41: only the last attempt at a step under `resend` reports. The witness checks the exceptions.
+        if let Some(new) = granted(applied)
+            && matches!(order.part, Part::Step(_))
+            && codec::unpack_head(&new.head).terms.recovery.is_some_and(|it| it.on_failure == OnFailure::Resend)
+        {
+            resent = Some(new.fence);
+        }
+        let is_outdated = applied.answer.is_err()
+            && match codec::unpack(command) {
+                data::Command::Owner(owner, _) => Some(owner.fence) < resent,
+                data::Command::LateReport(_, report) => Some(report.fence) < resent,
+                _ => false,
+            };
         let is_open = granted(applied).is_some()
             || changed(applied).is_some_and(|left| [StateWord::Absent, StateWord::Indeterminate].contains(&left.state))
             || matches!(applied.answer, Ok(Answer::Investigated(_) | Answer::Claim(ClaimAnswer::Indeterminate { .. })));
@@ -198,7 +211,7 @@ fn outcome_kept(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judg
         let may_be_taken = order.is_reused && matches!(command, Command::Claim(_)) && applied.answer.is_err();
         if let Command::Restored(_) = command {
             reported.retain(|_, at| !evidence.is_lost(*at));
-        } else if is_report(command) && !may_be_taken {
+        } else if is_report(command) && !may_be_taken && !is_outdated {
             reported.entry(record_of(command)).or_insert(applied.index.0);
         }
     }

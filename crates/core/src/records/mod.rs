@@ -97,7 +97,8 @@
 //! - R39 no call shows or ends another user's request, whichever name leads to it
 //! - R40 after "cancelled" or "no effect", nothing has acted or will act under that answer. If the answer rested on a
 //!   wrong statement, a reported success takes it back, for the step's request too
-//! - R41 an earlier attempt's refusal, or its response to fewer steps, is not recorded once a later attempt may have acted
+//! - R41 an earlier attempt's refusal, its response to fewer steps, or its result of a required `resend` step is not
+//!   recorded once a later attempt may have acted
 //! - R42 a receipt whose fence the store doesn't know makes the unknown steps of its request count as lost
 //! - R43 a first step without a receipt proves its request new, only after the operator has stated that none is missing
 

@@ -97,6 +97,7 @@ impl SharedTerms {
             step_of: open.step_of,
             search: open.search.clone(),
             is_barred: open.is_barred,
+            is_inferred: open.is_inferred && open.is_barred,
             ..Terms::default()
         })
     }

@@ -40,6 +40,8 @@ impl Model {
         if self.read(own).is_none() && self.is_over_quota(own, *actual == OVER_QUOTA) {
             return OVER_QUOTA;
         }
+        let freed =
+            all.iter().filter_map(|name| self.returned(name)).find(|record| record.grant.steps.is_none() && !is_lost);
         for of in staged.into_iter().filter(|of| of != own) {
             if self.read(&of).is_some() {
                 self.free(&of, self.records[&of].clone(), None, false);
@@ -47,6 +49,9 @@ impl Model {
             all.push(of);
         }
         let until = self.store_cancelled(claim, options, evidence_ms, is_lost);
+        if let Some((freed, record)) = freed.zip(self.records.get_mut(own)) {
+            record.grant.earlier = freed.grant.earlier.into_iter().chain([freed.grant.fence]).collect();
+        }
         let mut listed = ClaimOptions::default();
         listed.identities.all = all.iter().map(Identity::current).collect();
         self.reserve(claim, &listed, &claim.fingerprints.keyed, until);

@@ -3,15 +3,21 @@
 use super::{Grant, Model, Record, Said, State, Word, record::Doubtful, steps::is_open};
 use crate::{
     id::Fence,
-    records::data::{Claim, Name, ProposedOutcome, ReasonTag, RecordRef, STEPS_MAX, StepOf},
+    records::data::{Claim, Ending, Name, OnFailure, ProposedOutcome, ReasonTag, RecordRef, STEPS_MAX, StepOf},
 };
 
 impl Model {
     /// Whether an attempt after the one with this fence may have done more than its outcome says.
-    pub(super) fn is_outdated(&self, grant: &Grant, fence: u64) -> bool {
+    pub(super) fn is_outdated(&self, of: &RecordRef, grant: &Grant, fence: u64) -> bool {
         let later = grant.earlier.iter().chain([&grant.fence]).filter(|other| **other > fence).min();
         let Some(later) = later.filter(|_| self.level >= 7) else { return false };
-        let Some(steps) = &grant.steps else { return self.is_refusal && grant.attempt > 0 };
+        let Some(steps) = &grant.steps else {
+            let has_sent = grant.attempt > 0
+                && (*later != grant.fence || grant.method.is_none_or(|method| method.ending != Ending::Released));
+            let is_resend = grant.method.is_some_and(|method| method.on_failure == OnFailure::Resend);
+            return has_sent
+                && (self.is_refusal || (is_resend && grant.step_of.is_some() && !self.is_optional(of, grant)));
+        };
         steps.started.iter().any(|(step, is_optional)| {
             let counts = self.is_refusal || (!is_optional && fence >= self.loss.floor);
             counts && self.read(step).is_some_and(|(_, step)| step.grant.attempt > 0 && step.grant.fence > *later)
@@ -19,7 +25,7 @@ impl Model {
     }
 
     /// A freed record as it was before, if a late success may bring it back.
-    fn returned(&self, of: &RecordRef) -> Option<Record> {
+    pub(super) fn returned(&self, of: &RecordRef) -> Option<Record> {
         let mut record = self.records.get(of).filter(|record| !record.is_over(self.now))?.clone();
         let State::Gone { may_return: true, .. } = record.state else { return None };
         (record.grant.has_returned, record.grant.point) = (true, None);
@@ -42,14 +48,19 @@ impl Model {
     /// Lists a step that a late success has completed, and brings its request back if need be.
     pub(super) fn return_step(&mut self, step: &RecordRef, fence: u64, of: &StepOf, lost: Option<&Claim>) {
         let named = of.request.within(&step.tenant);
-        let cancellation = self.records_under(&named).into_iter().find(|one| {
-            self.read(one).is_some_and(|(word, Record { grant, .. })| {
-                grant.is_cancelled || (grant.is_barred && grant.method.is_none() && matches!(word, Word::Doubtful(_)))
-            })
+        let mut cancellation = self.cancellation(&named);
+        let pending = cancellation.take_if(|one| {
+            lost.is_some() && !self.records[one].grant.is_cancelled && !self.records[one].grant.is_inferred
         });
+        pending.iter().filter(|one| **one != named).for_each(|one| self.redirect(one, &named));
         match (&cancellation, lost) {
-            (Some(cancellation), _) => self.reopen(cancellation),
-            _ if self.read(&named).is_some() => {}
+            (Some(cancellation), _) => {
+                self.reopen(cancellation);
+                let grant = &mut self.records.get_mut(cancellation).expect("it was found").grant;
+                grant.steps.get_or_insert_default();
+                grant.is_inferred = true;
+            }
+            _ if pending.is_none() && self.read(&named).is_some() => {}
             (None, Some(claim)) => self.infer(claim, self.records[step].grant.service.clone()),
             (None, None) => {
                 if let Some(record) = self.returned(&named).filter(|record| record.grant.steps.is_some()) {
@@ -72,7 +83,15 @@ impl Model {
         }
     }
 
-    fn reopen(&mut self, of: &RecordRef) {
+    pub(super) fn cancellation(&self, name: &RecordRef) -> Option<RecordRef> {
+        self.records_under(name).into_iter().find(|one| {
+            self.read(one).is_some_and(|(word, Record { grant, .. })| {
+                grant.is_cancelled || (grant.is_barred && grant.method.is_none() && matches!(word, Word::Doubtful(_)))
+            })
+        })
+    }
+
+    pub(super) fn reopen(&mut self, of: &RecordRef) {
         let mut record = self.records[of].clone();
         if record.grant.is_cancelled {
             record.state = State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner));
@@ -88,9 +107,9 @@ impl Model {
                 is_cancelled,
                 ..record.grant
             };
+            (record.grant.is_inferred, record.grant.has_other_names) = (true, true);
+            record.note(self.now, "suspended", None);
+            self.put(of, record);
         }
-        record.grant.steps.get_or_insert_default();
-        record.grant.is_inferred = true;
-        self.put(of, record);
     }
 }

@@ -179,6 +179,11 @@ impl Model {
         }
     }
 
+    /// Replaces a record by a link to whichever request has another name.
+    pub(super) fn redirect(&mut self, of: &RecordRef, to: &RecordRef) {
+        self.point(of, vec![Link { to: to.clone(), request: None, owner: NameOwner::Named }], 0);
+    }
+
     fn point(&mut self, of: &RecordRef, mut links: Vec<Link>, until: u64) {
         let mut crowded_until = self.reservations.get(of).map_or(0, |old| old.crowded_until);
         if links.len() > HOLDERS_MAX && self.level >= 7 {

@@ -15,6 +15,13 @@ use crate::{
 impl Model {
     pub(super) fn owner(&mut self, command: &OwnerCommand, has_ended: bool, actual: &Said) -> Said {
         let (of, fence) = (&command.record, command.fence.0);
+        if matches!(command.action, OwnerAction::Complete(_))
+            && !self.is_refusal
+            && let Some(cancelled) = self.cancellation(of)
+            && self.records[&cancelled].grant.earlier.contains(&fence)
+        {
+            self.reopen(&cancelled);
+        }
         let Some(mut record) = self.records.get(of).cloned() else { return Said::Refused(Code::StaleFence) };
         let is_last = record.grant.fence == fence && record.grant.attempt > 0;
         let Some(word) = record.word(self.now, self.doubt).filter(|_| is_last && fence >= self.floor) else {
@@ -109,7 +116,7 @@ impl Model {
                 let is_kept = matches!(word, Word::Completed);
                 (is_kept && done.fence == fence && done.outcome.digest == outcome.digest).then(|| self.changed(&record))
             }
-            _ if self.is_outdated(&record.grant, fence) => None,
+            _ if self.is_outdated(of, &record.grant, fence) => None,
             (Word::Owned { lapsed: false }, State::Owned(waiting))
                 if record.grant.fence != fence && record.grant.steps.is_none() =>
             {
@@ -226,7 +233,7 @@ impl Model {
         }
         let Some(done) = self.done(of, &record, fence, outcome) else { return Said::Refused(Code::OutcomeTooLarge) };
         self.end_steps(&record.grant, done.replay_until);
-        let grant = Grant { is_inferred: false, ..record.grant };
+        let grant = Grant { is_inferred: record.grant.is_inferred && record.grant.is_barred, ..record.grant };
         self.put(of, Record { grant, state: State::Done(done), ..record })
     }
 

@@ -22,7 +22,7 @@ use super::{
     tenant::open_tenant,
 };
 use crate::{
-    id::{Position, Time},
+    id::{Fence, Position, Time},
     records::{
         codec::bundle,
         data::{
@@ -222,6 +222,29 @@ pub(super) fn finish(state: &impl State, freed: Head, pending: &Grant, terms: &S
     Head { stored: cancelled(state, &grant), terms: terms.finished(), ..freed }
 }
 
+/// The cancellation that a name has or leads to, unless it is pending for a request that has been sent again.
+pub(super) fn find(state: &impl State, name: &RecordRef, now: Time) -> Option<(RecordRef, Arc<Head>)> {
+    let own = read::head(state, name, now)?;
+    let mut all = read::holders(state, &name.tenant, &own, now).into_iter().chain([(name.clone(), own)]);
+    all.find(|(_, head)| match Standing::of(Some(head), now, state.globals()) {
+        Standing::Cancelled { .. } => true,
+        Standing::Indeterminate { .. } => head.terms.is_barred && head.terms.recovery.is_none(),
+        _ => false,
+    })
+}
+
+/// R40: holds a cancelled key for a person, because the attempt with this fence has acted. Nothing more runs under it.
+pub(super) fn reopen(state: &mut impl State, record: &RecordRef, old: &Arc<Head>, fence: Fence, moment: Moment) {
+    let Stored::Cancelled { grant, .. } = &old.stored else { return };
+    let lease_ms = policy::lease_ms(state, &effective(state, record), None);
+    let grant = Grant { lease_ms, deadline: moment.at, ..(**grant).clone() };
+    let why = Indeterminate::new(moment.at, ReasonTag::Owner);
+    let mut new = old.moved_to(moment.position, Stored::Indeterminate(grant.into(), why.into()));
+    new.terms.edit(|terms| (terms.is_inferred, terms.has_other_names) = (true, true));
+    add_row(state, record, &mut new, Row::new(RowKind::Suspended, moment, fence, None, None));
+    change(state, record, Some(old), Some(new), moment.at);
+}
+
 fn cancelled(state: &impl State, grant: &Grant) -> Stored {
     let until = grant.granted.at.plus_ms(Clocks::of(state).certain_lag_ms()).plus_s(grant.evidence_s);
     Stored::Cancelled { grant: Arc::new(grant.compacted()), until }
@@ -253,6 +276,7 @@ impl<'a> Cancelling<'a> {
 
     fn cancel(&self, state: &mut impl State) {
         let (own, moment, row) = (&self.request.claim.record, self.moment, self.row(None));
+        let terms = Terms { earlier_fences: self.freed_fences(state), ..Terms::default() };
         // A staged record under another name loses its owner, and that name then points here like those that were listed.
         let mut all = self.identities();
         for (record, head) in records(state, self.request, moment.at) {
@@ -268,8 +292,21 @@ impl<'a> Cancelling<'a> {
             }
         }
         let grant = self.grant();
-        self.store(state, cancelled(state, &grant), Terms::default(), moment.position, row);
+        self.store(state, cancelled(state, &grant), terms, moment.position, row);
         self.reserve(state, all, &grant);
+    }
+
+    /// R40: the attempts that a verdict has freed under one of the names, and that may still report a success.
+    fn freed_fences(&self, state: &impl State) -> Vec<Fence> {
+        let mut heads = all_names(self.request).filter_map(|name| state.load(&name));
+        let fences = heads.find_map(|head| {
+            let Standing::Absent { trace } = Standing::of(Some(&head), self.moment.at, state.globals()) else {
+                return None;
+            };
+            let freed = trace?.freed().filter(|freed| freed.terms.steps.is_none())?;
+            Some([&freed.terms.earlier_fences[..], &[freed.grant.fence()]].concat())
+        });
+        fences.unwrap_or_default()
     }
 
     fn hold(&self, state: &mut impl State) {

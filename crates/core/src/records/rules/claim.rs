@@ -278,10 +278,12 @@ fn decided<'a>(
     Ok(decided)
 }
 
-/// Whether a record has steps. The sweep drops them after its replay window, and an answer must not depend on when.
+/// Whether a record was claimed with steps. The sweep drops them after its replay window, and an answer must not depend on when.
 fn has_steps(state: &impl State, head: &Head, now: Time) -> bool {
     let is_over = matches!(&head.stored, Stored::Completed(_, done) if now >= done.replay_until);
-    head.terms.steps.is_some() && !(is_over && Feature::WholeCancellation.is_on(state.globals()))
+    head.terms.steps.is_some()
+        && !head.terms.is_inferred
+        && !(is_over && Feature::WholeCancellation.is_on(state.globals()))
 }
 
 /// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.

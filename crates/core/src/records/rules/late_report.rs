@@ -21,7 +21,8 @@ use super::{
 use crate::{
     id::{Fence, Time},
     records::data::{
-        Answer, Feature, Grant, Head, LostReport, Moment, Name, ProposedOutcome, RecordRef, Request, Standing, StepOf,
+        Answer, Ending, Feature, Grant, Head, LostReport, Moment, Name, OnFailure, ProposedOutcome, RecordRef, Request,
+        Standing, StepOf,
     },
     refusal::Refusal,
 };
@@ -119,7 +120,16 @@ impl Report<'_> {
     /// R41: whether a later attempt may have done what this outcome doesn't tell.
     fn is_outdated(self, state: &impl State, head: &Head, grant: &Grant) -> bool {
         let has_later = match head.terms.steps {
-            None => self.is_refusal && grant.attempt > 0 && grant.fence() > self.fence,
+            None => {
+                let terms = &head.terms;
+                // A step returns a provider's refusal like any result. The next resend tells what stands.
+                let is_resent = terms.step_of.is_some()
+                    && terms.recovery.is_some_and(|it| it.on_failure == OnFailure::Resend)
+                    && !steps::is_optional(state, self.record, terms, self.moment.at);
+                let is_last_sender = terms.earlier_fences.last().is_none_or(|last| *last <= self.fence)
+                    && terms.recovery.is_some_and(|it| it.ending == Ending::Released);
+                (self.is_refusal || is_resent) && grant.attempt > 0 && grant.fence() > self.fence && !is_last_sender
+            }
             // After a restore, a retry repeats the steps that a successful attempt has already taken.
             Some(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
             Some(_) => steps::has_later_one(state, &self.record.tenant, head, self.fence, self.is_refusal),

@@ -5,19 +5,17 @@
 use std::sync::Arc;
 
 use super::{
+    cancel,
     change::{amend, change},
     claim,
     losses::{loss, note_lost_attempt},
-    policy::{self, effective},
-    read,
+    read, reservation,
     state::State,
     steps,
 };
 use crate::{
     id::{Fence, Time},
-    records::data::{
-        Claim, Grant, Head, Indeterminate, Moment, Name, ReasonTag, RecordRef, STEPS_MAX, Standing, StepOf, Stored,
-    },
+    records::data::{Claim, Grant, Holder, Moment, Name, RecordRef, STEPS_MAX, Standing, StepOf},
     refusal::Refusal,
 };
 
@@ -33,21 +31,31 @@ pub(super) fn attach(
         return Ok(());
     }
     let (named, now) = (of.request.within(&step.tenant), moment.at);
-    let old = read::head(state, &named, now);
-    let elsewhere = old.iter().flat_map(|head| read::holders(state, &named.tenant, head, now));
-    let cancellation = elsewhere
-        .chain(old.clone().map(|head| (named.clone(), head)))
-        .find(|(_, head)| is_cancellation(state, head, now));
-    let request = cancellation.as_ref().map_or(&named, |(record, _)| record);
-    if let Some((record, head)) = &cancellation {
-        reopen(state, record, head, moment);
+    let (old, mut request) = (read::head(state, &named, now), named.clone());
+    if let Some((record, head)) = cancel::find(state, &named, now) {
+        if let Some(claim) = lost.filter(|_| !head.is_cancelled() && !head.terms.is_inferred) {
+            // Nobody has been told that the key is cancelled, so the cancellation loses, and a retry finishes the request.
+            if record != named {
+                reservation::store(state, &record, Some(&head), vec![Holder::unbound(of.request)], now, moment);
+            }
+            claim::store_inferred(state, claim, old.as_ref(), step, moment)?;
+        } else {
+            cancel::reopen(state, &record, &head, fence, moment);
+            amend(state, &record, now, |head| {
+                head.terms.edit(|terms| {
+                    (terms.steps, terms.is_inferred) = (Some(terms.steps.take().unwrap_or_default()), true)
+                })
+            });
+            request = record;
+        }
     } else if let Standing::Absent { trace } = Standing::of(old.as_deref(), now, state.globals()) {
         match (trace.and_then(|head| head.before_verdict(moment)).filter(|head| head.terms.steps.is_some()), lost) {
             (_, Some(claim)) => claim::store_inferred(state, claim, old.as_ref(), step, moment)?,
-            (Some(head), None) => drop(change(state, request, old.as_ref(), Some(head), now)),
+            (Some(head), None) => drop(change(state, &named, old.as_ref(), Some(head), now)),
             (None, None) => {}
         }
     }
+    let request = &request;
     if belongs_to(state, (step, fence), request, now) == Some(true) {
         steps::adopt(state, &StepOf { request: Name::of(request), ..*of }, step, moment);
         // In a quarantine, and for a request from the backup, the next attempt knows of the loss anyway.
@@ -61,30 +69,6 @@ pub(super) fn attach(
         });
     }
     Ok(())
-}
-
-/// Whether a record is cancelled, or is a pending cancellation of a request that nobody has sent again.
-fn is_cancellation(state: &impl State, head: &Head, now: Time) -> bool {
-    match Standing::of(Some(head), now, state.globals()) {
-        Standing::Cancelled { .. } => true,
-        Standing::Indeterminate { .. } => head.terms.is_barred && head.terms.recovery.is_none(),
-        _ => false,
-    }
-}
-
-/// Holds a cancelled key for a person. It has no recovery method, so nothing more runs under it.
-fn reopen(state: &mut impl State, record: &RecordRef, old: &Arc<Head>, moment: Moment) {
-    let mut new = Head { version: moment.position, ..(**old).clone() };
-    if let Stored::Cancelled { grant, .. } = &old.stored {
-        let lease_ms = policy::lease_ms(state, &effective(state, record), None);
-        let grant = Grant { lease_ms, deadline: moment.at, ..(**grant).clone() };
-        new.stored = Stored::Indeterminate(grant.into(), Indeterminate::new(moment.at, ReasonTag::Owner).into());
-    }
-    new.terms.edit(|terms| {
-        terms.steps.get_or_insert_default();
-        terms.is_inferred = true;
-    });
-    change(state, record, Some(old), Some(new), moment.at);
 }
 
 /// Whether a request is open, has room for the step, and is not another that has taken the key since.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     answers::{absent, changed, stale, wrong_state},
-    audit,
+    audit, cancel,
     change::{change, load_for_update},
     completion::Completion,
     details,
@@ -58,7 +58,17 @@ fn run(
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     let now = moment.at;
-    let stored = load_for_update(state, &command.record, now);
+    let mut stored = load_for_update(state, &command.record, now);
+    // R40: the key was cancelled after a verdict that this success proves wrong.
+    if matches!(command.action, OwnerAction::Complete(_))
+        && !is_refusal
+        && stored.as_ref().is_some_and(|head| head.is_cancelled() || head.holders().is_some())
+        && let Some((record, head)) = cancel::find(state, &command.record, now)
+        && head.terms.earlier_fences.contains(&command.fence)
+    {
+        cancel::reopen(state, &record, &head, command.fence, moment);
+        stored = state.load(&command.record);
+    }
     let standing = Standing::of(stored.as_deref(), now, state.globals());
     let stale = command.fence.0 < state.globals().fence_floor.0;
     let is_its = |grant: &Grant| grant.fence() == command.fence || planted!(StaleFenceAccepted);

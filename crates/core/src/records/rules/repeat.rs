@@ -140,7 +140,7 @@ impl<'a> Sender<'a> {
         let Some((_, grant)) = standing.present() else { return Held::Hold.into() };
         let (mut terms, tenant) = (head.terms.clone(), &self.record.tenant);
         // R37: a pending cancellation holds the record, unless a step turns out to have acted.
-        if terms.is_barred && !steps::has_finished_one(state, tenant, &terms, now) {
+        if terms.is_barred && (terms.is_inferred || !steps::has_finished_one(state, tenant, &terms, now)) {
             return Held::Hold.into();
         }
         let (since, tag) = match standing {
