@@ -97,8 +97,9 @@ impl Watched {
         if is_old && status.applied.is_none() {
             return None;
         }
-        // Until it has the entries again, it must remember the cut and must not lead.
-        if slot.has_damaged_tail.get() && slot.remembers_cut() && status.role != RoleWord::Leader {
+        // Until it has the entries again, it must stay out of Raft, or remember the cut and not lead.
+        let is_restrained = status.applied.is_none() || (slot.remembers_cut() && status.role != RoleWord::Leader);
+        if slot.has_damaged_tail.get() && is_restrained {
             return None;
         }
         self.lives.insert(slot.id, slot.lives.get());
