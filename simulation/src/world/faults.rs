@@ -364,7 +364,9 @@ impl Faults {
         let node = if kind == FaultKind::OldDisk { self.wounds.old_of(now) } else { Some(self.node()) };
         let Some(node) = node.filter(|node| self.members.has(*node)) else { return false };
         // With more nodes away, committed entries are lost. `rollback` covers that case, under its own invariant.
-        let is_away = |slot: &&Rc<Slot>| self.down.contains(&slot.id) || now < slot.started_ms.get() + NOTED_MS;
+        let is_away = |slot: &&Rc<Slot>| {
+            self.down.contains(&slot.id) || now < slot.started_ms.get().max(slot.absent_ms.get()) + NOTED_MS
+        };
         let failed =
             1 + self.slots.iter().filter(|slot| slot.id != node && slot.is_member.get()).filter(is_away).count();
         if kind == FaultKind::OldDisk && failed > self.members.ids().count() / 2 {

@@ -148,6 +148,8 @@ pub struct Slot {
     pub lives: Cell<u64>,
     /// When it has started last, ms.
     pub started_ms: Cell<u64>,
+    /// When it was last seen outside Raft, ms.
+    pub absent_ms: Cell<u64>,
     /// The highest feature level that its release understands.
     pub release: Cell<u32>,
     /// How long it stood still, once it goes on.
@@ -222,6 +224,7 @@ impl Slot {
             is_strict: Cell::default(),
             lives: Cell::default(),
             started_ms: Cell::default(),
+            absent_ms: Cell::new(0),
             release: Cell::new(FEATURE_LEVEL),
             missed: Cell::default(),
             goes_on: Notify::new(),

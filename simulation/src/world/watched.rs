@@ -77,7 +77,13 @@ impl Watched {
 
     /// What leaders say that members have acknowledged, as far as it is decided: nothing can undo that.
     fn note(&mut self, slots: &[Rc<Slot>], now: u64) {
-        let statuses = slots.iter().filter_map(|slot| slot.status());
+        let statuses = slots.iter().filter_map(|slot| {
+            let status = slot.status();
+            if status.as_ref().is_none_or(|status| status.applied.is_none()) {
+                slot.absent_ms.set(now);
+            }
+            status
+        });
         for leader in statuses.filter(|status| status.role == RoleWord::Leader) {
             for member in leader.members {
                 let Some(entry) = member.matched.min(leader.committed) else { continue };

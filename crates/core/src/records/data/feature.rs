@@ -58,5 +58,6 @@ features! {
     7 LateEvidence      "R40 and R41: a late success overrules a verdict, and a late refusal doesn't overrule an effect."
     7 CrowdedNames      "R23: a name stays blocked for the records that it has no room to list."
     7 ReceiptEvidence   "R42 and R43: a step's receipt tells whether an attempt was lost."
+    7 DisputedLag       "R27: an evidence window allows for a lag of cluster time that only some clocks show."
     7 Moves             "R35: a restore without a gap loses no steps."
 }

@@ -1,8 +1,6 @@
 //! Cancellation (R36 and R37).
 
-use super::{
-    Done, Grant, Model, Record, Said, State, Word, at_least_zero, claim::OVER_QUOTA, names::names, record::Doubtful,
-};
+use super::{Done, Grant, Model, Record, Said, State, Word, claim::OVER_QUOTA, names::names, record::Doubtful};
 use crate::{
     records::data::{Claim, ClaimOptions, Identity, NameOwner, ProposedOutcome, ReasonTag, RecordRef},
     refusal::Code,
@@ -96,7 +94,7 @@ impl Model {
     }
 
     fn tombstone(&self, evidence_ms: u64) -> State {
-        let until = self.now + at_least_zero(self.leads_now().1.least_ms) + evidence_ms;
+        let until = self.now + self.evidence_lag_ms() + evidence_ms;
         let (meta, body, digest) = Default::default();
         State::Done(Done {
             at: self.now,

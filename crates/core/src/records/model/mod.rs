@@ -282,6 +282,12 @@ impl Model {
         self.readings.last().copied().unwrap_or_default()
     }
 
+    /// How much longer an evidence window is because cluster time may be late.
+    fn evidence_lag_ms(&self) -> u64 {
+        let (_, leads) = self.leads_now();
+        at_least_zero(leads.least_ms.max(if self.level >= 7 { leads.most_ms.min(86_400_000) } else { 0 }))
+    }
+
     /// The widest leads that any clock had from `then` until now.
     fn leads_since(&self, then: u64) -> Leads {
         let all = [&[(0, Leads::default())], &self.readings[..]].concat();

@@ -243,15 +243,15 @@ impl Model {
         let is_stored = outcome.body_bytes <= policy.outcome_bytes_max;
         let (replay_ms, evidence_ms) = self.windows_ms(of, grant.replay_asked, grant.evidence_asked);
         let lag_ms = at_least_zero(self.leads_now().1.least_ms);
-        let end = |ms| if self.is_needed(of, grant) { WHILE_OPEN.0 } else { self.now + ms + lag_ms };
+        let end = |ms| if self.is_needed(of, grant) { WHILE_OPEN.0 } else { self.now + ms };
         (is_stored || policy.oversize != Oversize::Reject).then(|| Done {
             at: self.now,
             outcome: outcome.clone(),
             fence,
             is_stored,
             has_lapsed: record.has_lapsed(self.now),
-            replay_until: end(replay_ms.max(grant.replay_ms)),
-            evidence_until: end(evidence_ms.max(grant.evidence_ms)),
+            replay_until: end(replay_ms.max(grant.replay_ms) + lag_ms),
+            evidence_until: end(evidence_ms.max(grant.evidence_ms) + self.evidence_lag_ms()),
             forgotten: None,
         })
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::{
     audit,
     change::{change, load_for_update},
-    clocks::Clocks,
+    clocks::evidence_start,
     history::{self, add_row},
     losses, names,
     policy::{self, effective},
@@ -246,7 +246,7 @@ pub(super) fn reopen(state: &mut impl State, record: &RecordRef, old: &Arc<Head>
 }
 
 fn cancelled(state: &impl State, grant: &Grant) -> Stored {
-    let until = grant.granted.at.plus_ms(Clocks::of(state).certain_lag_ms()).plus_s(grant.evidence_s);
+    let until = evidence_start(state, grant.granted.at).plus_s(grant.evidence_s);
     Stored::Cancelled { grant: Arc::new(grant.compacted()), until }
 }
 

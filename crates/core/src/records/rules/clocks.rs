@@ -16,6 +16,17 @@ pub const TOLERANCE_MS: u64 = 250;
 /// Beyond this many readings, two are merged. Replicas must agree on it.
 const READINGS_MAX: usize = 32;
 
+/// The most by which one clock can lengthen an evidence window, ms. Replicas must agree on it.
+const DISPUTED_LAG_MS_MAX: u64 = 24 * 3600 * 1000;
+
+/// When an evidence window that starts now would start if cluster time caught up. A slow clock can hide the lag, so the
+/// fastest counts. It may be wrong too, and must not keep records for years.
+pub(super) fn evidence_start(state: &impl State, now: Time) -> Time {
+    let clocks = Clocks::of(state);
+    let most_ms = if Feature::DisputedLag.is_on(state.globals()) { clocks.current().leads.most_ms } else { 0 };
+    now.plus_ms(positive(most_ms).min(DISPUTED_LAG_MS_MAX).max(clocks.certain_lag_ms()))
+}
+
 /// The command that logs these leads, unless the state has them already or the cluster doesn't support it.
 pub fn command(state: &impl State, leads: Leads) -> Option<Command<'static>> {
     (is_new(state, leads) && Feature::ClockReadings.is_on(state.globals())).then_some(Command::ClocksRead(leads))

@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{clocks::Clocks, policy::effective, state::State, steps};
+use super::{
+    clocks::{Clocks, evidence_start},
+    policy::effective,
+    state::State,
+    steps,
+};
 use crate::{
-    id::Fence,
+    id::{Fence, Time},
     records::data::{
         BodyPlace, Completed, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, WHILE_OPEN,
     },
@@ -64,7 +69,9 @@ impl Completion<'_> {
         let latest = moment.at.plus_ms(Clocks::of(state).certain_lag_ms());
         // R32: the windows of a step are set when its request finishes.
         let is_needed = steps::is_needed(state, self.record, &self.head.terms, moment.at);
-        let end = |window_s| if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { latest.plus_s(window_s) };
+        let end = |start: Time, window_s| {
+            if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { start.plus_s(window_s) }
+        };
         Ok(Completed {
             completed: moment,
             lapsed_at: self.head.lapsed_at(moment.at),
@@ -72,8 +79,8 @@ impl Completion<'_> {
             outcome: Some(Outcome { meta: outcome.meta.clone(), body, fence: self.fence }),
             digest: outcome.digest,
             body_bytes: outcome.body_bytes,
-            replay_until: end(replay_s),
-            evidence_until: end(evidence_s),
+            replay_until: end(latest, replay_s),
+            evidence_until: end(evidence_start(state, moment.at), evidence_s),
             forgotten: None,
         })
     }
