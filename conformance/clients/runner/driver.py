@@ -27,9 +27,11 @@ class Program:
     directory: Path
 
 
-def discover(root: Path, binary: Path) -> dict[str, Program]:
-    programs = {"rust": Program([str(binary.parent / "examples" / "conformance_driver")], root)}
-    for manifest in sorted(root.glob("clients/*/conformance.json")):
+def discover(
+    root: Path, binary: Path, file: str = "conformance.json", example: str = "conformance_driver"
+) -> dict[str, Program]:
+    programs = {"rust": Program([str(binary.parent / "examples" / example)], root)}
+    for manifest in sorted(root.glob(f"clients/*/{file}")):
         for name, command in json.loads(manifest.read_bytes()).items():
             programs[name] = Program(command, manifest.parent)
     return programs

@@ -1,0 +1,1 @@
+"""Generated handlers under failures. See conformance/handlers.md."""

@@ -1,0 +1,184 @@
+"""Runs many cases at once through one driver: their callers, the kills, and the wait for each request's end."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+from runner.cluster import Json
+from runner.steps import expect
+from runner.waiting import Failure
+
+from .fixture import Fixture
+from .history import Answer
+from .interpreter import Interpreter, World
+from .judge import Finding, judge
+from .model import Case
+from .process import Exited, Lane
+from .resolver import settle_held_steps
+
+#: More would overload a debug build on a busy machine, until every lease lapses.
+CALLS_MAX = 8
+#: Restarts are expensive, so a kill waits for more attempts to reach theirs. After the last, they throw instead.
+CASES_PER_KILL = 12
+KILL_DELAY_S = 0.6
+#: Kills, lost answers and short leases end this long after every request has had its first call.
+FAULTS_LINGER_S = 2.5
+LOST_SHARE = 0.03
+SHORT_LEASE_MS, LEASE_MS = 1500, 5000
+POLL_S, POLL_S_MAX = 0.4, 3.0
+
+
+class Batch:
+    def __init__(self, fixture: Fixture, cases: list[Case], wait_s: float) -> None:
+        self._fixture, self._wait_s = fixture, wait_s
+        self._worlds = {key: World(case, key, self._await_kill) for case in cases for key in [fixture.new_key()]}
+        self._tasks = asyncio.TaskGroup()
+        self._attempts: list[asyncio.Task[None]] = []
+        self._is_kill_wanted = False
+        self._restarting = asyncio.Lock()
+        self._calls = asyncio.Semaphore(CALLS_MAX)
+        self._kills_max = max(2, len(cases) // CASES_PER_KILL)
+        self.kills = 0
+        #: Attempts that are left without orders would keep the worker's slots.
+        self.needs_restart = False
+
+    async def run(self) -> list[tuple[World, Finding | None]]:
+        fixture, worlds = self._fixture, list(self._worlds.values())
+        await self._set_lease(SHORT_LEASE_MS)
+        fixture.relay.loss = LOST_SHARE
+        async with self._tasks:
+            start = self._tasks.create_task
+            background = [start(self._kill()), start(self._operate()), start(self._end_faults())]
+            early = await asyncio.gather(*(start(self._follow(world)) for world in worlds))
+            async with self._restarting:
+                fixture.functions.clear()
+                self.needs_restart = any(not task.done() for task in self._attempts)
+                for task in background + self._attempts:
+                    task.cancel()
+        # An effect may have come after its request had ended.
+        late = [found if (found := self._judge(world)) and found.rule != "ends" else None for world in worlds]
+        return [(world, second or first) for world, first, second in zip(worlds, early, late, strict=True)]
+
+    async def _await_kill(self, lane: Lane) -> None:
+        if self.kills < self._kills_max:
+            self._is_kill_wanted = True
+            await lane.process.exited.wait()
+            raise Exited
+
+    async def _kill(self) -> None:
+        while not self._fixture.process.exited.is_set():
+            await asyncio.sleep(KILL_DELAY_S)
+            if self._is_kill_wanted:
+                async with self._restarting:
+                    self.kills += 1
+                    self._is_kill_wanted = False
+                    await self._fixture.restart()
+        raise Failure("the driver has exited by itself")
+
+    async def _end_faults(self) -> None:
+        while not all(world.history.answers for world in self._worlds.values()):
+            await asyncio.sleep(POLL_S)
+        await asyncio.sleep(FAULTS_LINGER_S)
+        self._fixture.relay.loss = self._kills_max = 0
+        await self._set_lease(LEASE_MS)
+
+    async def _set_lease(self, lease_ms: int) -> None:
+        # The operator knows whether a step is running, so a verdict need not wait.
+        policy = {"lease_ms_default": lease_ms, "lease_ms_max": lease_ms, "effect_ms_max": 0}
+        expect("the policy's error", (await self._fixture.api("policy/set", policy=policy)).get("detail"), None)
+
+    async def _operate(self) -> None:
+        while True:
+            await asyncio.sleep(2 * POLL_S)
+            await settle_held_steps(self._fixture, self._worlds)
+
+    def _judge(self, world: World) -> Finding | None:
+        if unknown := [act for act in world.transactions if not act.is_effect]:
+            committed = self._fixture.committed([act.value for act in unknown])
+            for act in unknown:
+                act.is_effect = act.value in committed
+        return judge(world.history)
+
+    async def _follow(self, world: World) -> Finding | None:
+        def enter(lane: Lane) -> None:
+            self._attempts.append(self._tasks.create_task(Interpreter(world).run(lane)))
+
+        self._fixture.functions[world.key] = enter
+        history, case = world.history, world.history.case
+        await self._call(world)
+        deadline = time.monotonic() + self._wait_s
+        while True:
+            record = await self._look(world)
+            finding = self._judge(world)
+            if finding is None and history.state in ("completed", "absent"):
+                return await self._check_replay(world) if history.state == "completed" else None
+            if (finding and finding.rule != "ends") or time.monotonic() > deadline:
+                world.trace.append(
+                    f"the record: { ({name: record.get(name) for name in ('state', 'held', 'reason')}) }"
+                )
+                return finding or Finding("ends", "it has diverged, and is not tried again or can't be continued")
+            # First let a rollback finish it, or let a caller try to start more steps.
+            if finding is None and len(history.attempts) >= len(case.settings) + (not case.is_durable):
+                await self._continue(world, record)
+            is_answered = any(answer.result in ("ok", "declined") for answer in history.answers)
+            # A caller that has left asks again only for the recorded result.
+            if is_answered or not (case.caller_retries or history.state == "completed"):
+                await _await_activity(world)
+            else:
+                await asyncio.sleep(min(POLL_S * len(history.answers), POLL_S_MAX / 2) * (history.state != "completed"))
+                await self._call(world)
+
+    async def _call(self, world: World) -> None:
+        async with self._calls:
+            await self._call_now(world)
+
+    async def _call_now(self, world: World) -> None:
+        history, answer = world.history, Answer("lost", "")
+        if history.answers:
+            history.answers[-1].acts_before_next = len(history.acts)
+        with suppress(Exited):
+            async with self._restarting:
+                call = self._fixture.call(world.key, _form(world))
+            if not (await asyncio.wait([call], timeout=self._wait_s))[0]:
+                raise Failure("\n".join([f"a call of seed {history.case.seed} does not return", *world.trace]))
+            answer = Answer(call.result()["result"], call.result().get("value") or "")
+        history.answers.append(answer)
+        world.trace.append(f"the caller gets: {answer.result} {answer.value}")
+
+    async def _check_replay(self, world: World) -> Finding | None:
+        await self._call(world)
+        if (answer := world.history.answers[-1]).result in ("error", "pending"):
+            return Finding("answer", f"a retry of the completed request got {answer.result}")
+        return None
+
+    async def _look(self, world: World) -> Json:
+        history, record = world.history, await self._fixture.record(world.key, _form(world))
+        history.state, history.held = record["state"], record.get("held")
+        if history.attempts and history.state == "indeterminate" and not history.case.is_durable:
+            last = history.attempts[-1]
+            last.was_rejected |= last.has_ended and not last.has_failed and record["reason"] != "lease_lapsed"
+        return record
+
+    async def _continue(self, world: World, record: Json) -> None:
+        world.faults.clear()
+        world.history.continued_at = len(world.history.acts)
+        answer = await self._fixture.api("continue", record=record["record"], reason="the new code is right")
+        world.trace.append(
+            f"the operator continues it after {record.get('reason')!r}: {answer.get('detail', 'accepted')}"
+        )
+
+
+async def _await_activity(world: World) -> None:
+    """Spares the store a poll while nothing happens."""
+    seen = len(world.trace)
+    for _ in range(int(POLL_S_MAX / POLL_S)):
+        is_active = len(world.trace) > seen
+        await asyncio.sleep(POLL_S)
+        if is_active:
+            return
+
+
+def _form(world: World) -> str:
+    return "durable" if world.history.case.is_durable else "steps"

@@ -1,0 +1,103 @@
+"""One driver with its node, its relay and the database."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from typing import Any
+
+import kit
+import psycopg
+from runner.cluster import Json
+from runner.driver import Program
+from runner.steps import expect
+from runner.waiting import Failure, bounded, eventually
+
+from .process import Lane, Process
+from .relay import Relay
+
+TABLES = """
+    CREATE TABLE semel_receipts (
+        id varchar(64) PRIMARY KEY, fence bigint NOT NULL, fingerprint bytea, outcome bytea,
+        touched_at timestamp with time zone NOT NULL
+    );
+    CREATE TABLE effects (value text PRIMARY KEY);
+"""
+PRINCIPAL = "alice"
+
+
+def start_database(box: kit.Sandbox) -> str:
+    with psycopg.connect(url := kit.start_postgres(box)) as db:
+        db.execute(TABLES)
+    return url
+
+
+class Fixture(AsyncExitStack):
+    def __init__(self, name: str, program: Program, box: kit.Sandbox, database: str) -> None:
+        super().__init__()
+        self.name = name
+        self.relay = Relay()
+        self.stderr = box.file(f"{name}.stderr", "")
+        #: Who takes the attempts of each argument.
+        self.functions: dict[str, Callable[[Lane], None]] = {}
+        self._program, self._box, self._database = program, box, database
+        self._keys = 0
+
+    async def start(self) -> None:
+        self._address = await self.relay.listen()
+        self.callback(self.relay.close)
+        self._node = await asyncio.to_thread(kit.start_dev, self._box, f"--advertise={self._address}", name=self.name)
+        self.callback(self._node.kill)
+        self.relay.node_port = self._node.ports["client"]
+        self._db = self.enter_context(psycopg.connect(self._database, autocommit=True))
+        await self._launch()
+        self.push_async_callback(lambda: self.process.kill())
+
+    async def restart(self) -> None:
+        await self.process.kill()
+        await self._launch()
+        await self.start_worker()
+
+    async def start_worker(self) -> None:
+        done = await bounded("the worker to start", self.process.command("work"))
+        expect(f"in {done}", done["result"], "ok")
+
+    async def _launch(self) -> None:
+        process = Process(self._enter)
+        settings = {"SEMEL_ENDPOINT": f"http://{self._address}", "SEMEL_TEST_POSTGRES": self._database}
+        await process.start(self._program, settings, self.stderr)
+        self.process = process
+
+    def _enter(self, lane: Lane, argument: str) -> None:
+        if argument in self.functions:
+            self.functions[argument](lane)
+        else:
+            lane.end("throw", "this request's test is over")
+
+    def new_key(self) -> str:
+        self._keys += 1
+        return f"{self.name}-{self._keys}"
+
+    def call(self, key: str, form: str = "durable", /, **members: Any) -> asyncio.Future[Json]:
+        return self.process.command(form, **{"key": key, "principal": PRINCIPAL, "argument": key, **members})
+
+    async def api(self, verb: str, **body: Any) -> Json:
+        """Calls the node, not through the relay."""
+
+        async def post() -> Json:
+            response = await asyncio.to_thread(self._node.post, verb, body)
+            if response.status >= 500:
+                raise Failure(f"{verb}: {response.text}")
+            return dict(response.json())
+
+        return await eventually(post)
+
+    async def record(self, key: str, form: str = "durable") -> Json:
+        name = {"operation": form, "key": key, "principal": PRINCIPAL if form == "durable" else ""}
+        status = await self.api("key-status", record=name)
+        expect(f"the error in {status}", status.get("code"), None)
+        return dict(status.get("record") or {"state": "absent"})
+
+    def committed(self, values: list[str]) -> set[str]:
+        return {value for (value,) in self._db.execute("SELECT value FROM effects WHERE value = ANY(%s)", [values])}

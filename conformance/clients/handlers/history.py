@@ -1,0 +1,56 @@
+"""What happened to one request: the judge's input."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from .model import Case, View
+
+
+@dataclass
+class Act:
+    """One run of a step's function."""
+
+    step: str
+    #: What the provider answered, even if the answer was lost: `ok`, `declined`, or `error` if it did nothing.
+    result: str
+    value: str
+    is_effect: bool
+    inputs: View = field(default_factory=dict)
+    attempt: int = 0
+
+
+@dataclass
+class Attempt:
+    #: The steps that it has called, and those of them that it called before any had failed.
+    called: set[str] = field(default_factory=set)
+    reached: set[str] = field(default_factory=set)
+    has_failed: bool = False
+    has_ended: bool = False
+    #: It returned without an error, and then reported to the store that its result was not recorded.
+    was_rejected: bool = False
+
+
+@dataclass
+class Answer:
+    result: str
+    value: str
+    #: How many acts preceded the next call, if there was one.
+    acts_before_next: int | None = None
+
+
+@dataclass
+class History:
+    case: Case
+    acts: list[Act] = field(default_factory=list)
+    attempts: list[Attempt] = field(default_factory=list)
+    answers: list[Answer] = field(default_factory=list)
+    #: The request's `state` and `held` in the store.
+    state: str = "absent"
+    held: str | None = None
+    #: Its steps that are listed as indeterminate.
+    queued: set[str] = field(default_factory=set)
+    #: How many acts preceded an operator's last `continue`.
+    continued_at: int | None = None
+    #: It took the fallback of an optional step that may have acted.
+    has_guessed: bool = False

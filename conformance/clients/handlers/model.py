@@ -1,0 +1,131 @@
+"""A handler, its deploy and its faults as data."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
+
+KINDS = ("retry", "once", "resend", "transaction")
+#: The name under which a fault hits the handler's own code, after its last step.
+END = "end"
+
+#: The results and refusals of required steps that a lane has seen, in order. A step is written `name` or `name#item`.
+View = Mapping[str, str]
+
+
+@dataclass(frozen=True)
+class Node:
+    """One statement. `op` is a kind of step, or one of the following.
+
+    if_result    the first block if the result of the step `name` is odd, and otherwise the second
+    if_read      the same for `name`, a flag that is read outside steps
+    on_declined  the first block, and the second if that is declined
+    on_error     the first block, and the second if that fails in any way
+    loop         its block for two items, in reverse if the flag `name` is set
+    fork         its blocks side by side
+    decline      raises a refusal
+    """
+
+    op: str
+    name: str = ""
+    #: An optional step may have one block, which runs if the step returns nothing.
+    blocks: tuple[Block, ...] = ()
+    is_optional: bool = False
+    #: The step has another id in each attempt.
+    is_unstable: bool = False
+
+
+Block = tuple[Node, ...]
+
+
+@dataclass(frozen=True)
+class Setting:
+    """What an attempt finds outside its steps."""
+
+    is_deployed: bool = False
+    flags: str = ""
+
+
+@dataclass(frozen=True)
+class Case:
+    seed: int
+    code: Block
+    #: The kind of edit, and the name of the step that it applies to.
+    deploy: tuple[str, str] | None = None
+    #: For each attempt. The last one stays.
+    settings: tuple[Setting, ...] = (Setting(),)
+    #: Pairs of a step's name and a fault. Each run of a step uses up its first one.
+    faults: tuple[tuple[str, str], ...] = ()
+    is_durable: bool = True
+    caller_retries: bool = True
+
+    def version(self, attempt: int) -> Version:
+        setting = self.settings[min(attempt, len(self.settings) - 1)]
+        code = edit(self.code, *self.deploy) if self.deploy and setting.is_deployed else self.code
+        flags = "".join(flag for flag in setting.flags if any(node.name == flag for node in nodes(code)))
+        return Version(code, flags, attempt if any(node.is_unstable for node in nodes(code)) else 0)
+
+    def __str__(self) -> str:
+        settings = [("new" if one.is_deployed else "old", one.flags) for one in self.settings]
+        facts = f"faults {self.faults}; deploy {self.deploy}; code and flags {settings}; retried {self.caller_retries}"
+        return "\n".join([*_render(self.code, ""), facts])
+
+
+@dataclass(frozen=True)
+class Version:
+    """Everything but the results of steps that decides an attempt's path."""
+
+    code: Block
+    flags: str
+    nonce: int
+
+    def step(self, node: Node, item: str) -> str:
+        return f"{node.name}#{item}{self.nonce if node.is_unstable else ''}".removesuffix("#")
+
+    def items(self, loop: Node) -> tuple[str, str]:
+        return ("b", "a") if loop.name and loop.name in self.flags else ("a", "b")
+
+    def branch(self, node: Node, view: View) -> Block:
+        if node.op == "if_read":
+            return node.blocks[node.name not in self.flags]
+        values = [value for step, value in view.items() if step.partition("#")[0] == node.name]
+        return node.blocks[not (values and values[-1].endswith("odd"))]
+
+
+def result_of(view: View) -> str:
+    """A handler returns, or declines with, all that it has seen."""
+    return json.dumps(view, sort_keys=True)
+
+
+def nodes(block: Block) -> Iterator[Node]:
+    for node in block:
+        yield node
+        for inner in node.blocks:
+            yield from nodes(inner)
+
+
+def edit(block: Block, how: str, name: str) -> Block:
+    """The code after a deploy. `reorder` swaps the step with the statement before it, or else the one after it."""
+    edits: dict[str, Callable[[Node], list[Node]]] = {
+        "rename": lambda node: [replace(node, name=f"{name}-renamed")],
+        "remove": lambda node: [],
+        "add": lambda node: [Node("resend", "added"), node],
+        "unstable": lambda node: [replace(node, is_unstable=True)],
+    }
+    code = [replace(node, blocks=tuple(edit(inner, how, name) for inner in node.blocks)) for node in block]
+    for at in [at for at, node in enumerate(code) if node.name == name and (node.op in KINDS or how == "rename")]:
+        if how == "reorder":
+            code.insert(at - 1 if at else 1, code.pop(at))
+        else:
+            code[at : at + 1] = edits[how](code[at])
+    return tuple(code)
+
+
+def _render(block: Block, indent: str) -> Iterator[str]:
+    for node in block:
+        yield f"{indent}{'optional ' * node.is_optional}{node.op} {node.name}".rstrip()
+        for number, inner in enumerate(node.blocks):
+            if number:
+                yield indent + {"fork": "beside", "on_error": "catch", "on_declined": "catch"}.get(node.op, "else")
+            yield from _render(inner, indent + "    ")

@@ -1,0 +1,92 @@
+"""Enumerates the paths through a handler that fit what its providers did."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from itertools import product
+
+from .history import History
+from .model import KINDS, Block, Node, Version, View, result_of
+
+
+@dataclass(frozen=True)
+class Path:
+    view: View = field(default_factory=dict)
+    #: The steps whose effects it explains.
+    effects: frozenset[str] = frozenset()
+    #: Its optional steps that have no outcome.
+    left: frozenset[str] = frozenset()
+    #: `ok`, `declined`, or `error` at a step without an outcome.
+    result: str = "ok"
+    refusal: str = ""
+
+    @property
+    def answer(self) -> tuple[str, str]:
+        return self.result, result_of(self.view) if self.result == "ok" else self.refusal
+
+
+def paths(history: History, version: Version) -> Iterator[Path]:
+    is_durable = history.case.is_durable
+
+    def block(code: Block, item: str, path: Path) -> Iterator[Path]:
+        if not code or path.result != "ok":
+            yield path
+        else:
+            for after in statement(code[0], item, path):
+                yield from block(code[1:], item, after)
+
+    def statement(node: Node, item: str, path: Path) -> Iterator[Path]:
+        if node.op in KINDS:
+            yield from step(node, item, path)
+        elif node.op == "decline":
+            yield replace(path, result="declined", refusal=result_of(path.view))
+        elif node.op in ("if_result", "if_read"):
+            yield from block(version.branch(node, path.view), item, path)
+        elif node.op == "loop":
+            first, second = version.items(node)
+            for after in block(node.blocks[0], item + first, path):
+                yield from block(node.blocks[0], item + second, after)
+        elif node.op == "fork":
+            yield from map(join, product(*(block(lane, item, path) for lane in node.blocks)))
+        else:
+            caught = ("declined", "error") if node.op == "on_error" and not is_durable else ("declined",)
+            for after in block(node.blocks[0], item, path):
+                if after.result in caught:
+                    yield from block(node.blocks[1], item, replace(after, result="ok"))
+                else:
+                    yield after
+
+    def join(lanes: tuple[Path, ...]) -> Path:
+        failed = [lane for lane in lanes if is_durable and lane.result == "error"]
+        failed += [lane for lane in lanes if lane.result != "ok"]
+        return replace(
+            (failed or lanes)[0],
+            view={name: value for lane in lanes for name, value in lane.view.items()},
+            effects=frozenset(name for lane in lanes for name in lane.effects),
+            left=frozenset(name for lane in lanes for name in lane.left),
+        )
+
+    def step(node: Node, item: str, path: Path) -> Iterator[Path]:
+        name = version.step(node, item)
+        acts = [act for act in history.acts if act.step == name]
+        effect = next((act for act in acts if act.is_effect), None)
+        # Without an effect, any refusal or read may be the one that was stored.
+        harmless = [act for act in acts if act.result == "declined" or (act.result == "ok" and node.op == "retry")]
+        outcomes = {(act.result, act.value) for act in ([effect] if effect else harmless)}
+        if effect and all(path.view.get(source, value) == value for source, value in effect.inputs.items()):
+            path = replace(path, effects=path.effects | {name})
+        if node.is_optional:
+            path = path if outcomes else replace(path, left=path.left | {name})
+            gives_nothing = is_durable or not effect
+            if not (node.blocks and gives_nothing):
+                yield path
+            if node.blocks and (gives_nothing or history.has_guessed):
+                yield from block(node.blocks[0], item, path)
+            return
+        for result, value in outcomes:
+            yield replace(path, view={**path.view, name: value}, result=result, refusal=value)
+        if not effect:
+            yield replace(path, result="error")
+
+    return block(version.code, "", Path())

@@ -1,0 +1,52 @@
+"""An operator who settles held `once` steps by what the providers really did."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+
+from runner.cluster import Json
+
+from .fixture import Fixture
+from .interpreter import World
+
+
+async def settle_held_steps(fixture: Fixture, worlds: Mapping[str, World]) -> None:
+    """Makes one pass over the indeterminate records, and notes in each history which of its steps are among them."""
+    page = await fixture.api("list", state="indeterminate", page_size=1000)
+    records = page["records"]
+    while page.get("cursor"):
+        page = await fixture.api("list", state="indeterminate", page_size=1000, cursor=page["cursor"])
+        records += page["records"]
+    for key, world in worlds.items():
+        steps = {_step(world, one["record"]): one for one in records if one.get("step_of", {}).get("key") == key}
+        world.history.queued = set(steps)
+        for step, record in steps.items():
+            # A step that is claimed after the listing has another version, so the store refuses a stale verdict.
+            if record["on_failure"] == "hold" and record.get("next") == "resolve" and not world.running[step]:
+                await _settle(fixture, world, step, record)
+
+
+async def _settle(fixture: Fixture, world: World, step: str, record: Json) -> None:
+    act = next((act for act in reversed(world.history.acts) if act.step == step and act.result != "error"), None)
+    verdict: Json = {"verdict": "no_effect"}
+    if act:
+        outcome: Json = {"status": 200, "content_type": "application/json", "body_text": json.dumps(act.value)}
+        if act.result == "declined":
+            outcome |= {"status": 422, "headers": {"semel-declined": "true"}}
+        verdict = {"verdict": "completed", "outcome": outcome}
+    elif record.get("refuses_no_effect"):
+        return
+    answer = await fixture.api("resolve", record=record["record"], version=record["version"], evidence="log", **verdict)
+    world.trace.append(f"the operator settles {step} as {verdict['verdict']}: {answer.get('detail', 'accepted')}")
+
+
+def _step(world: World, name: Json) -> str:
+    """Finds a step by its key, as in tests/vectors/step-keys.json."""
+    for step in world.running:
+        operation, _, item = step.partition("#")
+        digest = hashlib.sha256(f"{len(item)}:{item}".encode()).hexdigest()
+        if operation == name["operation"] and name["key"].endswith(f"/{digest}"):
+            return step
+    return str(name["operation"])

@@ -1,0 +1,163 @@
+"""Fixed scenarios for durable functions. They run in order on an empty node, and the last starts the worker."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Any
+
+from runner.cluster import Json
+from runner.session import until
+from runner.steps import expect
+from runner.waiting import Failure, eventually
+
+from .fixture import Fixture
+from .process import Lane
+
+#: More than a worker takes at once.
+BACKLOG = 10
+#: Longer than an idle worker's pause.
+PAUSE_S = 1.3
+
+
+async def enter(f: Fixture, key: str, **members: Any) -> tuple[asyncio.Future[Json], Lane]:
+    entered: asyncio.Future[Any] = asyncio.Future()
+    f.functions[key] = entered.set_result
+    await asyncio.wait([entered, call := f.call(key, **members)], return_when=asyncio.FIRST_COMPLETED)
+    del f.functions[key]
+    if not entered.done():
+        raise Failure(f"the function did not run: {call.result()}")
+    return call, entered.result()
+
+
+async def start(lane: Lane, kind: str) -> None:
+    event = await lane.order("step", kind=kind, name=kind, item="", optional=False)
+    expect(f"in {event}", event["event"], "act")
+
+
+async def step(lane: Lane, kind: str, do: str = "return") -> None:
+    await start(lane, kind)
+    await lane.order(do, value=lane.id)
+
+
+async def ends(call: asyncio.Future[Json], result: str) -> str:
+    done = await call
+    expect(f"in {done}", done["result"], result)
+    return done.get("value") or ""
+
+
+async def log_index(f: Fixture) -> int:
+    return int((await f.api("list", page_size=1))["index"])
+
+
+async def mistakes_are_refused_before_the_function_runs(f: Fixture) -> None:
+    mistakes = {"key": {"key": ""}, "principal": {"principal": ""}, "64 KiB|65,?536": {"argument": "x" * 66_000}}
+    calls = {word: f.call(f.new_key(), **members) for word, members in mistakes.items()}
+    for word, call in (calls | {"name": f.process.command("register")}).items():
+        if not re.search(word, message := await ends(call, "error"), re.IGNORECASE):
+            raise Failure(f"the error does not mention {word!r}: {message}")
+    expect("the records", (await f.api("list"))["records"], [])
+
+
+async def an_error_before_any_effect_frees_the_key(f: Fixture) -> None:
+    call, lane = await enter(f, key := f.new_key())
+    await step(lane, "retry")
+    await step(lane, "once", "no_effect")
+    lane.end("rethrow")
+    await ends(call, "error")
+    expect("the state", (await f.record(key))["state"], "absent")
+
+
+async def three_steps_take_five_writes(f: Fixture) -> None:
+    async def count() -> None:
+        before = await log_index(f)
+        call, lane = await enter(f, f.new_key())
+        for kind in ("transaction", "resend", "once"):
+            await step(lane, kind)
+        lane.end("return", "done")
+        await ends(call, "ok")
+        expect("the log entries", await log_index(f) - before, 5)
+
+    # On a busy machine, a completion may leave alone before the next step is called.
+    await eventually(count)
+
+
+async def a_caller_that_hangs_up_does_not_stop_the_function(f: Fixture) -> None:
+    call, lane = await enter(f, key := f.new_key(), id="impatient")
+    await start(lane, "once")
+    await ends(f.process.command("hang_up", call="impatient"), "ok")
+    await call
+    expect("the step's result", await ends(lane.order("return", value="sent"), "ok"), "sent")
+    await step(lane, "transaction")
+    lane.end("return", "done")
+    expect("the replay", await eventually(lambda: ends(f.call(key), "ok")), "done")
+
+
+async def a_held_request_has_its_labels(f: Fixture) -> None:
+    call, lane = await enter(f, key := f.new_key())
+    await lane.order("label", name="order", value="A-1042")
+    await start(lane, "once")
+    expect("the labels during the step", (await f.record(key)).get("labels"), {"order": "A-1042"})
+    await lane.order("throw", value="timed out")
+    await lane.order("label", name="mail", value="M-7")
+    lane.end("rethrow")
+    await ends(call, "pending")
+    record = await f.record(key)
+    expect("the request", (record.get("held"), record.get("labels")), ("step", {"order": "A-1042", "mail": "M-7"}))
+    found = (await f.api("find", text="A-1042"))["records"]
+    expect("whether a label finds it", key in [one["record"]["key"] for one in found], True)
+
+
+async def one_pass_tries_each_request_once(f: Fixture) -> None:
+    tried: list[str] = []
+    last: asyncio.Future[Lane] = asyncio.Future()
+
+    async def interrupt(key: str) -> None:
+        def fail(lane: Lane) -> None:
+            tried.append(key)
+            last.set_result(lane) if len(tried) == BACKLOG else lane.end("throw", "the provider is down")
+
+        call, lane = await enter(f, key)
+        await step(lane, "resend", "throw")
+        lane.end("rethrow")
+        await ends(call, "pending")
+        f.functions[key] = fail
+
+    async def are_due(count: int) -> None:
+        due = await f.api("due", operations=["durable"], limit=32)
+        expect(f"whether {count} requests are due", len(due["records"]) >= count, True)
+
+    await asyncio.gather(*map(interrupt, keys := [f.new_key() for _ in range(BACKLOG)]))
+    await eventually(lambda: are_due(BACKLOG))
+    done, lane = f.process.command("pass"), await last
+    # The pass lasts until a request that it has tried is due again.
+    await eventually(lambda: are_due(1))
+    lane.end("throw", "the provider is down")
+    await ends(done, "ok")
+    expect("the attempts", sorted(tried), sorted(keys))
+    for key in keys:
+        await f.api("stop", record=(await f.record(key))["record"], reason="the provider stays down")
+        expect("why it is held", (await f.record(key)).get("held"), "stopped")
+
+
+async def an_idle_worker_writes_nothing(f: Fixture) -> None:
+    async def watch() -> None:
+        before, answers = await log_index(f), f.relay.passed
+        await asyncio.sleep(PAUSE_S)
+        await until("the worker to ask for work twice", lambda: f.relay.passed >= answers + 2)
+        expect("the log entries", await log_index(f) - before, 0)
+
+    await f.start_worker()
+    # The store writes an entry of its own now and then.
+    await eventually(watch)
+
+
+SCENARIOS = (
+    mistakes_are_refused_before_the_function_runs,
+    an_error_before_any_effect_frees_the_key,
+    three_steps_take_five_writes,
+    a_caller_that_hangs_up_does_not_stop_the_function,
+    a_held_request_has_its_labels,
+    one_pass_tries_each_request_once,
+    an_idle_worker_writes_nothing,
+)

@@ -1,0 +1,86 @@
+"""Runs the scenarios and the generated cases with one driver, and prints the results."""
+
+from __future__ import annotations
+
+import asyncio
+import textwrap
+from collections import Counter
+
+from runner.waiting import WAIT_S, Failure
+
+from . import scenarios
+from .batch import Batch
+from .fixture import Fixture
+from .generator import smaller
+from .interpreter import World
+from .judge import Finding
+from .model import Case
+
+BATCH_CASES_MAX = 80
+TRACE_LINES_SHOWN = 50
+
+
+def report(status: str, what: str, detail: str = "") -> None:
+    print(f"{status:9}{what}\n{textwrap.indent(detail, ' ' * 11)}".rstrip(), flush=True)
+
+
+class Suite:
+    def __init__(self, fixture: Fixture, wait_s: float) -> None:
+        self._fixture, self._wait_s = fixture, wait_s
+        self._counts: Counter[str] = Counter()
+        self._needs_restart = False
+
+    async def run_scenarios(self) -> bool:
+        fixture, has_passed = self._fixture, True
+        for play in scenarios.SCENARIOS:
+            name = f"{play.__name__.replace('_', ' ')}: {fixture.name}"
+            if play is scenarios.a_caller_that_hangs_up_does_not_stop_the_function and not fixture.process.can_hang_up:
+                report("skipped", name, "its calls can't be cancelled")
+                continue
+            try:
+                await asyncio.wait_for(play(fixture), 2 * WAIT_S)
+                report("passed", name)
+            except (Failure, TimeoutError) as failure:
+                report("failed", name, str(failure) or "timed out")
+                has_passed = False
+        return has_passed
+
+    async def run_cases(self, cases: list[Case], reduces: bool) -> bool:
+        failed = 0
+        for at in range(0, len(cases), BATCH_CASES_MAX):
+            for world, finding in await self._failures(cases[at : at + BATCH_CASES_MAX]):
+                failed += 1
+                self._show(*(await self._reduce(world, finding) if reduces else (world, finding)))
+        self._counts["lost answers"] = self._fixture.relay.lost
+        counts = ", ".join(f"{count} {what}" for what, count in self._counts.items())
+        summary = f"{len(cases) - failed} of {len(cases)} generated requests are right: {self._fixture.name}"
+        report("failed" if failed else "passed", summary, counts)
+        return not failed
+
+    async def _failures(self, cases: list[Case]) -> list[tuple[World, Finding]]:
+        if self._needs_restart:
+            await self._fixture.restart()
+        results = await (batch := Batch(self._fixture, cases, self._wait_s)).run()
+        self._needs_restart = batch.needs_restart
+        for history in (world.history for world, _ in results):
+            self._counts["attempts"] += len(history.attempts)
+            self._counts["effects"] += sum(act.is_effect for act in history.acts)
+            self._counts["diverged"] += history.continued_at is not None
+            is_abandoned = not history.case.caller_retries and history.answers[0].result in ("pending", "lost")
+            self._counts["finished without a caller"] += is_abandoned and history.state == "completed"
+        self._counts["kills"] += batch.kills
+        return [(world, finding) for world, finding in results if finding]
+
+    async def _reduce(self, world: World, finding: Finding) -> tuple[World, Finding]:
+        while True:
+            failures = await self._failures(list(dict.fromkeys(smaller(world.history.case))))
+            if not (alike := [one for one in failures if one[1].rule == finding.rule]):
+                return world, finding
+            world, finding = min(alike, key=lambda one: len(repr(one[0].history.case)))
+
+    def _show(self, world: World, finding: Finding) -> None:
+        case, trace = world.history.case, world.trace
+        if len(trace) > TRACE_LINES_SHOWN:
+            trace = [*trace[: TRACE_LINES_SHOWN - 5], "…", *trace[-5:]]
+        name = f"seed {case.seed}, {'durable' if case.is_durable else 'steps'}: {self._fixture.name}"
+        report("failed", name, "\n".join([f"{finding.rule}: {finding.text}", str(case), *trace]))

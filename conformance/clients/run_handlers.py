@@ -1,0 +1,86 @@
+#!/usr/bin/env python3
+"""Runs generated handlers through the SDKs under failures, and judges their effects. See conformance/handlers.md."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import signal
+import sys
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+
+from handlers.fixture import Fixture, start_database
+from handlers.generator import generate
+from handlers.model import Case
+from handlers.suite import Suite, report
+from kit import ROOT, SEMEL, Sandbox
+from runner.driver import STDERR_BYTES_SHOWN, discover
+from runner.waiting import Failure
+
+
+def cases(arguments: argparse.Namespace) -> list[Case]:
+    chosen = []
+    for case in map(generate, range(arguments.seed, arguments.seed + arguments.count)):
+        if arguments.form != "steps":
+            chosen.append(case)
+        if arguments.form != "durable":
+            chosen.append(replace(case, is_durable=False, caller_retries=True))
+    return chosen
+
+
+async def run_driver(name: str, box: Sandbox, database: str, arguments: argparse.Namespace) -> bool:
+    program = discover(ROOT, SEMEL, "handlers.json", "handler_driver").get(name)
+    if program is None:
+        report("failed", name, "no clients/*/handlers.json names this driver; see conformance/handlers.md")
+        return False
+    fixture = Fixture(name, program, box, database)
+    try:
+        async with fixture:
+            await fixture.start()
+            suite = Suite(fixture, arguments.wait)
+            has_passed = await suite.run_scenarios()
+            return await suite.run_cases(cases(arguments), arguments.reduce) and has_passed
+    except* (Failure, OSError) as errors:
+        report("failed", name, f"{errors.exceptions[0]}\n{fixture.stderr.read_text()[-STDERR_BYTES_SHOWN:]}")
+    return False
+
+
+async def run(names: list[str], box: Sandbox, arguments: argparse.Namespace) -> bool:
+    database = start_database(box)
+    return all(await asyncio.gather(*(run_driver(name, box, database, arguments) for name in names)))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("drivers", nargs="*", metavar="DRIVER", help="the drivers to test side by side (default: all)")
+    parser.add_argument("--seed", type=int, default=1, help="the seed of the first handler (default: 1)")
+    parser.add_argument("--count", type=int, default=12, help="the number of handlers (default: 12)")
+    parser.add_argument("--form", choices=("durable", "steps"), help="run them in this form only")
+    parser.add_argument("--wait", type=float, default=180, metavar="S", help="a request's time limit (default: 180)")
+    parser.add_argument("--reduce", action="store_true", help="shrink each handler that fails")
+    parser.add_argument("-v", action="store_true", help="print every message to and from a driver")
+    arguments = parser.parse_args()
+    logging.basicConfig(format="%(relativeCreated)8d ms  %(message).300s")
+    logging.getLogger("conformance").setLevel(logging.DEBUG if arguments.v else logging.INFO)
+
+    if not SEMEL.is_file():
+        parser.error(f"{SEMEL} does not exist: run `cargo build` or set SEMEL_BIN")
+    if arguments.count < 0 or arguments.wait <= 0:
+        parser.error("--count must be at least 0, and --wait more than 0")
+    names = list(discover(ROOT, SEMEL))
+    if unknown := [name for name in arguments.drivers if name not in names]:
+        parser.error(f"unknown driver {unknown[0]!r}: choose from {', '.join(names)}")
+
+    # Stop the nodes and drivers on SIGTERM as on Ctrl-C.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="semel-handlers-") as directory, Sandbox(Path(directory)) as box:
+        return 0 if asyncio.run(run(sorted(set(arguments.drivers)) or names, box, arguments)) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
