@@ -184,6 +184,22 @@ def test_without_a_successful_charge_the_order_stays_open(shop, fault):
     assert shop.order() == (0, None)
 
 
+def test_an_order_can_be_paid_after_a_stored_500_without_a_charge(shop):
+    records = shop.code.client.records
+    records.set_policy({"effect_ms_max": 0})
+
+    def resolve(**verdict):
+        (step,) = records.list(operation="charge", state="indeterminate")
+        records.resolve(step["record"], version=step["version"], evidence="Stripe shows no charge", **verdict)
+
+    shop.fail("500 before")
+    resolve(verdict="no_effect")
+    assert shop.fail(None).http_status == 500
+    resolve(verdict="completed", outcome=semel.Outcome.json(200, None))
+    assert [shop.pay(), shop.pay()] == ["declined", "paid"]
+    shop.assert_paid_once(declines=1)
+
+
 def test_a_parameter_mismatch_is_no_outcome(shop):
     shop.fail("lost response")
     charge = shop.code.charge

@@ -1,6 +1,7 @@
 // Sends one attempt, and says what its response proves. CORS can hide any header, so a missing one proves nothing.
 
 const ERROR_BYTES_MAX = 65_536;
+const DECLINED_TYPE = 'https://docs.rs/semel/latest/semel/problems/#declined';
 
 export interface Attempt {
   /**
@@ -42,6 +43,8 @@ export function classify(status: number, headers: Headers, text: string): Attemp
   const isTransient = status >= 500 || [408, 425, 429, 499].includes(status);
   const markedUnknown = headers.get('semel-effect') === 'unknown';
 
+  if (status === 422 && !markedUnknown && isDeclined(text))
+    return { kind: 'replayed_refusal', retry: false, recorded: true, reason: 'declined' };
   const error = status >= 400 && semelError(text);
   if (error) {
     const reason = error.code === 'idempotency_key_in_use' ? 'in_progress' : error.code;
@@ -84,6 +87,15 @@ export function combine(before: Attempt | undefined, now: Attempt): Attempt {
   // A refusal that sets a cookie makes its own repeat another caller's request. A 401 or 403 is not recorded.
   const isRecorded = now.reason === 'key_reused' && before.reason === 'status' && status !== 401 && status !== 403;
   return isRecorded ? { ...before, ...repeated, recorded: true } : now;
+}
+
+/** A `Declined` is stored before it is sent, so it is the outcome of every attempt with the key. */
+function isDeclined(text: string): boolean {
+  try {
+    return JSON.parse(text).type === DECLINED_TYPE;
+  } catch {
+    return false;
+  }
 }
 
 /** Reads one of Semel's own errors, as a problem document or in Stripe's shape. */

@@ -175,3 +175,20 @@ test('a cancellation counts only if it is repeated, and if no attempt has met a 
     assert.deepEqual([result.state, responses.length], ['pending', 0], name);
   }
 });
+
+test('the errors of durable functions are read correctly, also if CORS hides their headers', async (t) => {
+  const cases = JSON.parse(read('../../../conformance/http/vectors/durable.json'));
+  const failures = cases.filter((one) => one.function === 'failure');
+  for (const { name, error, expect } of failures) {
+    for (const headers of [expect.headers, {}]) {
+      const { kind } = classify(expect.status, new Headers(headers), JSON.stringify(expect.json));
+      assert.equal(kind === 'replayed_refusal', error.kind === 'declined', name);
+      if (error.kind === 'pending') assert.equal(kind, 'unknown', name);
+    }
+  }
+  const { json, status } = failures.find((one) => one.error.kind === 'declined').expect;
+  const responses = [new Response(null, { status: 502 }), new Response(JSON.stringify(json), { status })];
+  t.mock.method(globalThis, 'fetch', () => responses.shift());
+  const result = await createIntents(options).send('order', API);
+  assert.deepEqual([result.state, result.reason, await result.response.json()], ['refused', 'declined', json]);
+});

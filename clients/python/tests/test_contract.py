@@ -162,7 +162,7 @@ def run(function, case):
         return {"problem": problem.code.name, "detail": problem.detail}
 
 
-@pytest.mark.parametrize("function", sorted({file.stem for file in VECTORS.glob("*.json")} - {"steps"}))
+@pytest.mark.parametrize("function", sorted({file.stem for file in VECTORS.glob("*.json")} - {"steps", "durable"}))
 def test_vectors(function):
     cases = load(function)
     assert {case["name"]: run(function, case) for case in cases} == {case["name"]: case["expect"] for case in cases}

@@ -15,6 +15,7 @@ from pkgutil import extend_path as _extend_path
 from ._claims.finishing import Abandoned
 from ._claims.status import KeyStatus
 from ._claims.steps import AsyncSteps, Steps
+from ._contract.failures import grpc_status, http_answer
 from ._telemetry import Event
 from ._values.recovery import downstream_uuid
 from .aio import AsyncClaim, AsyncClient, AsyncOnce
@@ -24,6 +25,7 @@ from .errors import (
     ClusterChanged,
     ConfigurationError,
     Conflict,
+    Declined,
     Expired,
     InProgress,
     Indeterminate,
@@ -33,6 +35,7 @@ from .errors import (
     NotOwned,
     NotStored,
     OwnershipLost,
+    Pending,
     ProtocolError,
     Refused,
     RefusedAtLast,
@@ -61,6 +64,7 @@ __all__ = [
     "ClusterChanged",
     "ConfigurationError",
     "Conflict",
+    "Declined",
     "Done",
     "Event",
     "Expired",
@@ -78,6 +82,7 @@ __all__ = [
     "Outcome",
     "OwnershipLost",
     "Part",
+    "Pending",
     "ProtocolError",
     "Records",
     "Refused",
@@ -88,5 +93,7 @@ __all__ = [
     "Unreachable",
     "Unrecorded",
     "downstream_uuid",
+    "grpc_status",
+    "http_answer",
     "record_id",
 ]

@@ -7,6 +7,7 @@ import enum
 import json
 import logging
 import zlib
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -21,6 +22,10 @@ VALUE = "semel-python-value"
 TYPES = "semel-python-types"
 #: Marks a completed key whose result could not be stored. The proxy uses the same header.
 NOT_STORED = "semel-not-stored"
+#: Marks a refusal.
+DECLINED = "semel-declined"
+#: With `NOT_STORED`: the function has returned. The receipt of one that commits by itself and then fails has 200.
+NO_RESULT_STATUS = 204
 #: The error codes with which the server rejects an outcome's content.
 UNSTORABLE = ("outcome_too_large", "request_too_large", "invalid_argument")
 
@@ -103,9 +108,9 @@ def result_of(value: Any) -> Done:
     return Done(Outcome(200, body, "application/json", headers), False, original)
 
 
-def not_stored(status: int = 200) -> Outcome:
-    """Completes a key without a result: a retry gets `NotStored`."""
-    return Outcome(status, headers={NOT_STORED: "true"})
+def not_stored(status: int = 200, headers: Collection[str] = ()) -> Outcome:
+    """Completes a key without a result: a retry gets `NotStored`. The `headers` of a refusal keep it one."""
+    return Outcome(status, headers={NOT_STORED: "true", **({DECLINED: "true"} if DECLINED in headers else {})})
 
 
 def unwrap(done: Done) -> Any:

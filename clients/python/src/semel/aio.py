@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, TypeVar
 
 from ._claims.asynchronous import AsyncClaim, AsyncOnce, AsyncRecords, AsyncRunner
+from ._durable.function import Durable
+from ._durable.host import Host
+from ._durable.worker import Worker
 from .client import Client
 from .errors import ConfigurationError
 
@@ -17,6 +20,8 @@ __all__ = ["AsyncClaim", "AsyncClient", "AsyncOnce", "AsyncRecords"]
 AsyncClaim.__module__ = AsyncOnce.__module__ = AsyncRecords.__module__ = __name__
 
 CANCEL_S_MAX = 1.0
+
+R = TypeVar("R", bound=Coroutine[Any, Any, Any])
 
 
 class AsyncClient(AsyncRunner):
@@ -36,6 +41,19 @@ class AsyncClient(AsyncRunner):
             raise ConfigurationError("pass either a Client or settings, not both")
         super().__init__(endpoints if isinstance(endpoints, Client) else Client(endpoints, **settings))
         self._owns_blocking = self.blocking is not endpoints
+        self._worker = Worker(Host(self.blocking, self))
+
+    def durable(self, name: str, *, formerly: Sequence[str] = ()) -> Callable[[Callable[..., R]], Durable[R]]:
+        """See `Client.durable`. The function gets `AsyncSteps`, and goes on if its caller is cancelled."""
+        return self._worker.decorator(name, formerly)
+
+    def start_worker(self) -> None:
+        """Finishes interrupted calls in the running event loop, until `aclose`. See `Client.start_worker`."""
+        self._worker.start()
+
+    async def finish_due(self) -> int:
+        """See `Client.finish_due`."""
+        return await self._worker.finish_due()
 
     async def aclose(self) -> None:
         """Waits up to `drain_timeout_s` for running handlers and unsent reports, then closes the connections."""
@@ -54,6 +72,7 @@ class AsyncClient(AsyncRunner):
         await asyncio.to_thread(self.blocking._reports.drain, since)
 
     async def _finish_tasks(self) -> None:
+        self._worker.stop()
         loop = asyncio.get_running_loop()
         if tasks := [task for task in list(self._tasks) if task.get_loop() is loop]:
             _, late = await asyncio.wait(tasks, timeout=self.blocking._reports.drain_timeout_s)

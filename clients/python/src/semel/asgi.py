@@ -7,7 +7,9 @@ import traceback
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from ._contract import rules
 from ._contract.problems import Problem
+from ._middleware.answering import call_asgi
 from ._middleware.channel import Channel, draining, starting_with
 from ._middleware.engine import Engine
 from ._middleware.exceptions import observed, precedes_route
@@ -70,12 +72,14 @@ class IdempotencyMiddleware:
         engine = self._engine.at(incoming)
         try:
             if not engine.applies(incoming):
-                return await self.app(scope, receive, send)
+                return await call_asgi(self.app, scope, receive, send)
             async with engine.buffered(incoming, asgi_body(receive)) as body:
                 admitted = await engine.admit(incoming, body)
                 if admitted is None:
-                    await self.app(scope, starting_with(body, receive), send)
+                    await call_asgi(self.app, scope, starting_with(body, receive), send)
                 elif isinstance(admitted, Response):
+                    if incoming.unrendered and _may_filter(scope.get("app", self.app), scope):
+                        raise Problem(rules.PROBLEM_NOT_STORED)
                     await admitted.to_asgi(send)
                 else:
                     await self._run(scope, admitted, Channel(engine, admitted, scope, receive, send), body)
@@ -88,11 +92,19 @@ class IdempotencyMiddleware:
 
         try:
             with observed(caught), recorder.commits.watching():
-                await self.app(scope, starting_with(body, channel.receive), channel.send)
+                await call_asgi(self.app, scope, starting_with(body, channel.receive), channel.send)
         except BaseException as error:
             await recorder.raised(error)
             raise
         await channel.close()
+
+
+def _may_filter(app: Any, scope: Message) -> bool:
+    """Whether FastAPI might hide fields of what this request's handler returns."""
+    if not hasattr(app, "openapi"):
+        return False
+    route = next((one for one in app.routes if one.matches(dict(scope))[0].name == "FULL"), None)
+    return getattr(route, "response_model", object) not in (None, Any, dict, dict[str, Any])
 
 
 def _is_created_by_starlette() -> bool:

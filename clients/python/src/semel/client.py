@@ -22,7 +22,10 @@ from ._claims.decorator import decorator, refuse_generator
 from ._claims.finishing import OLDER_THAN_S, Abandoned, finish
 from ._claims.lease import Renewals
 from ._claims.status import KeyStatus, ask
-from ._claims.steps import Steps, in_steps
+from ._claims.steps import Steps, in_steps, replay
+from ._durable.function import Durable
+from ._durable.host import Host
+from ._durable.worker import Worker
 from ._results import NOT_STORED, Done
 from ._telemetry import Event, Telemetry, code_of
 from ._transport.blocking import Transport
@@ -49,6 +52,7 @@ __all__ = ["Client", "Done"]
 ENDPOINT = "http://127.0.0.1:7171"
 
 F = TypeVar("F", bound=Callable[..., Any])
+R = TypeVar("R")
 
 
 class Client:
@@ -137,6 +141,7 @@ class Client:
         self.transport = Transport(nodes, self._cluster, token, tls, self._telemetry.trace, share_requests)
         self._outage = Outage(nodes, lambda: self.deadline_s)
         self.records = Records(self)
+        self._worker = Worker(Host(self))
         self._closed = False
 
     def __repr__(self) -> str:
@@ -334,7 +339,7 @@ class Client:
         with self.once(operation, key, **options) as once:
             if once.claim is not None:
                 return run_blocking(once.claim._record(handler(once.claim)))
-            return Done(once.outcome, True)
+            return replay(once.outcome, options)
 
     def idempotent(
         self,
@@ -375,10 +380,39 @@ class Client:
         need `keep_request=True`, and the token needs the permissions `reconcile` and `read_outcomes`.
 
         A value is recorded as JSON with status 200; for another, return an `Outcome`. Give a route with path parameters
-        a fixed `operation`, so that its requests can be listed.
+        a fixed `operation`, so that its requests can be listed. A FastAPI route applies its status and `response_model`
+        to the value when it replays it.
+
+        `Declined`, or on a route a framework's HTTP error with a 4xx, ends the request. After any other error it waits
+        `older_than_s` times the number of its attempts.
         """
         _check_plain(function)
         return run_blocking(finish(self, self, Steps, operation, function, older_than_s))
+
+    # Durable functions.
+
+    def durable(self, name: str, *, formerly: Sequence[str] = ()) -> Callable[[Callable[..., R]], Durable[R]]:
+        """A decorator: each call runs once for its key, and is finished by a worker if it is interrupted.
+
+        The function's first parameter gets the `Steps`. Put each effect, and each read that a later step uses, in one.
+        Callers leave that parameter out, and add `key=` and `principal=`. Arguments and results are JSON values, or
+        have the types of their annotations. `formerly` lists earlier names, such as "POST /checkout".
+
+        A call returns the result, or raises `Declined` (final), `Pending` (not finished yet) or `Conflict`. It raises
+        the function's own error only if nothing has taken effect. See `semel.http_answer`.
+        """
+        return self._worker.decorator(name, formerly)
+
+    def start_worker(self) -> None:
+        """Finishes interrupted calls of this client's durable functions in background threads, until `close`.
+
+        A forked process starts its own worker. The token needs the `finish` permission.
+        """
+        self._worker.start()
+
+    def finish_due(self) -> int:
+        """Tries each call that is due once, as from a cron job. Returns how many it has finished."""
+        return run_blocking(self._worker.finish_due())
 
     # Asking and cancelling.
 
@@ -419,11 +453,13 @@ class Client:
             raise ConfigurationError("the client is closed")
 
     def close(self) -> None:
-        """Claims nothing more, and waits up to `drain_timeout_s` for handlers in other threads and for queued reports.
+        """Stops the worker, claims nothing more, and waits up to `drain_timeout_s` for handlers in other threads and for queued reports.
         What is owned can still be reported."""
         self._close(time.monotonic())
 
     def _close(self, since: float) -> None:
+        self._worker.stop()
+        run_blocking(self._worker.drain(since + self._reports.drain_timeout_s))
         self._closed = True
         self._reports.drain(since)
         self.transport.close()

@@ -15,7 +15,7 @@ from ._transport.bridge import resolved
 from ._values.message_keys import MessageId, message_key
 from .aio import AsyncClient
 from .client import Client, _check_plain
-from .errors import ConfigurationError, Conflict, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
+from .errors import ConfigurationError, Conflict, Declined, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
 from .fingerprint import FingerprintError
 
 if TYPE_CHECKING:
@@ -79,6 +79,8 @@ def consume(
     try:
         return Decision(Action.ACK, done=client.run(operation, message_key(key), handle, **options))
     except Exception as error:
+        if isinstance(error, Declined) and options.get("steps"):
+            return Decision(Action.ACK, error=error)
         return _decide(error, entered, dead_letter_indeterminate)
 
 
@@ -105,6 +107,8 @@ async def consume_async(
     try:
         return Decision(Action.ACK, done=await client.run(operation, message_key(key), handle, **options))
     except Exception as error:
+        if isinstance(error, Declined) and options.get("steps"):
+            return Decision(Action.ACK, error=error)
         return _decide(error, entered, dead_letter_indeterminate)
 
 

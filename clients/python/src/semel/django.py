@@ -18,6 +18,7 @@ from ._contract import rules
 from ._contract.identity import Resolved
 from ._contract.problems import Problem
 from ._middleware import exceptions, legacy, rest
+from ._middleware.answering import response_to
 from ._middleware.django_body import is_consumed, read_body
 from ._middleware.django_session import Handover
 from ._middleware.engine import Engine, async_client
@@ -84,6 +85,11 @@ class IdempotencyMiddleware:
         plan = getattr(request, "_semel_plan", None)
         if plan and plan.admit and not rest.is_view_class(getattr(view, "cls", None)):
             raise ConfigurationError(rest.UNEXPECTED_VIEW)
+
+    def process_exception(self, request: Any, error: Exception) -> Any:
+        """Answers `Declined` and the errors of durable functions."""
+        response = response_to(error)
+        return response and _to_django(response)
 
     def __call__(self, request: Any) -> Any:
         return self._handle(request) if self._is_async else run_blocking(self._handle(request))

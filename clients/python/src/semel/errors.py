@@ -19,6 +19,7 @@ __all__ = [
     "ClusterChanged",
     "ConfigurationError",
     "Conflict",
+    "Declined",
     "Expired",
     "InProgress",
     "Indeterminate",
@@ -28,6 +29,7 @@ __all__ = [
     "NotOwned",
     "NotStored",
     "OwnershipLost",
+    "Pending",
     "ProtocolError",
     "Refused",
     "RefusedAtLast",
@@ -265,6 +267,43 @@ class NoEffect(SemelError):
         super().__init__(evidence)
 
 
+class Declined(SemelError):
+    """A definite refusal, such as a declined card. Raise it in a step, or in a function that has steps.
+
+    It is stored like a result, so every later attempt gets it again. `data` is a JSON value of up to 16 KiB, which
+    `http_answer` shows to the caller."""
+
+    code = "declined"
+
+    def __init__(self, data: Any = None) -> None:
+        self.data = data
+        super().__init__("the request was declined")
+
+
+class Pending(SemelError):
+    """A call of a durable function has not finished, and may have had effects. Never report it as a failure.
+
+    A worker, or a retry with the same key, goes on with it. `__cause__` is what has interrupted it."""
+
+    code = "pending"
+    retryable = True
+
+    def __init__(self, reason: str, held: Optional[str] = None, retry_after_ms: Optional[int] = None) -> None:
+        #: Why the call needs a person, if the store has said so: `step`, `diverged`, `stopped` or `overdue`, for example.
+        self.held = held
+        self.retry_after_ms = retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS
+        advice = f"it is held ({held}), see `semel get`" if held else "a worker or a retry with the same key goes on"
+        super().__init__(f"the call has not finished ({reason}); {advice}")
+
+
+class _InvalidCall(ConfigurationError):
+    """The key, the principal or the size of a call is wrong, which may be the fault of the application's own caller."""
+
+    def __init__(self, code: str, advice: str) -> None:
+        self.code = code
+        super().__init__(f"{code.replace('_', ' ')}: {advice}")
+
+
 class NotOwned(SemelError):
     """A claim found the key taken: the handler did not run. These are answers of the service, and no failures."""
 
@@ -321,6 +360,8 @@ class Indeterminate(NotOwned):
         self.step: Optional[Mapping[str, Any]] = answer.get("step")
         if self.step:
             advice = rules.HELD_STEP.replace("{value}", self.step["operation"])
+        elif self.held in ("diverged", "stopped", "overdue"):
+            advice = f"the request is held as {self.held}; `semel continue` lets it go on"
         elif self.held:
             advice = f"{_HELD.get(self.held, 'it is held')} ({self.held}), so {advice}"
         if answer.get("next") == "retry":
@@ -354,7 +395,7 @@ class NotStored(NotOwned):
 
 _OWNERSHIP = frozenset(("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable"))
 _UNKNOWN_OPTION = re.compile(
-    r"\b(on_failure|resend_for_s|attempts_max|services?|kept_request|resend|basis|ended|formerly|within|never_retake|created_at|steps|step_of): unknown field"
+    r"\b(on_failure|resend_for_s|attempts_max|services?|kept_request|resend|basis|ended|formerly|within|never_retake|created_at|steps|step_of|durable): unknown field"
 )
 _REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|steps|upgrade every node)\b")
 
@@ -363,7 +404,7 @@ def refused(problem: Mapping[str, Any]) -> Refused:
     """The refusal that a problem, or a batch's `refused`, tells."""
     code, detail = problem.get("code"), str(problem.get("detail"))
     if code == "invalid_argument" and (unknown := _UNKNOWN_OPTION.search(detail)):
-        release = "0.4.0" if unknown[1].startswith("step") else "0.3.0"
+        release = "0.5.0" if unknown[1] == "durable" else "0.4.0" if unknown[1].startswith("step") else "0.3.0"
         detail = f"the server does not support {unknown[1]}; upgrade every node to {release} first"
     if code == "invalid_argument" and _REFUSED_OPTION.search(detail):
         return _SettingRefused({**problem, "detail": detail})

@@ -23,14 +23,16 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, TypeVar, cast
 
-from fastapi import Depends, FastAPI, Request, params, routing
+from fastapi import Depends, FastAPI, Request, Response, params, routing
 from fastapi.concurrency import run_in_threadpool
 from fastapi.openapi import utils as openapi
 from fastapi.routing import APIRoute
 
 from ._claims.decorator import refuse_generator
 from ._claims.steps import AsyncSteps, Steps
+from ._contract.failures import http_answer
 from ._contract.problems import Problem
+from ._middleware.answering import call_asgi
 from ._middleware.channel import draining
 from ._middleware.engine import Engine, async_client
 from ._middleware.exchange import Exchange
@@ -38,10 +40,11 @@ from ._middleware.gateway import Message, Receive, Send, asgi_body
 from ._middleware.incoming import FromScope
 from ._middleware.openapi import add_key_header
 from ._middleware.options import WRITE_METHODS, Options
+from ._results import Done
 from ._values.users import is_id, starlette_id
 from .aio import AsyncClient
 from .client import Client
-from .errors import ConfigurationError
+from .errors import ConfigurationError, Declined
 
 __all__ = ["idempotent", "install"]
 
@@ -51,7 +54,10 @@ _is_blocking = ContextVar("semel.is_blocking_route", default=False)
 
 
 def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
-    """Gives the application's `idempotent` routes their client, and drains it at shutdown."""
+    """Gives the application's `idempotent` routes their client, and drains it at shutdown.
+
+    It also answers the errors of durable functions that have no exception handler, with `semel.http_answer`.
+    """
     shared = async_client(client)
 
     @functools.cache
@@ -61,11 +67,16 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
     def middleware(app: Any) -> Any:
         async def call(scope: Message, receive: Receive, send: Send) -> None:
             scope["semel.engine_for"] = engine_for
-            await app(scope, receive, draining(shared, send) if scope["type"] == "lifespan" else send)
+            await call_asgi(app, scope, receive, draining(shared, send) if scope["type"] == "lifespan" else send)
 
         return call
 
+    async def declined(request: Request, error: Declined) -> Response:
+        status, headers, body = http_answer(error)
+        return Response(body, status, headers)
+
     app.add_middleware(middleware)
+    app.exception_handlers.setdefault(Declined, declined)  # Inside the route, so that its response is recorded.
 
 
 def idempotent(**options: Any) -> Callable[[F], F]:
@@ -92,7 +103,11 @@ def idempotent(**options: Any) -> Callable[[F], F]:
                 raise ConfigurationError("@idempotent is for path operations, not for dependencies")
             scope["semel.user"] = semel_user
             if scope["semel.exchange"] and (response := await scope["semel.exchange"].admit(kwargs.values())):
-                return response
+                if not (outcome := scope["semel.exchange"].unrendered):
+                    return response
+                del response.headers["content-type"], response.headers["content-length"]
+                scope["semel.response"].headers.update(response.headers)
+                return Done(outcome, True).value
             if parsed.settings.steps:
                 kwargs["steps"] = (AsyncSteps if is_async else Steps).of(scope)
             return await (function(*args, **kwargs) if is_async else run_in_threadpool(function, *args, **kwargs))
@@ -116,7 +131,8 @@ def idempotent(**options: Any) -> Callable[[F], F]:
     return cast(Callable[[F], F], decorate)
 
 
-async def _request(request: Request) -> Request:
+async def _request(request: Request, response: Response) -> Request:
+    request.scope["semel.response"] = response
     return request
 
 

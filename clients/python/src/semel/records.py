@@ -159,6 +159,7 @@ class Commands(Generic[R]):
         _withdraws: bool = False,
         _steps: bool = False,
         _step_of: Optional[Mapping[str, Any]] = None,
+        _more: Optional[Mapping[str, Any]] = None,
     ) -> R:
         """May I? The answer's `answer` is `new`, `completed`, `in_progress`, `conflict`, `indeterminate` or `expired`.
         Without an attempt id one is made, so that every try is one and the same claim. If the answer has a `record`,
@@ -190,6 +191,7 @@ class Commands(Generic[R]):
             # An attempt that nobody waits for any more need not be applied.
             ttl_ms=int(client.attempt_s * 1000) if ttl_ms is None else ttl_ms,
         )
+        body.update(_more or {})
         if request is not MISSING:
             body["request"] = request
         return self._run(self._claim(body, wait_ms, _withdraws))
@@ -199,7 +201,7 @@ class Commands(Generic[R]):
         await client._reports.before_claim(body["record"], self._call_for_claim, self._sleep)
         try:
             answer = await self._await_answer(body, wait_ms, tries)
-            return Granted(answer, body) if "proof" in answer else answer
+            return Granted(answer, body) if "proof" in answer or answer.get("durable") else answer
         except BaseException:
             if withdraws and tries.in_doubt:
                 client._reports.add(Withdrawal(name_of(body["record"]), "release", body, client._telemetry.trace()))
@@ -261,12 +263,13 @@ class Commands(Generic[R]):
         return self._owner("release", record, fence, given(evidence=evidence, fenced=fenced or None), **kw)
 
     def suspend(
-        self, record: Mapping[str, Any], fence: str, reason: str = "", *, in_flight: bool = False, ended: bool = False, **kw: Any
+        self, record: Mapping[str, Any], fence: str, reason: str = "", *, in_flight: bool = False, ended: bool = False,
+        labels: Optional[Mapping[str, str]] = None, **kw: Any
     ) -> R:
         """Makes the record indeterminate. `in_flight`: the request may still take effect, so `no_effect` has to wait.
         `ended`: the handler itself has stopped, so `on_failure="retry"` need not."""
         # A suspend without `in_flight` already says that the handler has stopped.
-        fields = given(reason=statement(reason), in_flight=in_flight or None, ended=(in_flight and ended) or None)
+        fields = given(reason=statement(reason), in_flight=in_flight or None, ended=(in_flight and ended) or None, labels=labels)
         return self._owner("suspend", record, fence, fields, **kw)
 
     def get(self, record: Mapping[str, Any], *, with_outcome: bool = False) -> R:

@@ -42,6 +42,7 @@ from typing import Any
 
 from ._contract.problems import Problem
 from ._middleware import legacy
+from ._middleware.answering import call_wsgi, register_with_flask
 from ._middleware.engine import Engine
 from ._middleware.exceptions import observed
 from ._middleware.gateway import Headers, Response, wsgi_body, wsgi_headers
@@ -65,6 +66,7 @@ class IdempotencyMiddleware:
     def __init__(self, app: Callable[..., Iterable[bytes]], client: Client | None = None, **options: Any) -> None:
         self.app = app
         self._engine = Engine(client, Options(options), is_async=False)
+        register_with_flask(app)
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         root, path = (
@@ -77,7 +79,7 @@ class IdempotencyMiddleware:
         engine = self._engine.at(incoming)
         try:
             if not engine.applies(incoming):
-                return self.app(environ, start_response)
+                return call_wsgi(self.app, environ, start_response)
             return run_blocking(self._protect(engine, incoming, start_response))
         except Problem as problem:
             return engine.refuse(incoming.sent, problem).to_wsgi(start_response)
@@ -91,7 +93,7 @@ class IdempotencyMiddleware:
             admitted = await engine.admit(incoming, body)
             environ["wsgi.input"] = io.BytesIO(body)  # A `principal` function may have read the first.
             if admitted is None:
-                return self.app(environ, start_response)
+                return call_wsgi(self.app, environ, start_response)
             if isinstance(admitted, Response):
                 return admitted.to_wsgi(start_response)
             try:
@@ -122,7 +124,7 @@ class IdempotencyMiddleware:
             head[:] = status, recorder.start(int(status[:3]), headers)
             return write
 
-        chunks = self.app(environ, hold_head)
+        chunks = call_wsgi(self.app, environ, hold_head)
         relay = Relay(recorder, chunks, chunks)
         send_head()
         return relay

@@ -25,7 +25,7 @@ from .decorator import F, decorator, refuse_generator
 from .owner import Owner
 from .session import ClaimSession
 from .status import KeyStatus, ask
-from .steps import AsyncSteps, in_steps
+from .steps import AsyncSteps, in_steps, replay
 
 T = TypeVar("T")
 
@@ -83,7 +83,7 @@ class AsyncRunner:
         check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:
-            return Done(once.outcome, True)
+            return replay(once.outcome, options)
         await once.claim.start()
         async with once.claim as claim:
             return await claim._record(await resolved(handler(claim)))
@@ -165,7 +165,9 @@ class AsyncClaim(Owner):
         super().__init__(client.blocking, client.records, asyncio.Lock(), record, grant, sent_at)
         self._runner = client
         #: A request with steps has these, and shares them with its required steps.
-        self._completions = Completions(self._progress, client._transport) if self._progress else None
+        self._completions = (
+            Completions(self._progress, client._transport) if self._progress and not grant.get("durable") else None
+        )
 
     async def begin(self) -> None:
         """Says that an effect is about to start. If this raises, start nothing."""
@@ -234,8 +236,8 @@ class AsyncClaim(Owner):
     async def _complete(self, *arguments: Any, **options: Any) -> Outcome:
         return await self._after_steps(partial(super()._complete, *arguments, **options))
 
-    async def _report(self, verb: str, **fields: Any) -> None:
-        await self._after_steps(partial(super()._report, verb, **fields))
+    async def _report(self, verb: str, result: str | None = None, /, **fields: Any) -> Answer:
+        return await self._after_steps(partial(super()._report, verb, result, **fields))
 
     async def _after_steps(self, report: Callable[[], Awaitable[T]]) -> T:
         """Reports a request's ending once its steps' completions are answered, even if the caller is cancelled."""

@@ -7,7 +7,7 @@ import inspect
 import logging
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NoReturn
 
@@ -20,8 +20,10 @@ from .._transport.reports import Report, is_final, log_fields, name_of
 from .._values.former import located
 from .._values.labels import BEHIND_PROXY, Labels
 from .._values.recovery import downstream_uuid
+from .._values.unusable import UnusableResult
 from ..errors import (
     ConfigurationError,
+    Declined,
     Expired,
     Indeterminate,
     LeaseSpent,
@@ -36,6 +38,7 @@ from ..records import Answer, Commands, statement
 from . import ambient, pauses, status
 from .lease import Lease, SuspendWatch
 from .progress import Progress
+from .refusals import outcome_of_refusal
 from .session import ClaimSession
 
 log = logging.getLogger("semel")
@@ -48,7 +51,7 @@ _RESULTS = {"complete": "ran", "release": "no_effect", "suspend": "failed"}
 
 def describe(error: BaseException, client: ClaimSession) -> str:
     """An exception as the reason or evidence of a report. Its text may quote the request, so it is left out."""
-    if not (client._exception_text or isinstance(error, NoEffect)):
+    if not (client._exception_text or isinstance(error, (NoEffect, UnusableResult))):
         return type(error).__name__
     try:
         return f"{type(error).__name__}: {error}"
@@ -122,7 +125,11 @@ class Owner:
         # A proxy in front owns the record and its lease, so this claim sends nothing.
         self._is_nested = grant.get("nested") is True
         self._proof = proof_of(grant)
+        self._sent_claim: Mapping[str, Any] = getattr(grant, "claim", {})
         self._labels = Labels()
+        self._sends_labels_early = grant.get("follows_path") is True
+        #: Set for a step of a durable function. If it returns True, it has taken over the completion.
+        self._hold_back: Callable[[Owner, Outcome], bool] | None = None
         self._is_cancelled = False
         self._progress = Progress(grant) if grant.get("steps") else None
         self._is_step = "step_of" in self._proof.get("claim", ())
@@ -272,8 +279,11 @@ class Owner:
             await self._leave_unfinished(obstacle)
         if self._waits_for_commit and (connections := ambient.open_connections()):
             return self._complete_after_commit(connections, outcome)
+        failed = self._progress and self._progress.failed_after_effect()
+        if failed:
+            self._labels.add("failed_step", failed)
         try:
-            await self._report("complete", outcome=outcome)
+            await self._report("complete", "partial" if failed else None, outcome=outcome)
         except SemelError as error:
             if self._is_cancelled:
                 raise
@@ -282,6 +292,9 @@ class Owner:
             if not (may_omit and error.code in UNSTORABLE):
                 self._count("unrecorded")
             raise Unrecorded(outcome, error) from error
+        if failed:
+            text = "recorded a refusal after the step %r failed, although another step may have taken effect: %s"
+            log.error(text, failed, *self._log_fields())
         self.outcome = outcome
         return outcome
 
@@ -323,13 +336,15 @@ class Owner:
 
     async def _complete_or_omit(self, outcome: Outcome) -> None:
         """Completes the key, without the result if the server cannot store it."""
+        if self._hold_back and self._hold_back(self, outcome):
+            return
         try:
             await self._complete(outcome, may_omit=True)
         except Unrecorded as error:
             if error.code not in UNSTORABLE:
                 raise
             log.warning("completing %r without its result: %s", self.record["operation"], error.source)
-            await self._complete(not_stored(outcome.status))
+            await self._complete(not_stored(outcome.status, outcome.headers))
 
     async def _record(self, value: Any) -> Done:
         """Completes the key with what a handler returned."""
@@ -354,6 +369,8 @@ class Owner:
             return
         if evidence is not None:
             await self._free(str(evidence))
+        elif isinstance(error, Declined) and self._progress:
+            await self._complete_or_omit(outcome_of_refusal(error))
         elif not self.begun:
             await self._try_free("the block ended before anything was started")
         elif error is None:
@@ -419,13 +436,16 @@ class Owner:
             if not self._is_cancelled:
                 log.warning("could not mark a key indeterminate: %s", error)
 
-    async def _report_failure(self, reason: str, in_flight: bool, ended: bool) -> None:
+    async def _report_failure(self, reason: str, in_flight: bool, ended: bool) -> Answer:
         # Older servers refuse `ended`, and never answer with `on_failure`.
-        await self._report(
-            "suspend", reason=reason, in_flight=in_flight, ended=ended and in_flight and self.on_failure is not None
-        )
+        ended = ended and in_flight and self.on_failure is not None
+        return await self._report("suspend", reason=reason, in_flight=in_flight, ended=ended, **self._early_labels())
 
-    async def _report(self, verb: str, **fields: Any) -> None:
+    def _early_labels(self) -> dict[str, Any]:
+        """The member that adds new labels to a step's claim or to a suspend."""
+        return {"labels": labels} if self._sends_labels_early and (labels := self._labels.unsent()) else {}
+
+    async def _report(self, verb: str, result: str | None = None, /, **fields: Any) -> Answer:
         self._status = fields["outcome"].status if verb == "complete" else verb
         give_up = time.monotonic() + self._client.report_s
         try:
@@ -434,8 +454,9 @@ class Owner:
             # A request with steps goes on in its retry, so it need not hold a worker through an outage.
             repeats = "unless_down" if self._is_step or self._progress else not self._receipt_decides
             async with self._order:
-                await self._send(self._records, verb, give_up=give_up, _repeats=repeats, **fields)
-            self._count(_RESULTS[verb])
+                answer = await self._send(self._records, verb, give_up=give_up, _repeats=repeats, **fields)
+            self._count(result or _RESULTS[verb])
+            return answer
         except BaseException as error:
             if not (is_final(error) or self._is_cancelled):
                 self._queue(verb, fields)
@@ -446,19 +467,21 @@ class Owner:
             self._stop_renewing()
 
     def _queue(self, verb: str, fields: Mapping[str, Any], *, unless_retake: bool = False) -> None:
-        if self._is_nested:
-            return
+        if not self._is_nested:
+            if "outcome" in fields:
+                self._count("unrecorded")
+            self._client._reports.add(self._as_report(verb, fields, unless_retake))
+
+    def _as_report(self, verb: str, fields: Mapping[str, Any], unless_retake: bool = False) -> Report:
         body: dict[str, Any] = {"record": self._client.named(self.record), "fence": self.fence}
         for name, value in fields.items():
             if isinstance(value, Outcome):
                 body[name] = value.to_wire()
-                self._count("unrecorded")
             elif value is not False:
                 body[name] = statement(value) if isinstance(value, str) else value
         if verb == "complete" and self._receipt_fence:
             body["receipt_fence"] = self._receipt_fence
-        report = Report(self._name, verb, body, self._trace, unless_retake, self._proof, self._labels.copy())
-        self._client._reports.add(report)
+        return Report(self._name, verb, body, self._trace, unless_retake, self._proof, self._labels.copy())
 
     def _count(self, result: str) -> None:
         """Emits the one `run` event of this attempt."""
@@ -479,6 +502,8 @@ class Owner:
         def send(more: Mapping[str, Any]) -> Any:
             if verb == "complete" and self._receipt_fence:
                 more = {**more, "receipt_fence": self._receipt_fence}
+            if "after" in fields:
+                more = {**more, "after": fields["after"]}
             if not more:
                 return getattr(records, verb)(self.record, self.fence, **fields)
             members = {"outcome": fields["outcome"].to_wire(), **more}

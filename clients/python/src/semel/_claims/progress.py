@@ -23,10 +23,25 @@ class Progress:
         self._taken: set[tuple[str, str]] = set()
         #: The steps that have failed, each with whether its function started. If not, the store may not know.
         self._failed: dict[tuple[str, str], bool] = {}
+        #: The failures that the store may not know. A fallback must wait, or a retry would run both steps.
+        self._unreported: dict[tuple[str, str], Exception] = {}
         #: The error of a completion that later steps depend on. They fail with it, and its step stays open.
         self.unrecorded: BaseException | None = None
         #: The name of a required step that is held because a restore may have lost an attempt at it.
         self.held: str | None = None
+        #: Whether a step of this attempt or an earlier one may have taken effect.
+        self.has_acted = grant.get("recovering") is True
+
+    def failed_after_effect(self) -> str | None:
+        """The name of a failed step, if an outcome would leave the request partly done."""
+        with self._lock:
+            return next((name for name, _ in self._failed if self.has_acted), None)
+
+    def pass_over(self, name: str, key: str) -> None:
+        """An earlier attempt has gone on without this step, so it is not open."""
+        with self._lock:
+            self._failed.pop((name, key), None)
+            self._unreported.pop((name, key), None)
 
     def obstacle(self, status: int) -> str | None:
         """Why this attempt may not record an outcome, as far as it knows without the store."""
@@ -36,23 +51,31 @@ class Progress:
             return next((rules.STEP_SKIPPED.replace("{value}", name) for name, _ in self._unreached), None)
 
     @contextmanager
-    def step(self, name: str, key: str) -> Iterator[Callable[[], None]]:
-        """Yields what to call when the step's function starts. A step that has failed may be called again."""
+    def step(self, name: str, key: str, is_queued: Callable[[], bool]) -> Iterator[Callable[[], None]]:
+        """Yields what to call when the step's function starts. A step that has failed may be called again.
+
+        `is_queued` tells whether the step's report still waits for the store.
+        """
         if (enclosing := _enclosing.get()) and enclosing[0] is self:
             raise ConfigurationError(f"the step {name!r} is inside the step {enclosing[1]!r}; call one after the other")
         with self._lock:
             if (name, key) in self._taken:
                 raise ConfigurationError(f"the request has two steps {name!r}; in a loop, give each item its own id=")
+            if self._unreported and (name, key) not in self._unreported:
+                raise next(iter(self._unreported.values()))
             self._taken.add((name, key))
             self._unreached.pop((name, key), None)
             self._failed.pop((name, key), None)
+            self._unreported.pop((name, key), None)
         token, started = _enclosing.set((self, name)), threading.Event()
         try:
             yield started.set
-        except BaseException:
+        except BaseException as error:
             with self._lock:
                 self._taken.discard((name, key))
                 self._failed[name, key] = started.is_set()
+                if isinstance(error, Exception) and (not started.is_set() or is_queued()):
+                    self._unreported[name, key] = error
             raise
         finally:
             _enclosing.reset(token)

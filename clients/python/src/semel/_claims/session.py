@@ -21,5 +21,11 @@ class ClaimSession(Session, Protocol):
 
     def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done: ...
     async def _claim(
-        self, records: Commands[Any], record: Mapping[str, Any], fingerprints: Sequence[Fingerprint], /, **options: Any
+        self,
+        records: Commands[Any],
+        record: Mapping[str, Any],
+        fingerprints: Sequence[Fingerprint],
+        identities: Sequence[Mapping[str, Any]] = (),
+        /,
+        **options: Any,
     ) -> tuple[dict[str, Any], Answer, float]: ...

@@ -9,15 +9,27 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, Protocol, TypeVar, overload
 
-from .._results import Done, not_stored, result_of
+from .._results import DECLINED, NOT_STORED, Done, not_stored, result_of
 from .._transport.bridge import resolved, run_blocking
 from .._values.codec import register_result_of
 from .._values.recovery import resend_seconds
 from .._values.step_names import StepId, step_key
-from ..errors import ConfigurationError, Indeterminate, InProgress, NotStored, OwnershipLost, Unrecorded
+from .._values.unusable import Unusable
+from ..errors import (
+    ConfigurationError,
+    Declined,
+    Indeterminate,
+    InProgress,
+    NoEffect,
+    NotStored,
+    OwnershipLost,
+    Unrecorded,
+)
 from ..fingerprint import Fingerprint
+from ..outcome import Outcome
 from .completions import Completions
-from .owner import Owner
+from .owner import Owner, proves_no_effect
+from .refusals import body_of, outcome_of_refusal, outcome_without_body, raise_if_declined
 
 T = TypeVar("T")
 S = TypeVar("S", bound="_Steps")
@@ -38,6 +50,7 @@ class Transactions(Protocol):
 
 class _Steps:
     _is_async: bool
+    _is_durable = False
 
     def __init__(self, claim: Owner) -> None:
         self._claim = claim
@@ -72,24 +85,69 @@ class _Steps:
             raise ConfigurationError(f"the step {name!r} comes after its request has ended; call it before returning")
         if inspect.iscoroutinefunction(function) and not self._is_async:
             raise ConfigurationError(f"the step {name!r} is async; make the handler `async def`, and await the step")
-        if not register_result_of(function):
+        if not (self._is_durable or register_result_of(function)):
             raise ConfigurationError(f"the step {name!r} returns a type that cannot be stored; return an id or a dict")
-        key, sent = step_key(claim.downstream_key, item), claim._proof["claim"]
+        key, sent = step_key(claim.downstream_key, item), claim._sent_claim
+        labels, has_started = claim._early_labels(), False
         options = {
             "fingerprint": [Fingerprint(one["scheme"], bytes.fromhex(one["digest"])) for one in sent["fingerprints"]],
             "tenant": claim.record.get("tenant"),
             "principal": "",
             "service": sent.get("service"),
             "begun": True,
-            "_step_of": {"record": claim.record, "fence": claim.fence, "optional": is_optional},
+            "_step_of": {"record": claim.record, "fence": claim.fence, "optional": is_optional, **labels},
         }
-        with claim._progress.step(name, key) as note_start:
 
-            def start(*arguments: Any) -> Any:
-                note_start()
-                return function(*arguments)
+        def start(*arguments: Any) -> Any:
+            nonlocal has_started
+            has_started = True
+            note_start()
+            claim._labels.sent.update(labels.get("labels", {}))
+            return function(*arguments)
 
-            yield key, options, start
+        record = {"tenant": options["tenant"], "operation": name, "key": key}
+        try:
+            with claim._progress.step(name, key, lambda: claim._client._reports.has(record)) as note_start:
+                yield key, options, start
+        except Indeterminate as error:
+            if has_started or error.held != "passed":
+                raise
+            claim._progress.pass_over(name, key)
+            passed = NoEffect(f"the step {name!r} has failed before, and the handler went on without it")
+            proves_no_effect(passed, claim._claimed_at)  # Used up here, so that it cannot free the request's key.
+            raise passed from None
+
+    def _note_effect(self) -> None:
+        if self._claim._progress:
+            self._claim._progress.has_acted = True
+
+    def _encode(self, name: str, value: Any) -> Done:
+        try:
+            return result_of(value)
+        except Exception as error:
+            log.error("the result of the step %r cannot be stored, so a retry cannot use it: %s", name, error)
+            return Done(not_stored(), False, value)
+
+    def _before_commit(self, name: str, value: Any) -> Any:
+        """What a transaction stores in its receipt."""
+        return value
+
+    def _decode(self, name: str, done: Done, function: Callable[..., Any]) -> Any:
+        raise_if_declined(done.outcome)
+        if is_testing and done.outcome == not_stored():
+            raise ConfigurationError(f"the result of the step {name!r} cannot be stored; return an id or a dict")
+        if done.replayed and NOT_STORED in done.outcome.headers:
+            return Unusable(name)
+        try:
+            return done.value
+        except ValueError:
+            return body_of(done.outcome)
+
+    async def _awaited(self, name: str, value: Any) -> Any:
+        if inspect.iscoroutine(value) and not self._is_async:
+            value.close()
+            raise ConfigurationError(f"the step {name!r} returned a coroutine; make the handler `async def`")
+        return await resolved(value) if self._is_async else value
 
     async def _before_claim(self, options: dict[str, Any], is_optional: bool = False) -> None:
         """Puts a step after the earlier completions. If it may overlap with them, its claim gets them as an option."""
@@ -111,17 +169,36 @@ class _Steps:
             nonlocal has_started
             # No rollback of the application's undoes this effect.
             has_started, claim._waits_for_commit = True, False
-            value = start(claim.downstream_key) if method["on_failure"] == "resend" else start()
-            if inspect.iscoroutine(value) and not self._is_async:
-                value.close()
-                raise ConfigurationError(f"the step {name!r} returned a coroutine; make the handler `async def`")
-            return _result(name, await resolved(value) if self._is_async else value)
+            may_have_acted = method["on_failure"] != "retry"
+            try:
+                value = start(claim.downstream_key) if method["on_failure"] == "resend" else start()
+                return self._encode(name, await self._awaited(name, value))
+            except Declined as refusal:
+                return Done(outcome_of_refusal(refusal), False)
+            except NoEffect:
+                may_have_acted = False
+                raise
+            finally:
+                if may_have_acted:
+                    self._note_effect()
+
+        async def claim_and_call() -> Done:
+            try:
+                once = await resolved(self._client.claim(name, key, **options, **method))
+            except NotStored as error:
+                if is_optional:
+                    raise
+                return Done(outcome_without_body(error), True)
+            if once.claim is None:
+                return Done(once.outcome, True)
+            done = await _own(once.claim, call)
+            # The store may have taken it without its body.
+            return Done(once.claim.outcome, False) if self._is_durable and once.claim.outcome else done
 
         with self._step(name, item, function, is_optional) as (key, options, start):
             await self._before_claim(options, is_optional)
             try:
-                once = await resolved(self._client.claim(name, key, **options, **method))
-                done = Done(once.outcome, True) if once.claim is None else await _own(once.claim, call)
+                done = await claim_and_call()
             except Exception as error:
                 if isinstance(error, OwnershipLost) and not has_started:
                     await self._claim._explain_loss(self._client.records, error)
@@ -130,13 +207,13 @@ class _Steps:
                     self._claim._progress.held = name
                 # Otherwise the step may not be in the queue, and would be lost.
                 is_queued = has_started or isinstance(error, (Indeterminate, InProgress, NotStored))
-                if not (is_optional and is_queued):
+                if isinstance(error, Indeterminate) and error.held == "diverged" and not has_started:
+                    raise
+                if not (is_optional and is_queued) or (self._is_durable and isinstance(error, Unrecorded)):
                     raise
                 log.warning("the request goes on without its optional step %r: %r", name, error)
                 return None
-        if is_testing and done.outcome == not_stored():
-            raise ConfigurationError(f"the result of the step {name!r} cannot be stored; return an id or a dict")
-        return _value(done)
+        return None if is_optional and DECLINED in done.outcome.headers else self._decode(name, done, function)
 
     async def _resend(
         self, name: str, item: StepId, function: Callable[[str], Any], is_optional: bool, within: float | timedelta
@@ -151,10 +228,16 @@ class _Steps:
         if getattr(receipts, "_is_async", None) is not self._is_async:
             kind = "AsyncReceipts" if self._is_async else "Receipts"
             raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
+
+        async def call(connection: Any) -> Any:
+            value = self._before_commit(name, await self._awaited(name, start(connection)))
+            self._note_effect()  # Even a commit that fails may have taken effect.
+            return value
+
         with self._step(name, item, function) as (key, options, start):
             await self._before_claim(options)
             try:
-                done = await receipts._step(self._client, name, key, start, {**options, "session": session})
+                done = await receipts._step(self._client, name, key, call, {**options, "session": session})
             except OwnershipLost as error:
                 await self._claim._explain_loss(self._client.records, error)
                 raise
@@ -164,11 +247,12 @@ class _Steps:
                 await self._after_transaction(options)
                 raise
             await self._after_transaction(options)
-            return _value(done)
+        self._note_effect()
+        return self._decode(name, done, function)
 
     async def _after_transaction(self, options: Mapping[str, Any]) -> None:
         """After a restore, the step's report may have shown that the request is new, so a refusal can be recorded."""
-        if self._claim.on_failure == "resend":
+        if self._claim.on_failure == "resend" and not self._is_durable:
             if completions := options.get("_completions"):
                 await completions.answered()
             await self._claim._refresh_method(self._client.records)
@@ -183,34 +267,21 @@ async def _own(claim: Owner, call: Callable[[Owner], Awaitable[Done]]) -> Done:
         claim._stop_renewing()  # The coroutine is being destroyed and cannot await.
         raise
     except BaseException as error:
+        if claim.on_failure == "retry" and not claim._reported:
+            await claim._try_free(f"the step is harmless to repeat: {claim._describe(error)}")
         await claim._exit(error)
         raise
     return done
 
 
-def _result(name: str, value: Any) -> Done:
-    try:
-        return result_of(value)
-    except Exception as error:
-        log.error("the result of the step %r cannot be stored, so a retry could not go on after it: %s", name, error)
-        return Done(not_stored(), False, value)
-
-
-def _value(done: Done) -> Any:
-    """A person who resolves a step may give it any body, or none."""
-    try:
-        return done.value
-    except ValueError:
-        return (done.outcome.body or b"").decode(errors="replace") or None
-
-
 class Steps(_Steps):
     """Put each effect of a request in a step. Code outside steps may run again.
 
-    A step that has finished is not run again: a retry gets its stored result. So return a definite refusal, such as a
-    declined card, as a result. In a loop, `id` tells the items apart, and must be the same in every attempt.
+    A step that has finished is not run again: a retry gets its stored result. For a definite refusal, such as a
+    declined card, raise `Declined`. In a loop, `id` tells the items apart, and must be the same in every attempt.
 
-    If an `optional` step fails, it returns None and waits in the queue, and the request goes on.
+    If an `optional` step fails, it returns None and waits in the queue, and the request goes on. In a durable
+    function it always returns None.
     """
 
     _is_async = False
@@ -254,6 +325,14 @@ class Steps(_Steps):
         """Calls `function()` at most once. After a failure the step is held until it is resolved."""
         return run_blocking(self._run(name, id, function, optional, on_failure="hold"))
 
+    @overload
+    def retry(self, name: str, function: Callable[[], T], *, id: StepId = None) -> T: ...
+    @overload
+    def retry(self, name: str, function: Callable[[], T], *, id: StepId = None, optional: bool) -> T | None: ...
+    def retry(self, name: str, function: Callable[[], T], *, id: StepId = None, optional: bool = False) -> Any:
+        """For reads, ids, times and calls that are harmless to repeat. The first result that is stored counts."""
+        return run_blocking(self._run(name, id, function, optional, on_failure="retry"))
+
 
 class AsyncSteps(_Steps):
     """`Steps` for an async handler. Steps may run side by side, as in `asyncio.gather`."""
@@ -288,6 +367,17 @@ class AsyncSteps(_Steps):
     async def once(self, name: str, function: Callable[[], Any], *, id: StepId = None, optional: bool = False) -> Any:
         """See `Steps.once`."""
         return await self._run(name, id, function, optional, on_failure="hold")
+
+    async def retry(self, name: str, function: Callable[[], Any], *, id: StepId = None, optional: bool = False) -> Any:
+        """See `Steps.retry`."""
+        return await self._run(name, id, function, optional, on_failure="retry")
+
+
+def replay(outcome: Outcome, options: Mapping[str, Any]) -> Done:
+    """What `run` gives a retry."""
+    if options.get("_steps"):
+        raise_if_declined(outcome)
+    return Done(outcome, True)
 
 
 def in_steps(kind: type[_Steps], handler: Callable[[Any], Any], options: dict[str, Any]) -> Callable[[Any], Any]:

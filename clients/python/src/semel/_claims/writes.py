@@ -7,7 +7,7 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
@@ -21,6 +21,7 @@ _INNER_WRITE = re.compile(r"[()]\s*(INSERT|UPDATE|DELETE|MERGE)\s", re.IGNORECAS
 _VERBS = ("INSERT", "UPDATE", "DELETE", "REPLACE", "MERGE")
 
 _observers: ContextVar[tuple[Observer, ...]] = ContextVar("semel.write_observers", default=())
+_may_patch = ContextVar("semel.may_patch", default=True)
 _hooked: set[str] = set()
 _lock = threading.Lock()
 
@@ -44,6 +45,23 @@ def observing(observer: Observer) -> Iterator[None]:
         _observers.reset(token)
 
 
+@contextmanager
+def without_patching() -> Iterator[None]:
+    """Within the block, Django is observed through its public API, which covers only this thread's connections."""
+    connections, token = getattr(sys.modules.get("django.db"), "connections", None), _may_patch.set(False)
+    with ExitStack() as stack:
+        stack.callback(_may_patch.reset, token)
+        if connections and sys.modules["django.conf"].settings.configured:
+            for connection in connections.all():
+                stack.enter_context(connection.execute_wrapper(_wrap_execute))
+        yield
+
+
+def _wrap_execute(execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: Any) -> Any:
+    _before_execute(context["connection"], None, sql)
+    return execute(sql, parameters, many, context)
+
+
 def hook() -> None:
     """Hooks the ORMs that the application has imported, once each."""
     with _lock:
@@ -52,7 +70,7 @@ def hook() -> None:
             sys.modules["sqlalchemy.event"].listen(engine, "before_cursor_execute", _before_execute)
             _hooked.add("sqlalchemy")
         cursor: Any = getattr(sys.modules.get("django.db.backends.utils"), "CursorWrapper", None)
-        if "django" not in _hooked and cursor:
+        if "django" not in _hooked and cursor and _may_patch.get():
             # `execute_wrapper` would cover one thread's connection, and a view may run on another thread.
             cursor.execute, cursor.executemany = _observed(cursor.execute), _observed(cursor.executemany)
             _hooked.add("django")

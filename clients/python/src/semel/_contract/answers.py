@@ -39,7 +39,7 @@ class Answer(NamedTuple):
 def respond(settings: Settings, request: Request, resolved: Resolved, answer: Answer) -> Response:
     try:
         if answer.outcome is None:
-            raise _problem(answer, binds_credentials(settings, resolved))
+            raise problem_of(answer, binds_credentials(settings, resolved))
         response = replay(request, answer.outcome)
     except Problem as problem:
         if (response := refuse(settings, request, problem)).status not in (200, 409):
@@ -62,10 +62,10 @@ def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
 
 
 def held_at(step: str) -> Problem:
-    return _problem(Answer("indeterminate", step=step), False)
+    return problem_of(Answer("indeterminate", step=step), False)
 
 
-def _problem(answer: Answer, binds: bool) -> Problem:
+def problem_of(answer: Answer, binds: bool) -> Problem:
     kind, reason, after = answer.kind, answer.reason, answer.retry_after_ms
     if kind == "conflict":
         return Problem(rules.PROBLEM_REUSED_OR_OTHER_CALLER if binds else rules.PROBLEM_REUSED)

@@ -86,6 +86,20 @@ def operation(request: Request, explicit: str | None) -> str:
     return fit_operation("", explicit.encode()) if explicit else _default_operation(request.method, request.path)
 
 
+def is_route(name: str) -> bool:
+    return bool(_ROUTE.match(name))
+
+
+def is_template(name: str) -> bool:
+    return is_route(name) and bool(_TEMPLATE.search(name))
+
+
+def spellings(name: str) -> list[str]:
+    """An operation as it is written and, for a method and a path, as middleware stores it."""
+    method, _, path = name.partition(" ")
+    return list(dict.fromkeys([name, _default_operation(method, path.encode())])) if is_route(name) else [name]
+
+
 def _default_operation(method: str, path: bytes) -> str:
     return fit_operation(f"{method.upper()} ", paths.fold(path))
 

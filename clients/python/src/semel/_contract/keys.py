@@ -38,7 +38,7 @@ def find(settings: Settings, request: Request, body: Body | None = None) -> str 
     if len(lines) > 1:
         raise Problem(rules.PROBLEM_KEY_REPEATED)
     if lines:
-        return _parse_header(lines[0])
+        return parse_header(lines[0])
     reader = _Reader(settings, request, body)
     if len(settings.key_from) > 1:
         key = reader.parts(settings.key_from)
@@ -70,7 +70,7 @@ def fit(key: bytes) -> str:
     return rules.NAME_HASHED_KEY_PREFIX + hashlib.sha256(key).hexdigest()
 
 
-def _parse_header(value: bytes) -> str:
+def parse_header(value: bytes) -> str:
     """A structured-field string (RFC 9651) or a bare key. The first bad character decides the error."""
     if quoted := _QUOTED_START.match(value):
         if (rest := value[quoted.end() :]) != b'"':

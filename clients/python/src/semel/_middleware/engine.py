@@ -32,6 +32,7 @@ from .._contract.identity import (
 )
 from .._contract.options import OptionError
 from .._contract.problems import Problem
+from .._results import VALUE
 from .._telemetry import continuing
 from .._transport.bridge import resolved
 from ..aio import AsyncClaim, AsyncClient
@@ -176,6 +177,8 @@ class Engine:
         except SemelError as error:
             found = _failure(error)
         if isinstance(found, answers.Answer):
+            if settings.steps and found.outcome and VALUE in found.outcome.headers:
+                incoming.unrendered = found.outcome
             return _sendable(answers.respond(settings, request, scope, found))
         if found._is_nested and incoming.enclosing:
             return None

@@ -13,6 +13,7 @@ import fastapi
 from .._claims import writes
 from .._contract import rules
 from .._contract.problems import Problem
+from ..outcome import Outcome
 from .channel import Channel, starting_with
 from .engine import Engine, Identified
 from .exceptions import frames_of, module_of, observed
@@ -53,12 +54,16 @@ class Exchange:
         #: Whether the whole response is known, and no database was seen to wait for a dependency's commit then.
         self._is_settled = False
 
+    @property
+    def unrendered(self) -> Outcome | None:
+        return self._incoming.unrendered
+
     async def serve(self, route: Route, scope: Message) -> None:
         try:
             await self._enter(route, scope, self._send_unless_pending)
             if self._pending:
                 admitted = await self._pending.answer
-                if isinstance(admitted, Response):
+                if isinstance(admitted, Response) and not self.unrendered:
                     await admitted.to_asgi(self._send)
                 else:
                     await self._enter(route, scope, lambda message: self._send(message))

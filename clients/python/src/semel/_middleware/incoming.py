@@ -14,6 +14,7 @@ from .._claims.owner import Owner
 from .._contract import paths, rules
 from .._contract.encoding import accepted
 from .._contract.message import Headers, Request, wire_bytes
+from ..outcome import Outcome
 from . import legacy
 from .gateway import Message, asgi_headers, asgi_lines, to_asgi_lines, wsgi_headers
 
@@ -30,6 +31,8 @@ class Incoming(ABC):
         self.enclosing: Owner | None = context.get("semel.claim")
         #: The principal that middleware outside the framework's authentication would have found. Empty for none.
         self.outer_principal: bytes | None = None
+        #: Set if the replay is a value from `finish`, to which the route has not applied its response model.
+        self.unrendered: Outcome | None = None
         self.commits = Commits()
 
     @cached_property

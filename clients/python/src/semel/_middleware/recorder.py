@@ -88,7 +88,8 @@ class Recorder:
         self._has_started = True
         self.passes_through &= not self._is_false_success
         self.is_event_stream = outcomes.is_stream(status, self._headers)
-        attempt = verdicts.Attempt(self.claim.on_failure, self.claim.recovering, self._has_raised)
+        has_acted = bool(self.claim._progress and self.claim._progress.has_acted)
+        attempt = verdicts.Attempt(self.claim.on_failure, self.claim.recovering, self._has_raised, has_acted)
         self._verdict = verdicts.decide(self._settings, self.request, status, self._headers, attempt).verdict
         if self._had_no_effect:
             self._verdict = "released"
@@ -100,6 +101,8 @@ class Recorder:
             elif seen.verdict != "released" and self._had_no_effect and rules.HEADER_ERROR not in given:
                 lines.append((rules.HEADER_ERROR, "unavailable"))  # A code whose effect is `none`.
                 lines += claims.proof_of_refusal(self.request)
+        elif self._had_no_effect and has_acted:
+            lines += verdicts.instructions(self._settings, self.request, 500, self._headers, attempt)
         elif not (self._had_no_effect or self.claim._reported):
             lines += verdicts.instructions(self._settings, self.request, status, self._headers, attempt)
         return lines

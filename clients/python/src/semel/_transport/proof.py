@@ -14,7 +14,7 @@ class Granted(dict[str, Any]):
 
     def __init__(self, answer: Mapping[str, Any], claim: Mapping[str, Any]) -> None:
         super().__init__(answer)
-        self.claim = {name: value for name, value in claim.items() if name != "kept_request"}
+        self.claim = {name: value for name, value in claim.items() if name not in ("kept_request", "after")}
 
 
 def proof_of(grant: Mapping[str, Any]) -> dict[str, Any]:

@@ -96,7 +96,7 @@ class Report:
             if self.verb != "complete" or error.code not in UNSTORABLE:
                 raise
             log.warning("completing a key without its result (%s): %s", self, error)
-            outcome = not_stored(self.body["outcome"]["status"]).to_wire()
+            outcome = not_stored(self.body["outcome"]["status"], self.body["outcome"].get("headers", ())).to_wire()
             await self._post(call, {**self.body, "outcome": outcome})
 
     async def _post(self, call: Call, body: Mapping[str, Any]) -> None:
@@ -152,6 +152,9 @@ class ReportQueue:
             _drain_before_worker_exit()
             if not _start(self._work):
                 self._has_thread = False
+
+    def has(self, record: Mapping[str, Any]) -> bool:
+        return name_of(record) in self._by_name
 
     def wake(self) -> None:
         """Ends the backoff, because the store has answered."""

@@ -69,7 +69,7 @@ class Withdrawal(Report):
         if not is_recent:
             raise NoRecordYet
         # A step cannot be staged, and the store stages a request with steps by itself.
-        if self.body.get("step_of"):
+        if self.body.get("step_of") or self.body.get("resumes"):
             return None
         repeat = {**self.body, "staged": not self.body.get("steps"), "lease_ms": REPEAT_LEASE_MS}
         answer = await resolved(call("/v1/claim", repeat))

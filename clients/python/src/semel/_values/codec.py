@@ -115,11 +115,17 @@ def _name(kind: type) -> str:
 
 
 def _find(name: str) -> Any:
-    """A class that is already loaded. Stored data never causes an import."""
+    """A class that is loaded, or that a loaded package exports lazily. No other module is imported."""
     module, _, path = name.partition(":")
     found: Any = sys.modules.get(module)
     for part in path.split("."):
         found = getattr(found, "__dict__", {}).get(part)
+    if found is None and name not in _known:
+        exported: Any = sys.modules.get(module.partition(".")[0])
+        for part in (*(one for one in module.split(".")[1:-1] if not one.startswith("_")), *path.split(".")):
+            exported = getattr(exported, part, None)
+        if isinstance(exported, type):
+            _name(exported)
     return found if isinstance(found, type) else _known[name]
 
 

@@ -8,7 +8,7 @@ effect happened.
 """
 
 from ._api import AsyncReceipts, Receipts
-from ._databases import Asyncpg, AsyncPsycopg, Psycopg, SQLite
+from ._databases import Asyncpg, AsyncPsycopg, Database, Psycopg, SQLite
 from ._django import Django
 from ._protocol import Rollback
 from ._sqlalchemy import AsyncSQLAlchemy, SQLAlchemy
@@ -18,6 +18,7 @@ __all__ = [
     "AsyncReceipts",
     "AsyncSQLAlchemy",
     "Asyncpg",
+    "Database",
     "Django",
     "Psycopg",
     "Receipts",

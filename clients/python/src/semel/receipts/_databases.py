@@ -64,21 +64,29 @@ class Joined(abc.ABC, Generic[Tx]):
 
 
 class Database(abc.ABC, Generic[Tx]):
-    """The methods of a blocking adapter never suspend; see `semel._bridge`."""
+    """What receipts need from a database library. For another library, implement `transaction` and `execute`.
+
+    Both are written with `async def`. For a blocking library they await nothing, and run without an event loop.
+    For an asyncio library, set `is_async`.
+    """
 
     is_async = False
 
     @property
     def dialect(self) -> str:
+        """`postgresql`, `mysql` or `sqlite`."""
         return "postgresql"
 
     @abc.abstractmethod
     def transaction(self) -> AbstractAsyncContextManager[Tx]:
-        """Commits when the block ends, and rolls back if it raises."""
+        """Opens a top-level transaction, never a savepoint. Commits when the block ends, or rolls back if it raises."""
 
     @abc.abstractmethod
     async def execute(self, tx: Tx, sql: str, parameters: Sequence[Any] = ()) -> Rows:
-        """Runs SQL whose placeholders are `?`."""
+        """Runs SQL whose placeholders are `?`, and returns its rows, if any, as sequences."""
+
+    def _after_fork(self) -> None:
+        """Leaves to the parent the connections that its worker has opened."""
 
     def _join(self, session: Any) -> Joined[Tx] | None:
         if session is not None:

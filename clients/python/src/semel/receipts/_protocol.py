@@ -19,14 +19,15 @@ from .._claims.commits import expect_commit, note_receipt
 from .._claims.decorator import refuse_generator
 from .._claims.lease import SuspendWatch
 from .._claims.owner import Owner, has_ended, proves_no_effect
-from .._results import NOT_STORED, UNSTORABLE, Done, not_stored
-from .._transport.bridge import resolved, sleep
+from .._claims.refusals import outcome_of_refusal, outcome_without_body
+from .._results import DECLINED, NO_RESULT_STATUS, NOT_STORED, UNSTORABLE, Done, not_stored
+from .._transport.bridge import resolved, run_blocking, sleep
 from .._values.arguments import before_added_fields
 from .._values.former import located
 from .._values.kept import identify
 from ..aio import AsyncClient
 from ..client import Client, _check_plain
-from ..errors import ConfigurationError, Conflict, Indeterminate, NotStored, OwnershipLost, SemelError
+from ..errors import ConfigurationError, Conflict, Declined, Indeterminate, NotStored, OwnershipLost, SemelError
 from ..outcome import Outcome
 from ..records import Answer, record_id
 from ..resolver import Question, Verdict
@@ -41,6 +42,8 @@ SETTLE_ATTEMPTS_MAX = 5
 INVESTIGATION_MS = 5000
 #: The errors that mean that somebody else is settling the key, or has settled it.
 _RACES = ("wrong_state", "version_changed", "not_found")
+#: Why a step may be held although it needs no verdict.
+_OFF_PATH = ("diverged", "passed", "stopped", "overdue")
 
 
 class Settling(enum.Enum):
@@ -199,8 +202,28 @@ class ReceiptProtocol(Generic[Tx]):
         bound = copy.copy(self)
         bound._optional_client = client
         joined = self._database._join(options["session"])
+        has_failed = False
+
+        async def work(tx: Tx) -> Any:
+            nonlocal has_failed
+            try:
+                return await handler(tx)
+            except Declined as refusal:
+                raise Rollback(outcome_of_refusal(refusal)) from None
+            except NotStored:
+                has_failed = True
+                raise
+
+        def call(tx: Tx, _: object) -> Any:
+            return work(tx) if self._is_async else run_blocking(work(tx))
+
         async with joined.committing() if joined else contextlib.AsyncExitStack():
-            done = await bound._run(name, key, lambda tx, _: handler(tx), options, strict=True)
+            try:
+                done = await bound._run(name, key, call, options, strict=True)
+            except NotStored as error:
+                done = Done(outcome_without_body(error), True)
+                if has_failed or not (done.outcome.status == NO_RESULT_STATUS or DECLINED in done.outcome.headers):
+                    raise
         if bound._unrecorded:
             raise bound._unrecorded
         return done
@@ -247,6 +270,8 @@ class ReceiptProtocol(Generic[Tx]):
             try:
                 return await resolved(self._client.claim(operation, key, **options))
             except Indeterminate as indeterminate:
+                if indeterminate.held in _OFF_PATH:
+                    raise
                 try:
                     work = self._settle(located(record, indeterminate.answer), options.get("service"))
                     settling = await (joined.outside(work) if joined else work)
@@ -357,7 +382,7 @@ class ReceiptProtocol(Generic[Tx]):
         try:
             await claim._complete_or_omit(outcome)
         except SemelError as error:
-            if claim._reports_earlier_receipt:
+            if claim._reports_earlier_receipt or claim._hold_back:
                 self._unrecorded = error
             log.warning("a transaction committed, and its key will be settled from the receipt: %s", error)
 
@@ -400,7 +425,7 @@ class ReceiptProtocol(Generic[Tx]):
                 except SemelError as error:
                     if verdict.outcome is None or error.code not in UNSTORABLE:
                         raise
-                    await resolve(verdict, outcome=not_stored())
+                    await resolve(verdict, outcome=not_stored(headers=verdict.outcome.headers))
             except Exception as error:
                 with contextlib.suppress(SemelError):  # Ends the investigation, so that the next retry need not wait.
                     now = datetime.now(timezone.utc).isoformat(timespec="milliseconds")
@@ -412,12 +437,12 @@ class ReceiptProtocol(Generic[Tx]):
             raise
         return Settling.SETTLED
 
-    async def _clean_up(self, older_than_s: float) -> int:
+    async def _clean_up(self, older_than_s: float, records: Any = None) -> int:
         if not 0 <= float(older_than_s) < math.inf:
             raise ConfigurationError(
                 f"older_than_s: expected a finite number from 0, not {older_than_s!r}; pass the longest evidence window"
             )
-        records = self._client.records
+        records = records or self._client.records
 
         async def open_among(keys: list[str]) -> set[str]:
             answer: Answer = await resolved(records.open_keys(keys))
@@ -444,7 +469,7 @@ def _replay(outcome: Outcome, joined: Joined[Any] | None) -> Done:
 
 def _stored(done: Done) -> Done:
     if NOT_STORED in done.outcome.headers:
-        raise NotStored({"answer": "completed"})
+        raise NotStored({"answer": "completed", "outcome": done.outcome.to_wire()})
     return done
 
 

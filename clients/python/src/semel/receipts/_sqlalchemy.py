@@ -68,6 +68,9 @@ class _Sessions(Database[Tx]):
         result = await resolved(connection.execute(text(numbered(sql, ":p")), named))
         return list(result.all()) if result.returns_rows else []
 
+    def _after_fork(self) -> None:
+        self._blocking_engine.dispose(close=False)
+
     def _join(self, session: Any) -> Joined[Tx] | None:
         if session is None:
             return None

@@ -17,7 +17,7 @@ from .._contract.options import TENANT
 UPSTREAM_S_MAX = 660.0
 
 _REPORTS = ("complete", "release", "suspend")
-_WITH_TENANT = ("list", "policy/get", "policy/set")
+_WITH_TENANT = ("due", "list", "policy/get", "policy/set")
 # The delay is beyond a client's deadlines, so that it gives up at once.
 _DOWN = {
     "code": "unavailable",
@@ -97,6 +97,10 @@ class _Handler(BaseHTTPRequestHandler):
         commands = [pair for item in body["items"] for pair in item.items()] if call == "batch" else [(call, body)]
         for verb, command in commands:
             scene.enter(command if verb in _WITH_TENANT else command.get("record"))
+            if after := command.get("after"):
+                scene.enter(after["record"])
+                if scene.faults or after["fence"] in scene.crashed:  # The client then sends that completion alone.
+                    return self._answer(409, json.dumps(_CRASHED).encode())
             if request := command.get("step_of"):
                 scene.enter(request["record"])
                 if request["fence"] in scene.crashed:

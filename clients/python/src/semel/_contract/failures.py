@@ -1,0 +1,106 @@
+"""Turns the error of a call into an HTTP response or a gRPC status. conformance/http/vectors/durable.json pins both."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ..errors import NONE, ConfigurationError, Declined, NoEffect, NotOwned, Pending, SemelError, _InvalidCall
+from ..outcome import Outcome
+from . import answers, options, rules
+from .problems import CODES, Problem
+
+_INVALID = {
+    "key_missing": rules.PROBLEM_KEY_MISSING._replace(detail="this request needs an idempotency key"),
+    "key_invalid": rules.PROBLEM_KEY_EMPTY._replace(detail="send a key of 1 to 255 printable ASCII characters"),
+    "principal_missing": rules.PROBLEM_PRINCIPAL_MISSING,
+    "arguments_too_large": rules.PROBLEM_KEPT_TOO_LARGE._replace(detail="the request is too large to be stored"),
+}
+_NO_EFFECT = rules.ProblemText("unavailable", 503, "none", "the request has had no effect; retry it")
+_INTERNAL = rules.PROBLEM_INTERRUPTED._replace(status=500)
+
+_INVALID_ARGUMENT, _ALREADY_EXISTS, _RESOURCE_EXHAUSTED, _FAILED_PRECONDITION = 3, 6, 8, 9
+_GRPC_INTERNAL, _UNAVAILABLE, _UNAUTHENTICATED = 13, 14, 16
+_GRPC_CODES = {
+    400: _INVALID_ARGUMENT,
+    401: _UNAUTHENTICATED,
+    413: _INVALID_ARGUMENT,
+    429: _RESOURCE_EXHAUSTED,
+    500: _GRPC_INTERNAL,
+}
+_ANSWERABLE = "_semel_answerable"
+
+
+class HttpAnswer(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
+class GrpcStatus(NamedTuple):
+    code: int
+    message: str
+
+
+def http_answer(error: SemelError) -> HttpAnswer:
+    """The response for an error of a durable function. It shows `Declined.data`, and no other text of the error."""
+    if not isinstance(error, Declined):
+        response = _problem(error).response(options.parse({}))
+        return HttpAnswer(response.status, dict(response.headers), response.body)
+    # No Semel-Error header: this is an outcome, which middleware or a proxy in front should record.
+    headers = {"cache-control": "no-store", "content-type": "application/problem+json"}
+    headers.update(dict.fromkeys(rules.HEADER_SHOULD_RETRY, "false"))
+    document = {"type": f"{rules.DEFAULT_PROBLEM_BASE}declined", "title": "The request was declined", "status": 422}
+    document.update(code="declined", retryable=False, data=error.data)
+    return HttpAnswer(422, headers, _json(document).encode())
+
+
+def grpc_status(error: SemelError) -> GrpcStatus:
+    """The number of a gRPC status code, and a message. Only `Declined` is FAILED_PRECONDITION."""
+    if isinstance(error, Declined):
+        return GrpcStatus(_FAILED_PRECONDITION, f"declined: {_json(error.data)}")
+    problem = _problem(error)
+    code = _GRPC_CODES.get(problem.status, _UNAVAILABLE if problem.code.retryable else _ALREADY_EXISTS)
+    return GrpcStatus(code, f"{problem.code.name}: {problem.detail}")
+
+
+@contextlib.contextmanager
+def answerable() -> Iterator[None]:
+    """Lets the adapters answer an error of the block. A programming error is left to the framework, which logs it."""
+    try:
+        yield
+    except SemelError as error:
+        vars(error)[_ANSWERABLE] = _problem(error).status != _INTERNAL.status
+        raise
+
+
+def answer_for_adapter(error: BaseException) -> HttpAnswer | None:
+    if isinstance(error, SemelError) and (isinstance(error, Declined) or vars(error).get(_ANSWERABLE)):
+        return http_answer(error)
+    return None
+
+
+def _json(value: object) -> str:
+    return json.dumps(Outcome.json(200, value).value(), separators=(",", ":"))
+
+
+def _problem(error: SemelError) -> Problem:
+    if not isinstance(error, SemelError):
+        raise TypeError(f"expected a semel.SemelError, not {type(error).__name__}; let other errors propagate")
+    after = error.retry_after_ms
+    if isinstance(error, Pending):
+        return Problem(rules.PROBLEM_UNFINISHED, retry_after_ms=after, needs_operator=error.held is not None)
+    if isinstance(error, _InvalidCall):
+        return Problem(_INVALID[error.code])
+    if isinstance(error, NotOwned):
+        kind = "completed" if error.code == "not_stored" else error.code
+        return answers.problem_of(answers.Answer(kind, None, error.answer.get("reason") or "", after), False)
+    if isinstance(error, NoEffect):
+        return Problem(_NO_EFFECT)
+    if error.effect != NONE:
+        return Problem(rules.PROBLEM_UNFINISHED, retry_after_ms=after)
+    if error.code in answers.CALLER_ERRORS and not isinstance(error, ConfigurationError):
+        return answers.problem_of(answers.Answer(error.code, None, CODES[error.code].title, after), False)
+    return Problem(rules.PROBLEM_STORE_DOWN) if error.retryable else Problem(_INTERNAL, needs_operator=True)

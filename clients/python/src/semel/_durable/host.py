@@ -1,0 +1,67 @@
+"""What differs between the blocking and the asyncio client. The other modules are written once, for both."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from collections.abc import Coroutine
+from typing import Any
+
+from .._claims.asynchronous import AsyncClaim, AsyncRunner
+from .._claims.owner import Owner
+from .._claims.session import ClaimSession
+from .._telemetry import start_detached
+from .._transport.bridge import run_blocking, sleep
+from ..claim import Claim
+from ..records import Answer, Commands
+
+
+class Host:
+    def __init__(self, blocking: ClaimSession, runner: AsyncRunner | None = None) -> None:
+        self.blocking, self.runner = blocking, runner
+        self.records: Commands[Any] = runner.records if runner else blocking.records
+        #: The `Receipts` that steps have used, for the worker to clean up.
+        self.receipts: dict[object, Any] = {}
+
+    async def sleep(self, seconds: float) -> None:
+        if self.runner:
+            await asyncio.sleep(seconds)
+        else:
+            sleep(seconds)
+
+    def own(self, record: Answer, grant: Answer, sent_at: float) -> Owner:
+        if self.runner:
+            return AsyncClaim(self.runner, record, grant, sent_at)
+        return Claim(self.blocking, record, grant, sent_at)
+
+    def spawn(self, job: Coroutine[Any, Any, None]) -> None:
+        """Like a request, a job has database connections of its own, which end with it."""
+        if self.runner:
+            self.runner._spawn(_in_task(job))
+        else:
+            start_detached(threading.Thread(target=_in_thread, args=[job], name="semel-call", daemon=True))
+
+
+def _django_connections() -> Any:
+    connections = getattr(sys.modules.get("django.db"), "connections", None)
+    return connections if connections and sys.modules["django.conf"].settings.configured else None
+
+
+def _in_thread(job: Coroutine[Any, Any, None]) -> None:
+    try:
+        run_blocking(job)
+    finally:
+        if connections := _django_connections():
+            connections.close_all()
+
+
+async def _in_task(job: Coroutine[Any, Any, None]) -> None:
+    if not (connections := _django_connections()):
+        return await job
+    asgiref = sys.modules["asgiref.sync"]
+    async with asgiref.ThreadSensitiveContext():
+        try:
+            await job
+        finally:
+            await asgiref.sync_to_async(connections.close_all)()

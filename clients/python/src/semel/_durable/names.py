@@ -1,0 +1,69 @@
+"""The record of a call, and the names under which a route or `run` may have recorded its key. See FORMAT.md."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Any
+
+from .._contract import keys, rules
+from .._contract.identity import is_route, is_template, principal_text, spellings
+from .._contract.message import is_printable
+from .._contract.problems import Problem
+from .._values.former import former_names
+from .._values.message_keys import message_key
+from .._values.users import id_of
+from ..errors import ConfigurationError, Refused, _InvalidCall
+from ..records import Answer, given
+
+
+def operations(name: str, formerly: Sequence[str]) -> list[str]:
+    """The function's name, and then its former ones."""
+    if not (isinstance(name, str) and is_printable(name.encode(), rules.NAME_OPERATION_BYTES_MAX)):
+        raise ConfigurationError('name the function in 1 to 128 ASCII characters, as in @client.durable("checkout")')
+    if len(former := former_names(formerly)) > rules.LIMIT_FORMER_OPERATIONS:
+        raise ConfigurationError(f"formerly: list at most {rules.LIMIT_FORMER_OPERATIONS} names")
+    if template := next(filter(is_template, former), None):
+        raise ConfigurationError(
+            f"formerly: the keys of {template!r} are stored under each request's own path; give the route a fixed "
+            "operation without parameters first, and list that once the older keys have expired"
+        )
+    return [name, *former]
+
+
+def identify(names: Sequence[str], key: Any, principal: object, nobody: str | None) -> tuple[Answer, list[Answer]]:
+    """`nobody` is the client's own principal, which the records without a user have."""
+    (bare, sent), user = _keys(key), _user(principal)
+    hashed = hashlib.sha256(user).hexdigest()
+    readable = [user.decode()] if is_printable(user, rules.NAME_PRINCIPAL_BYTES_MAX) else []
+    found = dict.fromkeys(
+        (operation, owner, spelling)
+        for name in names
+        for operation in spellings(name)
+        for spelling in ([bare] if is_route(name) else [bare, sent])
+        for owner in (hashed, *readable, nobody)
+    )
+    own, *others = (given(operation=operation, principal=owner, key=spelling) for operation, owner, spelling in found)
+    for one in others:
+        is_listed = one["operation"] in names[1:] and (one.get("principal"), one["key"]) == (hashed, bare)
+        one.update(optional=not is_listed, shared=one.get("principal") != hashed)
+    return own, others
+
+
+def _keys(key: Any) -> tuple[str, str]:
+    """The key without the quotes of a header's value, and as it was given."""
+    if key is None or key in ("", b""):
+        raise _InvalidCall("key_missing", "pass key=, such as the Idempotency-Key header or the message's id")
+    try:
+        sent = message_key(key)
+        is_quoted = isinstance(key, str) and key.startswith('"')
+        return keys.parse_header(key.encode()) if is_quoted else sent, sent
+    except (Problem, Refused) as error:
+        raise _InvalidCall("key_invalid", error.detail) from None
+
+
+def _user(principal: object) -> bytes:
+    user = principal_text(id_of(principal))
+    if not user or (user != b"anonymous" and user.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS):
+        raise _InvalidCall("principal_missing", 'pass principal=, the id of the caller, or "anonymous" without users')
+    return user

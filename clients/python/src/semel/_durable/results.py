@@ -1,0 +1,49 @@
+"""The result of a durable function or of one of its steps, as a stored outcome. See FORMAT.md."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+from typing import Any
+
+from .._claims.refusals import body_of, raise_if_declined
+from .._contract import rules
+from .._results import NO_RESULT_STATUS, NOT_STORED, not_stored
+from .._values.declared import annotation_of, dumps, from_json, survives
+from .._values.unusable import Unusable
+from ..outcome import Outcome
+
+log = logging.getLogger("semel")
+
+#: Marks a result that was no JSON value. It is stored all the same, so that a deploy can declare its type.
+NEEDS_TYPE = "semel-needs-type"
+
+
+def outcome_of(name: str, value: Any, refuse: tuple[type[Exception], ...] = ()) -> Outcome:
+    """An effect may have happened, so only the errors in `refuse` are raised."""
+    try:
+        if len(body := dumps(value)) > rules.DEFAULT_OUTCOME_BYTES_MAX:
+            raise ValueError(f"it is larger than {rules.DEFAULT_OUTCOME_BYTES_MAX} bytes")
+        return Outcome(200, body, "application/json", {} if survives(value, json.loads(body)) else {NEEDS_TYPE: "true"})
+    except refuse:
+        raise
+    except Exception as error:
+        log.info("the result of %r is not stored: %s", name, error)
+        return not_stored(NO_RESULT_STATUS)
+
+
+def value_of(name: str, outcome: Outcome, function: object) -> Any:
+    """What every attempt gets, the first one too. Raises `Declined`."""
+    raise_if_declined(outcome)
+    if NOT_STORED in outcome.headers:
+        return Unusable(name)
+    declared: Any = Any
+    with contextlib.suppress(Exception):  # The type may be imported only for type checking.
+        declared = annotation_of(function, "return")
+    if declared is Any and NEEDS_TYPE in outcome.headers:
+        return Unusable(name, "is no JSON value; give its function a return annotation that is importable at run time")
+    try:
+        return from_json(body_of(outcome), declared)
+    except Exception as error:
+        return Unusable(name, f"does not fit its function's return annotation ({type(error).__name__}); correct that")

@@ -1,0 +1,64 @@
+"""How the steps of a durable function differ from those of other requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from .._claims import writes
+from .._claims.steps import AsyncSteps, Steps, _Steps
+from .._results import Done
+from .._values.declared import EntityError
+from .._values.step_names import StepId
+from ..errors import ConfigurationError
+from .attempt import Attempt
+from .results import outcome_of, value_of
+
+#: How many receipt tables a worker cleans up.
+TABLES_MAX = 64
+
+
+class _Durable(_Steps):
+    _is_durable = True
+
+    def __init__(self, attempt: Attempt) -> None:
+        self._claim, self._client, self._attempt = attempt.request, attempt, attempt
+
+    def label(self, name: str, value: object) -> None:
+        if not self._claim._is_nested:
+            super().label(name, value)
+
+    async def _run(
+        self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool, **method: Any
+    ) -> Any:
+        with self._attempt.step(name):
+            value = await super()._run(name, item, function, is_optional, **method)
+        return None if is_optional else value
+
+    async def _transaction(
+        self, name: str, item: StepId, receipts: Any, function: Callable[[Any], Any], session: Any
+    ) -> Any:
+        with self._attempt.step(name), writes.without_patching():
+            if hasattr(receipts, "_table") and len(known := self._attempt.host.receipts) < TABLES_MAX:
+                known[receipts._database._source, receipts._table.name] = receipts
+            return await super()._transaction(name, item, receipts, function, session)
+
+    def _encode(self, name: str, value: Any) -> Done:
+        return Done(outcome_of(name, value), False)
+
+    def _before_commit(self, name: str, value: Any) -> Any:
+        try:
+            return outcome_of(name, value, (EntityError,))
+        except EntityError as error:
+            raise ConfigurationError(f"the step {name!r} is rolled back, because its result {error}") from None
+
+    def _decode(self, name: str, done: Done, function: Callable[..., Any]) -> Any:
+        return value_of(name, done.outcome, function)
+
+
+class DurableSteps(_Durable, Steps):
+    pass
+
+
+class AsyncDurableSteps(_Durable, AsyncSteps):
+    pass

@@ -1,0 +1,347 @@
+"""Durable functions against a real node. conformance/handlers.md covers generated handlers."""
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import sqlite3
+import subprocess
+import sys
+import threading
+from decimal import Decimal
+
+import flask
+import pytest
+import semel
+from fastapi import FastAPI
+from fastapi.testclient import TestClient
+from semel import ConfigurationError, Declined, NoEffect, Pending, asgi, wsgi
+from semel._durable import held, worker
+from semel.fastapi import install
+from semel.receipts import AsyncReceipts, AsyncSQLAlchemy, Database, Receipts
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from .databases import database_on, execute
+from .effects import Effects
+from .node import until
+from .shops import engine_url
+from .support import PACKAGE, must_not_run, raising
+
+ANN = {"key": "k", "principal": "ann"}
+INSERT = "INSERT INTO orders VALUES ('tea')"
+
+
+def fails(kind, function, *arguments, **named):
+    with pytest.raises(kind) as raised:
+        function(*arguments, **{**ANN, **named})
+    return raised.value
+
+
+def test_three_steps_take_five_writes_and_are_replayed(client, receipts, events, monkeypatch):
+    monkeypatch.setattr(held, "HOLD_S", 60)
+    client.records.set_policy({"lease_ms_default": 60_000})
+    effects = Effects()
+
+    @client.durable("checkout")
+    def checkout(steps, price: Decimal) -> tuple[Decimal, str]:
+        steps.transaction("order", receipts, effects("order"))
+        charge = steps.resend("charge", effects("charge"), within=3600)
+        assert steps.once("mail", effects("mail"), optional=True) is None
+        return price * 2, charge
+
+    assert checkout(Decimal("1.10"), **ANN) == (Decimal("2.20"), "charge")
+    assert [one.name for one in events if one.kind == "call"] == ["policy/set", *["claim"] * 4, "complete"]
+    assert checkout(price=Decimal("1.1"), key='"k"', principal="ann") == (Decimal("2.20"), "charge")
+    fails(semel.Conflict, checkout, Decimal(2))
+    assert effects == ["order", "charge", "mail"]
+    assert client.status("checkout", **ANN).state == "completed"
+    for other in ("bob", "anonymous"):
+        checkout(Decimal("1.10"), key="k", principal=other)
+    assert len(effects) == 9
+
+
+def test_a_held_completion_is_sent_while_the_function_goes_on(client):
+    @client.durable("slow")
+    def slow(steps):
+        steps.once("mail", lambda: None)
+        return until("it is recorded", lambda: len(list(client.records.list(operation="mail", state="completed"))))
+
+    assert slow(**ANN) == 1
+
+
+def test_bad_definitions_and_calls_name_their_fix(client, events):
+    function = client.durable("f")(lambda steps, value=None: must_not_run())
+    for advice, bad in {
+        "pass key=": lambda: function(principal="ann"),
+        "pass principal=": lambda: function(key="k"),
+        "pass its id": lambda: function("x" * 70_000, **ANN),
+        "annotate the parameter": lambda: function(Decimal(1), **ANN),
+        "choose another name": lambda: client.durable("f")(lambda steps: None),
+        "rename that parameter": lambda: client.durable("g")(lambda steps, key: None),
+        "ordinary parameter": lambda: client.durable("g")(lambda steps, *rest: None),
+        "AsyncClient": lambda: client.durable("g")(asyncio.sleep),
+        "name the function": lambda: client.durable(must_not_run),
+        "fixed operation": lambda: client.durable("g", formerly=["POST /orders/{id}"]),
+        "running event loop": semel.AsyncClient(client).start_worker,
+    }.items():
+        with pytest.raises(ConfigurationError, match=advice):
+            bad()
+    assert not events
+
+
+def test_a_caught_error_starts_no_fallback_and_frees_an_unused_key(client):
+    effects = Effects(a=NoEffect("refused the connection"), read=OSError())
+
+    @client.durable("pay")
+    def pay(steps, cents):
+        steps.retry("read", lambda: effects.at("read"))
+        for provider in "ab":
+            with contextlib.suppress(Exception):
+                return steps.resend(provider, effects(provider), within=3600)
+        return "failed"
+
+    fails(OSError, pay, 1)
+    fails(NoEffect, pay, 2)
+    assert [pay(3, **ANN)] == effects == ["a"]
+
+
+def test_a_refusal_and_a_read_outlast_a_change_of_the_stock(client, receipts, tmp_path):
+    effects, prices = Effects(ship=Declined({"left": 0}), refund=OSError()), itertools.count(5)
+
+    @client.durable("order")
+    def order(steps):
+        price = steps.retry("price", lambda: next(prices))
+        steps.label("order", 73021)
+        try:
+            steps.transaction("ship", receipts, lambda db: (db.execute(INSERT), effects.at("ship")))
+        except Declined as refusal:
+            steps.resend("refund", effects("refund"), within=3600)
+            raise Declined([price, refusal.data]) from None
+
+    assert isinstance(fails(Pending, order).__cause__, OSError)
+    found = client.records.call("/v1/find", {"tenant": client.tenant, "text": "73021"})["records"]
+    assert "the step `refund` failed: OSError" in [one.get("reason") for one in found]
+    assert [fails(Declined, order).data for _ in range(2)] == [[5, {"left": 0}]] * 2
+    assert (effects, execute(str(tmp_path / "db"), "SELECT * FROM orders")) == (["refund"], [])
+
+
+def test_a_worker_finishes_calls_and_optional_steps_and_deletes_old_receipts(client, receipts, tmp_path, monkeypatch):
+    monkeypatch.setattr(worker, "CLEAN_UP_FIRST_S", 0)
+    effects, sql = Effects(paid=OSError(), mail=NoEffect("refused")), functools.partial(execute, str(tmp_path / "db"))
+    sql(f"INSERT INTO semel_receipts (id, fence, touched_at) VALUES ('sml_{'a' * 40}', 1, '2001-01-01 00:00:00')")
+
+    @client.durable("pay")
+    def pay(steps):
+        steps.once("charge", effects("charge"))
+        steps.transaction("paid", receipts, effects("paid"))
+
+    client.durable("greet")(lambda steps: steps.once("mail", effects("mail"), optional=True))(**ANN)
+    fails(Pending, pay)
+    client.start_worker()
+    until("all is done", lambda: len(effects) == 3 and not sql("SELECT 1 FROM semel_receipts WHERE fence = 1"))
+    client.close()
+    until("the worker has ended", lambda: all(one.name != "semel-worker" for one in threading.enumerate()))
+    assert sorted(effects) == ["charge", "mail", "paid"]
+
+
+def test_a_pass_tries_each_call_once_also_under_a_former_name(client):
+    tries, is_down = [], True
+
+    def pay(steps, number):
+        tries.append(number)
+        steps.resend("charge", raising(OSError()) if is_down else str, within=3600)
+
+    old = client.durable("pay")(pay)
+    for number in range(10):
+        fails(Pending, old, number, key=number)
+    query = {"tenant": client.tenant, "operations": ["pay"], "limit": 32}
+    with semel.Client() as deployed:
+        deployed.durable("checkout", formerly=["pay"])(pay)
+        for is_down in (True, False):
+            tries.clear()
+            until("all are due", lambda: len(client.records.call("/v1/due", query)["records"]) == 10)
+            assert (deployed.finish_due(), sorted(tries)) == (0 if is_down else 10, list(range(10)))
+
+
+@pytest.mark.parametrize("changed", [[("pay", 1)], pytest.param([("charge", 2)], marks=pytest.mark.slow), []])
+def test_changed_steps_hold_the_call_until_matching_code_runs(client, changed):
+    effects, plan = Effects(end=OSError()), [("charge", 1)]
+
+    @client.durable("order")
+    def order(steps):
+        for name, item in plan:
+            steps.once(name, effects(name), id=item)
+        effects.at("end")
+
+    fails(Pending, order)
+    plan = changed
+    assert "charge" in str(fails(Pending, order))
+    assert [one["held"] for one in client.records.list(operation="order")] == ["diverged"]
+    plan = [("charge", 1)]
+    order(**ANN)
+    assert effects == ["charge"]
+
+
+def test_a_person_declines_a_held_step(client):
+    order = client.durable("order")(lambda steps: steps.once("ship", raising(TimeoutError())))
+    fails(Pending, order)
+    assert fails(Pending, order).held == "step"
+    (step,) = client.records.list(operation="ship")
+    outcome = semel.Outcome.json(422, "lost", {"semel-declined": "true"})
+    client.records.resolve(step["record"], version=step["version"], verdict="completed", evidence="x", outcome=outcome)
+    assert fails(Declined, order).data == "lost"
+
+
+def test_a_cancelled_call_starts_no_step(client):
+    order = client.durable("order")(lambda steps: (client.cancel("order", **ANN), steps.once("ship", must_not_run)))
+    assert [fails(semel.Expired, order).reason for _ in range(2)] == ["cancelled"] * 2
+
+
+def test_only_code_that_uses_a_missing_result_fails(client, receipts):
+    def typed() -> Decimal:
+        must_not_run()
+
+    functions, seen = [lambda: Decimal("1.5"), typed], []
+
+    @client.durable("order")
+    def order(steps):
+        seen.append(steps.transaction("cursor", receipts, lambda db: db.execute(INSERT)))
+        seen.extend([steps.once("response", object), steps.once("large", lambda: "x" * 2_000_000)])
+        return str(steps.once("price", functions.pop(0)) * 2)
+
+    assert "'price' is no JSON value" in str(fails(Pending, order))
+    assert order(**ANN) == "3.0"
+    assert len(seen) == 6
+    for value in seen:
+        with pytest.raises(ConfigurationError, match="not stored"):
+            bool(value)
+
+
+def test_a_refusal_that_the_policy_cannot_store_stays_a_refusal(client):
+    client.records.set_policy({"outcome_bytes_max": 8})
+    effects = Effects(charge=Declined("x" * 100), end=OSError())
+
+    @client.durable("order")
+    def order(steps):
+        steps.once("first", lambda: None)
+        try:
+            steps.once("charge", effects("charge"))
+        finally:
+            effects.at("end")
+
+    fails(Pending, order)
+    fails(Declined, order)
+
+
+def test_any_database_library_can_serve_transactions(client, receipts, tmp_path):
+    class Own(Database):
+        dialect = "sqlite"
+
+        @contextlib.asynccontextmanager
+        async def transaction(self):
+            with contextlib.closing(sqlite3.connect(tmp_path / "db")) as connection, connection:
+                yield connection
+
+        async def execute(self, tx, sql, parameters=()):
+            return tx.execute(sql, parameters).fetchall()
+
+    own = Receipts(client, Own())
+    order = client.durable("f")(lambda steps: steps.transaction("order", own, lambda db: db.execute(INSERT).lastrowid))
+    assert [order(**ANN), order(**ANN)] == [1, 1]
+
+
+def test_async_calls_outlive_their_caller_and_are_finished_in_the_loop(client):
+    effects = Effects(paid=OSError())
+
+    async def main():
+        engine = create_async_engine(engine_url(database_on("SEMEL_TEST_POSTGRES")))
+        async with semel.AsyncClient(client) as runner:
+            receipts, finished = AsyncReceipts(runner, AsyncSQLAlchemy(engine)), asyncio.Event()
+            await receipts.create_table()
+
+            async def charge():
+                caller.cancel()
+                await asyncio.wait([caller])
+                effects.append("charge")
+
+            async def paid(db) -> Decimal:
+                effects("paid")()
+                return await db.scalar(text("SELECT 1.5"))
+
+            @runner.durable("pay")
+            async def pay(steps):
+                await steps.once("charge", charge)
+                effects.append(await steps.transaction("paid", receipts, paid))
+                finished.set()
+
+            runner.start_worker()
+            caller = asyncio.create_task(pay(**ANN))
+            await asyncio.wait_for(finished.wait(), 60)
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert (effects, client.status("pay", **ANN).state) == (["charge", "paid", Decimal("1.5")], "completed")
+
+
+@pytest.mark.parametrize("count", [20, pytest.param(250, marks=pytest.mark.slow)])
+def test_one_bounce_does_not_stop_the_mails_beside_it(client, count):
+    effects = Effects(m0=Declined("bounced"))
+
+    async def main():
+        async with semel.AsyncClient(client) as runner:
+
+            @runner.durable("mails")
+            async def mails(steps):
+                await asyncio.gather(*(steps.once("mail", effects(f"m{one}"), id=one) for one in range(count)))
+
+            await mails(**ANN)
+
+    with pytest.raises(Declined):
+        asyncio.run(main())
+    assert len(effects) == len(set(effects)) == count - 1
+
+
+def test_an_outage_after_a_step_loses_no_result(semel_store):
+    effects, outage = Effects(), contextlib.ExitStack()
+
+    @semel_store.client.durable("order")
+    def order(steps):
+        steps.once("charge", lambda: effects("charge")(outage.enter_context(semel_store.store_down())))
+        steps.once("ship", effects("ship"))
+
+    with outage:
+        fails(Pending, order)
+    until("a worker has finished it", semel_store.client.finish_due)
+    assert effects == ["charge", "ship"]
+
+
+def test_the_test_kit_crashes_a_step(semel_store):
+    keys = []
+    pay = semel_store.client.durable("pay")(lambda steps: steps.resend("charge", keys.append, within=3600))
+    semel_store.crash_after_effect()
+    fails(Pending, pay)
+    pay(**ANN)
+    assert keys == [keys[0]] * 2
+
+
+@pytest.mark.parametrize("adapter", ["fastapi", "asgi", "wsgi"])
+def test_adapters_answer_errors(client, adapter):
+    errors = [OSError("private"), Declined({"card": "expired"})]
+    pay = client.durable("pay")(lambda steps: steps.resend("charge", raising(errors.pop(0)), within=3600))
+    if adapter == "wsgi":
+        app = flask.Flask(__name__)
+        app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client)
+        app.post("/")(lambda: pay(key=flask.request.args.get("key"), principal="ann"))
+    else:
+        app = FastAPI()
+        install(app, client) if adapter == "fastapi" else app.add_middleware(asgi.IdempotencyMiddleware, client=client)
+        app.post("/")(lambda key=None: pay(key=key, principal="ann"))
+    web = app.test_client() if adapter == "wsgi" else TestClient(app)
+    responses = [web.post(url) for url in ("/", "/?key=k", "/?key=k")]
+    assert [one.status_code for one in responses] == [400, 503, 422]
+    assert "private" not in responses[1].text and "expired" in responses[2].text
+
+
+def test_django_a_kill_and_a_fork(client, tmp_path):
+    subprocess.run([sys.executable, "-m", "tests.durable_site", tmp_path], cwd=PACKAGE, check=True, timeout=180)
