@@ -57,6 +57,8 @@ fn generate(descriptors: FileDescriptorSet, shared: &[&str], out: PathBuf) -> st
         .boxed(".semel.v1.CompleteRequest.claim")
         .boxed(".semel.v1.ClaimRequest.step_of")
         .boxed(".semel.v1.ClaimAnswer.step")
+        .boxed(".semel.v1.ClaimRequest.after")
+        .boxed(".semel.v1.CompleteRequest.after")
         // Ordered maps, so that the same answer is always the same bytes.
         .btree_map(".")
         .compile_fds_with_config(descriptors, config)

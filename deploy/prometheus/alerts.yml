@@ -203,6 +203,14 @@ groups:
           summary: "{{ $labels.job }}: a record has been indeterminate for {{ $value | humanizeDuration }}"
           runbook: "docs/operations/runbook.md#semelindeterminateold: list indeterminate records, ask the provider, and resolve them."
 
+      - alert: SemelDueWorkWaits
+        expr: max by (job) (semel_oldest_due_age_seconds) > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a call of a durable function has waited {{ $value | humanizeDuration }} for a worker"
+          runbook: "docs/operations/runbook.md#semeldueworkwaits: start a worker that knows the function, or add workers."
+
       - alert: SemelIndeterminateGrows
         expr: max by (job) (delta(semel_indeterminate[30m])) > 20
         for: 5m

@@ -240,6 +240,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'semel_oldest_indeterminate_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
+      - { series: 'semel_oldest_due_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
       - { series: 'semel_indeterminate{job="semel", instance="a"}', values: "0+1x120" }
       - { series: 'semel_disk_free_bytes{job="semel", instance="a"}', values: "1500000000-10000000x120" }
       - { series: 'semel_disk_reserve_bytes{job="semel", instance="a"}', values: "268435456x120" }
@@ -249,6 +250,7 @@ tests:
       - { series: 'semel_wal_fsync_seconds_bucket{job="semel", instance="a", le="0.2048"}', values: "0+2x120" }
       - { series: 'semel_wal_fsync_seconds_bucket{job="semel", instance="a", le="+Inf"}', values: "0+2x120" }
     alert_rule_test:
+      - { eval_time: 5m, alertname: SemelDueWorkWaits, exp_alerts: [] }
       - { eval_time: 14m, alertname: SemelIndeterminateOld, exp_alerts: [] }
     promql_expr_test:
       - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
@@ -256,6 +258,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="SemelIndeterminateOld"}', value: 1 }
           - { labels: '{alertname="SemelIndeterminateGrows"}', value: 1 }
+          - { labels: '{alertname="SemelDueWorkWaits"}', value: 1 }
           - { labels: '{alertname="SemelDiskShort"}', value: 1 }
           - { labels: '{alertname="SemelDiskFillsUp"}', value: 1 }
           - { labels: '{alertname="SemelDiskFull"}', value: 1 }

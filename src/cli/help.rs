@@ -6,7 +6,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Protect an application", &["dev", "crash-test", "proxy", "run"]),
     (
         "Find and settle requests",
-        &["find", "status", "cancel", "list", "get", "history", "resolve", "reconcile", "forget"],
+        &["find", "status", "cancel", "list", "get", "history", "resolve", "continue", "stop", "reconcile", "forget"],
     ),
     ("Run a cluster", &["setup", "serve", "doctor", "cluster", "backup", "restore", "policy", "health"]),
     ("Control access and encryption", &["token", "audit", "certs", "keys", "tenant"]),

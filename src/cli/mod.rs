@@ -41,6 +41,7 @@ mod secrets;
 mod setup;
 mod show;
 mod standing;
+mod steer;
 mod stored_name;
 mod support;
 mod systemd;
@@ -124,6 +125,12 @@ enum Command {
     Investigate(reconcile::Investigate),
     /// Settle one indeterminate record by hand, or many from a file.
     Resolve(Box<reconcile::Resolve>),
+    /// Let a request with steps go on that was stopped, is overdue or has diverged.
+    #[command(after_help = steer::CONTINUE_HELP)]
+    Continue(steer::Steer),
+    /// Hold a call of a durable function, so that no further step starts.
+    #[command(after_help = steer::STOP_HELP)]
+    Stop(steer::Steer),
     /// Erase a stored outcome early. The key still can't run again within its evidence window.
     Forget(reconcile::Forget),
     /// Show or change the limits and defaults of a tenant or operation.
@@ -222,6 +229,8 @@ impl Command {
             Command::History(command) => command.run(),
             Command::Investigate(command) => command.run(),
             Command::Resolve(command) => command.run(),
+            Command::Continue(command) => command.go_on(),
+            Command::Stop(command) => command.stop(),
             Command::Forget(command) => command.run(),
             Command::Policy(command) => command.run(),
             Command::Token(command) => command.run(),

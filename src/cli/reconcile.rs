@@ -22,7 +22,7 @@ use super::{
     args::{Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, local_actor, read_input},
     call::Node,
     failure::Failure,
-    records::{ask, print},
+    records::{ask, note, print},
     show, stored_name,
 };
 
@@ -69,6 +69,7 @@ impl Investigate {
     group = ArgGroup::new("file_options").args(dry_run::NEED_FILE).multiple(true).requires("file")
         .conflicts_with_all(["operation", "apply"]),
     override_usage = "semel resolve [OPTIONS] --evidence <TEXT> <--completed <FILE|->|--no-effect|--unknown> <OP> <KEY>
+       semel resolve [OPTIONS] --evidence <TEXT> <OP> <KEY> --declined [JSON]
        semel resolve [OPTIONS] --evidence <TEXT> --file <CSV>
        semel resolve [OPTIONS] --apply <PLAN>",
     after_help = "Examples:
@@ -103,7 +104,13 @@ pub(super) struct Resolve {
     /// {{COLUMN}} in the body or a header stands for the row's value.
     #[arg(long, value_name = "FILE|-", group = "verdict")]
     completed: Option<String>,
-    /// The effect did not happen and can't any more. Frees the key.
+    /// For a step or a durable function: it was refused for good, as a card is declined. The code gets `Declined` with
+    /// this JSON as its data, or with null.
+    #[arg(long, value_name = "JSON", group = "verdict", num_args = 0..=1, default_missing_value = "null", value_parser = json_text,
+        conflicts_with_all = ["file", "check_again_at", "basis", "status", "content_type", "header", "valid_until"])]
+    declined: Option<String>,
+    /// The effect did not happen and can't any more. Frees the key. An optional step of a durable function stays
+    /// indeterminate until a worker has run it.
     #[arg(long, group = "verdict")]
     no_effect: bool,
     /// The outcome is still unknown.
@@ -136,6 +143,23 @@ pub(super) struct Resolve {
     connection: Connection,
 }
 
+fn json_text(text: &str) -> Result<String, &'static str> {
+    Json::parse(text.as_bytes())
+        .map(|_| text.to_owned())
+        .map_err(|_| r#"it must be JSON, such as '{"code": "card_declined"}'"#)
+}
+
+/// The outcome that the SDKs record for `Declined`.
+fn declined(data: &str) -> Result<Json, Failure> {
+    let details = OutcomeDetails {
+        status: 422,
+        content_type: Some("application/json".to_owned()),
+        header: vec![("semel-declined".to_owned(), "true".to_owned())],
+        valid_until: None,
+    };
+    details.json(Some(data.into()))
+}
+
 impl Resolve {
     fn record(&self) -> RecordName {
         let [operation, key] = [&self.operation, &self.key].map(|part| part.clone().unwrap_or_default());
@@ -149,6 +173,10 @@ impl Resolve {
             Some(path) => {
                 members.text("verdict", "completed");
                 members.value("outcome", self.outcome.json(Some(read_input(path)?))?);
+            }
+            None if let Some(data) = &self.declined => {
+                members.text("verdict", "completed");
+                members.value("outcome", declined(data)?);
             }
             None if self.no_effect => members.text("verdict", "no_effect"),
             None => members.text("verdict", "unknown"),
@@ -181,6 +209,12 @@ impl Resolve {
         };
         let answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0)?;
         print(&self.connection, &answer);
+        if self.no_effect && show::member(&answer.json, "state") == "indeterminate" {
+            note(
+                &self.connection,
+                "The verdict is recorded. This optional step stays indeterminate until a worker has run it.",
+            );
+        }
         Ok(())
     }
 }

@@ -1,10 +1,16 @@
 //! The commands of a record: what they are asked with, what they send, what they show.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use anyhow::Context;
 use clap::Args;
-use semel_api::settle::{self, Selection};
+use semel_api::{
+    service::functions::way_out,
+    settle::{self, Selection},
+};
 use semel_core::{
     id::Uuid,
     json::{Json, Number},
@@ -43,9 +49,16 @@ pub(super) fn ask(connection: &Connection, path: &str, request: &Json) -> Result
 }
 
 /// A comment for people, on stderr, so that stdout holds the answer alone.
-fn note(connection: &Connection, text: &str) {
+pub(super) fn note(connection: &Connection, text: &str) {
     if !connection.json {
         eprintln!("\n{}", show::printable(text));
+    }
+}
+
+/// Says what to do about requests with this `held`.
+fn note_way_out(connection: &Connection, held: &str) {
+    if let Some(advice) = way_out(held) {
+        note(connection, &format!("Held ({held}): {advice}"));
     }
 }
 
@@ -317,7 +330,10 @@ impl Get {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
         members.flag("with_outcome", self.with_outcome);
-        ask(&self.connection, "/v1/get", &members.json())
+        let answer = Node::of(&self.connection)?.post("/v1/get", &members.json(), 0)?;
+        print(&self.connection, &answer);
+        note_way_out(&self.connection, &show::member(&answer.json, "held"));
+        Ok(())
     }
 }
 
@@ -405,6 +421,7 @@ impl List {
         }
         let mut cursor = self.cursor.clone();
         let mut rows: Vec<Vec<String>> = Vec::new();
+        let mut held = BTreeSet::new();
         loop {
             let mut answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
             if selection != Selection::default() {
@@ -419,6 +436,7 @@ impl List {
                 println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
             } else {
                 rows.extend(found.iter().map(row));
+                held.extend(found.iter().map(|record| show::member(record, "held")));
             }
             cursor = next;
             if done {
@@ -443,6 +461,7 @@ impl List {
             let columns = headings.len() - usize::from(rows.iter().all(|row| row.last().is_some_and(String::is_empty)));
             rows.iter_mut().for_each(|row| row.truncate(columns));
             print!("{}", show::table(&headings[..columns], &rows));
+            held.iter().for_each(|held| note_way_out(&self.connection, held));
             if let Some(cursor) = cursor {
                 note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));
             }

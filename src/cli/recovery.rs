@@ -59,6 +59,10 @@ impl Recovery {
 pub(super) fn next_step(record: &Json) -> String {
     let member = |name| show::member(record, name);
     match (member("state").as_str(), member("next").as_str()) {
+        _ if !matches!(member("held").as_str(), "" | "step") => format!("held: {}", member("held")),
+        _ if member("held") == "step" => "resolve a step".to_owned(),
+        ("completed", _) if member("durable") == "true" => "a worker runs a step".to_owned(),
+        (_, "retry") if member("durable") == "true" => format!("a worker from {}", member("next_at")),
         // Under `hold`, only an optional step that never ran gets another attempt.
         (_, "retry") if member("has_steps") == "true" || member("on_failure") == "hold" => {
             format!("go on from {}", member("next_at"))

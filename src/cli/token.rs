@@ -69,7 +69,7 @@ pub(super) struct Create {
     /// Allowed operation; a trailing * matches any suffix. Can be repeated. Default: all.
     #[arg(long = "operation", value_name = "PATTERN")]
     operations: Vec<String>,
-    /// Permission: claim, reconcile, read_outcomes or administer (can be repeated), or only cluster.
+    /// Permission: claim, finish, reconcile, read_outcomes or administer (can be repeated), or only cluster.
     #[arg(long = "permission", value_name = "P", required = true)]
     permissions: Vec<String>,
     /// Lifetime, at most 366d. Default: 90d.

@@ -21,6 +21,7 @@ BEYOND_THE_SCHEMA = re.compile(
             "but one attempt may take",
             "keys like this one belong to users",
             "no record has this operation",
+            "only a call of a durable function can be stopped",
             # Concerns the JSON inside a string.
             "kept_request must be a string that holds JSON",
             # Compares values with each other.
@@ -28,6 +29,10 @@ BEYOND_THE_SCHEMA = re.compile(
             "steps cannot be combined with",
             "step_of needs on_failure",
             "a step's key must start with",
+            "durable needs (steps|kept_request)",
+            "resumes needs durable",
+            "after needs step_of",
+            "after must name a step of the same request",
             "ended needs an in-flight suspend",
             "evidence_s must not be below replay_s",
             "each scheme may be given once",

@@ -32,6 +32,8 @@ CALLS = {
     "suspend": lambda name, aim: {"record": name, "fence": aim["fence"]},
     "investigate": lambda name, _: {"record": name},
     "resolve": lambda name, aim: {"record": name, "version": aim["version"], "verdict": "no_effect", "evidence": "x"},
+    "continue": lambda name, _: {"record": name, "reason": "x"},
+    "stop": lambda name, _: {"record": name, "reason": "x"},
     "forget": lambda name, _: {"record": name},
     "cancel": lambda name, _: {"record": name},
     "claim": lambda name, _: {"record": name, "fingerprints": PRINTS, "staged": True, "never_retake": True},

@@ -11,7 +11,7 @@ from typing import Any
 import jsonschema_rs
 import pytest
 import requests
-from kit import ROOT, WAIT_S, Sandbox, start_dev
+from kit import ROOT, WAIT_S, Sandbox, start_dev, until
 
 HERE = Path(__file__).resolve().parent
 FILE = ROOT / "crates/api/openapi.json"
@@ -87,6 +87,11 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
     assert call("key-status", record=record)["state"] == "indeterminate"
     assert call("cancel", record=record)["state"] == "indeterminate"
     assert call("find", text=new["downstream_key"])["records"]
+    record = {"operation": "checkout", "key": "durable"}
+    call("claim", record=record, request=1, steps=True, durable=True, kept_request="[]", lease_ms=1000)
+    call("stop", record=record, reason="test")
+    call("continue", record=record, reason="test")
+    until(lambda: call("due", operations=["checkout"])["records"], "the lease to lapse")
     token = call("token/create", tenant="acme", permissions=["claim"], operations=["*"])
     call("token/revoke", token_id=token["token_id"], reason="test")
     for name in ["list", "policy/get", "token/list"]:

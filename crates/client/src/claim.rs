@@ -590,7 +590,8 @@ impl Claim {
     /// `stale_fence` once another attempt owns the record.
     pub async fn suspend(mut self, reason: impl fmt::Display) -> Result<(), Error> {
         let reason = Some(statement(&reason.to_string()));
-        let request = wire::SuspendRequest { record: self.named(), fence: Some(self.owner.fence), reason, ended: None };
+        let request =
+            wire::SuspendRequest { record: self.named(), fence: Some(self.owner.fence), reason, ..Default::default() };
         self.report(Command::Suspend(request)).await.map(drop)
     }
 
@@ -636,6 +637,7 @@ impl Claim {
             reason: Some(statement(reason)),
             // A cluster that granted no method may not support this field yet.
             ended: (has_ended && self.on_failure.is_some()).then_some(true),
+            ..Default::default()
         })
     }
 

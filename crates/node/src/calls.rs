@@ -14,6 +14,8 @@ use semel_api::{
     service::{
         Calls, Changes, KeyQuery, Log, Service, StreamPlace,
         answer::*,
+        due::{DueAnswer, DueRequest},
+        functions::SteerRequest,
         goes_alone,
         key_status::{KeyRequest, StatusAnswer},
         recovery::{OpenKeysAnswer, OpenKeysRequest},
@@ -342,6 +344,9 @@ impl Calls for NodeCalls {
         key_status(KeyRequest) -> StatusAnswer, "KeyStatus";
         cancel(KeyRequest) -> StatusAnswer, "Cancel";
         find(FindRequest) -> ListAnswer, "Find";
+        due(DueRequest) -> DueAnswer, "Due";
+        continue_request(SteerRequest) -> OwnerAnswer, "Continue";
+        stop_request(SteerRequest) -> OwnerAnswer, "Stop";
         forget(ForgetRequest) -> OwnerAnswer, Method::Forget;
         history(HistoryRequest) -> HistoryAnswer, Method::History;
         watch(WatchRequest) -> Changes, Method::WatchIndeterminate;

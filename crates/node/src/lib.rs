@@ -5,6 +5,7 @@
 //! is flushed, the log closed → the lock is given back.
 #![warn(unreachable_pub)]
 
+mod backlog;
 mod backup_actions;
 mod backups;
 mod calls;

@@ -321,6 +321,8 @@ declare_metrics! {
         "semel_indeterminate", "Indeterminate records: it is unknown whether their effect happened";
     oldest_indeterminate_seconds: Gauge = Gauge::default(),
         "semel_oldest_indeterminate_age_seconds", "Age of the oldest indeterminate record, or 0 if there is none";
+    oldest_due_seconds: Gauge = Gauge::default(),
+        "semel_oldest_due_age_seconds", "Longest time that a due call of a durable function has waited for a worker, or 0 if none is due";
 
     // Records, by tenant.
     tenant_records: Family<OfTenant, Gauge> = Family::default(),

@@ -23,6 +23,8 @@ const WRITE_STALL_S_MAX: f64 = 2.0;
 const JWKS_AGE_S_MAX: f64 = 3900.0;
 /// Nodes check their backup every second.
 const BACKUP_CHECK_S: f64 = 2.0;
+/// Workers ask for due calls every second.
+const DUE_AGE_S_MAX: f64 = 300.0;
 const NEEDS_LEADER: &str = "it needs the metrics of a working leader";
 
 /// The error is the name of a metric that a node lacks.
@@ -262,7 +264,13 @@ pub(super) fn indeterminate(survey: &Survey, max_s: f64) -> Vec<Finding> {
     let Some(metrics) = survey.current_metrics().next() else {
         return vec![Finding::blocked("it needs the metrics of a ready node")];
     };
-    vec![match (metrics.get("semel_indeterminate"), metrics.get("semel_oldest_indeterminate_age_seconds")) {
+    // An older node has neither durable functions nor this metric.
+    let due = metrics.get("semel_oldest_due_age_seconds").ok().filter(|age| *age > max_s.min(DUE_AGE_S_MAX)).map(|age| {
+        let advice = "`semel list --state indeterminate` shows the function. Start a worker that knows it, with the same \
+                      service and a token that has the `finish` permission. If workers are busy, add more.";
+        Finding::new(Warning, format!("a call of a durable function has waited {} for a worker", span(age)), advice)
+    });
+    let held = match (metrics.get("semel_indeterminate"), metrics.get("semel_oldest_indeterminate_age_seconds")) {
         (Err(metric), _) | (_, Err(metric)) => missing_metric("a node", metric),
         (Ok(0.0), _) => Finding::ok("no record is indeterminate"),
         (Ok(count), Ok(age)) => {
@@ -270,5 +278,6 @@ pub(super) fn indeterminate(survey: &Survey, max_s: f64) -> Vec<Finding> {
             let advice = "Their retries are blocked. Run `semel list --state indeterminate`, then `semel resolve` or `semel reconcile`.";
             if age > max_s { Finding::new(Warning, summary, advice) } else { Finding::ok(summary) }
         }
-    }]
+    };
+    due.into_iter().chain([held]).collect()
 }

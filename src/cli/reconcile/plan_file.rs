@@ -141,8 +141,11 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
         ])),
     };
     let (held, lost): (Vec<_>, Vec<_>) = requests.into_iter().partition(|request| request.member("version").is_some());
+    let mut queued = 0;
     let result = node
         .post_all("/v1/resolve", &held, |request, answer| {
+            queued +=
+                usize::from(answer.as_ref().is_ok_and(|answer| show::member(&answer.json, "state") == "indeterminate"));
             take(show::member(request, "verdict"), request, answer.map(drop))
         })
         .and_then(|()| lost::record(&node, &lost, |request, result| take("lost".to_owned(), request, result)));
@@ -153,6 +156,9 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
     if !connection.json {
         let lost = recorded.map(|count| format!(" Lost requests recorded: {count}.")).unwrap_or_default();
         println!("Completed: {completed}. No effect: {no_effect}.{lost} Refused: {}.", refused.len());
+        if queued > 0 {
+            println!("Optional steps that stay indeterminate until a worker has run them: {queued}.");
+        }
         for refusal in refused.iter().take(REFUSALS_SHOWN_MAX) {
             let parts = ["record.operation", "record.key", "code", "detail"].map(|name| show::member(refusal, name));
             println!("{}", printable(&format!("{} {}: {}: {}", parts[0], parts[1], parts[2], parts[3])));

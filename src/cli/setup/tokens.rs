@@ -10,10 +10,10 @@ use super::{ADMIN_TOKEN, Copies, Directory, TOKENS, copies::checksum, quoted};
 /// The application's tokens and their permissions. `proxy` is for a proxy with a resolver, and `finish` for the job that
 /// finishes abandoned requests.
 pub(super) const APP_TOKENS: [(&str, &[&str]); 4] = [
-    ("claim", &["claim"]),
+    ("claim", &["claim", "finish"]),
     ("reconcile", &["reconcile"]),
     ("proxy", &["claim", "reconcile"]),
-    ("finish", &["claim", "reconcile", "read_outcomes"]),
+    ("finish", &["claim", "reconcile", "read_outcomes", "finish"]),
 ];
 
 #[derive(Deserialize)]
@@ -82,6 +82,7 @@ pub(super) fn is_original(text: &str, is_chart: bool) -> bool {
     let entries = entries(text);
     let holders = holders(entries.first().and_then(|entry| entry.tenant.as_deref()).unwrap_or_default(), is_chart);
     let written = |((_, _, grant), entry): (&(_, _, String), &Entry)| {
+        let grant = grant.replace(", \"finish\"", "");
         format!("[[token]]\ntoken = \"{}\"\n{grant}\n", entry.token)
     };
     entries.len() == holders.len()

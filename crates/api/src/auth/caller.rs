@@ -91,7 +91,7 @@ impl Caller {
             scope: Scope::Open,
             actor: OPEN_ACTOR.into(),
             operations: Operations::any(),
-            permissions: Permissions::ALL,
+            permissions: Permissions::ALL.with(Permissions::FINISH),
             credential: None,
         }
     }
@@ -132,9 +132,13 @@ impl Caller {
 
     /// Whether it may give somebody else these permissions for these operations: nobody gives more than they have.
     pub fn may_give(&self, operations: &Operations, permissions: Permissions) -> bool {
+        // These two show all that `finish` shows, so an administrator whose token predates that permission can give it.
+        let sees_arguments =
+            self.permissions.cover(Permissions::of(&[Permission::Reconcile, Permission::ReadOutcomes]));
+        let own = if sees_arguments { self.permissions.with(Permissions::FINISH) } else { self.permissions };
         match &self.scope {
             Scope::Open | Scope::Cluster => true,
-            Scope::Tenant(_) => self.permissions.cover(permissions) && self.operations.cover(operations),
+            Scope::Tenant(_) => own.cover(permissions) && self.operations.cover(operations),
         }
     }
 
@@ -161,7 +165,15 @@ impl Caller {
 
     /// Refuses a caller that may not ask for open keys. Only a `cluster` credential may ask about every tenant's.
     pub(crate) fn permit_open_keys(&self) -> Result<(), Refusal> {
-        if self.scope == Scope::Cluster { Ok(()) } else { self.permit(Method::OPEN_KEYS) }
+        let is_allowed = self.scope == Scope::Cluster || self.permissions.cover(Permissions::FINISH);
+        if is_allowed { Ok(()) } else { self.permit(Method::OPEN_KEYS) }
+    }
+
+    /// Refuses a caller that may not be a worker. The text depends only on the caller's own credential.
+    pub(crate) fn permit_finish(&self) -> Result<(), Refusal> {
+        let detail = "a worker's credential needs the `finish` permission; ask your administrator for one, as in `semel \
+                      token create --permission claim --permission finish`";
+        self.permissions.cover(Permissions::FINISH).then_some(()).ok_or_else(|| Refusal::new(Code::Forbidden, detail))
     }
 
     /// The tenant of a request that names this one, or none.

@@ -17,7 +17,7 @@ pub enum GrantError {
     #[error("operations: {0}")]
     Operations(#[from] PatternError),
     /// A word that is no permission, or none at all.
-    #[error("permissions are one or more of claim, reconcile, read_outcomes, administer; or cluster")]
+    #[error("permissions are one or more of claim, finish, reconcile, read_outcomes, administer; or cluster")]
     Permissions,
     /// `cluster` stands alone, without tenant; everything else has a tenant.
     #[error("`cluster` cannot be combined with other permissions or a tenant; the others require a tenant")]
@@ -45,9 +45,7 @@ impl Grant {
         operations: &[String],
         permissions: &[String],
     ) -> Result<Self, GrantError> {
-        let words = permissions.iter().map(|word| Permission::parse(word)).collect::<Option<Vec<_>>>();
-        let words = words.filter(|words| !words.is_empty()).ok_or(GrantError::Permissions)?;
-        let permissions = Permissions::of(&words);
+        let permissions = Permissions::parse(permissions).ok_or(GrantError::Permissions)?;
         let scope = match tenant {
             Some(_) if permissions.has(Permission::Cluster) => return Err(GrantError::Scope),
             Some(tenant) => Scope::Tenant(Tenant::parse(tenant)?),

@@ -162,7 +162,7 @@ pub async fn explain(rules: Option<Rules>, providers: &[Provider], token: &str, 
     Ok(Json::object([
         ("actor", caller.actor(None).into()),
         ("tenant", caller.tenant(None).map_or(Json::Null, |tenant| tenant.as_str().into())),
-        ("permissions", Json::Array(caller.permissions.each().map(|one| one.as_str().into()).collect())),
+        ("permissions", Json::Array(caller.permissions.words().map(Json::from).collect())),
         ("operations", Json::Array(caller.operations.texts().map(|one| Json::String(one.into_owned())).collect())),
     ]))
 }

@@ -60,6 +60,8 @@ impl fmt::Display for Permission {
     }
 }
 
+const FINISH: &str = "finish";
+
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Permissions(u8);
@@ -67,8 +69,35 @@ pub struct Permissions(u8);
 impl Permissions {
     /// None.
     pub const NONE: Permissions = Permissions(0);
-    /// All five: what an open node gives.
+    /// All five of [`Permission`].
     pub const ALL: Permissions = Permissions::of(&Permission::ALL);
+
+    /// Take due calls of durable functions, with their arguments. It is no [`Permission`], because that enum is released.
+    pub(crate) const FINISH: Permissions = Permissions(1 << 5);
+
+    /// The permissions of these words. None if one is unknown, or if there are none.
+    pub(crate) fn parse(words: &[String]) -> Option<Self> {
+        let one = |word: &str| match word {
+            FINISH => Some(Self::FINISH),
+            _ => Permission::parse(word).map(|permission| Self::of(&[permission])),
+        };
+        words.iter().try_fold(Self::NONE, |all, word| Some(all.with(one(word)?))).filter(|all| !all.is_empty())
+    }
+
+    /// Their words, in the order of their bits.
+    pub(crate) fn words(self) -> impl Iterator<Item = &'static str> {
+        self.each().map(Permission::as_str).chain(self.cover(Self::FINISH).then_some(FINISH))
+    }
+
+    /// The union of both.
+    pub(crate) fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Those of a token in the log.
+    pub(crate) fn stored(bits: u8) -> Self {
+        Self(bits & Self::ALL.with(Self::FINISH).0)
+    }
 
     /// Exactly these.
     pub const fn of(permissions: &[Permission]) -> Self {
@@ -96,7 +125,7 @@ impl Permissions {
         other.0 & !self.0 == 0
     }
 
-    /// As bits 0 to 4.
+    /// As bits 0 to 4, and bit 5 for `finish`.
     pub fn bits(self) -> u8 {
         self.0
     }
@@ -230,7 +259,7 @@ methods! {
 }
 
 /// RPCs that share a row of the table, because the released enum cannot gain variants.
-const RPC_ALIASES: [(&str, Method); 9] = [
+const RPC_ALIASES: [(&str, Method); 12] = [
     ("/semel.v1.Records/SuspendInFlight", Method::Suspend),
     ("/semel.v1.Records/ClaimWithOptions", Method::Claim),
     ("/semel.v1.Records/InvestigateWithOptions", Method::Investigate),
@@ -239,19 +268,26 @@ const RPC_ALIASES: [(&str, Method); 9] = [
     ("/semel.v1.Records/KeyStatus", Method::Get),
     ("/semel.v1.Records/Cancel", Method::Get),
     ("/semel.v1.Records/Find", Method::List),
+    ("/semel.v1.Records/Due", Method::List),
+    ("/semel.v1.Records/Continue", Method::Resolve),
+    ("/semel.v1.Records/Stop", Method::Resolve),
     ("/semel.v1.Policies/SetWithOptions", Method::SetPolicy),
 ];
 
-/// The route, name and row of each call that is more than a variant of another. `Cancel` checks its own permission too.
-const ADDED_CALLS: [(&str, &str, Method); 4] = [
+/// The route, name and row of each call that is more than a variant of another. `Cancel` checks its own permission too,
+/// and `Due` needs `finish` instead of its row's.
+const ADDED_CALLS: [(&str, &str, Method); 7] = [
     ("POST /v1/open-keys", "OpenKeys", Method::OPEN_KEYS),
     ("POST /v1/key-status", "KeyStatus", Method::Get),
     ("POST /v1/cancel", "Cancel", Method::Get),
     ("POST /v1/find", "Find", Method::List),
+    ("POST /v1/due", "Due", Method::List),
+    ("POST /v1/continue", "Continue", Method::Resolve),
+    ("POST /v1/stop", "Stop", Method::Resolve),
 ];
 
 impl Method {
-    /// The row whose permission `OpenKeys` needs from a tenant's credential. `cluster` allows it too.
+    /// The row whose permission `OpenKeys` needs from a tenant's credential. `finish` and `cluster` allow it too.
     pub(crate) const OPEN_KEYS: Self = Self::Investigate;
 
     /// The method of this RPC path. None: not in the table, and so denied.

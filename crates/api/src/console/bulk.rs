@@ -142,6 +142,9 @@ fn report(form: &Form, selection: &[Selected], results: &[Result<Option<StateWor
     let waiting = results.len() - applied - failed;
     let rows = selection.iter().zip(results).map(|((id, _), result)| {
         let result = match result {
+            Ok(Some(new @ StateWord::Indeterminate)) if form.text("verdict") == "no_effect" => {
+                html! { (state(*new)) " until a worker has run it" }
+            }
             Ok(Some(new)) => state(*new),
             Ok(None) => badge("needs_confirmation"),
             Err(refusal) => html! { (badge("error")) (error(refusal)) },

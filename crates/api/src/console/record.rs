@@ -13,7 +13,7 @@ use super::{
     Console,
     form::{Form, identity},
     history,
-    html::{fact, hidden, labels, reason, state, state_of, timestamp},
+    html::{fact, hidden, labels, prose, reason, state, state_of, timestamp},
     page::Page,
     pending::Waiting,
     recovery::next_step,
@@ -27,6 +27,7 @@ use crate::{
     service::{
         Calls,
         answer::Record,
+        functions::way_out,
         request::{GetRequest, HistoryRequest},
     },
 };
@@ -89,6 +90,12 @@ fn summary(record: Option<&Record>) -> &'static str {
             "The owner stopped responding, and the request may have taken effect. The next retry takes it over."
         }
         StateWord::InProgress => "The key is claimed and no outcome has been recorded yet.",
+        StateWord::Indeterminate if record.is_some_and(|record| record.recovery.is_durable) => {
+            "The function has not finished. A worker goes on after the steps that are done, unless it is held."
+        }
+        StateWord::Indeterminate if record.is_some_and(awaits_first_run) => {
+            "The step has had no effect so far. It stays here until it has run."
+        }
         StateWord::Indeterminate if record.is_some_and(|record| record.recovery.has_steps) => {
             "The request stopped between its steps. A retry goes on after those that are done, unless one is held."
         }
@@ -98,12 +105,19 @@ fn summary(record: Option<&Record>) -> &'static str {
         StateWord::Indeterminate => {
             "It is not known whether the request took effect. Retries are blocked until it is resolved."
         }
+        StateWord::Completed if record.is_some_and(|record| record.recovery.is_durable) => {
+            "The function has its result, which retries get. An optional step is still open."
+        }
         StateWord::Completed => "The request finished. Retries get the recorded outcome.",
         StateWord::Expired if record.is_some_and(|record| record.reason.is_some()) => {
             "The key was cancelled. Nothing has happened under it, and no request will run."
         }
         StateWord::Expired => "The request finished, but its outcome is no longer replayed.",
     }
+}
+
+fn awaits_first_run(record: &Record) -> bool {
+    record.recovery.step_of.is_some() && record.reason.as_ref().is_some_and(|reason| reason.0 == "unfinished")
 }
 
 fn actions(session: &Session, record: &Record, waiting: Option<Waiting>, two_person: bool) -> Markup {
@@ -161,6 +175,7 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
         @if let Some(reason) = reason(record) { (fact("Reason", reason)) }
         @if let Some(outlook) = record.recovery.outlook.filter(|_| !record.recovery.has_steps) { (fact("On failure", outlook.on_failure.as_str())) }
         @if let Some(step) = next_step(record, now) { (fact("Next", step)) }
+        @if let Some(advice) = record.recovery.held.and_then(way_out) { (fact("What to do", prose(advice))) }
         @if !record.labels.is_empty() { (fact("Labels", labels(record))) }
         (fact("Downstream key", html! { code { (record.downstream_key) } }))
         dt { "Attempt" }

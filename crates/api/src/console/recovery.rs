@@ -15,6 +15,9 @@ pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
         StateWord::InProgress => {
             return Some(format!("Waiting for its owner, whose lease ends {}", when(record.lease_deadline?)));
         }
+        _ if let Some(held) = record.recovery.held.filter(|held| *held != "step") => {
+            return Some(format!("Held: {held}"));
+        }
         StateWord::Indeterminate => {}
         _ => return None,
     }
@@ -23,6 +26,7 @@ pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
         Some((Some(at), Some(until))) => {
             format!("A retry can run {}; the resend window closes {}", when(at), when(until))
         }
+        Some((Some(at), None)) if record.recovery.is_durable => format!("A worker can go on {}", when(at)),
         Some((Some(at), None)) => format!("A retry can run {}", when(at)),
         Some((None, Some(until))) if until <= now => {
             "Needs a resolver or a person: the resend window has closed".to_owned()

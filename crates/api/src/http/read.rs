@@ -1,6 +1,8 @@
 //! From JSON to the schema's messages: types, names and spellings alone. Everything else is judged where both doors
 //! meet, in [`rpc::request`](crate::rpc::request).
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use semel_core::{
     fingerprint::Fingerprint,
@@ -99,6 +101,14 @@ fn fingerprints(fields: &mut Fields) -> Read<Vec<wire::Fingerprint>> {
     Ok(read)
 }
 
+fn labels(fields: &mut Fields) -> Read<BTreeMap<String, String>> {
+    Ok(fields.opt_strings("labels")?.unwrap_or_default().into_iter().collect())
+}
+
+fn boxed<M: Message>(fields: &mut Fields, name: &'static str) -> Read<Option<Box<M>>> {
+    fields.opt_object(name)?.map(|own| M::read(own).map(Box::new)).transpose()
+}
+
 fn formerly(fields: &mut Fields) -> Read<Vec<wire::FormerIdentity>> {
     fields.opt_objects("formerly")?.unwrap_or_default().into_iter().map(Message::read).collect()
 }
@@ -151,7 +161,7 @@ impl Message for wire::ClaimRequest {
             wait_ms: fields.opt_u32("wait_ms")?,
             staged: fields.opt_bool("staged")?,
             on_lapse: word::<wire::OnLapse>(&mut fields, "on_lapse")?,
-            labels: fields.opt_strings("labels")?.unwrap_or_default().into_iter().collect(),
+            labels: labels(&mut fields)?,
             first_sent_at: time(&mut fields, "first_sent_at")?,
             replay_s: fields.opt_u32("replay_s")?,
             evidence_s: fields.opt_u32("evidence_s")?,
@@ -165,7 +175,10 @@ impl Message for wire::ClaimRequest {
             never_retake: fields.opt_bool("never_retake")?,
             created_at: time(&mut fields, "created_at")?,
             steps: fields.opt_bool("steps")?,
-            step_of: fields.opt_object("step_of")?.map(|of| Message::read(of).map(Box::new)).transpose()?,
+            step_of: boxed(&mut fields, "step_of")?,
+            durable: fields.opt_bool("durable")?,
+            resumes: fields.opt_bool("resumes")?,
+            after: boxed(&mut fields, "after")?,
         };
         fields.finish()?;
         Ok(message)
@@ -187,7 +200,13 @@ macro_rules! messages {
 }
 
 messages! {
-    StepOf { record: record, fence: |f| f.opt_u64_text("fence"), optional: |f| f.opt_bool("optional") }
+    StepOf { record: record, fence: |f| f.opt_u64_text("fence"), optional: |f| f.opt_bool("optional"), labels: labels }
+    StepResult {
+        record: record,
+        fence: |f| f.opt_u64_text("fence"),
+        outcome: outcome,
+        receipt_fence: |f| f.opt_u64_text("receipt_fence"),
+    }
     BeginRequest { record: record, fence: |f| f.opt_u64_text("fence"), lease_ms: |f| f.opt_u32("lease_ms") }
     RenewRequest { record: record, fence: |f| f.opt_u64_text("fence"), lease_ms: |f| f.opt_u32("lease_ms") }
     CheckpointRequest {
@@ -200,10 +219,11 @@ messages! {
         record: record,
         fence: |f| f.opt_u64_text("fence"),
         outcome: outcome,
-        claim: |f| f.opt_object("claim")?.map(|claim| Message::read(claim).map(Box::new)).transpose(),
+        claim: |f| boxed(f, "claim"),
         proof: |f| f.opt_string_or_empty("proof"),
         receipt_fence: |f| f.opt_u64_text("receipt_fence"),
-        labels: |f| Ok(f.opt_strings("labels")?.unwrap_or_default().into_iter().collect()),
+        labels: labels,
+        after: |f| boxed(f, "after"),
     }
     ReleaseRequest {
         record: record,
@@ -216,6 +236,7 @@ messages! {
         fence: |f| f.opt_u64_text("fence"),
         reason: |f| f.opt_string_or_empty("reason"),
         ended: |f| f.opt_bool("ended"),
+        labels: labels,
     }
     GetRequest { record: record, with_outcome: |f| f.opt_bool("with_outcome") }
     ListRequest {
@@ -269,6 +290,14 @@ messages! {
         principal: |f| f.opt_string_or_empty("principal"),
         cursor: |f| f.opt_string_or_empty("cursor"),
     }
+    DueRequest {
+        tenant: |f| f.opt_string_or_empty("tenant"),
+        operations: |f| strings(f, "operations"),
+        service: |f| f.opt_string_or_empty("service"),
+        limit: |f| f.opt_u32("limit"),
+        before: |f| time(f, "before"),
+    }
+    SteerRequest { record: record, reason: |f| text(f, "reason"), request_id: |f| f.opt_string_or_empty("request_id") }
     ForgetRequest { record: record, reason: |f| f.opt_string_or_empty("reason") }
     HistoryRequest {
         record: record,

@@ -153,6 +153,8 @@ impl ToJson for wire::ClaimAnswer {
             ("step", opt(self.step.as_deref())),
             ("earlier_steps", if self.earlier_steps.is_empty() { Json::Null } else { list(&self.earlier_steps) }),
             ("wants_receipt_fence", self.wants_receipt_fence.into()),
+            ("durable", self.durable.into()),
+            ("follows_path", self.follows_path.into()),
         ]));
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)
@@ -240,6 +242,8 @@ impl ToJson for wire::Record {
             ("may_act_until", time(self.may_act_until.as_ref())),
             ("refuses_no_effect", self.refuses_no_effect.into()),
             ("wants_receipt_fence", self.wants_receipt_fence.into()),
+            ("durable", self.durable.into()),
+            ("held", text(self.held.as_ref())),
         ];
         Json::object(members.into_iter().chain(if_set(recovery)))
     }
@@ -264,6 +268,20 @@ impl ToJson for wire::ListAnswer {
             [("records", list(&self.records)), ("cursor", text(self.cursor.as_ref())), ("index", number(self.index))];
         let quarantine = [("in_quarantine", self.in_quarantine.into()), ("gap_start", time(self.gap_start.as_ref()))];
         Json::object(members.into_iter().chain(if_set(quarantine)))
+    }
+}
+
+impl ToJson for wire::DueAnswer {
+    fn outcome_bytes(&self) -> usize {
+        self.records.iter().map(ToJson::outcome_bytes).sum()
+    }
+
+    fn to_json(&self) -> Json {
+        Json::object([
+            ("records", list(&self.records)),
+            ("time", time(self.time.as_ref())),
+            ("index", number(self.index)),
+        ])
     }
 }
 

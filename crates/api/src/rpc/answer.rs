@@ -16,6 +16,7 @@ use crate::{
     auth::Permissions,
     service::{
         answer::*,
+        due::DueAnswer,
         key_status::{CANCELLED, KeyState, StatusAnswer},
         recovery::{OpenKeysAnswer, RecordRecovery},
         request::{Checkpoint, OwnerKind},
@@ -99,6 +100,8 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             step: claim.recovery.step.map(|id| Box::new((*id).into())),
             earlier_steps: claim.recovery.earlier_steps.into_iter().map(Into::into).collect(),
             wants_receipt_fence: claim.recovery.wants_receipt_fence.then_some(true),
+            durable: claim.recovery.is_durable.then_some(true),
+            follows_path: claim.recovery.follows_path.then_some(true),
             ..wire::ClaimAnswer::default()
         };
         match claim.found {
@@ -178,6 +181,8 @@ impl From<Record> for wire::Record {
             request_labels,
             step_count,
             wants_receipt_fence,
+            is_durable,
+            held,
             freeing,
         } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
@@ -223,6 +228,8 @@ impl From<Record> for wire::Record {
             may_act_until: freeing.may_act_until.map(time),
             refuses_no_effect: freeing.refuses_no_effect.then_some(true),
             wants_receipt_fence: wants_receipt_fence.then_some(true),
+            durable: is_durable.then_some(true),
+            held: held.map(str::to_owned),
         }
     }
 }
@@ -237,6 +244,12 @@ impl From<Step> for wire::Step {
 impl From<OpenKeysAnswer> for wire::OpenKeysAnswer {
     fn from(OpenKeysAnswer { open, index }: OpenKeysAnswer) -> Self {
         Self { open, index: index.0 }
+    }
+}
+
+impl From<DueAnswer> for wire::DueAnswer {
+    fn from(DueAnswer { records, now, index }: DueAnswer) -> Self {
+        Self { records: records.into_iter().map(Into::into).collect(), time: Some(time(now)), index: index.0 }
     }
 }
 
@@ -415,7 +428,7 @@ impl From<PolicyAnswer> for wire::PolicyAnswer {
 }
 
 fn words(permissions: Permissions) -> Vec<String> {
-    permissions.each().map(|permission| permission.as_str().to_owned()).collect()
+    permissions.words().map(str::to_owned).collect()
 }
 
 impl From<TokenAnswer> for wire::TokenAnswer {

@@ -19,7 +19,8 @@ use super::{
 use crate::{
     auth::Caller,
     service::{
-        Calls, answer::ListAnswer, key_status::KeyRequest, recovery::OpenKeysRequest, request::*, search::FindRequest,
+        Calls, answer::ListAnswer, due::DueRequest, functions::SteerRequest, key_status::KeyRequest,
+        recovery::OpenKeysRequest, request::*, search::FindRequest,
     },
 };
 
@@ -188,6 +189,18 @@ impl<C: Calls> Records for Door<C> {
 
     async fn find(&self, request: Request<wire::FindRequest>) -> Result<Response<wire::ListAnswer>, Status> {
         answer!(self, request, FindRequest, find)
+    }
+
+    async fn due(&self, request: Request<wire::DueRequest>) -> Result<Response<wire::DueAnswer>, Status> {
+        answer!(self, request, DueRequest, due)
+    }
+
+    async fn r#continue(&self, request: Request<wire::SteerRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+        answer!(self, request, SteerRequest, continue_request)
+    }
+
+    async fn stop(&self, request: Request<wire::SteerRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+        answer!(self, request, SteerRequest, stop_request)
     }
 
     async fn forget(&self, request: Request<wire::ForgetRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {

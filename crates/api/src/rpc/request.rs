@@ -23,6 +23,7 @@ use crate::{
     },
 };
 
+mod functions;
 mod keys;
 mod policy;
 mod recovery;
@@ -194,13 +195,18 @@ fn steps(m: &mut wire::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>
             "steps cannot be combined with on_failure, on_lapse, staged or step_of; remove them",
         ));
     }
-    let Some(of) = m.step_of.take() else { return Ok((m.steps(), None)) };
+    if m.after.is_some() && m.step_of.is_none() {
+        return Err(Refusal::invalid("after needs step_of; send this completion as a call of its own"));
+    }
+    let Some(of) = m.step_of.take().map(|of| *of) else { return Ok((m.steps(), None)) };
     if !has_method || m.staged() || !m.formerly.is_empty() {
         return Err(Refusal::invalid("step_of needs on_failure, and cannot be combined with staged or formerly"));
     }
-    let checked = record(of.record).and_then(|record| Ok((record, fence(of.fence)?)));
-    let (record, fence) = checked.map_err(|refusal| Refusal::invalid(format!("step_of: {}", refusal.detail)))?;
-    Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional: of.optional.unwrap_or(false) }))))
+    let checked = record(of.record).and_then(|record| Ok((record, fence(of.fence)?, Labels::parse(of.labels)?)));
+    let (record, fence, labels) =
+        checked.map_err(|refusal| Refusal::invalid(format!("step_of: {}", refusal.detail)))?;
+    let (is_optional, after) = (of.optional.unwrap_or(false), functions::after(m.after.take())?);
+    Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional, labels, after }))))
 }
 
 impl TryFrom<wire::ClaimRequest> for ClaimRequest {
@@ -214,6 +220,7 @@ impl TryFrom<wire::ClaimRequest> for ClaimRequest {
             return Err(Refusal::invalid("evidence_s must not be below replay_s"));
         }
         let (has_steps, step_of) = steps(&mut m)?;
+        let runner = functions::runner(&mut m)?;
         Ok(ClaimRequest {
             attempt_id: uuid("attempt_id", m.attempt_id)?,
             lease_ms: positive(m.lease_ms),
@@ -236,6 +243,7 @@ impl TryFrom<wire::ClaimRequest> for ClaimRequest {
                 created_at: time("created_at", m.created_at)?,
                 has_steps,
                 step_of,
+                runner,
             },
             // Last, because it is the dear one.
             fingerprints: fingerprints(m.fingerprints, m.request, &m.ignore)?,
@@ -280,12 +288,15 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let action = OwnerAction::Complete(outcome(m.outcome.ok_or_else(|| missing("outcome"))?)?);
         let claim = match (m.claim, m.proof) {
-            (Some(claim), Some(proof)) => Some(Box::new(ProvenClaim { request: (*claim).try_into()?, proof })),
+            (Some(claim), Some(proof)) => {
+                Some(Box::new(ProvenClaim { request: functions::reported_claim(*claim)?, proof }))
+            }
             (None, None) => None,
             _ => return Err(Refusal::invalid("claim and proof go together; give both or neither")),
         };
         let (labels, receipt_fence) = (Labels::parse(m.labels)?, m.receipt_fence.map(Fence));
-        Ok(OwnerRequest { claim, labels, receipt_fence, ..OwnerRequest::new(record, fence, action) })
+        let after = functions::after(m.after)?;
+        Ok(OwnerRequest { claim, labels, receipt_fence, after, ..OwnerRequest::new(record, fence, action) })
     }
 }
 
@@ -308,7 +319,8 @@ impl TryFrom<wire::SuspendRequest> for OwnerRequest {
             return Err(Refusal::invalid("ended needs an in-flight suspend; set in_flight, or call SuspendInFlight"));
         }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        Ok(OwnerRequest::new(record, fence, OwnerAction::Suspend { reason: reason(m.reason)? }))
+        let action = OwnerAction::Suspend { reason: reason(m.reason)? };
+        Ok(OwnerRequest { labels: Labels::parse(m.labels)?, ..OwnerRequest::new(record, fence, action) })
     }
 }
 
@@ -327,7 +339,8 @@ impl TryFrom<Suspend> for OwnerRequest {
         }
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let action = OwnerAction::SuspendInFlight { reason: reason(m.reason)? };
-        Ok(OwnerRequest { ended: m.ended == Some(true), ..OwnerRequest::new(record, fence, action) })
+        let labels = Labels::parse(m.labels)?;
+        Ok(OwnerRequest { ended: m.ended == Some(true), labels, ..OwnerRequest::new(record, fence, action) })
     }
 }
 

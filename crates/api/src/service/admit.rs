@@ -35,11 +35,16 @@ fn owner_calls(request: &OwnerRequest) -> usize {
         OwnerAction::Checkpoint(point) => point.data.0.len(),
         _ => 0,
     };
-    1 + bytes / limits::FLOOD_CALL_BYTES
+    1 + bytes / limits::FLOOD_CALL_BYTES + request.after.as_deref().map_or(0, owner_calls)
 }
 
 fn item_calls(items: &[Result<Command, Refusal>]) -> usize {
-    items.iter().map(|item| if let Ok(Command::Owner(owner)) = item { owner_calls(owner) } else { 1 }).sum()
+    let calls = |item: &Result<Command, Refusal>| match item {
+        Ok(Command::Owner(owner)) => owner_calls(owner),
+        Ok(Command::Claim(claim)) => 1 + claim.after().map_or(0, owner_calls),
+        _ => 1,
+    };
+    items.iter().map(calls).sum()
 }
 
 fn has_owner(batch: &BatchRequest) -> bool {

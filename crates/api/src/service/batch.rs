@@ -28,7 +28,7 @@ enum Item {
     /// Proposed; what its answer is made with.
     Claim(Box<ClaimRequest>, Target, Uuid),
     /// Proposed.
-    Owner(OwnerKind),
+    Owner(OwnerKind, Target),
 }
 
 /// What becomes of an item when it is its turn.
@@ -97,7 +97,12 @@ impl<'a, L: Log> Batch<'a, L> {
 
     async fn item(&mut self, item: Result<Command, Refusal>) -> Result<Step, Refusal> {
         let command = item?;
-        if matches!(&command, Command::Get(_)) || matches!(&command, Command::Owner(owner) if owner.claim.is_some()) {
+        let runs_alone = match &command {
+            Command::Get(_) => true,
+            Command::Claim(claim) => claim.has_piggyback(),
+            Command::Owner(owner) => owner.claim.is_some() || owner.has_piggyback(),
+        };
+        if runs_alone {
             // It sees those before it: they are proposed and answered first.
             self.propose_items().await;
         }
@@ -107,11 +112,19 @@ impl<'a, L: Log> Batch<'a, L> {
                 let record = read::get(&self.claims.replica, self.caller, get, &mut self.passed).await?;
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
+            Command::Claim(request) if runs_alone => {
+                let (target, draft) = self.claims.prepare_claim(self.caller, &request, Address::AsNamed).await?;
+                let attempt_id = draft.attempt_id();
+                let decided = Box::pin(self.claims.claim_with_piggyback(self.caller, &request, &target, draft)).await;
+                self.passed = Passed::default();
+                self.claim_answer(&request, &target, attempt_id, decided).await.map(Step::Answer)
+            }
             Command::Claim(claim) => self.claim_item(claim).await,
-            Command::Owner(owner) if owner.claim.is_some() => {
+            Command::Owner(owner) if runs_alone => {
+                let kind = owner.action.kind();
                 let answer = Box::pin(self.claims.complete_with_claim(self.caller, owner)).await;
                 self.passed = Passed::default();
-                Ok(Step::Answer(ItemAnswer::Owner(OwnerKind::Complete, answer?)))
+                Ok(Step::Answer(ItemAnswer::Owner(kind, answer?)))
             }
             Command::Owner(owner) => self.owner_item(owner).await,
         }
@@ -126,12 +139,7 @@ impl<'a, L: Log> Batch<'a, L> {
             if is_read { self.claims.look(self.caller, &draft, &mut self.passed).await } else { Ok(Look::Propose) };
         let decided = match looked {
             Ok(Look::Propose) => {
-                let claim = draft.searchable(&self.claims.replica, &target, None).sealed(
-                    self.caller,
-                    &target,
-                    self.claims.replica.may_bundle(&target),
-                );
-                let command = records::codec::pack(records::data::Command::Claim(claim));
+                let command = self.claims.command(self.caller, &target, draft);
                 return Ok(Step::Propose(Item::Claim(request, target, attempt_id), command));
             }
             Ok(Look::Answer(decided)) => Ok(decided),
@@ -163,7 +171,8 @@ impl<'a, L: Log> Batch<'a, L> {
             return Err(at(self.claims.replica.position(), no_record()));
         };
         require_support(&self.claims.replica, &request.action, request.ended).await?;
-        Ok(Step::Propose(Item::Owner(kind), owner_command(&self.claims.replica, self.caller, &target, *request).await?))
+        let command = owner_command(&self.claims.replica, self.caller, &target, *request).await?;
+        Ok(Step::Propose(Item::Owner(kind, target), command))
     }
 
     async fn propose_items(&mut self) {
@@ -193,7 +202,10 @@ impl<'a, L: Log> Batch<'a, L> {
             Item::Claim(request, target, attempt_id) => {
                 self.claim_answer(&request, &target, attempt_id, applied.and_then(Decided::of)).await
             }
-            Item::Owner(kind) => applied.and_then(changed).map(|answer| ItemAnswer::Owner(kind, answer)),
+            Item::Owner(kind, target) => match applied.and_then(changed) {
+                Ok(answer) => Ok(ItemAnswer::Owner(kind, answer)),
+                Err(refusal) => Err(self.claims.replica.explain_obstacle(self.caller, &target, refusal)),
+            },
         }
     }
 }

@@ -8,11 +8,11 @@ use semel_core::{
     records::{
         codec::{
             self,
-            packed::{Answer, Applied},
+            packed::{Answer, Applied, Command},
         },
         data::{
-            self, Effective, ExpiredReason, Grant, Head, LowEntropyKeys, Phase, ReasonTag, RecordRef, Standing,
-            StateWord,
+            self, Effective, ExpiredReason, Feature, Grant, Head, LowEntropyKeys, Phase, ReasonTag, RecordRef,
+            Standing, StateWord, Stored,
         },
         rules::{State, claim::Decision, names::is_moved, quarantine::shown_reason, repeat::Held},
     },
@@ -36,6 +36,9 @@ use crate::{admission::rate::RateLimiter, auth::Caller};
 
 /// How often a claim follows its record to another identity before the caller is told to retry.
 pub(super) const MOVES_MAX: u32 = 8;
+
+/// The lease shown to a worker that runs the optional steps of a completed request. It is never renewed.
+const OPTIONAL_STEPS_LEASE_MS: u32 = 5000;
 
 /// Which record a claim is sent to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,7 +133,10 @@ impl<L: Log> Claims<L> {
     ) -> Result<ClaimAnswer, Refusal> {
         let (target, claim) = self.prepare_claim(caller, request, to).await?;
         let attempt_id = claim.attempt_id();
-        let decided = self.claim_at_once(caller, &target, claim).await;
+        let decided = match request.recovery.step_of {
+            Some(_) => Box::pin(self.claim_step(caller, request, &target, &claim, None)).await,
+            None => self.claim_at_once(caller, &target, claim).await,
+        };
         self.claim_answer(caller, request, &target, attempt_id, decided).await
     }
 
@@ -152,7 +158,10 @@ impl<L: Log> Claims<L> {
             }
         };
         let wait_ms_max = self.replica.policy(&target.record.tenant, Some(target.record.operation)).policy.wait_ms_max;
-        let decided = self.claim_waiting(caller, &target, &claim, until(wait_ms_max)).await;
+        let decided = match request.recovery.step_of {
+            Some(_) => Box::pin(self.claim_step(caller, request, &target, &claim, Some(until(wait_ms_max)))).await,
+            None => self.claim_waiting(caller, &target, &claim, until(wait_ms_max)).await,
+        };
         self.claim_answer(caller, request, &target, claim.attempt_id(), decided).await
     }
 
@@ -163,6 +172,9 @@ impl<L: Log> Claims<L> {
         request: &'a ClaimRequest,
         to: Address,
     ) -> Result<(Target, Draft<'a>), Refusal> {
+        if request.recovery.resumes() {
+            caller.permit_finish()?;
+        }
         let not_after = match request.ttl_ms {
             // Used up in a flood (a request's own 0 is none): the log would still take it within the same millisecond.
             Some(0) => Some(Time(0)),
@@ -171,6 +183,9 @@ impl<L: Log> Claims<L> {
         };
         let (target, identities) =
             self.replica.identities(caller, request).await.map_err(|refusal| naming_step(request, refusal))?;
+        if request.recovery.runner.is_some() {
+            self.replica.require_functions("durable functions").await?;
+        }
         let created_at = self.replica.created_at(&target.record, request).await?;
         let mut claim = Draft::of(&target, identities, request, not_after, created_at);
         claim.step_of(self.replica.step_of(caller, request, &target).await?);
@@ -183,7 +198,8 @@ impl<L: Log> Claims<L> {
                 .await?;
         }
         let policy = self.replica.policy(&target.record.tenant, Some(target.record.operation));
-        if let Err(refusal) = admit_key(&target.id, &policy, &self.seen)
+        if !request.recovery.resumes()
+            && let Err(refusal) = admit_key(&target.id, &policy, &self.seen)
             && !Box::pin(self.is_recorded(&claim)).await?
         {
             return Err(refusal);
@@ -233,7 +249,12 @@ impl<L: Log> Claims<L> {
         Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
     }
 
-    async fn claim_at_once(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
+    pub(super) async fn claim_at_once(
+        &self,
+        caller: &Caller,
+        target: &Target,
+        claim: Draft<'_>,
+    ) -> Result<Decided, Refusal> {
         if planted!(ReplayFromStaleFollower) {
             let state = self.replica.records.read();
             if let Ok(Decision::Answer(answer @ data::ClaimAnswer::Completed(_))) = claim.decide(&*state) {
@@ -254,10 +275,13 @@ impl<L: Log> Claims<L> {
     }
 
     async fn claim_in_log(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Result<Decided, Refusal> {
+        Decided::of(self.replica.propose_by(caller, self.command(caller, target, claim)).await?)
+    }
+
+    /// A claim as it is proposed.
+    pub(super) fn command(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Command {
         let (claim, may_bundle) = (claim.searchable(&self.replica, target, None), self.replica.may_bundle(target));
-        let command = codec::pack(data::Command::Claim(claim.sealed(caller, target, may_bundle)));
-        let applied = self.replica.propose_by(caller, command).await?;
-        Decided::of(applied)
+        codec::pack(data::Command::Claim(claim.sealed(caller, target, may_bundle)))
     }
 
     /// Decides a claim from the linearizable state, at applied time.
@@ -285,7 +309,11 @@ impl<L: Log> Claims<L> {
         let state = self.replica.records.read();
         let globals = state.globals();
         let now = now.max(globals.time);
-        let decision = match claim.decide(&*state).map_err(|refusal| at(globals.position, refusal))? {
+        let decision = claim.decide(&*state);
+        if claim.is_outdated(&*state, &decision, now) {
+            return Ok(Look::Propose);
+        }
+        let decision = match decision.map_err(|refusal| at(globals.position, refusal))? {
             Decision::Answer(answer) => claim.refresh(&*state, answer, now),
             Decision::Propose => Decision::Propose,
         };
@@ -297,7 +325,7 @@ impl<L: Log> Claims<L> {
 
     /// Waits for another owner, until then at most. The waiter lives on this node, whoever leads: a change of leader ends
     /// a try, never the waiting. Only a claim whose own proposal was broken off is told that its result is not known.
-    async fn claim_waiting(
+    pub(super) async fn claim_waiting(
         &self,
         caller: &Caller,
         target: &Target,
@@ -406,7 +434,7 @@ impl<L: Log> Claims<L> {
         self.may_wait(until) && !self.is_cut_off_for(caller)
     }
 
-    fn may_wait(&self, until: Instant) -> bool {
+    pub(super) fn may_wait(&self, until: Instant) -> bool {
         Instant::now() < until && !self.waiters.has_ended()
     }
 
@@ -432,6 +460,11 @@ impl<L: Log> Claims<L> {
         attempt_id: Uuid,
         decided: Result<Decided, Refusal>,
     ) -> Result<ClaimAnswer, Refusal> {
+        if let Err(refusal) = &decided
+            && let Some(answer) = self.replica.obstacle_answer(caller, request, target, attempt_id, refusal)
+        {
+            return Ok(answer);
+        }
         let is_held = matches!(decided, Ok(Decided { answer: data::ClaimAnswer::Indeterminate { .. }, .. }));
         let held = if is_held { Box::pin(self.held_because(caller, request, target)).await } else { None };
         let answer = decided.and_then(|Decided { index, now, mut answer }| {
@@ -458,6 +491,8 @@ impl<L: Log> Claims<L> {
                     recovery.on_failure = head.terms.recovery.map(|recovery| recovery.on_failure);
                     recovery.has_steps = request.recovery.has_steps;
                     if recovery.has_steps {
+                        recovery.is_durable = request.recovery.runner.is_some();
+                        recovery.follows_path = Feature::Functions.is_on(self.replica.records.read().globals());
                         self.replica.add_earlier_steps(caller, target, head, &mut recovery);
                     }
                     if request.recovery.step_of.is_some() {
@@ -466,6 +501,7 @@ impl<L: Log> Claims<L> {
                     }
                     recovery.recovering = grant.begun_before;
                     recovery.proof = (!recovery.nested).then(|| target.names.proof(request, grant.fence()));
+                    recovery.nested |= matches!(head.stored, Stored::Completed(..));
                 }
                 _ => {}
             }
@@ -490,7 +526,7 @@ impl<L: Log> Claims<L> {
         let Target { names, record, .. } = target;
         let retry_after_ms = |ms: u64| u32::try_from(ms).unwrap_or(u32::MAX);
         Ok(match answer {
-            data::ClaimAnswer::New { head, repeated } => Found::New(Box::new(granted(target, &head, repeated)?)),
+            data::ClaimAnswer::New { head, repeated } => Found::New(Box::new(granted(target, &head, repeated, now)?)),
             // The API reports a cancelled key as expired, and `is_cancelled` replaces this reason.
             data::ClaimAnswer::Cancelled { until } => {
                 Found::Expired { reason: ExpiredReason::Forgotten, completed_at: None, evidence_until: Some(until) }
@@ -526,19 +562,23 @@ fn grant_of(head: &Head) -> Result<&Arc<Grant>, Refusal> {
     head.grant().ok_or_else(|| Refusal::new(Code::Internal, "the claim was not recorded"))
 }
 
-fn granted(target: &Target, head: &Head, repeated: bool) -> Result<New, Refusal> {
+fn granted(target: &Target, head: &Head, repeated: bool, now: Time) -> Result<New, Refusal> {
     let grant = grant_of(head)?;
     let Target { names, record, id, .. } = target;
     let checkpoint: Option<Checkpoint> =
         grant.checkpoint.as_ref().map(|point| view::checkpoint(names, record, point)).transpose()?;
+    let (phase, lease_ms, lease_deadline) = match head.stored {
+        Stored::Completed(..) => (Phase::Begun, OPTIONAL_STEPS_LEASE_MS, now.plus_ms(OPTIONAL_STEPS_LEASE_MS.into())),
+        _ => (if grant.begun.is_some() { Phase::Begun } else { Phase::Staged }, grant.lease_ms, grant.deadline),
+    };
     Ok(New {
         fence: grant.fence(),
         attempt: grant.attempt,
-        phase: if grant.begun.is_some() { Phase::Begun } else { Phase::Staged },
+        phase,
         version: head.version,
         repeated,
-        lease_ms: grant.lease_ms,
-        lease_deadline: grant.deadline,
+        lease_ms,
+        lease_deadline,
         downstream_key: names.downstream_key(id),
         checkpoint,
     })

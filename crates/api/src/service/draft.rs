@@ -3,17 +3,19 @@
 
 use semel_core::{
     fingerprint::Fingerprint,
-    id::{Time, Uuid},
+    id::{Fence, Time, Uuid},
     records::{
         codec::{self, bundle::reference},
         data::{
-            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Identities, Identity, RecordRef, Request, Sealed, StepOf,
+            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Identities, Identity, Name, RecordRef, Request, Sealed,
+            StepOf,
         },
         rules::{
             State,
             cancel::{self, Fate},
             claim::{self, Decision},
             late_report,
+            path::Obstacle,
             repeat::Held,
         },
     },
@@ -112,6 +114,22 @@ impl<'a> Draft<'a> {
     /// Makes it a step of a request.
     pub(super) fn step_of(&mut self, request: Option<StepOf>) {
         self.unsealed.options.step_of = request;
+    }
+
+    /// Lets it start its step only if that other step is completed with this fence.
+    pub(super) fn after(&mut self, step: Option<(Name, Fence)>) {
+        self.unsealed.options.after = step;
+    }
+
+    /// Whether a wait has ended between applied time and `now`, so that only the log can answer. `decision` is the one at
+    /// applied time. These waits depend on other records, so the addressed one has no deadline for them.
+    pub(super) fn is_outdated(&self, state: &impl State, decision: &Result<Decision, Refusal>, now: Time) -> bool {
+        let waits =
+            |decision: &Result<_, _>| matches!(decision.as_ref().err().and_then(Obstacle::of), Some(Obstacle::Waits));
+        if waits(decision) {
+            return !waits(&claim::decide(state, &self.unsealed, now));
+        }
+        self.request.recovery.resumes() && claim::would_change(state, &self.unsealed, now)
     }
 
     /// Why it may not take the addressed record over.

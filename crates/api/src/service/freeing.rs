@@ -45,7 +45,9 @@ impl Freeing {
         Self {
             may_act_from: first_sent(state, record, head, grant, terms),
             may_act_until: Some(ends.fold(until, Time::max)),
-            refuses_no_effect: is_passed_over || terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty()),
+            refuses_no_effect: is_passed_over
+                || terms.function.is_some()
+                || terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty()),
         }
     }
 }

@@ -5,7 +5,7 @@ use semel_core::{
     limits,
     records::{
         data::{Globals, RecordRef, SinceList, StateWord},
-        rules::{State, search::INDEX},
+        rules::{State, queue::QUEUE},
     },
     refusal::Refusal,
     services::selects,
@@ -182,8 +182,8 @@ fn examine(
         };
         let heads = state.scan_heads(tenant, question.operation, after.as_ref(), max);
         let place = |record: &RecordRef| Place::Head { operation: record.operation, record: record.record };
-        // The search index comes after all records.
-        let is_record = |record: &RecordRef| record.operation != INDEX;
+        // The queue of durable functions and the search index come after all records.
+        let is_record = |record: &RecordRef| record.operation < QUEUE;
         let examined = heads.found.into_iter().filter(|(record, _)| is_record(record)).map(|(record, head)| {
             let place = place(&record);
             let loaded = Loaded::new(state, &record, head, state.globals().time);

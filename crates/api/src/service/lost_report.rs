@@ -36,6 +36,9 @@ impl<L: Log> Claims<L> {
         if let (Some(proven), OwnerAction::Complete(outcome)) = (&request.claim, &request.action)
             && self.is_lost(caller, request.fence, proven).await?
         {
+            if let Some(completion) = &request.after {
+                owner::owner(&self.replica, caller, completion.clone()).await?;
+            }
             let claim =
                 ClaimRequest { labels: proven.request.labels.clone().with(&request.labels), ..proven.request.clone() };
             return self.report(caller, request.fence, &claim, outcome).await;

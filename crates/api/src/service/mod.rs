@@ -13,9 +13,11 @@ mod claim;
 mod created_at;
 mod cursor;
 mod draft;
+pub mod due;
 mod events;
 pub(crate) mod former;
 pub(crate) mod freeing;
+pub mod functions;
 mod guessable;
 pub mod key_status;
 mod late_reports;
@@ -30,6 +32,8 @@ mod node;
 mod open_keys;
 mod outcome;
 mod owner;
+mod path;
+mod piggyback;
 mod policy;
 mod read;
 mod reconcile;
@@ -58,6 +62,8 @@ use answer::*;
 pub(crate) use audit::plain_event as audit_event;
 #[doc(hidden)]
 pub use audit::sealed_as;
+use due::{DueAnswer, DueRequest};
+use functions::SteerRequest;
 use key_status::{KeyRequest, StatusAnswer};
 pub use log::Log;
 #[doc(hidden)]
@@ -177,6 +183,26 @@ pub trait Calls: Send + Sync + 'static {
         _request: FindRequest,
     ) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send {
         std::future::ready(Err(search::unsupported()))
+    }
+    /// The calls of durable functions that a worker should go on with.
+    fn due(&self, _caller: &Caller, _request: DueRequest) -> impl Future<Output = Result<DueAnswer, Refusal>> + Send {
+        std::future::ready(Err(functions::unsupported()))
+    }
+    /// Lets a request with steps go on that was stopped, is overdue or has diverged.
+    fn continue_request(
+        &self,
+        _caller: &Caller,
+        _request: SteerRequest,
+    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send {
+        std::future::ready(Err(functions::unsupported()))
+    }
+    /// Holds a call of a durable function.
+    fn stop_request(
+        &self,
+        _caller: &Caller,
+        _request: SteerRequest,
+    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send {
+        std::future::ready(Err(functions::unsupported()))
     }
     /// Erases an outcome early.
     fn forget(

@@ -47,6 +47,7 @@ pub struct Service<L> {
     events: Arc<Events>,
     streams: Arc<Streams>,
     receipt_tables: ReceiptTables,
+    bookmarks: due::Bookmarks,
     /// What was turned away, for people to see.
     pub seen: Arc<Seen>,
 }
@@ -78,6 +79,7 @@ impl<L: Log> Service<L> {
             events,
             streams: Arc::default(),
             receipt_tables: ReceiptTables::default(),
+            bookmarks: due::Bookmarks::default(),
             seen,
         }
     }
@@ -158,6 +160,9 @@ impl<L: Log> Calls for Service<L> {
     async fn claim(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let waited = self.throttle.request(caller, &request.record).await?;
         request.has_waited(waited);
+        if let Some(completion) = request.after() {
+            Box::pin(self.throttle.owner(caller, completion)).await;
+        }
         self.claims.do_claim(caller, &request).await
     }
 
@@ -199,6 +204,10 @@ impl<L: Log> Calls for Service<L> {
         open_keys::open_keys(&self.replica, &self.events, &self.receipt_tables, caller, request).await
     }
 
+    async fn due(&self, caller: &Caller, request: DueRequest) -> Result<DueAnswer, Refusal> {
+        due::due(&self.replica, &self.bookmarks, caller, request).await
+    }
+
     stateless! {
         list::list(ListRequest) -> ListAnswer;
         key_status::key_status(KeyRequest) -> StatusAnswer;
@@ -206,6 +215,8 @@ impl<L: Log> Calls for Service<L> {
         search::find(FindRequest) -> ListAnswer;
         lookup::find_key(KeyQuery) -> Vec<RecordId>;
         reconcile::resolve(ResolveRequest) -> OwnerAnswer, throttled by record;
+        functions::continue_request(SteerRequest) -> OwnerAnswer, throttled by record;
+        functions::stop_request(SteerRequest) -> OwnerAnswer, throttled by record;
         reconcile::forget(ForgetRequest) -> OwnerAnswer, throttled by record;
         read::history(HistoryRequest) -> HistoryAnswer, throttled by record;
         token::create_token(CreateTokenRequest) -> TokenAnswer;

@@ -19,6 +19,7 @@ use semel_storage::seal::Field;
 use super::{
     Log,
     answer::OwnerAnswer,
+    piggyback::Piggyback,
     replica::{Replica, Target, at, mismatch},
     request::{OwnerAction, OwnerRequest},
 };
@@ -56,8 +57,18 @@ pub(super) async fn owner(
         }
     }
     require_support(replica, &request.action, request.ended).await?;
-    let command = owner_command(replica, caller, &target, *request).await?;
-    changed(replica.propose_by(caller, command).await?)
+    let applied = if request.has_piggyback() {
+        // Boxed to keep the future of every other command small.
+        Box::pin(async {
+            let piggyback = Piggyback::of_owner(replica, caller, &target, &request).await?;
+            piggyback.propose(replica, caller, owner_command(replica, caller, &target, *request).await?).await
+        })
+        .await?
+    } else {
+        let command = owner_command(replica, caller, &target, *request).await?;
+        replica.propose_by(caller, command).await?
+    };
+    changed(applied).map_err(|refusal| replica.explain_obstacle(caller, &target, refusal))
 }
 
 /// Rejects an in-flight suspend until every voter supports it. The code is the one that a 0.1.0 node gives, so

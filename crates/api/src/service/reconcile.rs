@@ -26,7 +26,7 @@ use super::{
 };
 use crate::auth::{Caller, Method, Scope};
 
-fn reconciler(target: &Target, actor: &str) -> data::Reconciler {
+pub(super) fn reconciler(target: &Target, actor: &str) -> data::Reconciler {
     data::Reconciler {
         actor: target.names.text(Field::Actor, &target.record, actor),
         digest: target.names.actor(actor),
@@ -60,7 +60,11 @@ fn resend_ms_left(record: &Record, sent_until: Option<Time>, now: Time) -> Optio
 }
 
 /// The named record, or the one that its name is reserved for.
-async fn known(replica: &Replica<impl Log>, caller: &Caller, id: semel_core::id::RecordId) -> Result<Target, Refusal> {
+pub(super) async fn known(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    id: semel_core::id::RecordId,
+) -> Result<Target, Refusal> {
     let named = replica.known_target(id).await?.ok_or_else(|| not_found(replica.position()))?;
     if replica.records.read().load(&named.record).is_none_or(|head| head.grant().is_none()) {
         Box::pin(replica.log.barrier()).await?;

@@ -3,7 +3,7 @@
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     records::{
-        data::{ClaimOptions, Feature, Globals, OnFailure, Terms},
+        data::{ClaimOptions, Feature, Globals, OnFailure, Runner, Terms},
         rules::repeat::Outlook,
     },
 };
@@ -38,18 +38,21 @@ pub struct ClaimRecovery {
     pub has_steps: bool,
     /// The request that it is a step of.
     pub step_of: Option<Box<RequestOfStep>>,
+    /// For a durable function: who runs the attempt.
+    pub runner: Option<Runner>,
 }
 
 impl ClaimRecovery {
     /// The options that need neither hashing nor encryption.
     pub(super) fn options(&self) -> ClaimOptions {
-        let Self { on_failure, resend_for_s, never_retake, has_steps, .. } = *self;
+        let Self { on_failure, resend_for_s, never_retake, has_steps, runner, .. } = *self;
         let on_failure = if has_steps { Some(OnFailure::Retry) } else { on_failure };
         ClaimOptions {
             on_failure,
             resend_for_s,
             never_retake,
             has_steps,
+            runner,
             service: self.service.clone(),
             ..Default::default()
         }
@@ -58,6 +61,11 @@ impl ClaimRecovery {
     /// Whether it has an option that a cluster below feature level 5 must not ignore.
     pub(super) fn needs_level(&self) -> bool {
         *self != Self { created_at: self.created_at, ..Self::default() }
+    }
+
+    /// Whether it is a worker's claim.
+    pub(super) fn resumes(&self) -> bool {
+        self.runner == Some(Runner::Worker)
     }
 
     /// Whether the caller expects that an answer may name another record.
@@ -100,6 +108,10 @@ pub struct AnswerRecovery {
     pub is_cancelled: bool,
     /// The owner should report the fence in the step's receipt.
     pub wants_receipt_fence: bool,
+    /// The grant is for a durable function.
+    pub is_durable: bool,
+    /// Every node accepts a step's result and labels with the request's next write.
+    pub follows_path: bool,
 }
 
 /// What a record shows about recovery.
@@ -127,6 +139,10 @@ pub struct RecordRecovery {
     pub step_count: Option<u32>,
     /// The investigating resolver should report the fence in the step's receipt.
     pub wants_receipt_fence: bool,
+    /// Whether it is a call of a durable function that has work left.
+    pub is_durable: bool,
+    /// Why a request with steps needs a person.
+    pub held: Option<&'static str>,
     pub(crate) freeing: Freeing,
 }
 

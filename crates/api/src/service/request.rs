@@ -376,16 +376,19 @@ pub struct OwnerRequest {
     pub ended: bool,
     /// With a completion: the attempt's claim, in case a restore has lost it.
     pub claim: Option<Box<ProvenClaim>>,
-    /// With a completion: labels to add.
+    /// With a completion or a suspend: labels to add.
     pub labels: Labels,
     /// With the completion of a transaction step: the fence of the attempt that committed its receipt.
     pub receipt_fence: Option<Fence>,
+    /// With the completion of a request: that of its last step.
+    pub after: Option<Box<OwnerRequest>>,
 }
 
 impl OwnerRequest {
     /// A command without options.
     pub fn new(record: RecordName, fence: Fence, action: OwnerAction) -> Self {
-        Self { record, fence, action, ended: false, claim: None, labels: Labels::default(), receipt_fence: None }
+        let labels = Labels::default();
+        Self { record, fence, action, ended: false, claim: None, labels, receipt_fence: None, after: None }
     }
 }
 

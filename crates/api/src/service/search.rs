@@ -7,7 +7,7 @@ use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Uuid},
     limits,
     records::{
-        data::{Feature, OnFailure, OutcomeDetails, RecordRef, Sealed, SearchTerm, StateWord},
+        data::{Feature, OnFailure, OutcomeDetails, RecordRef, SearchTerm, StateWord},
         rules::{
             State,
             search::{self, INDEX},
@@ -47,6 +47,8 @@ const SCAN_TIME: Duration = Duration::from_millis(600);
 const SCAN_PAGE_RECORDS: u32 = 250;
 /// The labels that the proxy and the middleware give every request. Indexing them would make every record larger.
 const AUTOMATIC_LABELS: [&str; 4] = ["method", "path", "request_id", "alias_of"];
+/// The most labels of a request that is still running. Further names are dropped.
+const EARLY_LABELS_MAX: usize = 2 * limits::LABELS_MAX;
 /// How many ids of a URL's path count, and as many of its query.
 const URL_IDS_MAX: usize = 2;
 
@@ -173,19 +175,41 @@ impl<L: Log> Replica<L> {
         if (terms.is_empty() && labels.is_empty()) || !self.has_index() {
             return Ok(OutcomeDetails::default());
         }
-        let labels = if labels.is_empty() { None } else { Some(Box::pin(self.merged(target, labels, fence)).await?) };
+        let stored = if labels.is_empty() { None } else { Some(Box::pin(self.stored_labels(target, fence)).await?) };
+        let labels = stored.map(|stored| target.names.labels(&target.record, &stored.with(labels)));
         Ok(OutcomeDetails { labels, search: terms, ..Default::default() })
     }
 
-    /// The claim's labels together with those of its outcome, encrypted.
-    async fn merged(&self, target: &Target, added: &Labels, fence: u64) -> Result<Sealed, Refusal> {
+    /// The labels and search terms of a running request with these labels added. None if that changes nothing.
+    pub(super) async fn early_labels(
+        &self,
+        target: &Target,
+        added: &Labels,
+        fence: u64,
+    ) -> Result<Option<OutcomeDetails>, Refusal> {
+        let stored = self.stored_labels(target, fence).await?;
+        let room = EARLY_LABELS_MAX.saturating_sub(stored.as_map().len());
+        let (known, new): (Vec<_>, Vec<_>) =
+            added.as_map().clone().into_iter().partition(|(name, _)| stored.as_map().contains_key(name));
+        let added = Labels::stored(known.into_iter().chain(new.into_iter().take(room)).collect());
+        let all = stored.clone().with(&added);
+        Ok((all != stored).then(|| OutcomeDetails {
+            labels: Some(target.names.labels(&target.record, &all)),
+            search: terms(target, &added, None, false),
+            ..Default::default()
+        }))
+    }
+
+    /// The labels that the attempt with this fence has stored so far.
+    async fn stored_labels(&self, target: &Target, fence: u64) -> Result<Labels, Refusal> {
+        // A request with steps may have added some through another node.
+        let has_steps = self.records.read().load(&target.record).is_some_and(|head| head.terms.steps.is_some());
         let grant = || self.records.read().load(&target.record)?.grant().cloned();
-        if grant().is_none_or(|grant| grant.fence().0 < fence) {
+        if has_steps || grant().is_none_or(|grant| grant.fence().0 < fence) {
             self.log.barrier().await?;
         }
         let stored = grant().and_then(|grant| grant.labels.clone());
-        let labels = target.names.opened_labels(&target.record, stored.as_ref())?;
-        Ok(target.names.labels(&target.record, &labels.with(added)))
+        target.names.opened_labels(&target.record, stored.as_ref())
     }
 }
 
@@ -222,6 +246,14 @@ pub(super) async fn find(
     answer.records.truncate(FOUND_MAX);
     for record in &mut answer.records {
         replica.add_steps(caller, &Target::under(names.clone(), record.id.clone()), record)?;
+    }
+    let labelled = answer.records.iter().filter(|record| search.has_label(record));
+    let steps = labelled.flat_map(|request| &request.recovery.steps).map(|step| &step.record);
+    let is_new = |step: &Record| answer.records.iter().all(|known| known.id != step.id);
+    let held = steps.filter(|step| step.state == StateWord::Indeterminate && is_new(step));
+    for mut step in held.take(FOUND_MAX - answer.records.len()).cloned().collect::<Vec<_>>() {
+        replica.add_steps(caller, &Target::under(names.clone(), step.id.clone()), &mut step)?;
+        answer.records.push(step);
     }
     Ok(answer)
 }
@@ -346,13 +378,16 @@ impl<L: Log> Search<'_, L> {
         }
     }
 
-    fn matches(&self, record: &Record) -> bool {
-        let is_wanted = |text: &str| self.wanted.contains(&normalized(text));
+    fn has_label(&self, record: &Record) -> bool {
         let labels = record.labels.as_map();
         let mut values = labels.iter().filter(|(name, _)| *name != "method").flat_map(|(_, value)| texts_of(value));
+        values.any(|text| self.wanted.contains(&normalized(&text)))
+    }
+
+    fn matches(&self, record: &Record) -> bool {
         record.id.key.as_str() == self.text
-            || values.any(|text| is_wanted(&text))
-            || is_wanted(&downstream_uuid(&record.downstream_key))
+            || self.has_label(record)
+            || self.wanted.contains(&normalized(&downstream_uuid(&record.downstream_key)))
     }
 }
 

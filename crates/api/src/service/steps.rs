@@ -16,7 +16,7 @@ use super::{
     names::Names,
     recovery::AnswerRecovery,
     replica::{Replica, Target},
-    request::{ClaimRequest, Outcome, RecordName},
+    request::{ClaimRequest, Labels, Outcome, OwnerRequest, RecordName},
     view,
 };
 use crate::auth::{Caller, Method};
@@ -27,6 +27,15 @@ pub struct RequestOfStep {
     pub(crate) record: RecordName,
     pub(crate) fence: Fence,
     pub(crate) is_optional: bool,
+    pub(crate) labels: Labels,
+    pub(crate) after: Option<Box<OwnerRequest>>,
+}
+
+impl RequestOfStep {
+    /// The request, once [`Replica::step_of`] has accepted the claim of this step.
+    pub(super) fn target(&self, step: &Target) -> Target {
+        Target::under(step.names.clone(), self.record.clone().within(step.id.tenant.clone()))
+    }
 }
 
 /// A step as its request shows it.
@@ -47,6 +56,13 @@ pub(super) fn naming_step(claim: &ClaimRequest, refusal: Refusal) -> Refusal {
     Refusal::new(Code::Forbidden, format!("the credential may not claim the step `{name}`; add it to its operations"))
 }
 
+/// Whether a step of this request may have this name. Every attempt must arrive at the same one, and no other request may.
+pub(super) fn is_step_name(names: &Names, request: &RecordId, step: &RecordId) -> bool {
+    request.tenant == step.tenant
+        && step.principal.as_str().is_empty()
+        && step.key.as_str().starts_with(&names.downstream_key(request))
+}
+
 impl<L: Log> Replica<L> {
     /// Checks what a claim says about steps, and returns the request of a step.
     pub(super) async fn step_of(
@@ -60,10 +76,7 @@ impl<L: Log> Replica<L> {
         }
         let Some(of) = &claim.recovery.step_of else { return Ok(None) };
         let request = self.authorize(caller, Method::Claim, of.record.clone())?;
-        // Every attempt must arrive at the same name, and no other request may.
-        let prefix = target.names.downstream_key(&request);
-        let RecordId { tenant, principal, key, .. } = &target.id;
-        if request.tenant != *tenant || !principal.as_str().is_empty() || !key.as_str().starts_with(&prefix) {
+        if !is_step_name(&target.names, &request, &target.id) {
             return Err(Refusal::invalid(
                 "a step's key must start with the downstream key of the record in step_of, and it takes no principal",
             ));
@@ -91,9 +104,10 @@ impl<L: Log> Replica<L> {
         let head = self.records.read().load(&target.record);
         let Some(terms) = head.as_ref().map(|head| &head.terms) else { return Ok(()) };
         let within = |name: Name| name.within(&target.record.tenant);
-        for step in terms.steps.iter().flat_map(|steps| &steps.started) {
-            let shown = self.related(caller, target, &within(step.name))?;
-            record.recovery.steps.extend(shown.map(|record| Step { record, is_optional: step.is_optional }));
+        for step in terms.all_steps() {
+            let shown = self.related(caller, target, &within(step))?;
+            let is_optional = terms.started().iter().any(|one| one.is_optional && one.name == step);
+            record.recovery.steps.extend(shown.map(|record| Step { record, is_optional }));
         }
         terms
             .step_of
@@ -135,7 +149,8 @@ impl<L: Log> Replica<L> {
         answer: &mut AnswerRecovery,
     ) {
         let Some(steps) = &head.terms.steps else { return };
-        let required = steps.started.iter().filter(|step| !step.is_optional);
+        let required =
+            steps.started.iter().filter(|step| !step.is_optional && !head.terms.path.waived.contains(&step.name));
         answer.earlier_steps = required.filter_map(|step| self.step_id(caller, request, step.name)).collect();
         if steps.is_incomplete && !losses::had_no_receipt(&*self.records.read(), &head.terms) {
             // A refusal may have seen the effect of a lost step. Under this method, entry points don't record one.

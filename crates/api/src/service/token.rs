@@ -47,7 +47,7 @@ fn info(cipher: &Cipher, token: &Token, now: Time) -> Result<TokenInfo, Refusal>
     Ok(TokenInfo {
         token_id: id_text(&token.id),
         tenant: token.tenant.clone(),
-        permissions: Permissions::of_bits(token.permissions),
+        permissions: Permissions::stored(token.permissions),
         operations,
         note,
         created_by,
@@ -96,7 +96,7 @@ pub(super) async fn create_token(
     // Apply compares sealed bytes, and no two sealings are alike: a repeat brings those that are kept.
     let kept = known_token(replica, &token.id).await?.filter(|known| known.tenant == tenant);
     let kept = kept.filter(|known| TokenScope::open(&known.scope, token.id, &cipher).as_ref() == Some(&scope));
-    let words: Vec<&str> = permissions.each().map(Permission::as_str).collect();
+    let words: Vec<&str> = permissions.words().collect();
     let detail = format!("token {}: {} for {}", id_text(&token.id), words.join(", "), scope.operations.join(", "));
     let created = TokenCreated {
         token: Token {

@@ -11,10 +11,10 @@ use semel_core::{
             Sealed, Standing, Terms, WHILE_OPEN,
         },
         rules::{
-            State,
+            State, functions,
             quarantine::{may_have_run_elsewhere, shown_reason},
             read,
-            repeat::{self, Outlook},
+            repeat::{self, Held, Outlook},
         },
     },
     refusal::{Code, Refusal},
@@ -37,6 +37,7 @@ pub(super) struct Loaded {
     has_other_name: bool,
     reason: Option<ReasonTag>,
     freeing: Freeing,
+    held: Option<Held>,
 }
 
 impl Loaded {
@@ -49,6 +50,7 @@ impl Loaded {
             has_other_name,
             reason: shown_reason(state, &head, now),
             freeing: Freeing::of(state, record, &head, outlook, now),
+            held: head.terms.steps.as_ref().and_then(|_| functions::held(state, record, &head, now)),
             head,
         }
     }
@@ -107,7 +109,7 @@ pub(super) fn outcome(
 pub(super) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing }: &Loaded,
+    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
@@ -180,8 +182,18 @@ pub(super) fn record(
         check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),
         index,
-        recovery: RecordRecovery { freeing: *freeing, ..recovery_of((names, of), terms, *outlook, with_outcome)? },
+        recovery: RecordRecovery {
+            freeing: *freeing,
+            held: held.and_then(Held::word),
+            is_durable: terms.function.is_some(),
+            ..recovery_of((names, of), terms, *outlook, with_outcome)?
+        },
     }))
+}
+
+/// A kept request, decrypted.
+pub(super) fn kept_request(names: &Names, of: &RecordRef, sealed: &Sealed) -> Result<Payload, Refusal> {
+    names.open_fenced(Field::OutcomeBody, of, KEPT_REQUEST_FENCE, sealed).map(Payload)
 }
 
 fn recovery_of(
@@ -190,7 +202,7 @@ fn recovery_of(
     outlook: Option<Outlook>,
     with_request: bool,
 ) -> Result<RecordRecovery, Refusal> {
-    let open = |sealed| names.open_fenced(Field::OutcomeBody, of, KEPT_REQUEST_FENCE, sealed).map(Payload);
+    let open = |sealed| kept_request(names, of, sealed);
     let kept_request = request.as_ref().filter(|_| with_request).map(open).transpose()?;
     let (service, has_kept_request, has_steps) = (service.clone(), request.is_some(), steps.is_some());
     Ok(RecordRecovery { service, outlook, has_kept_request, kept_request, has_steps, ..RecordRecovery::default() })

@@ -2,7 +2,7 @@
 
 use semel_api::{
     auth::Permission,
-    service::{key_status::FORMERLY_MAX, recovery::OPEN_KEYS_MAX, search::FIND_BYTES_MAX},
+    service::{due::OPERATIONS_MAX, key_status::FORMERLY_MAX, recovery::OPEN_KEYS_MAX, search::FIND_BYTES_MAX},
 };
 use semel_core::{
     limits::*,
@@ -57,6 +57,9 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "name") => ascii(1, CHECKPOINT_NAME_BYTES_MAX),
         (_, "content_type") => ascii(1, CONTENT_TYPE_BYTES_MAX),
         (_, "actor") => text(1, ACTOR_BYTES_MAX),
+        ("SteerRequest", "reason") => {
+            json!({"minLength": 1, "maxLength": STATEMENT_BYTES_MAX, "pattern": r"[^\s\x85]"})
+        }
         ("RevokeTokenRequest", "reason") => text(1, STATEMENT_BYTES_MAX),
         (_, "reason" | "note") => text(0, STATEMENT_BYTES_MAX),
         (_, "evidence") => text(1, STATEMENT_BYTES_MAX),
@@ -95,8 +98,14 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         ("Policy", "outcome_bytes_max") => range(0, OUTCOME_BYTES_MAX),
         ("Policy", "checkpoint_bytes_max") => range(0, CHECKPOINT_BYTES_MAX),
         ("Policy", "key_bytes_min") => range(0, KEY_BYTES_MAX as u32),
+        ("DueRequest", "operations") => {
+            json!({"minItems": 1, "maxItems": OPERATIONS_MAX, "items": ascii(1, OPERATION_BYTES_MAX)})
+        }
         (_, "operations") => json!({"maxItems": OPERATION_PATTERNS_MAX, "items": ascii(1, OPERATION_BYTES_MAX)}),
-        (_, "permissions") => json!({"minItems": 1, "items": {"enum": Permission::ALL.map(Permission::as_str)}}),
+        (_, "permissions") => {
+            let words = [&Permission::ALL.map(Permission::as_str)[..], &["finish"]].concat();
+            json!({"minItems": 1, "items": {"enum": words}})
+        }
         (_, "ttl_s") => range(1, TOKEN_TTL_S_MAX),
         (_, "token") => json!({"pattern": r"^(semel_[a-z2-7]{16}\.[a-z2-7]{51}[aq])?$"}),
         (_, "token_id") => json!({"pattern": "^[a-z2-7]{16}$"}),
@@ -112,6 +121,9 @@ pub(crate) fn message(name: &str) -> Value {
     match name {
         "RecordId" => json!({"required": ["operation", "key"], "examples": [record]}),
         "StepOf" => json!({"required": ["record", "fence"]}),
+        "StepResult" => json!({"required": ["record", "fence", "outcome"]}),
+        "DueRequest" => json!({"required": ["operations"]}),
+        "SteerRequest" => json!({"required": ["record", "reason"]}),
         "FormerIdentity" => json!({"required": ["operation", "key"]}),
         "Fingerprint" => json!({"required": ["scheme", "digest"]}),
         "Outcome" => json!({

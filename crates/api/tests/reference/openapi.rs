@@ -18,7 +18,10 @@ use crate::{
 
 pub(crate) fn permissions(method: Method, path: &str) -> String {
     if path.ends_with("/open-keys") || path.ends_with("/OpenKeys") {
-        return "`reconcile` or `cluster`".to_owned();
+        return "`finish`, `reconcile` or `cluster`".to_owned();
+    }
+    if path.ends_with("/due") || path.ends_with("/Due") {
+        return "`finish`".to_owned();
     }
     if path.ends_with("/cancel") || path.ends_with("/Cancel") {
         return "`claim` or `reconcile`".to_owned();
@@ -84,6 +87,9 @@ fn operation(schemas: &mut Schemas<'_>, method: Method, path: &str) -> Value {
         "/v1/key-status" => ("KeyStatus", "/semel.v1.Records/KeyStatus"),
         "/v1/cancel" => ("Cancel", "/semel.v1.Records/Cancel"),
         "/v1/find" => ("Find", "/semel.v1.Records/Find"),
+        "/v1/due" => ("Due", "/semel.v1.Records/Due"),
+        "/v1/continue" => ("Continue", "/semel.v1.Records/Continue"),
+        "/v1/stop" => ("Stop", "/semel.v1.Records/Stop"),
         _ => (method.as_str(), method.grpc()),
     };
     let proto = schemas.proto;

@@ -180,8 +180,12 @@ impl Entered<'_> {
     pub(super) fn operation(&self, is_optional: bool) -> Operation {
         let (request, (operation, key)) = (self.progress, self.id.clone());
         let tenant = request.record.as_ref().and_then(|record| record.tenant.clone());
-        let step_of =
-            wire::StepOf { record: request.record.clone(), fence: Some(request.fence), optional: Some(is_optional) };
+        let step_of = wire::StepOf {
+            record: request.record.clone(),
+            fence: Some(request.fence),
+            optional: Some(is_optional),
+            ..Default::default()
+        };
         let claim = wire::ClaimRequest {
             // An empty principal keeps the client's default out.
             record: Some(wire::RecordId { tenant, principal: Some(String::new()), operation, key }),

@@ -76,7 +76,7 @@ impl Scene {
             return Ok(());
         }
         let reason = Some("lease_lapsed".to_owned());
-        let lapse = wire::SuspendRequest { record: record.clone(), fence, reason, ended: None };
+        let lapse = wire::SuspendRequest { record: record.clone(), fence, reason, ..Default::default() };
         link.owner(Command::SuspendInFlight(lapse), link.deadline()).await?;
         // A final refusal, so that the report is not queued.
         Err(Refusal::new(Code::StaleFence, "crash_after_effect()").into())

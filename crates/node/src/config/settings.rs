@@ -242,7 +242,7 @@ table! {
     /// Who may call. Tokens of the log (`semel token`) need nothing here.
     AuthSettings {
         /// TOML file of static tokens, reloaded when it changes. Each `[[token]]` has `token`, `tenant`, `operations`
-        /// and `permissions`: any of claim, reconcile, read_outcomes and administer, or only cluster, without a tenant.
+        /// and `permissions`: any of claim, finish, reconcile, read_outcomes and administer, or only cluster, without a tenant.
         /// An optional `name` identifies it in the history.
         token_file: Option<String> = None, "\"/etc/semel/tokens.toml\"";
     }
@@ -266,7 +266,7 @@ table! {
         audience: Option<String> = None, "\"semel\"";
         /// The claim that names the tenant.
         tenant_claim: String = "semel_tenant".to_owned(), "";
-        /// The claim with the list of permissions: claim, reconcile, read_outcomes, administer.
+        /// The claim with the list of permissions: claim, finish, reconcile, read_outcomes, administer.
         permissions_claim: String = "semel_permissions".to_owned(), "";
         /// The claim with the list of allowed operation patterns.
         operations_claim: String = "semel_operations".to_owned(), "";

@@ -189,9 +189,14 @@ async fn grpc_takes_options_only_where_an_older_server_rejects_them() {
         assert!(matches!(&answers[at + 1].answer, Some(Answer::Claim(new)) if new.on_failure == on_failure));
     }
 
-    grpc.suspend_in_flight(wire::SuspendRequest { record: id("k"), fence: new.fence, reason: None, ended: Some(true) })
-        .await
-        .unwrap();
+    grpc.suspend_in_flight(wire::SuspendRequest {
+        record: id("k"),
+        fence: new.fence,
+        ended: Some(true),
+        ..Default::default()
+    })
+    .await
+    .unwrap();
     let services = vec![String::new()];
     let ask = wire::InvestigateRequest { record: id("k"), services: services.clone(), ..Default::default() };
     assert_needs(grpc.investigate(ask.clone()).await.unwrap_err(), "InvestigateWithOptions");

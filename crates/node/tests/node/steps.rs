@@ -1,6 +1,10 @@
 //! Steps on a real node: what the API accepts, and what it and the console show.
 
+use std::time::Duration;
+
+use semel_proto::wire::{self, item::Command, item_answer::Answer, records_client::RecordsClient};
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use crate::{node::Running, recovery::assert_has};
 
@@ -77,4 +81,62 @@ async fn a_step_must_be_named_after_its_request_and_declare_its_method() {
         assert!(refused["detail"].as_str().is_some_and(|detail| detail.contains(fix)), "{member}: {refused}");
     }
     node.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_durable_function_is_stopped_and_continued_over_grpc() {
+    let node = Running::start().await;
+    let mut grpc = RecordsClient::connect(format!("http://{}", node.node.listen())).await.unwrap();
+    let id =
+        |name: &str, key: &str| Some(wire::RecordId { operation: name.into(), key: key.into(), ..Default::default() });
+    let claim = wire::ClaimRequest {
+        record: id("checkout", "k"),
+        request: Some("1".into()),
+        lease_ms: Some(600_000),
+        ..Default::default()
+    };
+    let call = wire::ClaimRequest {
+        steps: Some(true),
+        durable: Some(true),
+        kept_request: Some("[7]".into()),
+        ..claim.clone()
+    };
+    let grant = grpc.claim_with_options(call).await.unwrap().into_inner();
+    let (record, fence) = (claim.record.clone(), grant.fence);
+    let step = |name, after| wire::ClaimRequest {
+        record: id(name, grant.downstream_key()),
+        on_failure: Some(wire::OnFailure::Hold.into()),
+        step_of: Some(Box::new(wire::StepOf { record: record.clone(), fence, ..Default::default() })),
+        after,
+        ..claim.clone()
+    };
+    let charged = wire::StepResult {
+        record: id("charge", grant.downstream_key()),
+        fence: grpc.claim_with_options(step("charge", None)).await.unwrap().into_inner().fence,
+        outcome: Some(wire::Outcome { status: Some(200), ..Default::default() }),
+        receipt_fence: None,
+    };
+    let decision = wire::SteerRequest { record: record.clone(), reason: "test".into(), request_id: None };
+    grpc.stop(decision.clone()).await.unwrap();
+
+    let item = Some(wire::Item { command: Some(Command::from(step("mail", Some(Box::new(charged))))) });
+    let frame = wire::SessionRequest { items: vec![wire::SessionItem { item, ..Default::default() }] };
+    let mut answers = grpc.session(futures_util::stream::iter([frame])).await.unwrap().into_inner();
+    let answer = answers.message().await.unwrap().unwrap().items.remove(0).answer.unwrap().answer;
+    assert!(matches!(&answer, Some(Answer::Claim(claim)) if claim.held() == "stopped"), "{answer:?}");
+
+    grpc.suspend_in_flight(wire::SuspendRequest { record, fence, ended: Some(true), ..Default::default() })
+        .await
+        .unwrap();
+    grpc.r#continue(decision).await.unwrap();
+    let question = wire::DueRequest { operations: vec!["checkout".into()], ..Default::default() };
+    let due = timeout(Duration::from_secs(30), async {
+        loop {
+            match grpc.due(question.clone()).await.unwrap().into_inner().records.pop() {
+                Some(record) => break record,
+                None => sleep(Duration::from_millis(50)).await,
+            }
+        }
+    });
+    assert_eq!(due.await.unwrap().kept_request(), "[7]");
 }

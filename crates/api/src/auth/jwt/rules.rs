@@ -60,9 +60,7 @@ impl Access {
     pub(super) fn merge(self, other: Self) -> Self {
         match (other.permissions.cover(self.permissions), other.operations.cover(&self.operations)) {
             (true, true) => other,
-            (false, true) => {
-                Self { permissions: Permissions::of_bits(self.permissions.bits() | other.permissions.bits()), ..self }
-            }
+            (false, true) => Self { permissions: self.permissions.with(other.permissions), ..self },
             (true, false) => {
                 let patterns: BTreeSet<_> = self.operations.texts().chain(other.operations.texts()).collect();
                 let both = Operations::parse(patterns.iter().map(|pattern| &**pattern));
@@ -92,17 +90,16 @@ impl Rule {
             }
             _ => {}
         }
-        let permissions: Option<Vec<_>> = settings.permissions.iter().map(|word| Permission::parse(word)).collect();
-        let permissions = permissions
-            .filter(|all| !all.is_empty() && !all.contains(&Permission::Cluster))
-            .ok_or("`permissions` must be one or more of claim, reconcile, read_outcomes and administer")?;
+        let permissions = Permissions::parse(&settings.permissions)
+            .filter(|all| !all.has(Permission::Cluster))
+            .ok_or("`permissions` must be one or more of claim, finish, reconcile, read_outcomes and administer")?;
         let operations = match &settings.operations {
             Some(all) => {
                 Operations::parse(all.iter().map(String::as_str)).map_err(|why| format!("`operations`: {why}"))?
             }
             None => Operations::any(),
         };
-        let access = Access { permissions: Permissions::of(&permissions), operations };
+        let access = Access { permissions, operations };
         Ok(Self { subject: settings.subject.clone(), conditions, access })
     }
 

@@ -227,7 +227,7 @@ async fn every_command_of_an_owner() {
         record: id("k"),
         fence,
         reason: reason.map(Into::into),
-        ended: None,
+        ..Default::default()
     };
     alike!(server, "/v1/suspend", with("k", &format!(r#"{f},"reason":"""#)), records.suspend(suspend(None)));
     let json = with("k", &format!(r#"{f},"reason":"time-out""#));

@@ -163,7 +163,7 @@ fn what_a_caller_says_is_shown_by_no_request() {
         record: record.clone(),
         fence: Some(7),
         reason: statement("planted-reason"),
-        ended: None,
+        ..Default::default()
     };
     let token = wire::CreateTokenRequest {
         operations: vec!["POST *".into()],

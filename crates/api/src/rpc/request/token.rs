@@ -12,12 +12,10 @@ use crate::{
 fn permissions(words: &[String]) -> Checked<Permissions> {
     let rule = || {
         Refusal::invalid(
-            "permissions must be one or more of claim, reconcile, read_outcomes, administer; or only cluster",
+            "permissions must be one or more of claim, finish, reconcile, read_outcomes, administer; or only cluster",
         )
     };
-    let parsed = words.iter().map(|word| Permission::parse(word)).collect::<Option<Vec<_>>>();
-    let parsed = parsed.filter(|parsed| !parsed.is_empty()).ok_or_else(rule)?;
-    Ok(Permissions::of(&parsed))
+    Permissions::parse(words).ok_or_else(rule)
 }
 
 impl TryFrom<wire::CreateTokenRequest> for CreateTokenRequest {

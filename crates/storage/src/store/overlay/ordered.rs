@@ -11,7 +11,10 @@ use semel_core::{
             pack_head, packed,
         },
         data::{Head, RecordRef, SinceList},
-        rules::State,
+        rules::{
+            State,
+            queue::{self, QUEUE},
+        },
     },
 };
 
@@ -92,8 +95,17 @@ impl Overlay {
                 && operation.is_none_or(|operation| record.operation == operation)
                 && after.is_none_or(|after| record > after)
         };
-        let changed = self.layers().flat_map(|layer| layer.heads.records()).filter(|record| wanted(record));
-        let newer = ascending(changed).map(|record| (record.clone(), self.load(record)));
+        let changed: Box<dyn Iterator<Item = &RecordRef>> = if operation == Some(QUEUE) {
+            let start = after.cloned().unwrap_or_else(|| queue::start(tenant, KeyedHash([0; 16])));
+            self.layers().fold(Box::new(std::iter::empty()), |merged, layer| {
+                let own = layer.heads.queued_from(start.clone()).take_while(|entry| entry.tenant == *tenant);
+                let own = own.filter(|entry| wanted(entry)).map(|entry| (entry, ()));
+                Box::new(newest(merged.map(|entry| (entry, ())), own).map(|(entry, ())| entry))
+            })
+        } else {
+            Box::new(ascending(self.layers().flat_map(|layer| layer.heads.records()).filter(|record| wanted(record))))
+        };
+        let newer = changed.map(|record| (record.clone(), self.load(record)));
         let mut range = KeyRange::prefix(keys::tenant_prefix(keys::HEADS, tenant, operation));
         if let Some(after) = after {
             range = range.after(&StoreKey::Head(after.clone()).encode());

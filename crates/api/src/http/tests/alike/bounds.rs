@@ -102,7 +102,8 @@ async fn checkpoints_and_statements() {
     for (text, taken) in
         [(long(STATEMENT_BYTES_MAX), true), (long(STATEMENT_BYTES_MAX + 1), false), ("ü".repeat(600), false)]
     {
-        let suspend = wire::SuspendRequest { record: id("k"), fence: Some(1), reason: Some(text.clone()), ended: None };
+        let suspend =
+            wire::SuspendRequest { record: id("k"), fence: Some(1), reason: Some(text.clone()), ..Default::default() };
         let json = with("k", &format!(r#""fence":"1","reason":"{text}""#));
         let (asked, _) = alike!(server, "/v1/suspend", json, records.suspend(suspend));
         assert_eq!(!asked.is_empty(), taken, "{} bytes", text.len());

@@ -1,0 +1,79 @@
+//! Validates the fields and calls of durable functions.
+
+use semel_core::{id::Operation, records::data::Runner, refusal::Refusal};
+use semel_proto::wire;
+
+use super::{Checked, positive, record, recovery, tenant, time, uuid};
+use crate::service::{
+    due::{DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
+    functions::SteerRequest,
+    request::{ClaimRequest, OwnerRequest, Statement},
+};
+
+/// Who runs the attempt, if the claim is for a durable function.
+pub(super) fn runner(m: &mut wire::ClaimRequest) -> Checked<Option<Runner>> {
+    match (m.durable(), m.resumes()) {
+        (false, false) => Ok(None),
+        (false, true) => Err(Refusal::invalid("resumes needs durable and steps; set both")),
+        (true, _) if !m.steps() => Err(Refusal::invalid("durable needs steps; set it too")),
+        (true, false) if m.kept_request.is_none() => {
+            Err(Refusal::invalid("durable needs kept_request; send the function's arguments as JSON text"))
+        }
+        (true, false) => Ok(Some(Runner::Caller)),
+        (true, true) => {
+            // A worker can't replace the caller's arguments.
+            m.kept_request = None;
+            Ok(Some(Runner::Worker))
+        }
+    }
+}
+
+/// The completion of a step that travels with another call.
+pub(super) fn after(result: Option<Box<wire::StepResult>>) -> Checked<Option<Box<OwnerRequest>>> {
+    let Some(result) = result else { return Ok(None) };
+    let wire::StepResult { record, fence, outcome, receipt_fence } = *result;
+    match OwnerRequest::try_from(wire::CompleteRequest { record, fence, outcome, receipt_fence, ..Default::default() })
+    {
+        Ok(completion) => Ok(Some(Box::new(completion))),
+        Err(refusal) => Err(Refusal::invalid(format!("after: {}", refusal.detail))),
+    }
+}
+
+/// The claim in a `complete`. It starts no attempt, so what only an attempt needs is dropped.
+pub(super) fn reported_claim(mut claim: wire::ClaimRequest) -> Checked<ClaimRequest> {
+    claim.step_of.iter_mut().for_each(|of| of.labels.clear());
+    wire::ClaimRequest { durable: None, resumes: None, after: None, ..claim }.try_into()
+}
+
+impl TryFrom<wire::DueRequest> for DueRequest {
+    type Error = Refusal;
+
+    fn try_from(m: wire::DueRequest) -> Checked<Self> {
+        let count = m.operations.len();
+        if !(1..=OPERATIONS_MAX).contains(&count) {
+            return Err(Refusal::invalid(format!(
+                "operations has {count} entries; name 1 to {OPERATIONS_MAX} functions"
+            )));
+        }
+        let operations: Result<_, _> = m.operations.iter().map(|name| Operation::parse(name)).collect();
+        Ok(Self {
+            tenant: tenant(m.tenant)?,
+            operations: operations.map_err(|error| Refusal::invalid(format!("operations: {error}")))?,
+            service: m.service.map(recovery::service).transpose()?,
+            limit: positive(m.limit).unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX),
+            before: time("before", m.before)?,
+        })
+    }
+}
+
+impl TryFrom<wire::SteerRequest> for SteerRequest {
+    type Error = Refusal;
+
+    fn try_from(m: wire::SteerRequest) -> Checked<Self> {
+        Ok(Self {
+            record: record(m.record)?,
+            reason: Statement::parse("reason", if m.reason.trim().is_empty() { String::new() } else { m.reason })?,
+            request_id: uuid("request_id", m.request_id)?,
+        })
+    }
+}

@@ -1,0 +1,208 @@
+//! Hands due calls of durable functions to workers. It only reads the queue in [`semel_core::records::rules::queue`].
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use semel_core::{
+    id::{KeyedHash, Operation, Position, Tenant, Time},
+    limits,
+    records::{
+        data::{Head, RecordRef},
+        rules::{
+            State, functions,
+            queue::{self, QUEUE},
+            read,
+        },
+    },
+    refusal::Refusal,
+    services,
+};
+use semel_runtime::entropy;
+use tokio::time::Instant;
+
+use super::{Log, answer::Record, names::Names, replica::Replica, view};
+use crate::{admission::work, auth::Caller};
+
+/// The most functions in one request.
+pub const OPERATIONS_MAX: usize = 256;
+/// The most records in one answer.
+pub(crate) const LIMIT_MAX: u32 = 32;
+pub(crate) const LIMIT_DEFAULT: u32 = 8;
+/// An answer is drawn from this many of each function's oldest calls, so that two workers seldom get the same one.
+const CANDIDATES_MAX: usize = 64;
+/// The pages of the queue that one request may read. Its functions get equal shares.
+const PAGES_MAX: usize = 4 * OPERATIONS_MAX;
+/// A scan leaves a bookmark once it has read this many pages in vain.
+const BOOKMARK_PAGES: usize = PAGES_MAX / OPERATIONS_MAX;
+/// After this long, the entries before a bookmark are read again, because some may have become due.
+const BOOKMARK_LIFETIME: Duration = Duration::from_secs(3);
+const BOOKMARKS_MAX: usize = 4096;
+
+/// Asks for work. The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DueRequest {
+    pub(crate) tenant: Option<Tenant>,
+    pub(crate) operations: Vec<Operation>,
+    pub(crate) service: Option<String>,
+    pub(crate) limit: u32,
+    pub(crate) before: Option<Time>,
+}
+
+/// The calls that are due. The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DueAnswer {
+    pub(crate) records: Vec<Record>,
+    pub(crate) now: Time,
+    pub(crate) index: Position,
+}
+
+/// Where scans resume, by the start of a function's entries and the worker's service. Without them, a long run of
+/// deleted entries or of another service's calls would hide what follows it from every bounded scan.
+#[derive(Default)]
+pub(super) struct Bookmarks(Mutex<BTreeMap<BookmarkKey, Bookmark>>);
+
+type BookmarkKey = (RecordRef, Option<String>);
+
+#[derive(Clone)]
+struct Bookmark {
+    after: RecordRef,
+    /// None until a scan has got to the end of that run.
+    expires: Option<Instant>,
+}
+
+impl Bookmarks {
+    fn get(&self, key: &BookmarkKey) -> Option<Bookmark> {
+        self.0.lock().get(key).filter(|mark| mark.expires.is_none_or(|at| Instant::now() < at)).cloned()
+    }
+
+    fn set(&self, key: BookmarkKey, mark: Bookmark) {
+        let mut all = self.0.lock();
+        if all.len() >= BOOKMARKS_MAX {
+            all.clear();
+        }
+        all.insert(key, mark);
+    }
+}
+
+pub(super) async fn due(
+    replica: &Replica<impl Log>,
+    bookmarks: &Bookmarks,
+    caller: &Caller,
+    request: DueRequest,
+) -> Result<DueAnswer, Refusal> {
+    caller.permit_finish()?;
+    let tenant = caller.tenant(request.tenant.as_ref())?;
+    replica.require_functions("durable functions").await?;
+    let now = replica.log.barrier().await?.max(replica.applied_time());
+    replica.judge(caller, Some(&tenant))?;
+    let mut answer = DueAnswer { records: Vec::new(), now, index: replica.position() };
+    let Some(names) = replica.names_of(&tenant)? else { return Ok(answer) };
+    let allowed = request.operations.iter().filter(|operation| caller.allows(operation));
+    let operations: BTreeSet<_> = allowed.map(|operation| names.operation(operation)).collect();
+    let until = request.before.map_or(now, |before| before.min(now));
+    let scan = Scan { replica, bookmarks, tenant, service: request.service, now, until };
+    let mut candidates = Vec::new();
+    for operation in &operations {
+        candidates.push(scan.oldest(*operation, PAGES_MAX / operations.len()).await);
+    }
+    for record in draw(candidates, request.limit as usize) {
+        answer.records.extend(scan.show(&names, &record)?);
+    }
+    Ok(answer)
+}
+
+/// Up to `limit` random items. Every group gives one before any gives a second.
+fn draw<T>(mut groups: Vec<Vec<T>>, limit: usize) -> Vec<T> {
+    let (mut drawn, mut next_round) = (Vec::new(), Vec::new());
+    while drawn.len() < limit
+        && let Some(mut group) = take_any(&mut groups)
+    {
+        if let Some(item) = take_any(&mut group) {
+            drawn.push(item);
+            next_round.push(group);
+        }
+        if groups.is_empty() {
+            groups.append(&mut next_round);
+        }
+    }
+    drawn
+}
+
+fn take_any<T>(items: &mut Vec<T>) -> Option<T> {
+    let last = items.len().checked_sub(1)?;
+    Some(items.swap_remove(usize::try_from(entropy::up_to(last as u64)).ok()?))
+}
+
+struct Scan<'a, L> {
+    replica: &'a Replica<L>,
+    bookmarks: &'a Bookmarks,
+    tenant: Tenant,
+    service: Option<String>,
+    now: Time,
+    /// Calls that become due after this time are left out.
+    until: Time,
+}
+
+impl<L: Log> Scan<'_, L> {
+    /// The oldest due calls of one function.
+    async fn oldest(&self, operation: KeyedHash, pages_max: usize) -> Vec<RecordRef> {
+        let key = (queue::start(&self.tenant, operation), self.service.clone());
+        let known = self.bookmarks.get(&key);
+        let mut mark = known.clone().unwrap_or_else(|| Bookmark { after: key.0.clone(), expires: None });
+        let (mut next, mut found, mut pages_in_vain) = (Some(mark.after.clone()), Vec::new(), 0);
+        for _ in 0..pages_max {
+            let Some(after) = next.take().filter(|_| found.len() < CANDIDATES_MAX) else { break };
+            let _turn = work::exclusive().await;
+            next = self.page(operation, &after, &mut found);
+            if let Some(reached) = next.as_ref().filter(|_| found.is_empty()) {
+                (mark.after, pages_in_vain) = (reached.clone(), pages_in_vain + 1);
+            }
+        }
+        if known.is_some() || pages_in_vain >= BOOKMARK_PAGES {
+            if pages_in_vain < pages_max {
+                mark.expires.get_or_insert(Instant::now() + BOOKMARK_LIFETIME);
+            }
+            self.bookmarks.set(key, mark);
+        }
+        found.truncate(CANDIDATES_MAX);
+        found
+    }
+
+    /// Adds the due calls of one page. Returns where the next page starts, if it can have any.
+    fn page(&self, operation: KeyedHash, after: &RecordRef, found: &mut Vec<RecordRef>) -> Option<RecordRef> {
+        let state = self.replica.records.read();
+        let page = state.scan_heads(&self.tenant, Some(QUEUE), Some(after), limits::PAGE_STEP_RECORDS);
+        let may_be_due = |entry: &RecordRef| queue::is_for(entry, operation) && queue::time_of(entry) <= self.until;
+        for (_, entry) in page.found.iter().take_while(|(entry, _)| may_be_due(entry)) {
+            for (record, head) in read::holders(&*state, &self.tenant, entry, self.now) {
+                // An entry has only a part of the operation's hash.
+                if record.operation == operation && self.is_due(&*state, &record, &head) && !found.contains(&record) {
+                    found.push(record);
+                }
+            }
+        }
+        page.reached.filter(may_be_due)
+    }
+
+    fn is_due(&self, state: &impl State, record: &RecordRef, head: &Head) -> bool {
+        !services::differ(self.service.as_deref(), head.terms.service.as_deref())
+            && functions::due_at(state, record, head, self.now).is_some_and(|at| at <= self.until)
+    }
+
+    /// A call with its arguments and without its outcome, if it is still due.
+    fn show(&self, names: &Names, record: &RecordRef) -> Result<Option<Record>, Refusal> {
+        let state = self.replica.records.read();
+        let head = read::head(&*state, record, self.now).filter(|head| self.is_due(&*state, record, head));
+        let Some(head) = head else { return Ok(None) };
+        let (globals, loaded) = (state.globals().clone(), view::Loaded::new(&*state, record, head, self.now));
+        drop(state);
+        let mut shown = view::record(&globals, (names, record), &loaded, self.now, globals.position, false, None)?;
+        if let (Some(shown), Some(arguments)) = (&mut shown, &loaded.terms().request) {
+            shown.recovery.kept_request = Some(view::kept_request(names, record, arguments)?);
+        }
+        Ok(shown)
+    }
+}

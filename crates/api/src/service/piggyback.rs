@@ -1,0 +1,161 @@
+//! Writes that travel with another call of their request: the completion of a step (`after`), and new labels.
+//!
+//! They are queued together with the call's own command and ahead of it, so they share a log entry unless that is full.
+//! Only their order matters, because the state machine checks what each command depends on.
+
+use std::{borrow::Cow, sync::Arc};
+
+use semel_core::{
+    id::Fence,
+    records::{
+        codec::{
+            self,
+            packed::{Applied, Command},
+        },
+        data::{self, Name, OwnerCommand, OwnerOption, Stored},
+        rules::State,
+    },
+    refusal::{Code, Refusal},
+};
+use semel_storage::seal::Field;
+
+use super::{
+    Log,
+    claim::{Claims, Decided},
+    draft::Draft,
+    owner::{changed, owner_command},
+    replica::{Replica, Target},
+    request::{ClaimRequest, Labels, OwnerKind, OwnerRequest},
+    steps::is_step_name,
+};
+use crate::auth::{Caller, Method, caller::unauthenticated};
+
+impl ClaimRequest {
+    /// The completion that travels with this claim.
+    pub(super) fn after(&self) -> Option<&OwnerRequest> {
+        self.recovery.step_of.as_ref()?.after.as_deref()
+    }
+
+    pub(super) fn has_piggyback(&self) -> bool {
+        self.recovery.step_of.as_ref().is_some_and(|of| of.after.is_some() || !of.labels.is_empty())
+    }
+}
+
+impl OwnerRequest {
+    /// A completion stores its labels itself.
+    fn early_labels(&self) -> Option<&Labels> {
+        Some(&self.labels).filter(|labels| !labels.is_empty() && self.action.kind() == OwnerKind::Suspend)
+    }
+
+    pub(super) fn has_piggyback(&self) -> bool {
+        self.after.is_some() || self.early_labels().is_some()
+    }
+}
+
+/// The commands that go ahead of a call's own.
+#[derive(Default)]
+pub(super) struct Piggyback {
+    /// With the step's name and fence.
+    completion: Option<((Name, Fence), Command)>,
+    labels: Option<Command>,
+}
+
+impl Piggyback {
+    pub(super) async fn of_owner(
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        request: &Target,
+        call: &OwnerRequest,
+    ) -> Result<Self, Refusal> {
+        Self::prepare(replica, caller, (request, call.fence), call.after.as_deref(), call.early_labels()).await
+    }
+
+    async fn prepare(
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        (request, fence): (&Target, Fence),
+        after: Option<&OwnerRequest>,
+        labels: Option<&Labels>,
+    ) -> Result<Self, Refusal> {
+        replica.require_functions("after, step_of.labels or the labels of a suspend").await?;
+        let mut piggyback = Self::default();
+        if let Some(labels) = labels.filter(|labels| !labels.is_empty())
+            && let Some(details) = replica.early_labels(request, labels, fence.0).await?
+        {
+            let actor = request.names.text(Field::Actor, &request.record, caller.actor(None));
+            let renew =
+                OwnerCommand { record: request.record.clone(), fence, action: data::OwnerAction::Renew(None), actor };
+            piggyback.labels =
+                Some(codec::pack(data::Command::Owner(Cow::Owned(renew), Some(OwnerOption::Details(details)))));
+        }
+        let Some(after) = after else { return Ok(piggyback) };
+        let id = replica.authorize(caller, Method::Complete, after.record.clone())?;
+        if !is_step_name(&request.names, &request.id, &id) {
+            return Err(Refusal::invalid(
+                "after must name a step of the same request; complete other records separately",
+            ));
+        }
+        let step = Target::under(request.names.clone(), id);
+        let command = owner_command(replica, caller, &step, after.clone()).await?;
+        if is_running(replica, &step, after.fence) {
+            piggyback.completion = Some(((Name::of(&step.record), after.fence), command));
+        } else {
+            // A verdict may have given the step another result. The call's own command must not be applied then.
+            changed(replica.propose_by(caller, command).await?)?;
+        }
+        Ok(piggyback)
+    }
+
+    /// Proposes them and then `command`. A refused completion fails the call, and refused labels don't.
+    pub(super) async fn propose(
+        self,
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<Applied, Refusal> {
+        let has_completion = self.completion.is_some();
+        let commands = [self.completion.map(|(_, command)| command), self.labels, Some(command)];
+        let commands = commands.into_iter().flatten().map(|command| Arc::new(caller.commands(command))).collect();
+        let mut results = replica.log.propose(commands).await.into_iter().map(|result| match result {
+            Ok(Applied { answer: Err(refusal), .. }) if refusal.code == Code::Unauthenticated => Err(unauthenticated()),
+            result => result,
+        });
+        // The call's own failure comes first, because it tells whether the call may have been applied.
+        let own = results
+            .next_back()
+            .unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the replicated log returned no result")))?;
+        if has_completion && let Some(completion) = results.next() {
+            changed(completion?)?;
+        }
+        Ok(own)
+    }
+}
+
+/// Whether this fence owns the step and its lease runs, as far as this node knows.
+fn is_running(replica: &Replica<impl Log>, step: &Target, fence: Fence) -> bool {
+    let (now, head) = (replica.log.now(), replica.records.read().load(&step.record));
+    head.is_some_and(
+        |head| matches!(&head.stored, Stored::InProgress(grant) if grant.fence() == fence && now < grant.deadline),
+    )
+}
+
+impl<L: Log> Claims<L> {
+    /// Decides a step's claim in the log, behind what travels with it.
+    pub(super) async fn claim_with_piggyback(
+        &self,
+        caller: &Caller,
+        call: &ClaimRequest,
+        step: &Target,
+        mut claim: Draft<'_>,
+    ) -> Result<Decided, Refusal> {
+        let piggyback = match &call.recovery.step_of {
+            Some(of) => {
+                let request = (&of.target(step), of.fence);
+                Piggyback::prepare(&self.replica, caller, request, call.after(), Some(&of.labels)).await?
+            }
+            None => Piggyback::default(),
+        };
+        claim.after(piggyback.completion.as_ref().map(|(completed, _)| *completed));
+        Decided::of(piggyback.propose(&self.replica, caller, self.command(caller, step, claim)).await?)
+    }
+}

@@ -1,0 +1,63 @@
+//! `semel continue` and `semel stop`: an operator's decisions on a request with steps.
+
+use clap::Args;
+use semel_api::service::functions::way_out;
+use semel_core::json::Json;
+use semel_runtime::entropy;
+
+use super::{
+    args::{Connection, Members, RecordName},
+    call::Node,
+    failure::Failure,
+    records::{note, print},
+    show, stored_name,
+};
+
+pub(super) const CONTINUE_HELP: &str = "Example:
+  semel continue checkout order-7 --principal 42 --reason 'the mail was removed'
+
+If the request has diverged, the steps that its code no longer reaches are skipped, and their effects stay. A step that \
+was only renamed runs again under its new name: a renamed charge charges a second time. To avoid that, deploy the old \
+name instead.";
+
+pub(super) const STOP_HELP: &str = "Example:
+  semel stop checkout order-7 --principal 42 --reason 'suspected fraud'
+
+A step that is already running may still finish, and nothing is undone. `semel continue` lets the call go on.";
+
+#[derive(Debug, Args)]
+pub(super) struct Steer {
+    #[command(flatten)]
+    record: RecordName,
+    /// Why. Stored in the record's history and the audit log.
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Steer {
+    pub(super) fn go_on(self) -> Result<(), Failure> {
+        self.send("/v1/continue", |record| match way_out(&show::member(record, "held")) {
+            Some(advice) => format!("It is still held. {advice}"),
+            None => "It goes on with its next attempt.".to_owned(),
+        })
+    }
+
+    pub(super) fn stop(self) -> Result<(), Failure> {
+        self.send("/v1/stop", |_| "No further step starts until `semel continue`. Nothing was undone.".to_owned())
+    }
+
+    /// Sends the decision, and explains the record that it leaves.
+    fn send(self, path: &str, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
+        let (node, name) = (Node::of(&self.connection)?, stored_name::find(&self.connection, self.record)?);
+        let mut members = Members::of(&name);
+        members.text("reason", &self.reason);
+        members.text("request_id", &entropy::uuid().hyphenated());
+        print(&self.connection, &node.post(path, &members.json(), 0)?);
+        if let Ok(record) = node.post("/v1/get", &Members::of(&name).json(), 0) {
+            note(&self.connection, &explain(&record.json));
+        }
+        Ok(())
+    }
+}
