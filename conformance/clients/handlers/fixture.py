@@ -99,5 +99,8 @@ class Fixture(AsyncExitStack):
         expect(f"the error in {status}", status.get("code"), None)
         return dict(status.get("record") or {"state": "absent"})
 
+    async def log_index(self) -> float:
+        return await asyncio.to_thread(self._node.metric, "semel_last_log_index")
+
     def committed(self, values: list[str]) -> set[str]:
         return {value for (value,) in self._db.execute("SELECT value FROM effects WHERE value = ANY(%s)", [values])}

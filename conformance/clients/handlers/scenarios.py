@@ -46,10 +46,6 @@ async def ends(call: asyncio.Future[Json], result: str) -> str:
     return done.get("value") or ""
 
 
-async def log_index(f: Fixture) -> int:
-    return int((await f.api("list", page_size=1))["index"])
-
-
 async def mistakes_are_refused_before_the_function_runs(f: Fixture) -> None:
     mistakes = {"key": {"key": ""}, "principal": {"principal": ""}, "64 KiB|65,?536": {"argument": "x" * 66_000}}
     calls = {word: f.call(f.new_key(), **members) for word, members in mistakes.items()}
@@ -70,13 +66,13 @@ async def an_error_before_any_effect_frees_the_key(f: Fixture) -> None:
 
 async def three_steps_take_five_writes(f: Fixture) -> None:
     async def count() -> None:
-        before = await log_index(f)
+        before = await f.log_index()
         call, lane = await enter(f, f.new_key())
         for kind in ("transaction", "resend", "once"):
             await step(lane, kind)
         lane.end("return", "done")
         await ends(call, "ok")
-        expect("the log entries", await log_index(f) - before, 5)
+        expect("the log entries", await f.log_index() - before, 5)
 
     # On a busy machine, a completion may leave alone before the next step is called.
     await eventually(count)
@@ -142,10 +138,10 @@ async def one_pass_tries_each_request_once(f: Fixture) -> None:
 
 async def an_idle_worker_writes_nothing(f: Fixture) -> None:
     async def watch() -> None:
-        before, answers = await log_index(f), f.relay.passed
+        before, answers = await f.log_index(), f.relay.passed
         await asyncio.sleep(PAUSE_S)
         await until("the worker to ask for work twice", lambda: f.relay.passed >= answers + 2)
-        expect("the log entries", await log_index(f) - before, 0)
+        expect("the log entries", await f.log_index() - before, 0)
 
     await f.start_worker()
     # The store writes an entry of its own now and then.
