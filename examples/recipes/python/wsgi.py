@@ -1,0 +1,5 @@
+from django.core.wsgi import get_wsgi_application
+from orders import client
+
+application = get_wsgi_application()
+client.start_worker()
