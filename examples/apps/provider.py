@@ -4,6 +4,7 @@ Usage: python3 provider.py [PORT]. It listens on 127.0.0.1, by default on port 8
 
 POST /charges takes an Idempotency-Key header and any body, and answers 201 with {"id": "ch_1"}. The same key and body
 get the same answer without a second charge. The same key with another body gets 422, and a missing key gets 400.
+A body that contains `declined`, such as {"card": "declined"}, gets 402 and no charge.
 GET /charges prints the number of charges, for a crash test to count.
 """
 
@@ -24,6 +25,8 @@ def charge(key: str, body: bytes) -> tuple[int, dict[str, str]]:
     if not key:
         return 400, {"error": "send an Idempotency-Key header"}
     with lock:
+        if key not in charges and b"declined" in body:
+            return 402, {"error": "card_declined"}
         if key not in charges and len(charges) >= CHARGES_MAX:
             return 507, {"error": "too many charges: restart the provider"}
         charge_id, first_body = charges.setdefault(key, (f"ch_{len(charges) + 1}", body))
