@@ -162,7 +162,7 @@ fn modules_import_downward() {
     let mut wrong = Vec::new();
     for (path, text) in sources(&["src", "crates"], &["rs"]) {
         let module = match path.trim_end_matches(".rs").split('/').collect::<Vec<_>>()[..] {
-            ["crates", name @ ("archive" | "client" | "node" | "proxy"), ..]
+            ["crates", name @ ("archive" | "client" | "crash-test" | "node" | "proxy"), ..]
             | ["crates", _, "src", name, ..]
             | ["src", name, ..] => name,
             _ => continue,

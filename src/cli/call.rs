@@ -240,11 +240,6 @@ impl Node {
         self.collect(self.send(&method, path, written, self.limit, &fill).await?).await
     }
 
-    /// The HTTP client that `exchange` uses, for a caller that streams.
-    pub(super) fn client(&self, written: Written) -> anyhow::Result<reqwest::Client> {
-        self.endpoint().client(written, self.limit)
-    }
-
     fn call(&self, method: Method, path: &str, body: Bytes, wait_ms: u32) -> Result<Answer, Failure> {
         run(async {
             let (began, limit) = (Instant::now(), self.limit + Duration::from_millis(wait_ms.into()));

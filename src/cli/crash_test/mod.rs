@@ -1,104 +1,86 @@
-//! `semel crash-test`: fails one request of the user's application at every point, and counts its effects.
-//!
-//! ```text
-//! client → [semel proxy] → [gateway] → wire → application → wire → relay → node
-//! ```
-//!
-//! The `relay` can stop any call to the store, and a `wire` any connection. The `runner` uses them to play each
-//! `scenario`, and `verdict` turns the counts into a line of the `report`.
+//! `semel crash-test`: gives the crash test its node, its process supervisor and its terminal.
 
-mod client;
-mod counts;
-mod instance;
-mod process;
-mod relay;
-mod report;
-mod request;
-mod runner;
-mod scenario;
-mod settings;
-mod store;
-mod verdict;
-mod wire;
+mod supervised;
 
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::Path, process::Command, sync::Arc};
 
-use anyhow::Context;
+use anyhow::Result;
 use clap::Args;
-
-use self::{
-    process::Scratch,
-    report::Report,
-    runner::Runner,
-    settings::{Options, Settings},
-    store::Store,
+use futures_util::future::LocalBoxFuture;
+use semel_crash_test::{Host, Process, TemporaryNode};
+use semel_node::{
+    Node, World,
+    config::{Exposure, Overrides, Purpose, Source},
 };
-use super::{client::StopSignals, failure::Failure};
+use semel_runtime::clock::Clock;
+
+use super::{client::StopSignals, dev::with_small_log, failure::Failure, progress, show};
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  semel crash-test --start 'uvicorn shop:app --port $PORT' \\
-      --request checkout.http --effect mails='wc -l < outbox' \\
-      --other-user 'Authorization: Bearer b'
-  semel crash-test --config crash-test.toml --junit report.xml
-
-It starts a temporary node and your application, and sends the request many times. Each one really runs, so use a test \
-database and test accounts. Exit status: 0 if no scenario failed, 1 if one is twice, lost or leaked, 2 if the test \
-could not run or could not decide a scenario.")]
 pub(super) struct CrashTest {
     #[command(flatten)]
-    options: Options,
-    /// Read the options above from a TOML file. Commands then run in its directory.
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Run only this scenario. Can be repeated.
-    #[arg(long, value_name = "SCENARIO", value_delimiter = ',')]
-    only: Vec<scenario::Scenario>,
-    /// Chooses the moments of the timed kills. Default: random.
-    #[arg(long, value_name = "N")]
-    seed: Option<u64>,
-    /// Print the results as JSON.
-    #[arg(long)]
-    json: bool,
-    /// Also write the results to this file as JUnit XML.
-    #[arg(long, value_name = "FILE")]
-    junit: Option<PathBuf>,
+    arguments: semel_crash_test::Arguments,
 }
-
-/// The range of seeds that are drawn: short enough to type.
-const SEED_MAX: u64 = 999_999;
-const NODE_STOP_MAX: Duration = Duration::from_secs(10);
 
 impl CrashTest {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let seed = self.seed.unwrap_or_else(|| semel_runtime::entropy::up_to(SEED_MAX));
-        let mut report = Report::new(seed, self.json, self.junit).map_err(cannot_run)?;
-        let result = Settings::load(self.options, self.config.as_deref()).and_then(|settings| {
-            let scratch = Scratch::new()?;
-            let runtime = tokio::runtime::Runtime::new().context("could not start the async runtime")?;
-            let result = runtime.block_on(async {
-                let mut stop = StopSignals::install()?;
-                let (store, node) = Store::start(&scratch.path.join("data")).await?;
-                let run = async {
-                    Runner::new(&settings, &scratch.path, store).await?.run(&self.only, seed, &mut report).await
-                };
-                // Dropping the runner stops its processes.
-                let result = tokio::select! {
-                    result = Box::pin(run) => result,
-                    _ = stop.next() => Err(anyhow::anyhow!("interrupted")),
-                };
-                // The result is known, so a node that is slow to stop must not delay it.
-                let _ = tokio::time::timeout(NODE_STOP_MAX, node.stop()).await;
-                result
-            });
-            runtime.shutdown_background();
-            result
-        });
-        report.finish(result)
+        match self.arguments.run(&Binary) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Failure::Differ),
+            // Status 1 is kept for faults of the application.
+            Err(error) => Err(Failure::Usage(Failure::Failed(error).summary())),
+        }
     }
 }
 
-/// Status 1 is kept for faults of the application.
-fn cannot_run(error: anyhow::Error) -> Failure {
-    Failure::Usage(Failure::Failed(error).summary())
+struct Binary;
+
+impl Host for Binary {
+    fn start_node<'a>(&self, directory: &'a Path, clock: Arc<dyn Clock>) -> LocalBoxFuture<'a, Result<TemporaryNode>> {
+        Box::pin(async move {
+            let any_port = || Some("127.0.0.1:0".to_owned());
+            let source = Source::default().with(Overrides {
+                data_dir: Some(directory.display().to_string()),
+                listen: any_port(),
+                peer_listen: any_port(),
+                admin_listen: any_port(),
+                ..Overrides::default()
+            });
+            let config = with_small_log(source.check(Purpose::Dev, Exposure::default())?);
+            let world = World { clock, ..World::real(&config) };
+            let node = Node::start_in(config, world).await?;
+            let address = node.listen();
+            let stop = Box::pin(async move {
+                let _ = node.stop().await;
+            });
+            Ok(TemporaryNode { address, stop })
+        })
+    }
+
+    fn spawn<'a>(
+        &self,
+        arguments: Vec<OsString>,
+        configure: &'a dyn Fn(&mut Command),
+    ) -> LocalBoxFuture<'a, Result<Box<dyn Process>>> {
+        Box::pin(supervised::spawn(arguments, configure))
+    }
+
+    fn interruption(&self) -> Result<LocalBoxFuture<'static, ()>> {
+        let mut signals = StopSignals::install()?;
+        Ok(Box::pin(async move {
+            signals.next().await;
+        }))
+    }
+
+    fn status(&self, line: &str) {
+        progress::status(line);
+    }
+
+    fn printable(&self, text: &str) -> String {
+        show::printable(text)
+    }
+
+    fn printable_json(&self, json: &str) -> String {
+        show::json(json)
+    }
 }

@@ -7,7 +7,7 @@ use futures_util::future::maybe_done;
 use tokio::time::Instant;
 
 use super::{OTHER_STORE, Runner, faults::catch};
-use crate::cli::crash_test::{
+use crate::{
     client::Reply,
     counts::Counts,
     relay::{Call, Point},

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::Runner;
-use crate::cli::crash_test::{
+use crate::{
     client::Reply,
     instance::{Entrance, Instance},
     relay::{Point, Side},
@@ -227,7 +227,7 @@ impl Runner<'_> {
     /// Returns a finding if there can't be a second instance.
     async fn start_second(&mut self) -> Result<Option<Finding>> {
         if self.second.is_none() {
-            self.second = Some(Instance::new(self.settings, &self.store.endpoint(), self.scratch).await?);
+            self.second = Some(Instance::new(self.settings, &self.shell, self.scratch).await?);
         }
         let started = self.second.as_mut().expect("it was just set").start().await;
         Ok(started.err().map(|error| {

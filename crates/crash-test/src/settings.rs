@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use semel_core::text_position::line_and_column;
-use semel_runtime::text_file;
+use semel_runtime::{duration::Unit, text_file};
 use serde::Deserialize;
 
 use super::{
@@ -20,7 +20,6 @@ use super::{
     request::{self, Header, Request},
     scenario::Scenario,
 };
-use crate::cli::args::{duration_ms, pair};
 
 /// The largest file that is read: settings, a request, or a body.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -233,6 +232,15 @@ impl Settings {
     pub(super) fn timeout(&self) -> Duration {
         self.wait * 2
     }
+}
+
+fn duration_ms(text: &str) -> Result<u32, String> {
+    u32::try_from(Unit::MILLISECONDS.parse(text)?).map_err(|_| "the longest duration is 49d".to_owned())
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 fn address_of(host: &str) -> Result<IpAddr> {

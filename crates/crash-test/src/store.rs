@@ -8,24 +8,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, anyhow};
-use http::{HeaderMap, Method};
+use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use semel_core::{id::Time, limits};
-use semel_node::{
-    Node, World,
-    config::{Exposure, Overrides, Purpose, Source},
-};
 use semel_runtime::clock::{Clock, Monotonic, SystemClock};
 use serde_json::{Value, json};
 
 use super::{
+    host::{Host, TemporaryNode},
     relay::{Record, Relay},
+    transport,
     wire::Wire,
-};
-use crate::cli::{
-    call::{self, Written},
-    dev::with_small_log,
 };
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -71,7 +64,8 @@ pub(super) struct Store {
     /// What the application connects to.
     pub wire: Wire,
     pub relay: Relay,
-    api: call::Node,
+    node: SocketAddr,
+    api: reqwest::Client,
     clock: Arc<TestClock>,
     /// The unsettled records of earlier scenarios.
     earlier: HashSet<Record>,
@@ -79,22 +73,22 @@ pub(super) struct Store {
 
 impl Store {
     /// Stop the node before removing `directory`, or its threads may create files there again.
-    pub(super) async fn start(directory: &Path) -> Result<(Self, Node)> {
-        let any_port = || Some("127.0.0.1:0".to_owned());
-        let source = Source::default().with(Overrides {
-            data_dir: Some(directory.display().to_string()),
-            listen: any_port(),
-            peer_listen: any_port(),
-            admin_listen: any_port(),
-            ..Overrides::default()
-        });
-        let config = with_small_log(source.check(Purpose::Dev, Exposure::default())?);
+    pub(super) async fn start(host: &dyn Host, directory: &Path) -> Result<(Self, TemporaryNode)> {
         let clock = Arc::new(TestClock::new());
-        let world = World { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..World::real(&config) };
-        let node = Node::start_in(config, world).await.context("could not start the temporary node")?;
-        let api = connection(node.listen(), CALL_TIMEOUT)?;
-        let relay = Relay::start(node.listen(), &api).await?;
-        Ok((Self { wire: Wire::new(relay.address).await?, relay, api, clock, earlier: HashSet::new() }, node))
+        let node = host.start_node(directory, Arc::clone(&clock) as Arc<dyn Clock>).await;
+        let node = node.context("could not start the temporary node")?;
+        let (api, relay) = (transport::unpooled(false)?, Relay::start(node.address).await?);
+        Ok((
+            Self {
+                wire: Wire::new(relay.address).await?,
+                relay,
+                node: node.address,
+                api,
+                clock,
+                earlier: HashSet::new(),
+            },
+            node,
+        ))
     }
 
     pub(super) fn endpoint(&self) -> String {
@@ -144,17 +138,11 @@ impl Store {
     }
 
     async fn list(&self, request: &Value) -> Result<Value> {
-        let (body, written) = (request.to_string().into(), Written::Http1 { title_case: false });
-        let response = self.api.exchange(Method::POST, "/v1/list", HeaderMap::new(), body, written).await;
-        let response = response.map_err(|failure| anyhow!("the temporary node failed: {}", failure.summary()))?;
+        let request = self.api.post(format!("http://{}/v1/list", self.node)).body(request.to_string());
+        let response = transport::fetch(request.timeout(CALL_TIMEOUT)).await.context("the temporary node failed")?;
         let text = String::from_utf8_lossy(response.body());
         // No record has a tenant whose name is invalid.
         anyhow::ensure!(matches!(response.status().as_u16(), 200 | 400), "the temporary node failed: {text}");
         Ok(serde_json::from_str(&text)?)
     }
-}
-
-/// Sends each request once, to this address only.
-pub(super) fn connection(address: SocketAddr, timeout: Duration) -> Result<call::Node> {
-    call::Node::plain(&format!("http://{address}"), None, None, timeout).map_err(|failure| anyhow!(failure.summary()))
 }

@@ -12,12 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 
-use super::{cannot_run, scenario::Scenario, settings::Settings, verdict::Verdict};
-use crate::cli::{
-    failure::Failure,
-    progress,
-    show::{self, printable},
-};
+use super::{host::Host, scenario::Scenario, settings::Settings, verdict::Verdict};
 
 /// The most events of a timeline that are shown: half from its start, and half from its end.
 const EVENTS_MAX: usize = 24;
@@ -53,16 +48,16 @@ impl Outcome {
         format!("{} --only {}", words.join(" "), quoted(&self.scenario.to_string()))
     }
 
-    fn explanation(&self) -> String {
+    fn explanation(&self, host: &dyn Host) -> String {
         let mut lines: Vec<_> = (self.timeline.iter())
-            .map(|(at, event)| format!("  {:7.3} s  {}\n", at.as_secs_f64(), printable(event)))
+            .map(|(at, event)| format!("  {:7.3} s  {}\n", at.as_secs_f64(), host.printable(event)))
             .collect();
         if lines.len() > EVENTS_MAX {
             let gap = format!("             ({} more events)\n", lines.len() - EVENTS_MAX);
             lines.splice(EVENTS_MAX / 2..lines.len() - EVENTS_MAX / 2, [gap]);
         }
         lines.extend(self.cause.map(|cause| format!("  Likely cause: {cause}\n")));
-        let command = self.command().lines().map(printable).collect::<Vec<_>>().join("\n");
+        let command = self.command().lines().map(|line| host.printable(line)).collect::<Vec<_>>().join("\n");
         format!("{}  Repeat it: {command}", lines.concat())
     }
 
@@ -82,6 +77,7 @@ impl Outcome {
 }
 
 pub(super) struct Report {
+    host: &'static dyn Host,
     seed: u64,
     as_json: bool,
     junit: Option<File>,
@@ -90,14 +86,21 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn new(seed: u64, as_json: bool, junit: Option<PathBuf>) -> Result<Self> {
+    pub(super) fn new(host: &'static dyn Host, seed: u64, as_json: bool, junit: Option<PathBuf>) -> Result<Self> {
         let create = |path: PathBuf| File::create(&path).with_context(|| format!("can't write {}", path.display()));
-        Ok(Self { seed, as_json, junit: junit.map(create).transpose()?, started: Instant::now(), outcomes: Vec::new() })
+        Ok(Self {
+            host,
+            seed,
+            as_json,
+            junit: junit.map(create).transpose()?,
+            started: Instant::now(),
+            outcomes: Vec::new(),
+        })
     }
 
     /// Prints text for people. With `--json` it is progress, and goes to standard error.
     fn say(&self, text: &str) {
-        progress::status("");
+        self.host.status("");
         // A closed pipe must not keep the test from cleaning up.
         let _ = if self.as_json { writeln!(io::stderr(), "{text}") } else { writeln!(io::stdout(), "{text}") };
     }
@@ -107,7 +110,7 @@ impl Report {
         let path = request.target.split('?').next().unwrap_or_default().replace(request.key(), "{{key}}");
         let instead = request.named_host.as_ref().map(|host| format!(", not to {host}")).unwrap_or_default();
         let (method, host) = (&request.method, settings.host);
-        self.say(&printable(&format!(
+        self.say(&self.host.printable(&format!(
             "Sending {method} {path} to the application on {host}{instead}. Its effects are real."
         )));
         self.say(&format!("Starting it, and learning what one request does (seed {}).\n", self.seed));
@@ -116,7 +119,7 @@ impl Report {
     pub(super) fn add(&mut self, outcome: Outcome, total: usize) {
         let (number, width) = (self.outcomes.len() + 1, total.to_string().len());
         let (word, name) = (outcome.verdict.word(), outcome.scenario.to_string());
-        self.say(&printable(&format!("{number:width$}/{total}  {word:8}  {name:24}  {}", outcome.detail)));
+        self.say(&self.host.printable(&format!("{number:width$}/{total}  {word:8}  {name:24}  {}", outcome.detail)));
         self.outcomes.push(outcome);
     }
 
@@ -125,10 +128,10 @@ impl Report {
     }
 
     /// Prints the rest, also of a run that has stopped with an error, and decides the exit status.
-    pub(super) fn finish(mut self, result: Result<()>) -> Result<(), Failure> {
-        progress::status("");
+    pub(super) fn finish(mut self, result: Result<()>) -> Result<bool> {
+        self.host.status("");
         let (failures, undecided) = (self.count(Verdict::is_failure), self.count(|own| own == Verdict::Undecided));
-        let error = result.err().map(|error| Failure::Failed(error).summary());
+        let error = result.err().map(|error| format!("{error:#}"));
         let totals = WORDS.map(|word| (word, self.count(|verdict| verdict.word() == word)));
         if self.as_json {
             let json = json!({
@@ -138,7 +141,7 @@ impl Report {
                 "totals": totals.into_iter().collect::<Value>(),
                 "scenarios": self.outcomes.iter().map(Outcome::json).collect::<Value>(),
             });
-            let _ = writeln!(io::stdout(), "{}", show::json(&json.to_string()));
+            let _ = writeln!(io::stdout(), "{}", self.host.printable_json(&json.to_string()));
         } else {
             self.explain_failures();
             if error.is_none() {
@@ -147,13 +150,13 @@ impl Report {
         }
         let xml = self.junit_xml(error.as_deref());
         if let Some(file) = &mut self.junit {
-            file.write_all(xml.as_bytes()).context("can't write the JUnit file").map_err(cannot_run)?;
+            file.write_all(xml.as_bytes()).context("can't write the JUnit file")?;
         }
         match error {
-            Some(error) => Err(Failure::Usage(error)),
-            None if failures > 0 => Err(Failure::Differ),
-            None if undecided > 0 => Err(cannot_run(anyhow!("{undecided} of the scenarios could not be decided"))),
-            None => Ok(()),
+            Some(error) => Err(anyhow!(error)),
+            None if failures > 0 => Ok(false),
+            None if undecided > 0 => Err(anyhow!("{undecided} of the scenarios could not be decided")),
+            None => Ok(true),
         }
     }
 
@@ -165,11 +168,11 @@ impl Report {
             let is_alike = |other: &&&Outcome| other.cause == outcome.cause;
             if !failed[..at].iter().any(|other| is_alike(&other)) {
                 let heading = format!("{} in {}: {}", outcome.verdict.word(), outcome.scenario, outcome.detail);
-                self.say(&format!("\n{}\n{}", printable(&heading), outcome.explanation()));
+                self.say(&format!("\n{}\n{}", self.host.printable(&heading), outcome.explanation(self.host)));
                 let others: Vec<_> =
                     failed[at + 1..].iter().filter(is_alike).map(|own| own.scenario.to_string()).collect();
                 if !others.is_empty() {
-                    self.say(&printable(&format!("  Likewise: {}", others.join(", "))));
+                    self.say(&self.host.printable(&format!("  Likewise: {}", others.join(", "))));
                 }
             }
         }
@@ -191,6 +194,7 @@ impl Report {
 
     fn junit_xml(&self, error: Option<&str>) -> String {
         let mut cases = String::new();
+        let escaped = |text: &str| escaped(self.host, text);
         let mut add = |name: &str, duration: Duration, tag: &str, message: &str, text: &str| {
             let (name, seconds) = (escaped(name), duration.as_secs_f64());
             let attribute =
@@ -207,8 +211,8 @@ impl Report {
             let (tag, text) = match outcome.verdict {
                 Verdict::Once | Verdict::Held => ("system-out", line.clone()),
                 Verdict::Untested => ("skipped", String::new()),
-                Verdict::Undecided => ("error", outcome.explanation()),
-                Verdict::Twice | Verdict::Lost | Verdict::Leaked => ("failure", outcome.explanation()),
+                Verdict::Undecided => ("error", outcome.explanation(self.host)),
+                Verdict::Twice | Verdict::Lost | Verdict::Leaked => ("failure", outcome.explanation(self.host)),
             };
             add(&outcome.scenario.to_string(), outcome.duration, tag, &line, &text);
         }
@@ -228,8 +232,13 @@ impl Report {
     }
 }
 
-fn escaped(text: &str) -> String {
-    let text = text.lines().map(printable).collect::<Vec<_>>().join("\n").replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}");
+fn escaped(host: &dyn Host, text: &str) -> String {
+    let text = text
+        .lines()
+        .map(|line| host.printable(line))
+        .collect::<Vec<_>>()
+        .join("\n")
+        .replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

@@ -16,7 +16,9 @@ use self::baseline::Baseline;
 use super::{
     client::{Client, Reply},
     counts::{Counter, Counts},
+    host::Host,
     instance::Instance,
+    process::Shell,
     relay::{Call, Side},
     report::{Outcome, Report},
     request::Request,
@@ -25,7 +27,6 @@ use super::{
     store::Store,
     verdict::{self, Ending, Evidence, Finding, Verdict},
 };
-use crate::cli::progress;
 
 /// The most store calls of one request at which the application is killed, unless one is asked for by name.
 const POINTS_MAX: usize = 100;
@@ -45,6 +46,8 @@ const OTHER_STORE: &str = "the application talks to another Semel than the test'
     $SEMEL_ENDPOINT. That store has got the test's requests";
 
 pub(super) struct Runner<'a> {
+    host: &'static dyn Host,
+    shell: Shell,
     settings: &'a Settings,
     scratch: &'a Path,
     template: Request,
@@ -73,10 +76,18 @@ pub(super) struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    pub(super) async fn new(settings: &'a Settings, scratch: &'a Path, store: Store) -> Result<Self> {
-        let first = Instance::new(settings, &store.endpoint(), scratch).await?;
+    pub(super) async fn new(
+        host: &'static dyn Host,
+        settings: &'a Settings,
+        scratch: &'a Path,
+        store: Store,
+    ) -> Result<Self> {
+        let shell = Shell::new(host, &settings.directory, settings.timeout()).with("SEMEL_ENDPOINT", store.endpoint());
+        let first = Instance::new(settings, &shell, scratch).await?;
         let counter = Counter { settings, shell: first.entrance().shell };
         Ok(Self {
+            host,
+            shell,
             settings,
             scratch,
             template: settings.request.clone(),
@@ -163,7 +174,7 @@ impl<'a> Runner<'a> {
         if self.settings.skip.contains(&scenario) {
             return Ok(Outcome::untested(scenario, "left out with --skip".to_owned()));
         }
-        progress::status(&format!("running {scenario}"));
+        self.host.status(&format!("running {scenario}"));
         let started = Instant::now();
         let mut finding = self.attempt(&scenario).await?;
         let may_be_late = self.is_overdue || self.store.relay.has_finished_earlier();

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use http::header::{AUTHORIZATION, COOKIE};
 
 use super::Runner;
-use crate::cli::crash_test::{
+use crate::{
     client::{Reply, evaluate},
     counts::Counts,
     request::{Header, Request},

@@ -12,9 +12,8 @@ use super::{
     instance::Entrance,
     request::{Header, Request},
     settings::Settings,
-    store::connection,
+    transport,
 };
-use crate::cli::call::Written;
 
 /// How much of a response's body is shown.
 const EXCERPT_CHARS: usize = 200;
@@ -159,10 +158,10 @@ impl<'a> Client<'a> {
         if request.body.is_empty() && request.method != http::Method::GET {
             headers.insert(http::header::CONTENT_LENGTH, HeaderValue::from(0));
         }
-        let node = connection(entrance.address, self.settings.timeout())?;
-        let (body, written) = (request.body.clone().into(), Written::Http1 { title_case: true });
+        let url = format!("http://{}{}", entrance.address, request.target);
+        let sending = transport::unpooled(false)?.request(request.method.clone(), url).timeout(self.settings.timeout());
         self.note(format!("{label} is sent"));
-        let reply = Reply(node.exchange(request.method.clone(), &request.target, headers, body, written).await.ok());
+        let reply = Reply(transport::fetch(sending.headers(headers).body(request.body.clone())).await.ok());
         self.note(format!("{label} gets {}", reply.summary()));
         Ok(reply)
     }

@@ -17,8 +17,7 @@ use semel_core::limits;
 use serde_json::Value;
 use tokio::{net::TcpListener, sync::oneshot, task::JoinSet, time::Instant};
 
-use super::wire::Paused;
-use crate::cli::call::{self, Written};
+use super::{transport, wire::Paused};
 
 /// The most calls that are noted in one scenario.
 const CALLS_MAX: usize = 10_000;
@@ -132,8 +131,9 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) async fn start(node: SocketAddr, api: &call::Node) -> Result<Self> {
-        let (http1, http2) = (api.client(Written::Http1 { title_case: false })?, api.client(Written::Http2)?);
+    pub(super) async fn start(node: SocketAddr) -> Result<Self> {
+        let http1 = transport::builder(false)?.http1_only().build()?;
+        let http2 = transport::builder(false)?.http2_prior_knowledge().build()?;
         let shared = Arc::new(Shared { log: Mutex::default(), node, http1, http2 });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let (address, mut task) = (listener.local_addr()?, JoinSet::new());

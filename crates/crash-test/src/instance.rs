@@ -3,19 +3,18 @@
 use std::{ffi::OsString, fs, net::SocketAddr, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use http::{HeaderMap, Method};
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
 
 use super::{
-    process::{Process, Shell, script},
+    host::Process,
+    process::{Shell, script},
     settings::Settings,
-    store::connection,
+    transport,
     wire::{Wire, free_address},
 };
-use crate::cli::call::Written;
 
 const POLL: Duration = Duration::from_millis(20);
 /// Asked for until the application answers. A 404 will do.
@@ -31,7 +30,7 @@ struct Server {
     address: SocketAddr,
     shell: Shell,
     arguments: Vec<OsString>,
-    process: Option<Process>,
+    process: Option<Box<dyn Process>>,
 }
 
 impl Server {
@@ -66,15 +65,15 @@ impl Server {
 
     /// Some servers accept connections long before a worker can answer them.
     async fn answers(&self, within: Duration) -> Result<bool> {
-        let (node, written) = (connection(self.address, within)?, Written::Http1 { title_case: false });
-        let response = node.exchange(Method::GET, READY_PATH, HeaderMap::new(), Default::default(), written).await;
+        let request = transport::unpooled(false)?.get(format!("http://{}{READY_PATH}", self.address));
+        let response = transport::fetch(request.timeout(within)).await;
         Ok(response.is_ok_and(|response| !matches!(response.status().as_u16(), 502..=504)))
     }
 
     async fn wait_until_ready(&mut self, must_answer: bool, within: Duration) -> Result<()> {
         let deadline = Instant::now() + within;
         let problem = loop {
-            if let Some(status) = self.process.as_mut().and_then(Process::ended) {
+            if let Some(status) = self.process.as_mut().and_then(|process| process.ended()) {
                 break format!("ended ({status}) instead of listening on $PORT");
             }
             if self.is_listening().await && (!must_answer || self.answers(within).await?) {
@@ -113,10 +112,9 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    pub(super) async fn new(settings: &Settings, endpoint: &str, scratch: &Path) -> Result<Self> {
-        let shell = Shell::new(&settings.directory, settings.timeout()).with("SEMEL_ENDPOINT", endpoint);
+    pub(super) async fn new(settings: &Settings, shell: &Shell, scratch: &Path) -> Result<Self> {
         let address = SocketAddr::new(settings.host, free_address()?.port());
-        let application = Server::new("the application", address, &shell, script(&settings.start));
+        let application = Server::new("the application", address, shell, script(&settings.start));
         let wire = Wire::new(address).await?;
         let (mut gateway, mut proxy, mut upstream) = (None, None, wire.address);
         if let Some(command) = &settings.gateway {
@@ -132,7 +130,7 @@ impl Instance {
             let flags =
                 ["proxy", "--listen", &listen.to_string(), "--upstream", &format!("http://{upstream}"), "--config"];
             arguments.extend(flags.map(OsString::from).into_iter().chain([file.into()]));
-            proxy = Some(Server::new("the proxy", listen, &shell, arguments));
+            proxy = Some(Server::new("the proxy", listen, shell, arguments));
         }
         Ok(Self { wire, application, gateway, proxy, timeout: settings.timeout() })
     }
@@ -177,7 +175,7 @@ impl Instance {
     pub(super) fn kill(&mut self) {
         let servers = [self.proxy.as_mut(), Some(&mut self.application)];
         let mut processes: Vec<_> = servers.into_iter().flatten().filter_map(|server| server.process.take()).collect();
-        processes.iter_mut().for_each(Process::kill_group);
+        processes.iter_mut().for_each(|process| process.kill_group());
     }
 
     /// Sends SIGTERM to the application, and kills what is left after the grace period.
