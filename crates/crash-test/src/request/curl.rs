@@ -6,8 +6,8 @@ use url::form_urlencoded::byte_serialize;
 use super::{Header, ReadFile, Request, basic_authorization, read_body, with_built_ins, words};
 
 /// Options without a value that don't change the request.
-const IGNORED: &str = "-s -S -i -v -k -L -f -g -N -# -0 -4 -6 --silent --show-error --include --verbose --insecure \
-    --location --location-trusted --fail --fail-with-body --globoff --no-buffer --compressed --path-as-is --basic \
+const IGNORED: &str = "-s -S -i -v -k -L -f -N -# -0 -4 -6 --silent --show-error --include --verbose --insecure \
+    --location --location-trusted --fail --fail-with-body --no-buffer --compressed --path-as-is --basic \
     --http1.0 --http1.1 --http2 --http3 --no-progress-meter --retry-connrefused --retry-all-errors";
 /// The same with a value.
 const IGNORED_WITH_VALUE: &str = "-o -w -m -c -D --output --write-out --max-time --cookie-jar --dump-header --retry \
@@ -37,6 +37,7 @@ struct Command {
     data: Vec<Vec<u8>>,
     parts: Vec<Vec<u8>>,
     has_data_in_query: bool,
+    is_globbing_off: bool,
 }
 
 pub(super) fn parse(text: &str, read: ReadFile) -> Result<Request> {
@@ -71,6 +72,7 @@ impl Command {
             "-X" | "--request" => self.method = Some(value()?),
             "--url" => self.urls.push(value()?),
             "-G" | "--get" => self.has_data_in_query = true,
+            "-g" | "--globoff" => self.is_globbing_off = true,
             "-H" | "--header" => {
                 let line = value()?;
                 // `NAME;` is a header without a value, and `NAME:` is none.
@@ -123,6 +125,10 @@ impl Command {
         ensure!(self.urls.len() == 1, "the curl command has several URLs; check its quotes");
         ensure!(self.data.is_empty() || self.parts.is_empty(), "the curl command has both --data and --form");
         let (mut url, mut body) = (self.urls.remove(0), self.data.join(&b'&'));
+        if !self.is_globbing_off {
+            // Browsers escape what curl would otherwise expand into several URLs.
+            url = ["[", "]", "{", "}"].iter().fold(url, |url, sign| url.replace(&format!("\\{sign}"), sign));
+        }
         let has_body = !self.has_data_in_query && self.data.len() + self.parts.len() > 0;
         if !self.parts.is_empty() {
             self.headers.retain(|header| header.name != "content-type");

@@ -89,6 +89,17 @@ fn forms_are_encoded_as_curl_and_editors_do() {
 }
 
 #[test]
+fn brackets_that_a_browser_has_escaped_are_sent_as_curl_sends_them() {
+    for (command, target) in [
+        (r"curl 'localhost/a?f\[id\]=\{1\}'", "/a?f[id]={1}"),
+        (r#"curl ^"localhost/a?f^\[id^\]=1^""#, "/a?f[id]=1"),
+        (r"curl -g 'localhost/a?f\[id]=1'", r"/a?f\[id]=1"),
+    ] {
+        assert_eq!(parse(command).unwrap().target, target);
+    }
+}
+
+#[test]
 fn what_cannot_be_read_says_why() {
     for (text, advice) in [
         ("", "no request"),
