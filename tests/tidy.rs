@@ -198,6 +198,16 @@ fn proxy_layers_import_downward_and_the_protocol_is_pure() {
     }
 }
 
+#[test]
+fn the_verdicts_of_the_crash_test_are_pure() {
+    let files = sources(&["crates/crash-test/src"], &["rs"]);
+    for (path, text) in files.iter().filter(|(path, _)| path.contains("/verdict")) {
+        for word in ["async ", "::now(", ".elapsed(", "std::fs", "std::env", "Mutex", "entropy"] {
+            assert!(!code(path, text).contains(word), "{path} names {word}");
+        }
+    }
+}
+
 fn assert_layers(name: &str, layers: &[&str]) {
     for (at, layer) in layers.iter().enumerate() {
         let files = sources(&[&format!("crates/{name}/src/{layer}")], &["rs"]);

@@ -386,7 +386,11 @@ class Server(ThreadingMixIn, WSGIServer):
     request_queue_size = 64
 
 
-if __name__ == "__main__":
+def serve(application):
     with Server(("127.0.0.1", int(os.environ["PORT"])), WSGIRequestHandler) as server:
-        server.set_app(globals()[sys.argv[1]]())
+        server.set_app(application)
         server.serve_forever()
+
+
+if __name__ == "__main__":
+    serve(globals()[sys.argv[1]]())

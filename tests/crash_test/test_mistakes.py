@@ -100,6 +100,12 @@ def test_timed_kills_break_a_redis_lock(shop):
 
 
 @pytest.mark.slow
+def test_a_kill_at_an_exchange_breaks_a_redis_lock(shop):
+    options = ["--without-semel", f"--dependency=REDIS={start_redis(shop.box)}", "--only=kill-before-redis.3"]
+    check(shop.report("redis_lock", "mails", *options), "kill-before-redis.3", "twice", "lets its lock expire")
+
+
+@pytest.mark.slow
 def test_keys_in_memory_protect_one_process_only(shop):
     report = shop.report("keys_in_memory", "mails", "--without-semel")
     check(report, "concurrent", "twice", "all instances share")

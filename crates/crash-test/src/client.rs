@@ -1,103 +1,46 @@
 //! Sends the request as the application's caller would, and keeps the timeline of a scenario.
 
-use std::{collections::HashMap, net::SocketAddr};
+use std::{collections::HashMap, net::SocketAddr, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
+    hooks::{self, Prepared},
     instance::Entrance,
+    reply::Reply,
     request::{Header, Request},
     settings::Settings,
     transport,
 };
 
-/// How much of a response's body is shown.
-const EXCERPT_CHARS: usize = 200;
-
-/// A response, or `None` if the connection broke or timed out.
-#[derive(Clone)]
-pub(super) struct Reply(Option<Response<Bytes>>);
-
-impl Reply {
-    /// 0 without a response.
-    pub(super) fn status(&self) -> u16 {
-        self.0.as_ref().map_or(0, |response| response.status().as_u16())
-    }
-
-    pub(super) fn header(&self, name: &str) -> Option<&str> {
-        self.0.as_ref()?.headers().get(name)?.to_str().ok()
-    }
-
-    fn body(&self) -> &[u8] {
-        self.0.as_ref().map_or(&[], |response| response.body())
-    }
-
-    /// A form's answer is a redirect.
-    pub(super) fn is_success(&self) -> bool {
-        matches!(self.status(), 200..=303) && !self.asks_for_login()
-    }
-
-    pub(super) fn asks_for_login(&self) -> bool {
-        let location = self.header("location").unwrap_or_default().to_ascii_lowercase().replace(['_', '-'], "");
-        let is_login_page = location.contains("login") || location.contains("signin");
-        self.status() == 401 || (matches!(self.status(), 301..=303) && is_login_page)
-    }
-
-    pub(super) fn is_replay(&self) -> bool {
-        self.header("idempotent-replayed") == Some("true")
-    }
-
-    /// Whether a correct client would send the request again.
-    pub(super) fn is_retryable(&self) -> bool {
-        match self.header("x-should-retry").or(self.header("stripe-should-retry")) {
-            _ if self.is_success() || self.is_replay() => false,
-            Some(advice) => advice == "true",
-            None => matches!(self.status(), 0 | 307 | 308 | 408 | 409 | 423 | 425 | 429 | 500..),
-        }
-    }
-
-    pub(super) fn is_same_as(&self, other: &Self) -> bool {
-        (self.body(), self.header("location")) == (other.body(), other.header("location"))
-    }
-
-    /// Such as `409 in_progress`.
-    pub(super) fn summary(&self) -> String {
-        match (self.status(), self.header("semel-error")) {
-            (0, _) => "no response".to_owned(),
-            (status, Some(code)) => format!("{status} {code}"),
-            (status, None) if self.is_replay() => format!("{status}, replayed"),
-            (status, None) => status.to_string(),
-        }
-    }
-
-    /// The summary and the start of the body.
-    pub(super) fn excerpt(&self) -> String {
-        let body = String::from_utf8_lossy(&self.body()[..self.body().len().min(EXCERPT_CHARS * 4)]).into_owned();
-        let body: String = body.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(EXCERPT_CHARS).collect();
-        format!(
-            "{} {}{body}",
-            self.summary(),
-            self.header("location").map(|to| format!("to {to} ")).unwrap_or_default()
-        )
-        .trim_end()
-        .to_owned()
-    }
-}
-
 pub(super) struct Client<'a> {
+    /// Whether a 202 means that a durable function is pending.
+    pub is_accepted_pending: bool,
     settings: &'a Settings,
     /// The credentials from the last login at each entrance. An instance may keep its sessions in memory.
     sessions: Mutex<HashMap<SocketAddr, Vec<Header>>>,
+    /// What `--prepare` has printed for the current request.
+    prepared: Mutex<Prepared>,
+    /// Concurrent copies sign in one at a time, because the command may keep its cookies in a file.
+    signing_in: tokio::sync::Mutex<()>,
+    scratch: &'a Path,
     events: Mutex<Vec<(Instant, String)>>,
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn new(settings: &'a Settings) -> Self {
-        Self { settings, sessions: Mutex::default(), events: Mutex::default() }
+    pub(super) fn new(settings: &'a Settings, scratch: &'a Path) -> Self {
+        Self {
+            is_accepted_pending: false,
+            settings,
+            scratch,
+            prepared: Mutex::default(),
+            signing_in: Default::default(),
+            sessions: Mutex::default(),
+            events: Mutex::default(),
+        }
     }
 
     /// Adds an event to the timeline.
@@ -109,8 +52,42 @@ impl<'a> Client<'a> {
         std::mem::take(&mut self.events.lock())
     }
 
-    /// The request with the credentials that its user has now.
+    /// The request as it was prepared, with the credentials that its user has now.
     pub(super) fn signed_in(&self, request: &Request, entrance: &Entrance) -> Request {
+        self.prepared.lock().apply(&self.with_login(request, entrance))
+    }
+
+    pub(super) fn set_prepared(&self, prepared: Prepared) {
+        *self.prepared.lock() = prepared;
+    }
+
+    pub(super) fn prepared(&self) -> Prepared {
+        self.prepared.lock().clone()
+    }
+
+    /// Whether `--login` or `--prepare` gives credentials.
+    pub(super) fn can_sign_in(&self) -> bool {
+        !self.settings.login.is_empty() || self.prepared.lock().signs_in()
+    }
+
+    /// Gets new credentials for a retry of `request`.
+    pub(super) async fn sign_in_again(&self, request: &Request, entrance: &Entrance) -> Result<()> {
+        let _turn = self.signing_in.lock().await;
+        if !self.settings.login.is_empty() {
+            self.log_in(entrance).await?;
+        }
+        if let Some(command) = self.settings.prepare.as_ref().filter(|_| self.prepared.lock().signs_in()) {
+            let later =
+                hooks::prepare(command, &self.signed_in(request, entrance), true, &entrance.shell, self.scratch)
+                    .await?;
+            self.prepared.lock().update(later);
+            self.note("the user signs in with --prepare");
+        }
+        Ok(())
+    }
+
+    /// The request with the credentials from `--login`.
+    pub(super) fn with_login(&self, request: &Request, entrance: &Entrance) -> Request {
         let sessions = self.sessions.lock();
         request.with_headers(sessions.get(&entrance.address).or(sessions.values().next()).map_or(&[], Vec::as_slice))
     }
@@ -142,10 +119,12 @@ impl<'a> Client<'a> {
     /// Sends the request as its own user, who logs in if the application asks for that.
     pub(super) async fn send(&self, label: &str, request: &Request, entrance: &Entrance) -> Result<Reply> {
         let reply = self.send_as_it_is(label, &self.signed_in(request, entrance), entrance).await?;
-        if !reply.asks_for_login() || self.settings.login.is_empty() {
+        // A CSRF check answers 403 once its session is gone.
+        let is_forbidden = reply.status() == 403 && !reply.is_replay() && self.prepared.lock().signs_in();
+        if !(reply.asks_for_login() || is_forbidden) || !self.can_sign_in() {
             return Ok(reply);
         }
-        self.log_in(entrance).await?;
+        self.sign_in_again(request, entrance).await?;
         self.send_as_it_is(label, &self.signed_in(request, entrance), entrance).await
     }
 
@@ -161,7 +140,10 @@ impl<'a> Client<'a> {
         let url = format!("http://{}{}", entrance.address, request.target);
         let sending = transport::unpooled(false)?.request(request.method.clone(), url).timeout(self.settings.timeout());
         self.note(format!("{label} is sent"));
-        let reply = Reply(transport::fetch(sending.headers(headers).body(request.body.clone())).await.ok());
+        let mut reply = Reply(transport::fetch(sending.headers(headers).body(request.body.clone())).await.ok());
+        if self.is_accepted_pending && reply.status() == 202 {
+            reply.mark_unfinished();
+        }
         self.note(format!("{label} gets {}", reply.summary()));
         Ok(reply)
     }

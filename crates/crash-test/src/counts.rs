@@ -5,7 +5,10 @@ use std::{ops::Sub, time::Duration};
 use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep};
 
-use super::{process::Shell, settings::Settings};
+use super::{
+    process::Shell,
+    settings::{HOOK_KEYS, Settings},
+};
 
 /// The pause between two readings of counts that are waited for.
 const POLL: Duration = Duration::from_millis(100);
@@ -57,7 +60,13 @@ impl Counter<'_> {
         let readings = self.settings.effects.iter().map(async |Effect { name, command }| {
             let output = self.shell.output(command).await;
             let is_grep = output.is_err() && command.contains("grep -c");
-            let hint = if is_grep { " (grep fails when it counts 0, so add `|| true`)" } else { "" };
+            let hint = if is_grep {
+                " (grep fails when it counts 0, so add `|| true`)"
+            } else if HOOK_KEYS.contains(&&**name) {
+                " (if that is the option, move it above [effect])"
+            } else {
+                ""
+            };
             let counted = output.and_then(|output| parse(&output));
             counted.with_context(|| format!("can't count {name} with `{command}`{hint}"))
         });

@@ -9,11 +9,13 @@ use tokio::{
 };
 
 use super::{
+    dependency::Dependencies,
     host::Process,
+    listener::free_address,
     process::{Shell, script},
     settings::Settings,
     transport,
-    wire::{Wire, free_address},
+    wire::Wire,
 };
 
 const POLL: Duration = Duration::from_millis(20);
@@ -106,17 +108,25 @@ pub(super) struct Instance {
     /// Just in front of the application.
     pub wire: Wire,
     application: Server,
+    /// For the user's other commands, which reach the dependencies directly.
+    shell: Shell,
     gateway: Option<Server>,
     proxy: Option<Server>,
     timeout: Duration,
 }
 
 impl Instance {
-    pub(super) async fn new(settings: &Settings, shell: &Shell, scratch: &Path) -> Result<Self> {
+    pub(super) async fn new(
+        settings: &Settings,
+        shell: &Shell,
+        dependencies: &Dependencies,
+        scratch: &Path,
+    ) -> Result<Self> {
         let address = SocketAddr::new(settings.host, free_address()?.port());
-        let application = Server::new("the application", address, shell, script(&settings.start));
+        let relayed = shell.with_all(dependencies.variables());
+        let application = Server::new("the application", address, &relayed, script(&settings.start));
         let wire = Wire::new(address).await?;
-        let (mut gateway, mut proxy, mut upstream) = (None, None, wire.address);
+        let (mut gateway, mut proxy, mut upstream) = (None, None, wire.listener.address);
         if let Some(command) = &settings.gateway {
             let server =
                 Server::new("the gateway", free_address()?, &shell.with("UPSTREAM", upstream), script(command));
@@ -132,17 +142,27 @@ impl Instance {
             arguments.extend(flags.map(OsString::from).into_iter().chain([file.into()]));
             proxy = Some(Server::new("the proxy", listen, shell, arguments));
         }
-        Ok(Self { wire, application, gateway, proxy, timeout: settings.timeout() })
+        Ok(Self {
+            wire,
+            application,
+            shell: shell.with("PORT", address.port()),
+            gateway,
+            proxy,
+            timeout: settings.timeout(),
+        })
     }
 
     pub(super) fn entrance(&self) -> Entrance {
         let front = self.proxy.as_ref().or(self.gateway.as_ref());
-        Entrance { address: front.map_or(self.wire.address, |server| server.address), ..self.direct_entrance() }
+        Entrance {
+            address: front.map_or(self.wire.listener.address, |server| server.address),
+            ..self.direct_entrance()
+        }
     }
 
     /// Past the proxy and the gateway.
     pub(super) fn direct_entrance(&self) -> Entrance {
-        Entrance { address: self.wire.address, shell: self.application.shell.clone() }
+        Entrance { address: self.wire.listener.address, shell: self.shell.clone() }
     }
 
     /// Starts whatever is not running, and returns whether anything was.

@@ -1,23 +1,36 @@
-//! `semel crash-test`: fails one request of the user's application at every point, and counts its effects.
+//! `semel crash-test`: fails one request of the user's application in many ways, and judges its effects.
 //!
 //! ```text
 //! client → [semel proxy] → [gateway] → wire → application → wire → relay → node
+//!                                                  ↳ dependency → provider, mail server, database
 //! ```
 //!
-//! The `relay` can stop any call to the store, and a `wire` any connection. The `runner` uses them to play each
-//! `scenario`, and `verdict` turns the counts into a line of the `report`.
+//! The `relay` can stop any call to the store, a `dependency` any exchange, and a `wire` any connection. The `runner`
+//! learns the request's `profile` and plays each `scenario`. The pure functions of `verdict` turn what it has seen into
+//! a line of the `report`.
+//!
+//! This crate is a part of the `semel` binary, and has no stable API.
 
+mod call;
 mod client;
 mod counts;
+mod coverage;
+mod dependency;
+mod exchange;
+mod hooks;
 mod host;
 mod instance;
+mod listener;
 mod process;
+mod profile;
 mod relay;
+mod reply;
 mod report;
 mod request;
 mod runner;
 mod scenario;
 mod settings;
+mod steps;
 mod store;
 mod transport;
 mod verdict;
@@ -46,7 +59,7 @@ use self::{
   semel crash-test --config crash-test.toml --junit report.xml
 
 It starts a temporary node and your application, and sends the request many times. Each one really runs, so use a test \
-database and test accounts. Exit status: 0 if no scenario failed, 1 if one is twice, lost or leaked, 2 if the test \
+database and test accounts. Exit status: 0 if no scenario failed, 1 if one did, 2 if the test \
 could not run or could not decide a scenario.")]
 pub struct Arguments {
     #[command(flatten)]

@@ -5,7 +5,7 @@ use std::{
     io,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::host::{Host, Process};
 
 /// How much of a command's output is kept.
-const OUTPUT_BYTES_MAX: usize = 4096;
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// These are for the user's real cluster.
 const CLUSTER_VARIABLES: [&str; 4] = ["SEMEL_TOKEN", "SEMEL_CA", "SEMEL_CERT", "SEMEL_KEY"];
 
@@ -25,7 +25,7 @@ const CLUSTER_VARIABLES: [&str; 4] = ["SEMEL_TOKEN", "SEMEL_CA", "SEMEL_CERT", "
 pub(super) struct Shell {
     host: &'static dyn Host,
     directory: PathBuf,
-    variables: Vec<(&'static str, String)>,
+    variables: Vec<(String, String)>,
     timeout: Duration,
 }
 
@@ -34,9 +34,13 @@ impl Shell {
         Self { host, directory: directory.to_owned(), variables: Vec::new(), timeout }
     }
 
-    pub(super) fn with(&self, name: &'static str, value: impl ToString) -> Self {
+    pub(super) fn with(&self, name: &str, value: impl ToString) -> Self {
+        self.with_all([(name.to_owned(), value.to_string())])
+    }
+
+    pub(super) fn with_all(&self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut shell = self.clone();
-        shell.variables.push((name, value.to_string()));
+        shell.variables.extend(variables);
         shell
     }
 
@@ -49,6 +53,13 @@ impl Shell {
 
     /// Runs a command to its end, and returns what it printed. A failure is an error with its output.
     pub(super) async fn output(&self, script: &str) -> Result<String> {
+        let ended = self.run(script).await?;
+        ensure!(ended.status.success(), "it failed ({}) and printed:\n{}", ended.status, ended.printed());
+        ensure!(ended.stdout.len() < OUTPUT_BYTES_MAX, "it must print less than {} KiB", OUTPUT_BYTES_MAX >> 10);
+        Ok(ended.stdout)
+    }
+
+    pub(super) async fn run(&self, script: &str) -> Result<Ended> {
         let mut command = Command::new("/bin/sh");
         self.prepare(command.args(["-c", script]).process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped()));
         let mut child = tokio::process::Command::from(command).spawn().context("could not start /bin/sh")?;
@@ -59,13 +70,25 @@ impl Shell {
             bail!("it did not end within {} s; raise --wait if it needs longer", self.timeout.as_secs());
         };
         let (stdout, stderr, status) = ended?;
-        ensure!(status.success(), "it failed ({status}) and printed:\n{}", (stdout + &stderr).trim_end());
-        Ok(stdout)
+        Ok(Ended { status, stdout, stderr })
     }
 
     /// Starts a server.
     pub(super) async fn spawn(&self, arguments: Vec<OsString>) -> Result<Box<dyn Process>> {
         self.host.spawn(arguments, &|command| self.prepare(command)).await
+    }
+}
+
+/// A command that has run to its end.
+pub(super) struct Ended {
+    pub status: ExitStatus,
+    stdout: String,
+    stderr: String,
+}
+
+impl Ended {
+    pub(super) fn printed(&self) -> String {
+        [&*self.stdout, &self.stderr].concat().trim_end().to_owned()
     }
 }
 

@@ -14,87 +14,23 @@ use axum::{body::Body, extract::State, serve::ListenerExt};
 use http::{Request, Response, StatusCode, header, request::Parts};
 use parking_lot::Mutex;
 use semel_core::limits;
-use serde_json::Value;
-use tokio::{net::TcpListener, sync::oneshot, task::JoinSet, time::Instant};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+    time::Instant,
+};
 
-use super::{transport, wire::Paused};
+use super::{
+    call::{Answer, Call, Details, Point, Record, Side},
+    transport,
+    wire::Paused,
+};
 
 /// The most calls that are noted in one scenario.
 const CALLS_MAX: usize = 10_000;
 /// The largest message that is buffered.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Record {
-    pub tenant: String,
-    pub principal: String,
-    pub operation: String,
-    pub key: String,
-}
-
-impl Record {
-    fn new(tenant: &str, principal: &str, operation: &str, key: &str) -> Self {
-        let tenant = if tenant.is_empty() { "default" } else { tenant };
-        Self { tenant: tenant.into(), principal: principal.into(), operation: operation.into(), key: key.into() }
-    }
-
-    pub(super) fn from_json(id: &Value) -> Option<Self> {
-        let text = |name| id[name].as_str().unwrap_or_default();
-        id.is_object().then(|| Self::new(text("tenant"), text("principal"), text("operation"), text("key")))
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Answer {
-    /// A claim's answer, an error's code, or `ok`.
-    pub word: String,
-    pub on_failure: Option<String>,
-    pub has_steps: bool,
-    lease_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Call {
-    pub at: Instant,
-    /// As in the HTTP API, such as `claim`.
-    pub name: String,
-    /// A batch has none.
-    pub record: Option<Record>,
-    /// `None` if it never reached the node.
-    pub answer: Option<Answer>,
-}
-
-impl Call {
-    pub(super) fn operation(&self) -> &str {
-        self.record.as_ref().map_or("", |record| &record.operation)
-    }
-
-    pub(super) fn got(&self, word: &str) -> bool {
-        self.answer.as_ref().is_some_and(|answer| answer.word == word)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Side {
-    /// The node has not got the call.
-    Before,
-    /// The node has applied the call, and the caller has not got the answer.
-    After,
-}
-
-/// One call of a request: the `nth` with this name, and with this operation if one is given.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Point {
-    pub name: String,
-    pub operation: Option<String>,
-    pub nth: usize,
-}
-
-impl Point {
-    pub(super) fn is_like(&self, call: &Call) -> bool {
-        self.name == call.name && self.operation.as_ref().is_none_or(|operation| operation == call.operation())
-    }
-}
 
 #[derive(Default)]
 struct Log {
@@ -102,6 +38,7 @@ struct Log {
     /// Counts the resets, so that a late answer is not noted for another scenario's call.
     scenario: u64,
     trap: Option<(Side, Point, oneshot::Sender<Paused>)>,
+    observer: Option<mpsc::Sender<(Instant, Paused)>>,
     /// The records of earlier scenarios. A worker may go on calling about them.
     earlier: HashSet<Record>,
     has_finished_earlier: bool,
@@ -155,7 +92,7 @@ impl Relay {
         self.shared.log.lock().calls.clone()
     }
 
-    /// Whether a record of an earlier scenario was settled in this one.
+    /// Whether a record of an earlier scenario was settled or worked on in this one.
     pub(super) fn has_finished_earlier(&self) -> bool {
         self.shared.log.lock().has_finished_earlier
     }
@@ -166,6 +103,13 @@ impl Relay {
 
     pub(super) fn longest_lease_ms(&self) -> u64 {
         self.shared.log.lock().longest_lease_ms.max(limits::LEASE_MS_DEFAULT.into())
+    }
+
+    /// Pauses every call before the node gets it, until the receiver is dropped.
+    pub(super) fn on_each_call(&self) -> mpsc::Receiver<(Instant, Paused)> {
+        let (sender, receiver) = mpsc::channel(1);
+        self.shared.log.lock().observer = Some(sender);
+        receiver
     }
 
     /// Pauses this call when it comes.
@@ -190,8 +134,14 @@ async fn relay(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Res
 
 impl Shared {
     /// Notes a call, and waits if it is to be paused. An error means that it must not be forwarded.
-    async fn before(&self, name: &str, record: Option<Record>) -> Result<Pending> {
-        let (pending, trap) = self.log.lock().note(name, record);
+    async fn before(&self, name: &str, record: Option<Record>, details: Details) -> Result<Pending> {
+        let ((pending, trap), observer) = {
+            let mut log = self.log.lock();
+            (log.note(name, record, details), log.observer.clone().zip(log.calls.last().map(|call| call.at)))
+        };
+        if let Some((observer, at)) = observer.filter(|_| pending.place.is_some()) {
+            Paused::observe(observer, at).await;
+        }
         ensure!(Paused::at(trap).await, "the call was dropped");
         Ok(pending)
     }
@@ -221,22 +171,31 @@ impl Shared {
     }
 }
 
-/// Whether a call is about one record or a batch. Listings and renewals are not.
+/// Whether a call is about one record or a batch. Listings, renewals and workers' polls are not.
 fn is_noted(name: &str, record: Option<&Record>) -> bool {
     name == "batch" || (record.is_some() && !matches!(name, "renew" | "history"))
 }
 
 impl Log {
     /// Also returns the trap to spring before the call.
-    fn note(&mut self, name: &str, record: Option<Record>) -> (Pending, Option<oneshot::Sender<Paused>>) {
+    fn note(
+        &mut self,
+        name: &str,
+        record: Option<Record>,
+        details: Details,
+    ) -> (Pending, Option<oneshot::Sender<Paused>>) {
+        if details.step_of.as_ref().is_some_and(|request| self.earlier.contains(request)) {
+            self.earlier.extend(record.clone());
+        }
         let is_earlier = record.as_ref().is_some_and(|record| self.earlier.contains(record));
-        self.has_finished_earlier |= is_earlier && matches!(name, "complete" | "resolve");
+        self.has_finished_earlier |=
+            is_earlier && (matches!(name, "complete" | "resolve") || details.step_of.is_some());
         if is_earlier || !is_noted(name, record.as_ref()) || self.calls.len() >= CALLS_MAX {
             return Default::default();
         }
         self.tenants.extend(record.as_ref().map(|record| record.tenant.clone()));
         let place = Some((self.scenario, self.calls.len()));
-        self.calls.push(Call { at: Instant::now(), name: name.to_owned(), record, answer: None });
+        self.calls.push(Call { at: Instant::now(), name: name.to_owned(), record, details, answer: None });
         let count = |point: &Point| self.calls.iter().filter(|call| point.is_like(call)).count();
         match self.trap.take_if(|(_, point, _)| count(point) == point.nth) {
             Some((Side::Before, _, trap)) => (Pending { place, trap: None }, Some(trap)),

@@ -1,6 +1,7 @@
 //! The results: a line for each scenario as it ends, then the failures and a summary; or JSON; and JUnit XML.
 
 use std::{
+    collections::BTreeMap,
     env,
     fmt::Write as _,
     fs::File,
@@ -12,17 +13,18 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 
-use super::{host::Host, scenario::Scenario, settings::Settings, verdict::Verdict};
+use super::{host::Host, profile::Profile, scenario::Scenario, settings::Settings, steps::Place, verdict::Verdict};
 
 /// The most events of a timeline that are shown: half from its start, and half from its end.
 const EVENTS_MAX: usize = 24;
-const WORDS: [&str; 6] = ["once", "held", "twice", "lost", "leaked", "untested"];
+const WORDS: [&str; 10] =
+    ["once", "held", "twice", "lost", "leaked", "changed", "stuck", "partial", "broken", "untested"];
 
 pub(super) struct Outcome {
     pub scenario: Scenario,
     pub verdict: Verdict,
     pub detail: String,
-    pub cause: Option<&'static str>,
+    pub cause: Option<String>,
     /// How each count has changed.
     pub effects: Vec<(String, f64)>,
     pub timeline: Vec<(Duration, String)>,
@@ -56,7 +58,7 @@ impl Outcome {
             let gap = format!("             ({} more events)\n", lines.len() - EVENTS_MAX);
             lines.splice(EVENTS_MAX / 2..lines.len() - EVENTS_MAX / 2, [gap]);
         }
-        lines.extend(self.cause.map(|cause| format!("  Likely cause: {cause}\n")));
+        lines.extend(self.cause.iter().map(|cause| format!("  Likely cause: {}\n", host.printable(cause))));
         let command = self.command().lines().map(|line| host.printable(line)).collect::<Vec<_>>().join("\n");
         format!("{}  Repeat it: {command}", lines.concat())
     }
@@ -83,6 +85,9 @@ pub(super) struct Report {
     junit: Option<File>,
     started: Instant,
     outcomes: Vec<Outcome>,
+    profile: Profile,
+    /// What the settings leave untested.
+    gaps: Vec<String>,
 }
 
 impl Report {
@@ -95,6 +100,8 @@ impl Report {
             junit: junit.map(create).transpose()?,
             started: Instant::now(),
             outcomes: Vec::new(),
+            profile: Profile::default(),
+            gaps: Vec::new(),
         })
     }
 
@@ -114,6 +121,41 @@ impl Report {
             "Sending {method} {path} to the application on {host}{instead}. Its effects are real."
         )));
         self.say(&format!("Starting it, and learning what one request does (seed {}).\n", self.seed));
+    }
+
+    /// Shows where each effect happens, and what the exchanges in the names of scenarios are.
+    pub(super) fn learned(&mut self, profile: &Profile, gaps: Vec<String>) {
+        (self.profile, self.gaps) = (profile.clone(), gaps);
+        let rows: Vec<_> = self.places().chain(self.exchanges()).collect();
+        let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or_default();
+        for (name, text) in &rows {
+            self.say(&self.host.printable(&format!("  {name:width$}  {text}")));
+        }
+        if !rows.is_empty() {
+            self.say("");
+        }
+    }
+
+    fn places(&self) -> impl Iterator<Item = (&String, String)> {
+        let placed = self.profile.effects.iter().filter(|effect| !effect.places.is_empty());
+        placed.map(|effect| (&effect.name, Place::join(&effect.places)))
+    }
+
+    fn exchanges(&self) -> impl Iterator<Item = (&String, String)> {
+        self.profile.sites.iter().map(|site| (&site.name, site.sample.label.clone()))
+    }
+
+    /// The untested scenarios, grouped by their reason, and then what has no scenario.
+    fn not_tested(&self) -> Vec<String> {
+        let mut reasons = BTreeMap::<&str, Vec<String>>::new();
+        for outcome in self.outcomes.iter().filter(|outcome| outcome.verdict == Verdict::Untested) {
+            reasons.entry(&outcome.detail).or_default().push(outcome.scenario.to_string());
+        }
+        reasons
+            .iter()
+            .map(|(reason, names)| format!("{}: {reason}.", names.join(", ")))
+            .chain(self.gaps.clone())
+            .collect()
     }
 
     pub(super) fn add(&mut self, outcome: Outcome, total: usize) {
@@ -138,6 +180,9 @@ impl Report {
                 "passed": error.is_none() && failures + undecided == 0,
                 "error": error,
                 "seed": self.seed,
+                "places": self.places().collect::<Value>(),
+                "exchanges": self.exchanges().collect::<Value>(),
+                "not_tested": self.not_tested(),
                 "totals": totals.into_iter().collect::<Value>(),
                 "scenarios": self.outcomes.iter().map(Outcome::json).collect::<Value>(),
             });
@@ -165,7 +210,7 @@ impl Report {
         let needs_action = |outcome: &&Outcome| outcome.verdict.fails_the_run() || outcome.cause.is_some();
         let failed: Vec<_> = self.outcomes.iter().filter(needs_action).collect();
         for (at, outcome) in failed.iter().enumerate() {
-            let is_alike = |other: &&&Outcome| other.cause == outcome.cause;
+            let is_alike = |other: &&&Outcome| (other.verdict, &other.cause) == (outcome.verdict, &outcome.cause);
             if !failed[..at].iter().any(|other| is_alike(&other)) {
                 let heading = format!("{} in {}: {}", outcome.verdict.word(), outcome.scenario, outcome.detail);
                 self.say(&format!("\n{}\n{}", self.host.printable(&heading), outcome.explanation(self.host)));
@@ -179,6 +224,10 @@ impl Report {
     }
 
     fn summarize(&self, totals: &[(&str, usize)]) {
+        self.say("\nNot tested:");
+        for gap in self.not_tested() {
+            self.say(&self.host.printable(&format!("  - {gap}")));
+        }
         let totals: Vec<_> =
             totals.iter().filter(|(_, count)| *count > 0).map(|(word, count)| format!("{count} {word}")).collect();
         let word = match self.count(Verdict::is_failure) > 0 {
@@ -212,7 +261,7 @@ impl Report {
                 Verdict::Once | Verdict::Held => ("system-out", line.clone()),
                 Verdict::Untested => ("skipped", String::new()),
                 Verdict::Undecided => ("error", outcome.explanation(self.host)),
-                Verdict::Twice | Verdict::Lost | Verdict::Leaked => ("failure", outcome.explanation(self.host)),
+                _ => ("failure", outcome.explanation(self.host)),
             };
             add(&outcome.scenario.to_string(), outcome.duration, tag, &line, &text);
         }

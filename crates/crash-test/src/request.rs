@@ -20,6 +20,8 @@ use super::settings::read_text;
 const KEY: &str = "5e3e1000-0000-4000-8000-00000000c0de";
 /// Stands for `{{$guid}}` and its like, which are new in each scenario but need not be its key.
 const UUID: &str = "5e3e1000-0000-4000-8000-00000000001d";
+/// What stands around the name of a `{{prepared.NAME}}` until it has a value. No encoding changes these either.
+const VALUE_MARKS: [&str; 2] = ["5e3e1000-value-", "-5e3e1000"];
 /// Headers that describe the connection on which the request was captured. Without `Accept-Encoding`, responses can
 /// be compared and shown.
 const DROPPED: [&str; 8] =
@@ -152,6 +154,40 @@ impl Request {
         request
     }
 
+    /// The same request with a value for `{{prepared.NAME}}`. It is percent-encoded in the URL and in a form.
+    pub(super) fn with_value(&self, name: &str, value: &str) -> Self {
+        let mark = VALUE_MARKS.join(name);
+        let encoded = String::from_iter(form_urlencoded::byte_serialize(value.as_bytes())).replace('+', "%20");
+        let mut request = Self { target: self.target.replace(&mark, &encoded), body: Vec::new(), ..self.clone() };
+        for header in &mut request.headers {
+            header.value = header.value.replace(&mark, value);
+        }
+        let (in_body, mut rest) = (if self.is_form() { &encoded } else { value }, &self.body[..]);
+        while let Some(at) = find(rest, &mark) {
+            request.body.extend([&rest[..at], in_body.as_bytes()].concat());
+            rest = &rest[at + mark.len()..];
+        }
+        request.body.extend(rest);
+        request
+    }
+
+    /// The name of a `{{prepared.NAME}}` that has no value yet.
+    pub(super) fn missing_value(&self) -> Option<String> {
+        let body = String::from_utf8_lossy(&self.body);
+        let mut texts = self.headers.iter().map(|header| &*header.value).chain([&*self.target, &body]);
+        texts.find_map(|text| Some(text.split_once(VALUE_MARKS[0])?.1.split_once(VALUE_MARKS[1])?.0.to_owned()))
+    }
+
+    /// The headers that another request of the same caller would have too, such as credentials.
+    pub(super) fn caller_headers(&self) -> impl Iterator<Item = &Header> {
+        let is_own = |header: &Header| is_key_header(header) || header.name == "content-type";
+        self.headers.iter().filter(move |header| !is_own(header) && !header.value.contains(VALUE_MARKS[0]))
+    }
+
+    fn is_form(&self) -> bool {
+        self.header("content-type").is_some_and(|kind| kind.contains("x-www-form-urlencoded"))
+    }
+
     /// The same request, in which these headers replace those of their names.
     pub(super) fn with_headers(&self, headers: &[Header]) -> Self {
         let mut request = self.without_headers(|name| headers.iter().any(|header| header.name == name));
@@ -167,10 +203,9 @@ impl Request {
     /// The same key with other content: one request with other `numbers`, and one with other `texts`, as far as the
     /// body is JSON or a form that has such values.
     pub(super) fn with_changed_bodies(&self) -> Vec<(&'static str, Self)> {
-        let is_form = self.header("content-type").is_some_and(|kind| kind.contains("x-www-form-urlencoded"));
         let body = |in_texts: bool| match serde_json::from_slice::<Value>(&self.body) {
             Ok(mut json) => self.change(&mut json, in_texts).then(|| json.to_string().into_bytes()),
-            Err(_) if is_form => {
+            Err(_) if self.is_form() => {
                 let (mut form, mut is_changed) = (form_urlencoded::Serializer::new(String::new()), false);
                 for (name, value) in form_urlencoded::parse(&self.body) {
                     let changed = self.changed_text(&value, in_texts).filter(|_| !name.contains("csrf"));
@@ -226,12 +261,16 @@ fn basic_authorization(user_and_password: &str) -> Header {
 }
 
 /// The value of a `{{variable}}` that needs no definition.
-fn built_in(name: &str) -> Option<&'static str> {
+fn built_in(name: &str) -> Option<String> {
     match name {
-        "key" => Some(KEY),
-        "$guid" | "$uuid" | "$random.uuid" | "$randomUUID" => Some(UUID),
-        _ => None,
+        "key" => Some(KEY.to_owned()),
+        "$guid" | "$uuid" | "$random.uuid" | "$randomUUID" => Some(UUID.to_owned()),
+        _ => name.strip_prefix("prepared.").filter(|name| is_value_name(name)).map(|name| VALUE_MARKS.join(name)),
     }
+}
+
+pub(super) fn is_value_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'))
 }
 
 /// Replaces each `{{variable}}` for which `value` has one.
@@ -251,7 +290,7 @@ fn substitute(text: &str, mut value: impl FnMut(&str) -> Result<Option<String>>)
 }
 
 fn with_built_ins(text: &str) -> Result<String> {
-    substitute(text, |name| Ok(built_in(name).map(str::to_owned)))
+    substitute(text, |name| Ok(built_in(name)))
 }
 
 /// Reads a file of a body. If it is text, it may name the key.

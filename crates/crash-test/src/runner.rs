@@ -1,39 +1,46 @@
 //! Plays the scenarios one after another, each with a new key.
 //!
-//! This file has what they share. `baseline` learns what one run does, `callers` varies who sends what, and `faults`
-//! kills processes and breaks connections.
+//! This file has what they share. `baseline` and `trace` learn what one run does, and `plan` chooses the scenarios.
+//! `callers` varies who sends what, `faults` and `dependencies` inject failures, and `workers` lets nobody retry.
 
 mod baseline;
 mod callers;
+mod dependencies;
 mod faults;
+mod plan;
+mod trace;
+mod workers;
 
 use std::{path::Path, time::Duration};
 
 use anyhow::{Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 
-use self::baseline::Baseline;
+use self::{baseline::Baseline, plan::POINTS_MAX};
 use super::{
-    client::{Client, Reply},
+    call::{Call, Side, Unsettled},
+    client::Client,
     counts::{Counter, Counts},
+    coverage,
+    dependency::{Dependencies, target::Target},
+    hooks::{self, Prepared},
     host::Host,
     instance::Instance,
     process::Shell,
-    relay::{Call, Side},
+    profile::Profile,
+    reply::Reply,
     report::{Outcome, Report},
     request::Request,
     scenario::{Draw, Scenario},
     settings::Settings,
+    steps::Place,
     store::Store,
     verdict::{self, Ending, Evidence, Finding, Verdict},
 };
 
-/// The most store calls of one request at which the application is killed, unless one is asked for by name.
-const POINTS_MAX: usize = 100;
-/// Timed kills of an application that calls the store, and of one that doesn't.
-const TIMED_KILLS: usize = 6;
-const TIMED_KILLS_WITHOUT_STORE: usize = 12;
-/// Further kills of the latter, which close in on the moment of its effect.
+/// How much of a failed check's output is shown.
+const CHECK_CHARS_MAX: usize = 1000;
+/// Kills of an application without store calls that close in on the moment of its effect.
 const AIMED_KILLS: usize = 12;
 /// The pause between retries doubles from the first to the second.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(500)];
@@ -58,6 +65,16 @@ pub(super) struct Runner<'a> {
     client: Client<'a>,
     counter: Counter<'a>,
     baseline: Baseline,
+    profile: Profile,
+    dependencies: Dependencies,
+    /// The current scenario, its key, and the last response that was judged.
+    scenario: Scenario,
+    key: String,
+    last_reply: Option<Reply>,
+    /// When the application was restarted after this scenario's failure.
+    calm_since: Option<Instant>,
+    /// What `--check` has printed, if it failed the last time.
+    failed_check: Option<String>,
     /// The counts when this scenario began, and the latest ones. No change falls between two scenarios.
     before: Counts,
     latest: Counts,
@@ -67,9 +84,10 @@ pub(super) struct Runner<'a> {
     had_acted: bool,
     /// Whether no request was sent since the last restart, which may have ended the user's session.
     is_restarted: bool,
-    /// How long to wait for an effect, and for a retry to be admitted.
+    /// How long to wait for an effect, for a retry to be admitted, and for a worker.
     effect_patience: Duration,
     retry_patience: Duration,
+    worker_patience: Duration,
     /// Whether an effect of an earlier scenario is missing and may still come.
     is_overdue: bool,
     has_checked_drift: bool,
@@ -83,7 +101,9 @@ impl<'a> Runner<'a> {
         store: Store,
     ) -> Result<Self> {
         let shell = Shell::new(host, &settings.directory, settings.timeout()).with("SEMEL_ENDPOINT", store.endpoint());
-        let first = Instance::new(settings, &shell, scratch).await?;
+        let shell = shell.with_all(settings.dependencies.iter().flat_map(Target::variables));
+        let dependencies = Dependencies::start(&settings.dependencies).await?;
+        let first = Instance::new(settings, &shell, &dependencies, scratch).await?;
         let counter = Counter { settings, shell: first.entrance().shell };
         Ok(Self {
             host,
@@ -94,9 +114,16 @@ impl<'a> Runner<'a> {
             first,
             second: None,
             store,
-            client: Client::new(settings),
+            client: Client::new(settings, scratch),
             counter,
             baseline: Baseline::default(),
+            profile: Profile::default(),
+            dependencies,
+            scenario: Scenario::Plain,
+            key: String::new(),
+            last_reply: None,
+            calm_since: None,
+            failed_check: None,
             before: Counts::default(),
             latest: Counts::default(),
             change: Counts::default(),
@@ -104,6 +131,7 @@ impl<'a> Runner<'a> {
             is_restarted: false,
             effect_patience: settings.wait,
             retry_patience: settings.wait,
+            worker_patience: settings.wait,
             is_overdue: false,
             has_checked_drift: false,
         })
@@ -114,6 +142,13 @@ impl<'a> Runner<'a> {
         let started = Instant::now();
         let finding = self.learn().await?;
         let plain = self.outcome(Scenario::Plain, finding, started).await?;
+        let mut gaps = coverage::gaps(self.settings, &self.profile);
+        if plain.verdict != Verdict::Once {
+            gaps = vec!["Every failure. Correct the plain request first.".to_owned()];
+        } else if !only.is_empty() {
+            gaps.insert(0, "The other scenarios. Leave out --only.".to_owned());
+        }
+        report.learned(&self.profile, gaps);
         if plain.verdict != Verdict::Once {
             report.add(plain, 1);
             return Ok(());
@@ -121,18 +156,10 @@ impl<'a> Runner<'a> {
         let mut draw = Draw(seed);
         let mut plan = if only.is_empty() { self.plan(&mut draw) } else { only.to_vec() };
         plan.retain(|scenario| *scenario != Scenario::Plain);
-        for scenario in &plan {
-            if let Scenario::KillAtCall(_, call) = scenario {
-                let calls = self.baseline.points.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-                ensure!(
-                    self.baseline.point(call).is_some(),
-                    "the request makes no call {call}; its calls are: {calls}"
-                );
-            }
-        }
+        only.iter().try_for_each(|scenario| self.validate(scenario))?;
         let aimed = if only.is_empty() && self.baseline.points.is_empty() { AIMED_KILLS } else { 0 };
-        let unvisited = self.baseline.points.get(POINTS_MAX).filter(|_| only.is_empty()).map(|(name, _)| name.clone());
-        let total = 1 + plan.len() + aimed + usize::from(unvisited.is_some());
+        let unvisited = if only.is_empty() { self.unvisited() } else { Vec::new() };
+        let total = 1 + plan.len() + aimed + unvisited.len();
         report.add(plain, total);
         for scenario in plan {
             report.add(self.play(scenario).await?, total);
@@ -144,7 +171,7 @@ impl<'a> Runner<'a> {
             let by = step.mul_f64(0.9 + draw.fraction() / 5.0) + Duration::from_micros(50);
             (moment, step) = (if self.had_acted { moment.saturating_sub(by) } else { moment + by }, step.mul_f64(0.6));
         }
-        if let Some(call) = unvisited {
+        for call in unvisited {
             let detail = format!("only the first {POINTS_MAX} calls are tested; name this or a later one with --only");
             report.add(Outcome::untested(Scenario::KillAtCall(Side::Before, call), detail), total);
         }
@@ -152,22 +179,6 @@ impl<'a> Runner<'a> {
             bail!("{}. Or an effect was repeated late", self.counter.moving(&(&self.latest - &self.before)));
         }
         Ok(())
-    }
-
-    fn plan(&self, draw: &mut Draw) -> Vec<Scenario> {
-        let uses_store = !self.baseline.points.is_empty();
-        let applies = |scenario: &Scenario| match scenario {
-            Scenario::DroppedConnection => self.settings.proxy.is_some() || self.settings.gateway.is_some(),
-            Scenario::StoreDown | Scenario::StoreLost | Scenario::EarlyRetry => uses_store,
-            _ => true,
-        };
-        let calls = self.baseline.points.iter().take(POINTS_MAX);
-        let at_calls = calls
-            .flat_map(|(name, _)| [Side::Before, Side::After].map(|side| Scenario::KillAtCall(side, name.clone())));
-        // One in each equal part of the request's duration.
-        let parts = if uses_store { TIMED_KILLS } else { TIMED_KILLS_WITHOUT_STORE };
-        let moment = |part| self.baseline.duration.mul_f64((part as f64 + draw.fraction()) / parts as f64);
-        Scenario::fixed().filter(applies).chain(at_calls).chain((0..parts).map(moment).map(Scenario::kill_at)).collect()
     }
 
     async fn play(&mut self, scenario: Scenario) -> Result<Outcome> {
@@ -178,7 +189,7 @@ impl<'a> Runner<'a> {
         let started = Instant::now();
         let mut finding = self.attempt(&scenario).await?;
         let may_be_late = self.is_overdue || self.store.relay.has_finished_earlier();
-        if finding.verdict == Verdict::Twice && may_be_late {
+        if matches!(finding.verdict, Verdict::Twice | Verdict::Changed) && may_be_late {
             // The second effect may be the missing one of an earlier scenario.
             finding = self.attempt(&scenario).await?;
         }
@@ -191,6 +202,7 @@ impl<'a> Runner<'a> {
         if !matches!(scenario, Scenario::Concurrent | Scenario::Overlap) && self.second.take().is_some() {
             self.store.expire_leases();
         }
+        (self.scenario, self.last_reply) = (scenario.clone(), None);
         let request = self.begin().await?;
         match scenario {
             Scenario::Plain => unreachable!("it is played first, and only then"),
@@ -214,19 +226,62 @@ impl<'a> Runner<'a> {
         if std::mem::take(&mut self.is_restarted) && !self.settings.login.is_empty() {
             self.client.log_in(&self.first.entrance()).await?;
         }
+        let request = self.template.with_new_key();
+        let signed_in = self.client.with_login(&request, &self.first.entrance());
+        let prepared = self.prepare(self.settings.prepare.as_deref(), &signed_in).await?;
+        self.client.set_prepared(prepared);
+        (self.key, self.calm_since) = (request.key().to_owned(), None);
         self.store.begin_scenario().await?;
+        self.dependencies.reset();
         self.client.take_events();
         self.before = self.latest.clone();
         self.change = &self.latest - &self.before;
-        Ok(self.template.with_new_key())
+        Ok(request)
+    }
+
+    /// Runs a command that prepares a new request. What it does to the counts is no effect of that request.
+    async fn prepare(&mut self, command: Option<&str>, request: &Request) -> Result<Prepared> {
+        let Some(command) = command else { return Ok(Prepared::default()) };
+        let was = self.counter.read().await?;
+        let prepared = hooks::prepare(command, request, false, &self.first.entrance().shell, self.scratch).await?;
+        let undo = &was - &self.counter.read().await?;
+        (self.before, self.latest) = (&self.before - &undo, &self.latest - &undo);
+        Ok(prepared)
+    }
+
+    /// Runs the user's check, which can overrule a finding that is no failure.
+    async fn check(&mut self, finding: Finding) -> Result<Finding> {
+        let (Some(command), Some(reply)) = (&self.settings.check, &self.last_reply) else { return Ok(finding) };
+        let shell = self.first.entrance().shell.with("KEY", &self.key);
+        let failure = hooks::check(command, finding.verdict, reply, &shell, self.scratch).await?;
+        let is_old = std::mem::replace(&mut self.failed_check, failure.clone()) == failure;
+        let Some(output) = failure.filter(|_| !finding.verdict.is_failure()) else { return Ok(finding) };
+        ensure!(
+            self.scenario != Scenario::Plain,
+            "--check fails before any failure is injected; correct it, or remove the data of earlier runs. It \
+             printed:\n{output}"
+        );
+        let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        Ok(match is_old {
+            true => Finding::new(Verdict::Untested, "--check still fails as it did before; correct that failure first"),
+            false if words.is_empty() => Finding::new(Verdict::Broken, "--check fails"),
+            false => Finding::new(Verdict::Broken, format!("--check fails: {words:.CHECK_CHARS_MAX$}")),
+        })
     }
 
     async fn outcome(&mut self, scenario: Scenario, finding: Finding, started: Instant) -> Result<Outcome> {
         let (calls, mut events) = (self.store.relay.calls(), self.client.take_events());
-        let cause = verdict::likely_cause(&scenario, finding.verdict, &calls, self.settings);
-        events.extend(calls.iter().map(|call| (call.at, describe(call))));
+
+        events.extend(calls.iter().map(|call| (call.at, call.describe())));
+        for exchange in self.dependencies.exchanges() {
+            let place = self.profile.has_steps.then(|| format!(" ({})", Place::join(&Place::at(exchange.at, &calls))));
+            events.push((exchange.at, exchange.describe() + &place.unwrap_or_default()));
+        }
         events.sort_by_key(|(at, _)| *at);
         let origin = events.first().map_or(started, |(at, _)| *at);
+        let finding = self.check(finding).await?;
+        let likely = || verdict::cause::likely(&scenario, finding.verdict, &calls, self.settings).map(str::to_owned);
+        let cause = finding.cause.or_else(likely);
         let outcome = Outcome {
             scenario,
             verdict: finding.verdict,
@@ -264,7 +319,9 @@ impl<'a> Runner<'a> {
             let reply = self.client.send("the retry", request, &self.first.entrance()).await?;
             self.is_restarted = false;
             self.check_store(&reply)?;
-            let is_held = self.store.relay.calls()[known..].iter().any(|call| call.got("indeterminate"));
+            let holds =
+                |call: &Call| (call.got("indeterminate") && !call.details.is_optional) || call.divergence().is_some();
+            let is_held = self.store.relay.calls()[known..].iter().any(holds);
             // A resolver may settle a held key once the clock has moved on, so it is asked twice.
             if reply.is_success() || (is_held && was_held) || (!is_held && !reply.is_retryable()) {
                 return Ok(Ending::Final(reply));
@@ -273,8 +330,9 @@ impl<'a> Runner<'a> {
                 let waited = std::mem::replace(&mut self.retry_patience, SHORT_WAIT.min(self.settings.wait));
                 return Ok(Ending::GaveUp(reply, waited));
             }
-            self.first.start().await?;
-            self.store.expire_leases();
+            if self.first.start().await? || !self.is_working() {
+                self.store.expire_leases();
+            }
             sleep(pause).await;
             (pause, was_held) = ((pause * 2).min(RETRY_PAUSES[1]), is_held);
         }
@@ -304,7 +362,9 @@ impl<'a> Runner<'a> {
             if started.elapsed() > SHORT_WAIT + quiet && !std::mem::replace(&mut has_expired, true) {
                 self.store.expire_leases();
             }
-            Ok(self.has_other_records() && self.store.unsettled().await?.iter().any(|record| record.is_held))
+            // Nothing more runs an optional step that its request has left behind.
+            let is_left = |open: &Unsettled| open.is_held || (open.is_step && !self.baseline.has_late_calls);
+            Ok(self.has_other_records() && self.store.unsettled().await?.iter().any(is_left))
         };
         let patience = if expected > 0.0 { self.effect_patience } else { Duration::ZERO };
         self.latest = self.counter.settle(quiet, patience, is_complete).await?.counts;
@@ -330,13 +390,21 @@ impl<'a> Runner<'a> {
 
     /// Counts the effects of a request that should have run once.
     async fn judge(&mut self, ending: Ending) -> Result<Finding> {
+        if self.profile.is_durable && ending.is_success() {
+            self.wait_for_workers().await?;
+        }
         let runs = self.settle(if ending.is_success() { 1.0 } else { 0.0 }).await?;
-        let (unsettled, has_other_records) = (self.store.unsettled().await?, self.has_other_records());
-        Ok(verdict::judge(&Evidence { runs, ending, unsettled, has_other_records }, &self.counter))
+        self.last_reply = Some(ending.reply().clone());
+        Ok(verdict::judge(&Evidence {
+            scenario: &self.scenario,
+            profile: &self.profile,
+            runs: &runs,
+            ending: &ending,
+            unsettled: &self.store.unsettled().await?,
+            calls: &self.store.relay.calls(),
+            exchanges: &self.dependencies.exchanges(),
+            has_other_records: self.has_other_records(),
+            calm_since: self.calm_since,
+        }))
     }
-}
-
-fn describe(call: &Call) -> String {
-    let answer = call.answer.as_ref().map_or("not answered", |answer| &answer.word);
-    format!("store: {} {} → {answer}", call.name, call.operation())
 }

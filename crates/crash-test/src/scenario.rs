@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use super::relay::Side;
+use super::call::Side;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Scenario {
@@ -22,7 +22,7 @@ pub(super) enum Scenario {
     Overlap,
     StoreDown,
     StoreLost,
-    /// A kill at a store call, such as `claim` or `claim-2`.
+    /// A kill at a store call, such as `claim` or `claim-2`, or at an exchange, such as `provider.1`.
     KillAtCall(Side, String),
     /// A retry that comes before the lease of the killed process has ended.
     EarlyRetry,
@@ -31,7 +31,40 @@ pub(super) enum Scenario {
     /// A kill this long after the request has reached the application.
     KillAt(Duration),
     Sigterm,
+    /// A kill after a store call of a durable function, which nobody retries.
+    Abandon(String),
+    /// A failure of an exchange, which the application survives.
+    Exchange(Fault, String),
+    /// This dependency refuses connections.
+    Refuse(String),
 }
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    /// The connection breaks.
+    Drop(Side),
+    /// The application gets an HTTP server error.
+    Error(Side),
+    /// The work is done, and the answer is withheld until the application gives up.
+    Timeout,
+}
+
+impl Fault {
+    pub(super) fn side(self) -> Side {
+        match self {
+            Self::Drop(side) | Self::Error(side) => side,
+            Self::Timeout => Side::After,
+        }
+    }
+}
+
+const FAULTS: [(Fault, &str); 5] = [
+    (Fault::Drop(Side::Before), "drop-before-"),
+    (Fault::Drop(Side::After), "drop-after-"),
+    (Fault::Error(Side::Before), "error-before-"),
+    (Fault::Error(Side::After), "error-after-"),
+    (Fault::Timeout, "timeout-after-"),
+];
 
 const NAMES: [(Scenario, &str); 16] = [
     (Scenario::Plain, "plain"),
@@ -58,6 +91,10 @@ impl Scenario {
         NAMES.into_iter().skip(1).map(|(scenario, _)| scenario)
     }
 
+    pub(super) fn fails_a_dependency(&self) -> bool {
+        matches!(self, Self::Exchange(..) | Self::Refuse(_))
+    }
+
     /// Rounds the moment to what its name can say.
     pub(super) fn kill_at(moment: Duration) -> Self {
         Self::KillAt(Duration::from_micros((moment.as_secs_f64() * 1e5).round() as u64 * 10))
@@ -70,6 +107,11 @@ impl fmt::Display for Scenario {
             Self::KillAtCall(Side::Before, call) => write!(f, "kill-before-{call}"),
             Self::KillAtCall(Side::After, call) => write!(f, "kill-after-{call}"),
             Self::KillAt(moment) => write!(f, "kill-at-{:.2}ms", moment.as_secs_f64() * 1e3),
+            Self::Abandon(call) => write!(f, "abandon-after-{call}"),
+            Self::Refuse(name) => write!(f, "refuse-{name}"),
+            Self::Exchange(fault, site) => {
+                write!(f, "{}{site}", FAULTS.iter().find(|(own, _)| own == fault).expect("all are listed").1)
+            }
             _ => f.write_str(NAMES.iter().find(|(scenario, _)| scenario == self).expect("the others are listed").1),
         }
     }
@@ -88,11 +130,17 @@ impl FromStr for Scenario {
             Ok(Self::KillAtCall(Side::Before, call.to_owned()))
         } else if let Some(call) = name.strip_prefix("kill-after-") {
             Ok(Self::KillAtCall(Side::After, call.to_owned()))
+        } else if let Some(call) = name.strip_prefix("abandon-after-") {
+            Ok(Self::Abandon(call.to_owned()))
+        } else if let Some(dependency) = name.strip_prefix("refuse-") {
+            Ok(Self::Refuse(dependency.to_owned()))
+        } else if let Some((fault, prefix)) = FAULTS.into_iter().find(|(_, prefix)| name.starts_with(prefix)) {
+            Ok(Self::Exchange(fault, name[prefix.len()..].to_owned()))
         } else if let Some(ms) = ms.filter(|ms| (0.0..=MOMENT_MS_MAX).contains(ms)) {
             Ok(Self::kill_at(Duration::from_secs_f64(ms / 1e3)))
         } else {
             let names = NAMES.map(|(_, name)| name).join(", ");
-            Err(format!("the scenarios are {names}, and kills such as kill-after-claim or kill-at-12.5ms"))
+            Err(format!("the scenarios are {names}, and others such as kill-after-claim or drop-after-provider.1"))
         }
     }
 }
@@ -116,8 +164,10 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn a_printed_name_repeats_its_scenario(micros in 0..60_000_000_u64, call in "[a-z]{1,7}(-[2-9])?") {
+            let faults = FAULTS.map(|(fault, _)| Scenario::Exchange(fault, format!("{call}.1")));
+            let others = [Scenario::Abandon(call.clone()), Scenario::Refuse(call.clone())];
             let kills = [Scenario::kill_at(Duration::from_micros(micros)), Scenario::KillAtCall(Side::After, call)];
-            for scenario in Scenario::fixed().chain(kills) {
+            for scenario in Scenario::fixed().chain(kills).chain(faults).chain(others) {
                 assert_eq!(scenario.to_string().parse(), Ok(scenario));
             }
         }

@@ -17,12 +17,15 @@ use serde::Deserialize;
 
 use super::{
     counts::Effect,
+    dependency::target::Target,
     request::{self, Header, Request},
     scenario::Scenario,
 };
 
 /// The largest file that is read: settings, a request, or a body.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Unlike the other keys, these are also valid names of effects.
+pub(super) const HOOK_KEYS: [&str; 3] = ["prepare", "prepare_other_user", "check"];
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const WAIT_MIN: Duration = Duration::from_secs(1);
 
@@ -37,6 +40,21 @@ pub(super) struct Options {
     /// An effect of the request, and a shell command that prints its count. Can be repeated.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = pair)]
     effect: Vec<(String, String)>,
+    /// A provider, mail server or database to fail. The application gets a relay's URL in $VARIABLE. Can be repeated.
+    #[arg(long, value_name = "VARIABLE=URL", value_parser = pair)]
+    dependency: Vec<(String, String)>,
+    /// Allow dependencies that are not on loopback.
+    #[arg(long)]
+    remote_dependencies: bool,
+    /// Shell command that runs before each new request. It may print headers, and NAME=VALUE for {{prepared.NAME}}.
+    #[arg(long, value_name = "COMMAND")]
+    prepare: Option<String>,
+    /// The same for another user, whom it signs in.
+    #[arg(long, value_name = "COMMAND")]
+    prepare_other_user: Option<String>,
+    /// Shell command that runs after each scenario, and exits with 1 if the application's invariant is broken.
+    #[arg(long, value_name = "COMMAND")]
+    check: Option<String>,
     /// Another user's credentials, NAME: VALUE. The value may contain $(COMMAND). Can be repeated.
     #[arg(long, value_name = "HEADER")]
     other_user: Vec<String>,
@@ -71,6 +89,14 @@ struct SettingsFile {
     request: Option<String>,
     #[serde(default, alias = "effects")]
     effect: BTreeMap<String, String>,
+    #[serde(default, alias = "dependencies")]
+    dependency: BTreeMap<String, String>,
+    #[serde(default, alias = "remote-dependencies")]
+    remote_dependencies: bool,
+    prepare: Option<String>,
+    #[serde(alias = "prepare-other-user")]
+    prepare_other_user: Option<String>,
+    check: Option<String>,
     #[serde(default, alias = "other-user")]
     other_user: Texts,
     #[serde(default)]
@@ -120,11 +146,12 @@ impl Options {
             let (line, _) = line_and_column(text.as_bytes(), error.span().map_or(0, |span| span.start));
             anyhow!("line {line}: {}", text_file::toml_reason(text, &error))
         })?;
-        if let Some(name) = ["start", "request", "other_user", "login", "proxy", "gateway", "host", "wait", "skip"]
-            .into_iter()
-            .find(|name| file.effect.contains_key(*name))
-        {
+        let keys = ["start", "request", "other_user", "login", "proxy", "gateway", "host", "wait", "skip"];
+        if let Some(name) = keys.into_iter().find(|name| file.effect.contains_key(*name)) {
             bail!("`{name}` stands below [effect], where it would name an effect; move it above");
+        }
+        if let Some(name) = keys.into_iter().chain(HOOK_KEYS).find(|name| file.dependency.contains_key(*name)) {
+            bail!("`{name}` stands below [dependency], where it would name a variable; move it above");
         }
         let in_directory =
             |text: String| if request::is_curl(&text) { text } else { directory.join(text).display().to_string() };
@@ -133,6 +160,11 @@ impl Options {
             start: file.start,
             request: file.request.map(in_directory),
             effect: file.effect.into_iter().collect(),
+            dependency: file.dependency.into_iter().collect(),
+            remote_dependencies: file.remote_dependencies,
+            prepare: file.prepare,
+            prepare_other_user: file.prepare_other_user,
+            check: file.check,
             other_user: file.other_user.into_vec(),
             login: file.login.into_vec(),
             proxy: match file.proxy {
@@ -157,6 +189,11 @@ impl Options {
             start: self.start.or(file.start),
             request: self.request.or(file.request),
             effect: first(self.effect, file.effect),
+            dependency: first(self.dependency, file.dependency),
+            remote_dependencies: self.remote_dependencies || file.remote_dependencies,
+            prepare: self.prepare.or(file.prepare),
+            prepare_other_user: self.prepare_other_user.or(file.prepare_other_user),
+            check: self.check.or(file.check),
             other_user: first(self.other_user, file.other_user),
             login: first(self.login, file.login),
             proxy: self.proxy.or(file.proxy),
@@ -176,6 +213,10 @@ pub(super) struct Settings {
     pub start: String,
     pub request: Request,
     pub effects: Vec<Effect>,
+    pub dependencies: Vec<Target>,
+    pub prepare: Option<String>,
+    pub prepare_other_user: Option<String>,
+    pub check: Option<String>,
     pub other_user: Vec<Header>,
     pub login: Vec<Header>,
     /// The text of the proxy's configuration, if there is a proxy.
@@ -211,11 +252,23 @@ impl Settings {
         let headers = |lines: &[String], option: &'static str| {
             lines.iter().map(|line| Header::parse(line).context(option)).collect::<Result<Vec<_>>>()
         };
+        let target = |(variable, url): &(String, String)| Target::parse(variable, url, options.remote_dependencies);
+        let dependencies = options.dependency.iter().map(target).collect::<Result<Vec<_>>>()?;
+        let names: BTreeSet<_> = dependencies.iter().map(|target| &target.name).collect();
+        ensure!(names.len() == dependencies.len(), "each --dependency needs a variable that differs by more than _URL");
+        let request = Request::load(&request, directory)?;
+        if let Some(name) = request.missing_value().filter(|_| options.prepare.is_none()) {
+            bail!("the request has {{{{prepared.{name}}}}}, so give a --prepare command that prints {name}=VALUE");
+        }
         let proxy = options.proxy.map(|path| path.as_deref().map_or(Ok(String::new()), read_text));
         Ok(Self {
             directory: directory.to_owned(),
             start,
-            request: Request::load(&request, directory)?,
+            request,
+            dependencies,
+            prepare: options.prepare,
+            prepare_other_user: options.prepare_other_user,
+            check: options.check,
             effects: options.effect.into_iter().map(|(name, command)| Effect { name, command }).collect(),
             other_user: headers(&options.other_user, "--other-user")?,
             login: headers(&options.login, "--login")?,
@@ -287,6 +340,7 @@ mod tests {
         assert!(error("start = “x”").contains("typographic quotes"));
         assert!(error("skip = 'sigtrem'").contains("sigterm"));
         assert!(error(&format!("{FILE}login = 'X-User: a'")).contains("move it above"));
+        assert!(error("[dependency]\ncheck = 'true'").contains("move it above"));
     }
 
     #[test]

@@ -1,22 +1,18 @@
 //! The temporary node, whose clock can be moved forward so that no lease has to be waited for.
 
-use std::{
-    collections::HashSet,
-    net::SocketAddr,
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use semel_core::{id::Time, limits};
 use semel_runtime::clock::{Clock, Monotonic, SystemClock};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{
+    call::{Record, Unsettled},
     host::{Host, TemporaryNode},
-    relay::{Record, Relay},
+    relay::Relay,
     transport,
     wire::Wire,
 };
@@ -53,13 +49,6 @@ impl Clock for TestClock {
     }
 }
 
-/// A record whose outcome is unknown.
-pub(super) struct Unsettled {
-    pub record: Record,
-    /// False if the next attempt may run.
-    pub is_held: bool,
-}
-
 pub(super) struct Store {
     /// What the application connects to.
     pub wire: Wire,
@@ -67,6 +56,7 @@ pub(super) struct Store {
     node: SocketAddr,
     api: reqwest::Client,
     clock: Arc<TestClock>,
+    skipped_at: Mutex<Instant>,
     /// The unsettled records of earlier scenarios.
     earlier: HashSet<Record>,
 }
@@ -85,6 +75,7 @@ impl Store {
                 node: node.address,
                 api,
                 clock,
+                skipped_at: Mutex::new(Instant::now()),
                 earlier: HashSet::new(),
             },
             node,
@@ -92,13 +83,19 @@ impl Store {
     }
 
     pub(super) fn endpoint(&self) -> String {
-        format!("http://{}", self.wire.address)
+        format!("http://{}", self.wire.listener.address)
     }
 
     /// Moves the clock past every lease, and past the time for which its owner could still act.
     pub(super) fn expire_leases(&self) {
         let ms = self.relay.longest_lease_ms() + u64::from(limits::EFFECT_MS_MAX_DEFAULT) + 1;
         self.clock.set(Duration::from_millis(ms), true);
+        *self.skipped_at.lock() = Instant::now();
+    }
+
+    /// When that was last done.
+    pub(super) fn skipped_at(&self) -> Instant {
+        *self.skipped_at.lock()
     }
 
     /// Stops the clock until they are expired, or until the next scenario.
@@ -126,7 +123,14 @@ impl Store {
                 found.extend(records.filter_map(|listed| {
                     let record =
                         Record::from_json(&listed["record"]).filter(|record| !self.earlier.contains(record))?;
-                    Some(Unsettled { record, is_held: listed["next"] != "retry" })
+                    Some(Unsettled {
+                        record,
+                        is_held: listed["next"] != "retry" || listed["held"].is_string(),
+                        has_steps: listed["has_steps"] == true,
+                        is_step: listed["step_of"].is_object(),
+                        is_diverged: listed["held"] == "diverged",
+                        reason: listed["reason"].as_str().unwrap_or_default().to_owned(),
+                    })
                 }));
                 if !page["cursor"].is_string() {
                     break;

@@ -1,22 +1,18 @@
 //! A TCP forwarder that can refuse connections, and hold back or drop a response.
 
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-};
+use std::{io, net::SocketAddr, sync::Arc};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-    sync::oneshot,
-    task::JoinSet,
+    net::TcpStream,
+    sync::{mpsc, oneshot},
     time::Instant,
 };
 
-const CONNECTIONS_MAX: usize = 1024;
+use super::listener::Listener;
+
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// A call or a response that waits. Dropping this breaks its connection.
@@ -29,23 +25,18 @@ impl Paused {
         trap.is_none_or(|trap| trap.send(Self(resume)).is_err()) || resumed.await.is_ok()
     }
 
+    /// Waits until `observer` has seen a call that came `at` this moment.
+    pub(super) async fn observe(observer: mpsc::Sender<(Instant, Self)>, at: Instant) {
+        let (resume, resumed) = oneshot::channel();
+        if observer.send((at, Self(resume))).await.is_ok() {
+            let _ = resumed.await;
+        }
+    }
+
     pub(super) fn resume(self) {
         // The caller may have left meanwhile.
         let _ = self.0.send(());
     }
-}
-
-/// A free loopback address. Its port is below those that the system hands out, so it stays free during a restart.
-pub(super) fn free_address() -> Result<SocketAddr> {
-    const PORTS: std::ops::Range<u16> = 11_000..32_000;
-    static TAKEN: Mutex<Vec<u16>> = Mutex::new(Vec::new());
-    let mut taken = TAKEN.lock();
-    let draw = || PORTS.start + semel_runtime::entropy::up_to(PORTS.len() as u64 - 1) as u16;
-    let is_free =
-        |port: &u16| !taken.contains(port) && std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    let port = std::iter::repeat_with(draw).take(PORTS.len()).find(is_free).context("there is no free port")?;
-    taken.push(port);
-    Ok((Ipv4Addr::LOCALHOST, port).into())
 }
 
 #[derive(Default)]
@@ -55,41 +46,15 @@ struct Traps {
 }
 
 pub(super) struct Wire {
-    pub address: SocketAddr,
-    target: SocketAddr,
+    pub listener: Listener,
     traps: Arc<Mutex<Traps>>,
-    /// Owns the listener and the connections.
-    task: JoinSet<()>,
 }
 
 impl Wire {
     pub(super) async fn new(target: SocketAddr) -> Result<Self> {
-        let mut wire = Self { address: free_address()?, target, traps: Arc::default(), task: JoinSet::new() };
-        wire.open().await?;
-        Ok(wire)
-    }
-
-    pub(super) async fn open(&mut self) -> Result<()> {
-        let listener =
-            TcpListener::bind(self.address).await.with_context(|| format!("can't listen on {}", self.address))?;
-        let (target, traps) = (self.target, Arc::clone(&self.traps));
-        self.task.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                tokio::select! {
-                    Some(_) = connections.join_next() => {}
-                    accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => if let Ok((client, _)) = accepted {
-                        connections.spawn(forward(client, target, Arc::clone(&traps)));
-                    }
-                }
-            }
-        });
-        Ok(())
-    }
-
-    /// Breaks all connections and refuses new ones, as a server that is down does.
-    pub(super) async fn close(&mut self) {
-        self.task.shutdown().await;
+        let traps = Arc::default();
+        let shared = Arc::clone(&traps);
+        Ok(Self { listener: Listener::new(move |client| forward(client, target, Arc::clone(&shared))).await?, traps })
     }
 
     /// Tells when the next request arrives.

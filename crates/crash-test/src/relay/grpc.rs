@@ -18,7 +18,7 @@ use semel_proto::{
     wire,
 };
 
-use super::{Answer, MESSAGE_BYTES_MAX, Pending, Record, Shared, is_noted};
+use super::{Answer, Details, MESSAGE_BYTES_MAX, Pending, Record, Shared, is_noted};
 
 /// A message starts with a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
@@ -39,7 +39,7 @@ struct AboutRecord {
 pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Result<Response<Body>> {
     let name = match head.uri.path().strip_prefix("/semel.v1.Records/") {
         Some("Session") => return session(shared, head, body).await,
-        None | Some("List" | "WatchIndeterminate" | "OpenKeys" | "KeyStatus" | "Cancel" | "Find") => {
+        None | Some("List" | "WatchIndeterminate" | "OpenKeys" | "KeyStatus" | "Cancel" | "Find" | "Due") => {
             return shared.forward(&head, reqwest::Body::wrap_stream(body.into_data_stream())).await;
         }
         Some(method) => method.trim_end_matches("WithOptions").trim_end_matches("InFlight").to_ascii_lowercase(),
@@ -51,7 +51,7 @@ pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Resul
     if !is_noted(&name, record.as_ref()) {
         return shared.forward(&head, request.into()).await;
     }
-    let pending = shared.before(&name, record).await?;
+    let pending = shared.before(&name, record, details_in(&name, payload(&request).unwrap_or_default())).await?;
     let (head, body) = shared.forward(&head, request.into()).await?.into_parts();
     // Passed on as it is: a refusal has its status in the headers, and no frames.
     if head.headers.contains_key("grpc-status") {
@@ -78,8 +78,8 @@ async fn session(shared: Arc<Shared>, head: Parts, body: Body) -> Result<Respons
             let state = Arc::clone(&state);
             async move {
                 if let Some(command) = command {
-                    let (name, record) = command_in(&command.item);
-                    let pending = state.0.before(name, record).await?;
+                    let (name, record, details) = command_in(&command.item);
+                    let pending = state.0.before(name, record, details).await?;
                     state.1.lock().insert(command.id, pending);
                 }
                 Ok(frame.into_data().unwrap_or_default())
@@ -150,15 +150,34 @@ fn framed(message: &impl Message) -> Bytes {
     [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat().into()
 }
 
-fn record_in(request: &[u8]) -> Option<Record> {
-    let id = AboutRecord::decode(request).ok()?.record?;
-    Some(Record::new(id.tenant(), id.principal(), &id.operation, &id.key))
+fn record_of(id: wire::RecordId) -> Record {
+    Record::new(id.tenant(), id.principal(), &id.operation, &id.key)
 }
 
-fn command_in(mut item: &[u8]) -> (&'static str, Option<Record>) {
+fn record_in(request: &[u8]) -> Option<Record> {
+    AboutRecord::decode(request).ok()?.record.map(record_of)
+}
+
+fn details_in(name: &str, request: &[u8]) -> Details {
+    let mut details = Details::default();
+    match name {
+        "claim" => {
+            let claim = wire::ClaimRequest::decode(request).unwrap_or_default();
+            details.is_optional = claim.step_of.as_ref().is_some_and(|step| step.optional());
+            details.step_of = claim.step_of.and_then(|step| step.record).map(record_of);
+        }
+        "release" => details.reason = wire::ReleaseRequest::decode(request).unwrap_or_default().evidence,
+        "suspend" => details.reason = wire::SuspendRequest::decode(request).unwrap_or_default().reason,
+        _ => {}
+    }
+    details
+}
+
+fn command_in(mut item: &[u8]) -> (&'static str, Option<Record>, Details) {
     let tag = encoding::decode_key(&mut item).map_or(0, |(tag, _)| tag as usize);
-    let record = encoding::decode_varint(&mut item).ok().and_then(|_| record_in(item));
-    (ITEMS.get(tag.wrapping_sub(1)).unwrap_or(&"call"), record)
+    let request = if encoding::decode_varint(&mut item).is_ok() { item } else { &[] };
+    let name = ITEMS.get(tag.wrapping_sub(1)).unwrap_or(&"call");
+    (name, record_in(request), details_in(name, request))
 }
 
 fn answer_in(item: &[u8]) -> Answer {
@@ -175,6 +194,9 @@ fn claim_answer(claim: wire::ClaimAnswer) -> Answer {
         word: plain(claim.answer().as_str_name(), "ANSWER_"),
         on_failure: claim.on_failure.map(|_| plain(claim.on_failure().as_str_name(), "ON_FAILURE_")),
         has_steps: claim.steps(),
+        is_durable: false,
+        is_nested: claim.nested(),
+        divergence: (claim.held() == "diverged").then(|| claim.reason().to_owned()),
         lease_ms: claim.lease_ms.map(u64::from),
     }
 }

@@ -6,18 +6,18 @@ use bytes::Bytes;
 use http::{Response, header, request::Parts};
 use serde_json::Value;
 
-use super::{Answer, MESSAGE_BYTES_MAX, Record, Shared, is_noted};
+use super::{Answer, Details, MESSAGE_BYTES_MAX, Record, Shared, is_noted};
 
 pub(super) async fn relay(shared: &Shared, head: Parts, body: Body) -> Result<Response<Body>> {
     let body = to_bytes(body, MESSAGE_BYTES_MAX).await?;
-    let (name, record) = (head.uri.path().trim_start_matches("/v1/"), record_in(&body));
+    let (name, (record, details)) = (head.uri.path().trim_start_matches("/v1/"), request_in(&body));
     if name == "calls" && !body.is_empty() {
         return relay_each_line(shared, &head, &body).await;
     }
     if !is_noted(name, record.as_ref()) {
         return shared.forward(&head, body.into()).await;
     }
-    let pending = shared.before(name, record).await?;
+    let pending = shared.before(name, record, details).await?;
     let (head, body) = exchange(shared, &head, body).await?.into_parts();
     shared.after(pending, answer_in(&body)).await?;
     Ok(Response::from_parts(head, body.into()))
@@ -29,7 +29,8 @@ async fn relay_each_line(shared: &Shared, head: &Parts, body: &Bytes) -> Result<
     for line in body.split_inclusive(|byte| *byte == b'\n') {
         let mut fields = line.splitn(3, |byte| *byte == b' ');
         let name = String::from_utf8_lossy(fields.next().unwrap_or_default());
-        let pending = shared.before(&name, fields.nth(1).and_then(record_in)).await?;
+        let (record, details) = request_in(fields.nth(1).unwrap_or_default());
+        let pending = shared.before(&name, record, details).await?;
         last = exchange(shared, head, body.slice_ref(line)).await?;
         if last.status() != 200 {
             return Ok(last.map(Body::from));
@@ -50,8 +51,15 @@ async fn exchange(shared: &Shared, head: &Parts, body: Bytes) -> Result<Response
     Ok(Response::from_parts(head, to_bytes(body, MESSAGE_BYTES_MAX).await?))
 }
 
-fn record_in(request: &[u8]) -> Option<Record> {
-    Record::from_json(&serde_json::from_slice::<Value>(request).ok()?["record"])
+fn request_in(request: &[u8]) -> (Option<Record>, Details) {
+    let json: Value = serde_json::from_slice(request).unwrap_or_default();
+    let details = Details {
+        step_of: Record::from_json(&json["step_of"]["record"]),
+        is_optional: json["step_of"]["optional"] == true,
+        after: Record::from_json(&json["after"]["record"]),
+        reason: json["reason"].as_str().or(json["evidence"].as_str()).map(str::to_owned),
+    };
+    (Record::from_json(&json["record"]), details)
 }
 
 fn answer_in(response: &[u8]) -> Answer {
@@ -60,6 +68,9 @@ fn answer_in(response: &[u8]) -> Answer {
         word: json["answer"].as_str().or(json["code"].as_str()).unwrap_or("ok").to_owned(),
         on_failure: json["on_failure"].as_str().map(str::to_owned),
         has_steps: json["steps"] == true,
+        is_durable: json["durable"] == true,
+        is_nested: json["nested"] == true,
+        divergence: (json["held"] == "diverged").then(|| json["reason"].as_str().unwrap_or_default().to_owned()),
         lease_ms: json["lease_ms"].as_u64(),
     }
 }

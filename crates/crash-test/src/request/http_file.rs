@@ -121,7 +121,7 @@ impl Variables<'_> {
     fn expand(&self, text: &str) -> Result<String> {
         substitute(text, |name| {
             if let Some(value) = built_in(name).filter(|_| !self.0.contains_key(name)) {
-                return Ok(Some(value.to_owned()));
+                return Ok(Some(value));
             }
             if let Some(variable) = name.strip_prefix("$processEnv ").or_else(|| name.strip_prefix("$env.")) {
                 return env::var(variable.trim()).map(Some).with_context(|| format!("{{{{{name}}}}}"));

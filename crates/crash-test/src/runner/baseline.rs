@@ -8,9 +8,11 @@ use tokio::time::Instant;
 
 use super::{OTHER_STORE, Runner, faults::catch};
 use crate::{
-    client::Reply,
+    call::{Call, Point},
     counts::Counts,
-    relay::{Call, Point},
+    exchange::Site,
+    profile::PlacedEffect,
+    reply::Reply,
     verdict::{Finding, Verdict},
 };
 
@@ -56,6 +58,7 @@ impl Runner<'_> {
         }
         // The first run may do more than later ones, such as create a customer.
         let mut samples: Vec<(Counts, Vec<Call>)> = Vec::new();
+        let mut exchanges = Vec::new();
         while !matches!(&samples[..], [.., (one, _), (other, _)] if one == other) {
             if samples.len() == 3 {
                 let changes: Vec<_> = samples.iter().map(|(change, _)| self.counter.describe(change)).collect();
@@ -69,12 +72,25 @@ impl Runner<'_> {
                 return Ok(finding);
             }
             samples.push((self.change.clone(), self.store.relay.calls()));
+            let earlier = std::mem::replace(&mut exchanges, self.dependencies.exchanges());
+            self.profile.sites = Site::common(&earlier, &exchanges);
         }
+        let (calls, effects) = (self.store.relay.calls(), self.settings.effects.iter());
+        self.profile.effects = effects.map(|own| PlacedEffect { name: own.name.clone(), places: Vec::new() }).collect();
+        self.profile.has_steps = calls.iter().any(Call::starts_attempt);
+        self.profile.is_durable = calls.iter().filter_map(Call::grant).any(|grant| grant.is_durable);
+        self.client.is_accepted_pending =
+            self.profile.is_durable && self.last_reply.as_ref().is_some_and(|reply| reply.status() != 202);
         self.baseline.unit = self.change.clone();
         self.baseline.points = points(&samples.into_iter().map(|(_, calls)| calls).collect::<Vec<_>>());
         let detail = format!("{}; store calls: {}", self.counter.describe(&self.change), self.baseline.points.len());
+        if self.profile.has_steps {
+            self.trace().await?;
+        }
         if self.settings.proxy.is_some() {
+            let key = self.key.clone();
             self.look_behind_the_proxy().await?;
+            self.key = key;
         }
         Ok(Finding::new(Verdict::Once, detail))
     }
@@ -108,7 +124,7 @@ impl Runner<'_> {
                 let lag = settled.changed_at.max(last_call).map_or(Duration::ZERO, |at| at - answered_at);
                 self.baseline.lag = self.baseline.lag.max(lag);
                 self.baseline.has_late_calls |= last_call.is_some();
-                self.baseline.tries = tries;
+                (self.baseline.tries, self.last_reply) = (tries, Some(reply));
                 return Ok(None);
             }
             if has_own_credentials && self.signed_in(&request) != request {
@@ -127,7 +143,7 @@ impl Runner<'_> {
                 let advice = match reply.asks_for_login() {
                     _ if is_unreached => "Make the application take Semel's address from $SEMEL_ENDPOINT",
                     true => "Put valid credentials into the request, or give --login",
-                    false => "It must succeed each time that it is sent with a new key",
+                    false => "It must succeed each time that it is sent with a new key; --prepare can set that up",
                 };
                 bail!("the request gets {}\n{advice}", reply.excerpt());
             }
@@ -201,6 +217,12 @@ fn points(samples: &[Vec<Call>]) -> Vec<(String, Point)> {
             let previous =
                 calls[..at].iter().rfind(|earlier| earlier.record.is_some() && earlier.record == call.record);
             if call.name != "checkpoint" && previous.is_some_and(|previous| previous.name == call.name) {
+                continue;
+            }
+            // A durable function sends the result of a step alone only if the next call is slow to come.
+            let carries =
+                |own: &Call| own.details.after.as_ref().is_some_and(|step| step.operation == call.operation());
+            if call.name == "complete" && samples.iter().flatten().any(carries) {
                 continue;
             }
             let operation = is_stable(call).then(|| call.operation().to_owned());

@@ -1,12 +1,13 @@
 //! The scenarios in which a completed key comes again with another body or other credentials.
 
 use anyhow::{Context, Result};
-use http::header::{AUTHORIZATION, COOKIE};
+use http::header::{AUTHORIZATION, COOKIE, HeaderName};
 
 use super::Runner;
 use crate::{
-    client::{Reply, evaluate},
+    client::evaluate,
     counts::Counts,
+    reply::Reply,
     request::{Header, Request},
     verdict::{Ending, Finding, Verdict, repeated},
 };
@@ -77,10 +78,41 @@ impl Runner<'_> {
         })
     }
 
-    /// Sends a request with a key of its own. Returns what it changed, if it succeeded.
+    /// Prepares a request as its own user's.
+    async fn for_own_user(&mut self, request: &Request) -> Result<Request> {
+        let request = self.client.with_login(request, &self.first.entrance());
+        Ok(self.prepare(self.settings.prepare.as_deref(), &request).await?.apply(&request))
+    }
+
+    async fn for_other_user(&mut self, request: &Request, credentials: &[Header]) -> Result<Request> {
+        let request = self.client.with_login(request, &self.first.entrance()).with_headers(credentials);
+        let command = self.settings.prepare_other_user.as_deref().or(self.settings.prepare.as_deref());
+        Ok(self.prepare(command, &request).await?.apply(&request).with_headers(credentials))
+    }
+
+    async fn control_other_user(&mut self, credentials: &[Header]) -> Result<Option<Counts>> {
+        let request = self.for_other_user(&self.template.with_new_key(), credentials).await?;
+        self.control(&request).await
+    }
+
+    /// Whether the application accepts this change of the body under a new key.
+    async fn accepts_other(&mut self, what: &str) -> Result<bool> {
+        let bodies = self.for_own_user(&self.template.with_new_key()).await?.with_changed_bodies();
+        let Some((_, changed)) = bodies.iter().find(|(own, _)| *own == what) else { return Ok(false) };
+        Ok(self.control(changed).await?.is_some())
+    }
+
+    /// The headers that identify the user, as far as the options tell.
+    fn credential_names(&self) -> Vec<HeaderName> {
+        let named = self.settings.other_user.iter().chain(&self.settings.login).map(|own| own.name.clone());
+        let prepared = self.client.prepared().headers.into_iter().map(|own| own.name);
+        named.chain(prepared.filter(|name| name == COOKIE)).collect()
+    }
+
+    /// Sends a request that has a key of its own. Returns what it changed, if it succeeded.
     async fn control(&mut self, request: &Request) -> Result<Option<Counts>> {
         let (label, was) = ("the same with a new key", self.latest.clone());
-        let reply = self.client.send_as_it_is(label, &request.with_new_key(), &self.first.entrance()).await?;
+        let reply = self.client.send_as_it_is(label, request, &self.first.entrance()).await?;
         let has_moved =
             async |now: &Counts| Ok(!reply.is_success() || (now - &was).values().all(|change| change != 0.0));
         self.latest = self.counter.settle(self.baseline.quiet(), self.effect_patience, has_moved).await?.counts;
@@ -95,7 +127,7 @@ impl Runner<'_> {
     }
 
     pub(super) async fn changed_body(&mut self, request: &Request) -> Result<Finding> {
-        if request.with_changed_bodies().is_empty() {
+        if self.signed_in(request).with_changed_bodies().is_empty() {
             return Ok(Finding::new(Verdict::Untested, "the body is not JSON or a form with a value to change"));
         }
         let first = complete!(self, request);
@@ -103,10 +135,10 @@ impl Runner<'_> {
         for (what, changed) in self.signed_in(request).with_changed_bodies() {
             let second = self.send_second(&format!("the request with other {what}"), &changed, &first, false).await?;
             if second.has_run() {
-                return Ok(repeated(&second.runs, &self.counter));
+                return Ok(repeated(&second.runs, &self.profile));
             } else if second.reply.is_success() {
                 accepted = Some((what, second.reply.summary()));
-            } else if second.is_conflict || self.control(&changed).await?.is_some() {
+            } else if second.is_conflict || self.accepts_other(what).await? {
                 // Otherwise it was only validation that refused it.
                 refused = Some(second.refused());
             }
@@ -125,13 +157,13 @@ impl Runner<'_> {
     }
 
     pub(super) async fn other_user(&mut self, request: &Request) -> Result<Finding> {
-        if self.settings.other_user.is_empty() {
+        if self.settings.other_user.is_empty() && self.settings.prepare_other_user.is_none() {
             return Ok(Finding::new(Verdict::Untested, "it needs --other-user"));
         }
         let first = complete!(self, request);
         let credentials = evaluate(&self.settings.other_user, &self.first.entrance()).await.context("--other-user")?;
-        let other = self.signed_in(request).with_headers(&credentials);
-        if has_all(&self.signed_in(request), &credentials) {
+        let (own, other) = (self.signed_in(request), self.for_other_user(request, &credentials).await?);
+        if has_all(&own, if credentials.is_empty() { &other.headers } else { &credentials }) {
             return Ok(Finding::new(Verdict::Undecided, "--other-user has the request's own credentials"));
         }
         let (was, second) =
@@ -143,10 +175,22 @@ impl Runner<'_> {
             ));
         }
         if second.runs.iter().any(|runs| *runs > 2.0) || (second.has_run() && !second.reply.is_success()) {
-            return Ok(repeated(&second.runs, &self.counter));
+            return Ok(repeated(&second.runs, &self.profile));
         }
         if !second.reply.is_success() {
-            return Ok(second.refused());
+            let (refused, summary) = (second.refused(), second.reply.summary());
+            let detail = match second.is_conflict {
+                _ if refused.verdict != Verdict::Once => return Ok(refused),
+                true if (own.target, own.body) != (other.target, other.body) => {
+                    "both users share their keys, and only their prepared values differ; set a principal".to_owned()
+                }
+                // A CSRF check or an empty cart stops the request before its key is looked at.
+                false if self.control_other_user(&credentials).await?.is_none() => {
+                    format!("the other user gets {summary} with any key; set them up with --prepare-other-user")
+                }
+                _ => return Ok(refused),
+            };
+            return Ok(Finding::new(Verdict::Untested, detail));
         }
         let each_once = Finding::new(Verdict::Once, "each user's request ran once");
         if second.runs.iter().all(|runs| *runs == 2.0) {
@@ -154,7 +198,7 @@ impl Runner<'_> {
         }
         // The commands may count only the first user's effects.
         let change = &self.latest - &was;
-        if !second.is_replay && self.control(&other).await?.is_some_and(|usual| usual == change) {
+        if !second.is_replay && self.control_other_user(&credentials).await?.is_some_and(|usual| usual == change) {
             let unseen = Finding::new(Verdict::Untested, "the --effect commands don't count the other user's effects");
             return Ok(if second.has_run() { each_once } else { unseen });
         }
@@ -168,10 +212,10 @@ impl Runner<'_> {
     }
 
     pub(super) async fn no_credentials(&mut self, request: &Request) -> Result<Finding> {
-        let named: Vec<_> = self.settings.other_user.iter().chain(&self.settings.login).map(|own| &own.name).collect();
+        let named = self.credential_names();
         let anonymous = |request: Request| match request.header("authorization") {
             Some(_) => request.without_headers(|name| [AUTHORIZATION, COOKIE].contains(name)),
-            None => request.without_headers(|name| named.contains(&name)),
+            None => request.without_headers(|name| named.contains(name)),
         };
         if anonymous(self.signed_in(request)) == self.signed_in(request) {
             return Ok(Finding::new(
@@ -183,7 +227,7 @@ impl Runner<'_> {
         let second =
             self.send_second("a retry without credentials", &anonymous(self.signed_in(request)), &first, false).await?;
         Ok(match second {
-            _ if second.has_run() => repeated(&second.runs, &self.counter),
+            _ if second.has_run() => repeated(&second.runs, &self.profile),
             _ if second.has_first_response => {
                 Finding::new(Verdict::Leaked, "a caller without credentials got the user's response")
             }
@@ -195,7 +239,7 @@ impl Runner<'_> {
         let has = |name: &str| self.signed_in(request).header(name).is_some_and(|value| !value.is_empty());
         let has_token = has("authorization");
         // Other cookies need not be credentials.
-        let names_cookie = self.settings.other_user.iter().chain(&self.settings.login).any(|own| own.name == COOKIE);
+        let names_cookie = self.credential_names().contains(&COOKIE);
         if !(has_token || names_cookie && has("cookie")) {
             return Ok(Finding::new(Verdict::Untested, "it needs Authorization, or a Cookie that --other-user names"));
         }
@@ -220,22 +264,26 @@ impl Runner<'_> {
     }
 
     pub(super) async fn renewed_credentials(&mut self, request: &Request) -> Result<Finding> {
-        if self.settings.login.is_empty() {
+        if !self.client.can_sign_in() {
             return Ok(Finding::new(Verdict::Untested, "it needs --login"));
         }
         let first = complete!(self, request);
         let old = self.signed_in(request);
-        self.client.log_in(&self.first.entrance()).await?;
+        self.client.sign_in_again(request, &self.first.entrance()).await?;
         let renewed = self.signed_in(request);
         if has_all(&old, &renewed.headers) {
             return Ok(Finding::new(Verdict::Untested, "--login gives the credentials that the request already had"));
         }
         let second = self.send_second("a retry after the login", &renewed, &first, false).await?;
         Ok(match second.reply.asks_for_login() {
-            _ if second.has_run() => repeated(&second.runs, &self.counter),
+            _ if second.has_run() => repeated(&second.runs, &self.profile),
             true => {
                 self.client.log_out();
                 Finding::new(Verdict::Undecided, format!("--login is not accepted: {}", second.reply.excerpt()))
+            }
+            false if second.reply.status() == 403 => {
+                self.client.log_out();
+                Finding::new(Verdict::Untested, "the retry gets 403; if a login changes the CSRF token, use --prepare")
             }
             false => second.refused(),
         })
@@ -248,8 +296,9 @@ fn has_all(request: &Request, headers: &[Header]) -> bool {
 
 fn forge_cookies(cookies: &str) -> String {
     let forged = cookies.split(';').map(|cookie| match cookie.trim().split_once('=') {
-        Some((name, value)) => format!("{name}={}", forge(value)),
-        None => cookie.trim().to_owned(),
+        // A wrong CSRF token would stop the request before its session is looked at.
+        Some((name, value)) if !name.to_ascii_lowercase().contains("srf") => format!("{name}={}", forge(value)),
+        _ => cookie.trim().to_owned(),
     });
     forged.collect::<Vec<_>>().join("; ")
 }

@@ -7,18 +7,15 @@ use std::{
 
 use anyhow::Result;
 use futures_util::future::{MaybeDone, maybe_done, try_join_all};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Runner;
 use crate::{
-    client::Reply,
+    call::{Point, Side},
     instance::{Entrance, Instance},
-    relay::{Point, Side},
+    reply::Reply,
     request::Request,
-    scenario::Scenario,
+    scenario::{Fault, Scenario},
     verdict::{Ending, Finding, Verdict},
 };
 
@@ -30,9 +27,9 @@ const CONCURRENT_ROUNDS: usize = 3;
 const CONCURRENT_COPIES: usize = 8;
 
 /// Waits for a trap to spring, until `grace` after the response.
-pub(super) async fn catch<F: Future, T>(
+pub(super) async fn catch<F: Future, T, E>(
     sending: Pin<&mut MaybeDone<F>>,
-    trap: oneshot::Receiver<T>,
+    trap: impl Future<Output = Result<T, E>>,
     grace: Duration,
 ) -> Option<T> {
     tokio::select! {
@@ -61,15 +58,30 @@ impl Runner<'_> {
         {
             return Ok(finding);
         }
+        let site = match scenario {
+            Scenario::KillAtCall(_, name) | Scenario::Exchange(_, name) => self.profile.site(name).cloned(),
+            _ => None,
+        };
         for is_cold in [false, true] {
             if *scenario == Scenario::EarlyRetry {
                 // A restart can take longer than a lease.
                 self.store.keep_leases();
             }
-            let (reply, was_reached) = self.inject(scenario, &request).await?;
+            let (reply, was_reached) = match (scenario, site.clone()) {
+                (Scenario::KillAtCall(side, _), Some(site)) => self.kill_at_exchange(*side, site, &request).await?,
+                (Scenario::Exchange(fault, _), Some(site)) => self.fail_exchange(*fault, site, &request).await?,
+                (Scenario::Refuse(name), _) => self.refuse(name, &request).await?,
+                _ => self.inject(scenario, &request).await?,
+            };
             let finding = self.recover(scenario, &request, reply).await?;
             if was_reached || finding.verdict.fails_the_run() {
                 return Ok(finding);
+            }
+            if matches!(scenario, Scenario::Exchange(Fault::Timeout, _)) {
+                let seconds = self.settings.wait.as_secs();
+                let detail =
+                    format!("the call did not time out within {seconds} s; shorten its time-out, or raise --wait");
+                return Ok(Finding::new(Verdict::Untested, detail));
             }
             if !is_cold {
                 // Some calls are made only without a warm connection or cache.
@@ -85,6 +97,7 @@ impl Runner<'_> {
         let first = || self.baseline.points.first().map(|(_, point)| point);
         let (side, point) = match scenario {
             Scenario::KillAtCall(side, call) => (*side, self.baseline.point(call)),
+            Scenario::Abandon(call) => (Side::After, self.baseline.point(call)),
             Scenario::EarlyRetry => (Side::After, self.baseline.point("claim").or_else(first)),
             Scenario::Overlap => (Side::Before, self.baseline.point("complete")),
             Scenario::StoreLost => (Side::Before, self.baseline.point("complete").or_else(first)),
@@ -130,11 +143,11 @@ impl Runner<'_> {
             Scenario::LostResponse => client.note("the response is lost"),
             Scenario::DroppedConnection => client.note("the connection to the application breaks before its response"),
             Scenario::StoreDown | Scenario::StoreLost => {
-                store.wire.close().await;
+                store.wire.listener.close().await;
                 client.note("the store goes down");
                 paused = None;
                 let _ = timeout(OUTAGE_MAX, sending.as_mut()).await;
-                store.wire.open().await?;
+                store.wire.listener.open().await?;
                 client.note("the store is back");
             }
             Scenario::Overlap => {
@@ -175,12 +188,15 @@ impl Runner<'_> {
             if *scenario != Scenario::EarlyRetry {
                 self.store.expire_leases();
             }
+            self.calm_since = Some(Instant::now());
             self.is_restarted = self.first.start().await?;
             let change = &self.counter.read().await? - &self.before;
             self.had_acted = change.values().any(|change| change != 0.0);
             self.client.note(format!("the application is back; counts: {}", self.counter.describe(&change)));
         }
         let ending = match scenario {
+            Scenario::Abandon(_) => return self.abandon(request).await,
+            _ if scenario.fails_a_dependency() && reply.is_refusal() => Ending::Final(reply),
             Scenario::LostResponse => self.retry(request).await?,
             Scenario::EarlyRetry if is_killed && !reply.is_success() => {
                 let reply = self.retry_before_the_lease_ends(request).await?;
@@ -227,7 +243,7 @@ impl Runner<'_> {
     /// Returns a finding if there can't be a second instance.
     async fn start_second(&mut self) -> Result<Option<Finding>> {
         if self.second.is_none() {
-            self.second = Some(Instance::new(self.settings, &self.shell, self.scratch).await?);
+            self.second = Some(Instance::new(self.settings, &self.shell, &self.dependencies, self.scratch).await?);
         }
         let started = self.second.as_mut().expect("it was just set").start().await;
         Ok(started.err().map(|error| {

@@ -1,0 +1,139 @@
+//! What the application has said to the store, and what the store has left open.
+
+use serde_json::Value;
+use tokio::time::Instant;
+
+/// From the reason with which every SDK suspends a request that has skipped a step (`conformance/http/rules.json`).
+const SKIPPED: &str = "ended without reaching its step";
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Record {
+    pub tenant: String,
+    pub principal: String,
+    pub operation: String,
+    pub key: String,
+}
+
+impl Record {
+    pub(super) fn new(tenant: &str, principal: &str, operation: &str, key: &str) -> Self {
+        let tenant = if tenant.is_empty() { "default" } else { tenant };
+        Self { tenant: tenant.into(), principal: principal.into(), operation: operation.into(), key: key.into() }
+    }
+
+    pub(super) fn from_json(id: &Value) -> Option<Self> {
+        let text = |name| id[name].as_str().unwrap_or_default();
+        id.is_object().then(|| Self::new(text("tenant"), text("principal"), text("operation"), text("key")))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Answer {
+    /// A claim's answer, an error's code, or `ok`.
+    pub word: String,
+    pub on_failure: Option<String>,
+    pub has_steps: bool,
+    pub is_durable: bool,
+    /// The grant needs no report.
+    pub is_nested: bool,
+    /// The store's reason, if it holds the request as diverged.
+    pub divergence: Option<String>,
+    pub lease_ms: Option<u64>,
+}
+
+/// What a call says about steps and failures.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Details {
+    /// The request, if this claims a step.
+    pub step_of: Option<Record>,
+    pub is_optional: bool,
+    /// The step whose result travels with this call.
+    pub after: Option<Record>,
+    /// Why an attempt has failed.
+    pub reason: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub at: Instant,
+    /// As in the HTTP API, such as `claim`.
+    pub name: String,
+    /// A batch has none.
+    pub record: Option<Record>,
+    pub details: Details,
+    /// `None` if it never reached the node.
+    pub answer: Option<Answer>,
+}
+
+impl Call {
+    pub(super) fn operation(&self) -> &str {
+        self.record.as_ref().map_or("", |record| &record.operation)
+    }
+
+    pub(super) fn got(&self, word: &str) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.word == word)
+    }
+
+    pub(super) fn grant(&self) -> Option<&Answer> {
+        self.answer.as_ref().filter(|answer| answer.word == "new")
+    }
+
+    /// Whether it starts an attempt of a request with steps.
+    pub(super) fn starts_attempt(&self) -> bool {
+        self.details.step_of.is_none() && self.grant().is_some_and(|grant| grant.has_steps)
+    }
+
+    pub(super) fn is_failure(&self) -> bool {
+        matches!(&*self.name, "release" | "suspend")
+    }
+
+    /// Whether it reports the end of what `claim` has started.
+    pub(super) fn ends(&self, claim: &Self) -> bool {
+        let is_report = self.name == "complete" || self.is_failure();
+        claim.record.is_some() && ((is_report && self.record == claim.record) || self.details.after == claim.record)
+    }
+
+    /// How the attempt has left the path of an earlier one, as the store or the SDK says.
+    pub(super) fn divergence(&self) -> Option<&str> {
+        let skipped = self.details.reason.as_deref().filter(|reason| reason.contains(SKIPPED));
+        skipped.or_else(|| self.answer.as_ref()?.divergence.as_deref())
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let answer = self.answer.as_ref().map_or("not answered", |answer| &answer.word);
+        let after = self.details.after.as_ref().map(|step| format!("complete {} and ", step.operation));
+        format!("store: {}{} {} → {answer}", after.unwrap_or_default(), self.name, self.operation())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Side {
+    /// The node has not got the call.
+    Before,
+    /// The node has applied the call, and the caller has not got the answer.
+    After,
+}
+
+/// One call of a request: the `nth` with this name, and with this operation if one is given.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Point {
+    pub name: String,
+    pub operation: Option<String>,
+    pub nth: usize,
+}
+
+impl Point {
+    pub(super) fn is_like(&self, call: &Call) -> bool {
+        self.name == call.name && self.operation.as_ref().is_none_or(|operation| operation == call.operation())
+    }
+}
+
+/// A record whose outcome is unknown.
+pub(super) struct Unsettled {
+    pub record: Record,
+    /// False if the next attempt may run.
+    pub is_held: bool,
+    pub has_steps: bool,
+    pub is_step: bool,
+    pub is_diverged: bool,
+    pub reason: String,
+}

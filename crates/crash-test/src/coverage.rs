@@ -1,0 +1,44 @@
+//! What a run leaves untested, and how to test it.
+
+use super::{
+    profile::Profile,
+    settings::Settings,
+    steps::{NamedStep, Place, StepKind},
+};
+
+pub(super) fn gaps(settings: &Settings, profile: &Profile) -> Vec<String> {
+    let steps = |is_chosen: &dyn Fn(&NamedStep) -> bool| {
+        let chosen = profile.steps.iter().filter(|step| step.kind != StepKind::Retry && is_chosen(step));
+        Some(chosen.map(|step| format!("`{}`", step.name)).collect::<Vec<_>>().join(", ")).filter(|own| !own.is_empty())
+    };
+    let mut gaps = Vec::new();
+    if settings.dependencies.is_empty() {
+        gaps.push("Failures of your provider, mail server and database. Name each with --dependency.".to_owned());
+    } else if let Some(names) = steps(&|step| !profile.relayed.contains(&Place::In(step.clone()))) {
+        gaps.push(format!("Failures inside {names}. Name the servers that they use with --dependency."));
+    }
+    for target in &settings.dependencies {
+        if !profile.sites.iter().any(|site| site.sample.dependency == target.name) {
+            gaps.push(format!(
+                "Exchanges with {}, because none was seen. The application must take its address from ${}.",
+                target.name, target.variable
+            ));
+        }
+    }
+    if profile.has_steps && profile.effects.iter().all(|effect| effect.places.is_empty()) {
+        gaps.push("In which step each effect happens. Make the --effect commands faster.".to_owned());
+    } else if let Some(names) = steps(&|step| !profile.is_counted(&step.name)) {
+        gaps.push(format!("The effects of {names}, where no count changes. Add an --effect for each."));
+    }
+    if settings.check.is_none() {
+        gaps.push("Whether the data fits together, such as each charge with its order. Give --check.".to_owned());
+    }
+    if profile.has_steps && !profile.is_durable {
+        gaps.push("A request that nobody retries. That is tested for durable functions.".to_owned());
+    }
+    gaps.push(
+        "Other paths, such as a declined card, and data or code that changes before a retry. Use the SDK's test kit."
+            .to_owned(),
+    );
+    gaps
+}

@@ -1,0 +1,96 @@
+//! The application's response, as a client reads it.
+
+use bytes::Bytes;
+use http::Response;
+
+/// How much of a response's body is shown.
+const EXCERPT_CHARS: usize = 200;
+
+/// A response, or `None` if the connection broke or timed out.
+#[derive(Clone)]
+pub(super) struct Reply(pub Option<Response<Bytes>>);
+
+/// Marks a 2xx that only says that the request has not finished.
+#[derive(Clone)]
+struct Unfinished;
+
+impl Reply {
+    pub(super) fn mark_unfinished(&mut self) {
+        if let Some(response) = &mut self.0 {
+            response.extensions_mut().insert(Unfinished);
+        }
+    }
+
+    fn is_unfinished(&self) -> bool {
+        self.0.as_ref().is_some_and(|response| response.extensions().get::<Unfinished>().is_some())
+    }
+
+    /// 0 without a response.
+    pub(super) fn status(&self) -> u16 {
+        self.0.as_ref().map_or(0, |response| response.status().as_u16())
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.0.as_ref()?.headers().get(name)?.to_str().ok()
+    }
+
+    pub(super) fn body(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |response| response.body())
+    }
+
+    /// A form's answer is a redirect.
+    pub(super) fn is_success(&self) -> bool {
+        matches!(self.status(), 200..=303) && !self.asks_for_login() && !self.is_unfinished()
+    }
+
+    pub(super) fn asks_for_login(&self) -> bool {
+        let location = self.header("location").unwrap_or_default().to_ascii_lowercase().replace(['_', '-'], "");
+        let is_login_page = location.contains("login") || location.contains("signin");
+        self.status() == 401 || (matches!(self.status(), 301..=303) && is_login_page)
+    }
+
+    pub(super) fn is_replay(&self) -> bool {
+        self.header("idempotent-replayed") == Some("true")
+    }
+
+    /// Whether a correct client would send the request again.
+    pub(super) fn is_retryable(&self) -> bool {
+        match self.header("x-should-retry").or(self.header("stripe-should-retry")) {
+            _ if self.is_success() || self.is_replay() => false,
+            Some(advice) => advice == "true",
+            None => matches!(self.status(), 0 | 202 | 307 | 308 | 408 | 409 | 423 | 425 | 429 | 500..),
+        }
+    }
+
+    /// Whether the handler tells the client that the request has failed for good.
+    pub(super) fn is_refusal(&self) -> bool {
+        matches!(self.status(), 400 | 402 | 405..500) && !self.is_retryable() && self.header("semel-error").is_none()
+    }
+
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        (self.body(), self.header("location")) == (other.body(), other.header("location"))
+    }
+
+    /// Such as `409 in_progress`.
+    pub(super) fn summary(&self) -> String {
+        match (self.status(), self.header("semel-error")) {
+            (0, _) => "no response".to_owned(),
+            (status, Some(code)) => format!("{status} {code}"),
+            (status, None) if self.is_replay() => format!("{status}, replayed"),
+            (status, None) => status.to_string(),
+        }
+    }
+
+    /// The summary and the start of the body.
+    pub(super) fn excerpt(&self) -> String {
+        let body = String::from_utf8_lossy(&self.body()[..self.body().len().min(EXCERPT_CHARS * 4)]).into_owned();
+        let body: String = body.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(EXCERPT_CHARS).collect();
+        format!(
+            "{} {}{body}",
+            self.summary(),
+            self.header("location").map(|to| format!("to {to} ")).unwrap_or_default()
+        )
+        .trim_end()
+        .to_owned()
+    }
+}

@@ -1,0 +1,95 @@
+//! Chooses the scenarios that apply to the request.
+
+use anyhow::{Result, ensure};
+
+use super::Runner;
+use crate::{
+    call::Side,
+    dependency::target::Protocol,
+    exchange::Site,
+    scenario::{Draw, Fault, Scenario},
+};
+
+/// The most store calls, and the most exchanges, at which a request is failed unless one is asked for by name.
+pub(super) const POINTS_MAX: usize = 100;
+/// Timed kills of an application that calls the store, and of one that doesn't.
+const TIMED_KILLS: usize = 6;
+const TIMED_KILLS_WITHOUT_STORE: usize = 12;
+
+impl Runner<'_> {
+    pub(super) fn plan(&self, draw: &mut Draw) -> Vec<Scenario> {
+        let uses_store = !self.baseline.points.is_empty();
+        let applies = |scenario: &Scenario| match scenario {
+            Scenario::DroppedConnection => self.settings.proxy.is_some() || self.settings.gateway.is_some(),
+            Scenario::StoreDown | Scenario::StoreLost | Scenario::EarlyRetry => uses_store,
+            _ => true,
+        };
+        let mut plan: Vec<_> = Scenario::fixed().filter(applies).collect();
+        let (calls, sites) = (self.baseline.points.iter().take(POINTS_MAX), self.profile.sites.iter().take(POINTS_MAX));
+        for name in calls.clone().map(|(name, _)| name).chain(sites.clone().map(|site| &site.name)) {
+            plan.extend([Side::Before, Side::After].map(|side| Scenario::KillAtCall(side, name.clone())));
+        }
+        if self.profile.is_durable {
+            // The first claim is the request's own.
+            let claims = calls.filter(|(_, point)| point.name == "claim").skip(1);
+            plan.extend(claims.map(|(name, _)| Scenario::Abandon(name.clone())));
+        }
+        // One in each equal part of the request's duration.
+        let parts = if uses_store { TIMED_KILLS } else { TIMED_KILLS_WITHOUT_STORE };
+        let moment = |part| self.baseline.duration.mul_f64((part as f64 + draw.fraction()) / parts as f64);
+        plan.extend((0..parts).map(moment).map(Scenario::kill_at));
+        for site in sites {
+            plan.extend(self.faults_of(site).iter().map(|fault| Scenario::Exchange(*fault, site.name.clone())));
+        }
+        let names = self.settings.dependencies.iter().map(|target| target.name.clone());
+        let is_used = |name: &String| self.profile.sites.iter().any(|site| site.sample.dependency == *name);
+        plan.extend(names.filter(is_used).map(Scenario::Refuse));
+        plan
+    }
+
+    fn faults_of(&self, site: &Site) -> &'static [Fault] {
+        use {
+            Fault::{Drop, Error, Timeout},
+            Side::{After, Before},
+        };
+        let target = self.settings.dependencies.iter().find(|target| target.name == site.sample.dependency);
+        match target.map(|target| target.protocol) {
+            Some(Protocol::Http | Protocol::Https) => {
+                &[Drop(Before), Drop(After), Error(Before), Error(After), Timeout]
+            }
+            // Their clients rarely have a time-out, and report it like a broken connection.
+            _ => &[Drop(Before), Drop(After)],
+        }
+    }
+
+    /// The first call and the first exchange that the plan leaves out.
+    pub(super) fn unvisited(&self) -> Vec<String> {
+        let call = self.baseline.points.get(POINTS_MAX).map(|(name, _)| name);
+        call.into_iter().chain(self.profile.sites.get(POINTS_MAX).map(|site| &site.name)).cloned().collect()
+    }
+
+    /// Checks a scenario that the user has named.
+    pub(super) fn validate(&self, scenario: &Scenario) -> Result<()> {
+        let calls: Vec<_> = self.baseline.points.iter().map(|(name, _)| name.as_str()).collect();
+        let sites = self.profile.sites.iter();
+        let (name, known): (_, Vec<&str>) = match scenario {
+            Scenario::KillAtCall(_, name) => (name, calls.into_iter().chain(sites.map(|site| &*site.name)).collect()),
+            Scenario::Abandon(name) => {
+                ensure!(self.profile.is_durable, "{scenario} needs a request that calls a durable function");
+                (name, calls)
+            }
+            Scenario::Exchange(fault, name) => {
+                let sites = sites.filter(|site| site.sample.http.is_some() || !matches!(fault, Fault::Error(_)));
+                (name, sites.map(|site| &*site.name).collect())
+            }
+            Scenario::Refuse(name) => (name, self.settings.dependencies.iter().map(|target| &*target.name).collect()),
+            _ => return Ok(()),
+        };
+        let list = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+        ensure!(
+            known.contains(&&**name),
+            "the request makes no call {name} that {scenario} could fail; its calls are: {list}"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! Reconstructs the steps of a request from its calls to the store.
+
+use std::fmt;
+
+use tokio::time::Instant;
+
+use super::call::Call;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum StepKind {
+    Transaction,
+    Resend,
+    Once,
+    Retry,
+}
+
+/// A step by its name. The items of a loop share one.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct NamedStep {
+    pub name: String,
+    pub kind: StepKind,
+    pub is_optional: bool,
+}
+
+impl NamedStep {
+    /// The step that this call has started, if any.
+    pub(super) fn started_by(call: &Call) -> Option<Self> {
+        let kind = match call.grant()?.on_failure.as_deref() {
+            Some("receipt") => StepKind::Transaction,
+            Some("resend") => StepKind::Resend,
+            Some("retry") => StepKind::Retry,
+            _ => StepKind::Once,
+        };
+        let (name, is_optional) = (call.operation().to_owned(), call.details.is_optional);
+        call.details.step_of.is_some().then_some(Self { name, kind, is_optional })
+    }
+}
+
+impl fmt::Display for NamedStep {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let kind = match self.kind {
+            StepKind::Transaction => "transaction",
+            StepKind::Resend => "resend",
+            StepKind::Once => "once",
+            StepKind::Retry => "retry",
+        };
+        write!(f, "the {kind} step `{}`", self.name)
+    }
+}
+
+/// Where in a handler something has happened.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Place {
+    In(NamedStep),
+    /// Outside the steps, after the one with this name.
+    After(String),
+    BeforeSteps,
+}
+
+impl Place {
+    /// Where the handler was at a moment. Steps that run side by side give several places.
+    pub(super) fn at(moment: Instant, calls: &[Call]) -> Vec<Self> {
+        let (mut running, mut outside) = (Vec::<&Call>::new(), Self::BeforeSteps);
+        for call in calls.iter().take_while(|call| call.at < moment) {
+            running.retain(|claim| !call.ends(claim));
+            if call.starts_attempt() {
+                (running, outside) = (Vec::new(), Self::BeforeSteps);
+            } else if call.details.step_of.is_some() {
+                outside = Self::After(call.operation().to_owned());
+                running.extend(call.grant().map(|_| call));
+            }
+        }
+        let mut places: Vec<_> = running.into_iter().filter_map(NamedStep::started_by).map(Self::In).collect();
+        places.dedup();
+        if places.is_empty() { vec![outside] } else { places }
+    }
+
+    pub(super) fn step(&self) -> Option<&NamedStep> {
+        if let Self::In(step) = self { Some(step) } else { None }
+    }
+
+    pub(super) fn join(places: &[Self]) -> String {
+        places.iter().map(Self::to_string).collect::<Vec<_>>().join(" or ")
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::In(step) => write!(f, "in {step}"),
+            Self::After(name) => write!(f, "outside a step, after `{name}`"),
+            Self::BeforeSteps => f.write_str("outside a step, before the first one"),
+        }
+    }
+}
