@@ -150,6 +150,18 @@ bugs! {
     LateStepUnlisted = "late_step_unlisted": "A step's late success is recorded without its request.";
     UnknownReceiptIgnored = "unknown_receipt_ignored": "A receipt that the store doesn't know proves nothing.";
     ReceiptsTrustedUnasked = "receipts_trusted_unasked": "A missing receipt counts without the operator's statement.";
+    ErrorCaught = "error_caught": "A durable function goes on after a step's error.";
+    WorkerFreesKey = "worker_frees_key": "A worker's failure frees a key whose caller was told to wait.";
+    PathLeft = "path_left": "A new step starts while one of an earlier attempt is unreached.";
+    FailedStepForgotten = "failed_step_forgotten": "A retry need not reach a step that has failed.";
+    SkippedStepIgnored = "skipped_step_ignored": "A result is recorded while a step of an earlier attempt is unreached.";
+    PassedStepRuns = "passed_step_runs": "A failed step runs after the steps that took its place.";
+    OptionalStepDropped = "optional_step_dropped": "A durable function ends with its result, although an optional step is open.";
+    StepAfterResult = "step_after_result": "A new step starts after a durable function's result.";
+    LapseNeverDue = "lapse_never_due": "A durable function whose owner has died is never due.";
+    OutageUsesAttempts = "outage_uses_attempts": "The steps of a durable function are held after attempts_max.";
+    StopIgnored = "stop_ignored": "A stopped request starts further steps.";
+    RestoredCallResumed = "restored_call_resumed": "A worker runs a call that a lost cluster may have freed.";
 }
 
 #[cfg(feature = "planted")]

@@ -101,6 +101,21 @@
 //!   recorded once a later attempt may have acted
 //! - R42 a receipt whose fence the store doesn't know makes the unknown steps of its request count as lost
 //! - R43 a first step without a receipt proves its request new, only after the operator has stated that none is missing
+//!
+//! From feature level 7, for durable functions:
+//!
+//! - R44 after a required step's error, the attempt starts no new step and records no result. The key is freed only if no
+//!   step may have acted and the attempt has a caller
+//! - R45 no new step starts, and no result is recorded, while a step of an earlier attempt is unreached, even one that failed
+//! - R46 a `retry` step may run at any time until it has a result, counts as no effect, and ends with its request
+//! - R47 in other requests with steps, a failed step runs again only once all that started after its failure are reached,
+//!   and R45 applies to new steps once an attempt has been seen to diverge
+//! - R48 a call keeps its arguments and results while an optional step is open. After its result, only such steps run
+//! - R49 a call that nobody runs is due, with a backoff and without a limit on attempts, or is held for a stated reason.
+//!   A worker never creates one
+//! - R50 a stopped call starts no step and records no result, and only an operator lets code skip one
+//! - R51 after a restore, no worker runs a call that may have been freed, and no new effect or result rests on a read that a
+//!   lost attempt may have made, unless R43 proves the call new or an operator accepts it
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

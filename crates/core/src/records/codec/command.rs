@@ -9,7 +9,7 @@ use super::{
 use crate::records::data::{
     Cancellation, Claim, ClaimOptions, Command, Deed, Investigate, Leads, LostReport, Noted, OutcomeDetails,
     OwnerCommand, OwnerOption, PolicySet, Reconciler, RecoveryPatch, Request, Resolve, ResolverOptions, Restored,
-    Sealed,
+    Sealed, Steering,
 };
 
 /// Defines both conversions. The listed commands have no extension slot, so they are the same in both forms.
@@ -40,6 +40,7 @@ macro_rules! conversions {
                 Command::Owner(owner, option) => pack_owner(owner.into_owned(), option),
                 Command::Investigate(investigate, options) => pack_investigate(investigate.into_owned(), options),
                 Command::Resolve(resolve, options, labels) => pack_resolve(resolve.into_owned(), options, labels),
+                Command::Steer(steer, steering) => pack_steer(steer.into_owned(), steering),
                 Command::PolicySet(set, patch) => pack_policy(set.into_owned(), patch),
                 Command::Restored(restored, gap_start) => {
                     pack_restored(restored.into_owned(), gap_start.map(Extension::GapStart))
@@ -148,14 +149,21 @@ fn pack_resolve(mut resolve: Resolve, options: ResolverOptions, labels: Option<O
     entry::Command::Resolve(resolve.into())
 }
 
+fn pack_steer(mut steer: Resolve, steering: Steering) -> entry::Command {
+    extend(&mut steer.by.actor, Some(Extension::Steering(steering)));
+    entry::Command::Resolve(steer.into())
+}
+
 fn unpack_resolve(resolve: &Resolve) -> Command<'_> {
-    let (options, labels, actor) = match slot::split(&resolve.by.actor) {
-        Some((Extension::Resolver(options), Some(actor))) => (options, None, actor),
-        Some((Extension::Details(labels, options), Some(actor))) => (options, Some(labels), actor),
-        _ => return Command::Resolve(Cow::Borrowed(resolve), ResolverOptions::default(), None),
-    };
-    let by = Reconciler { actor, ..resolve.by };
-    Command::Resolve(Cow::Owned(Resolve { by, ..resolve.clone() }), options, labels)
+    let with = |actor| Cow::Owned(Resolve { by: Reconciler { actor, ..resolve.by }, ..resolve.clone() });
+    match slot::split(&resolve.by.actor) {
+        Some((Extension::Resolver(options), Some(actor))) => Command::Resolve(with(actor), options, None),
+        Some((Extension::Details(labels, options), Some(actor))) => {
+            Command::Resolve(with(actor), options, Some(labels))
+        }
+        Some((Extension::Steering(steering), Some(actor))) => Command::Steer(with(actor), steering),
+        _ => Command::Resolve(Cow::Borrowed(resolve), ResolverOptions::default(), None),
+    }
 }
 
 fn pack_policy(mut set: PolicySet, patch: RecoveryPatch) -> entry::Command {

@@ -18,7 +18,7 @@ use crate::{
     id::Time,
     records::data::{
         Blob, Cancellation, ClaimOptions, Freed, Holder, Identities, Identity, Leads, LostReport, NameOwner,
-        OutcomeDetails, RecoveryPatch, ResolverOptions, Sealed, SharedTerms, Terms,
+        OutcomeDetails, Path, RecoveryPatch, ResolverOptions, Sealed, SharedTerms, Steering, Terms,
     },
 };
 
@@ -45,6 +45,9 @@ const PARTIAL_RESERVATION: u8 = 17;
 const FREED: u8 = 18;
 const MOVED: u8 = 19;
 const RECEIPTS_TRUSTED: u8 = 20;
+const CLAIM_OF_FUNCTION: u8 = 21;
+const TERMS_WITH_PATH: u8 = 22;
+const STEERING: u8 = 23;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +76,8 @@ pub(crate) enum Extension<'a> {
     Moved(Option<Time>),
     /// In the actor of a note.
     ReceiptsTrusted,
+    /// In the actor of a verdict.
+    Steering(Steering),
 }
 
 impl Extension<'_> {
@@ -102,7 +107,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
     is_extended(field).then(|| match field.bytes.0.get(1).copied().unwrap_or_default() {
         ..=GAP_START => 5,
         CLAIM..=LABELS => 6,
-        DETAILS..=RECEIPTS_TRUSTED => 7,
+        DETAILS..=STEERING => 7,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -133,6 +138,7 @@ impl Encode for Extension<'_> {
             }
             Self::Moved(start) => (MOVED, start).encode(to),
             Self::ReceiptsTrusted => RECEIPTS_TRUSTED.encode(to),
+            Self::Steering(steering) => (STEERING, steering).encode(to),
             Self::Policy(patch) => (POLICY, patch).encode(to),
             Self::GapStart(time) => (GAP_START, time).encode(to),
             Self::Clocks(leads) => (CLOCKS, leads).encode(to),
@@ -143,8 +149,8 @@ impl Encode for Extension<'_> {
 impl<C> Decode<C> for Extension<'static> {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
         Ok(match u8::decode(from)? {
-            tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS) => decode_claim(tag, from)?,
-            tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE) => {
+            tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS | CLAIM_OF_FUNCTION) => decode_claim(tag, from)?,
+            tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE | TERMS_WITH_PATH) => {
                 Self::Terms(decode_terms(tag, from)?.into())
             }
             RESERVATION_OF_LEVEL_5 => {
@@ -159,6 +165,7 @@ impl<C> Decode<C> for Extension<'static> {
             }
             MOVED => Self::Moved(Decode::decode(from)?),
             RECEIPTS_TRUSTED => Self::ReceiptsTrusted,
+            STEERING => Self::Steering(Decode::decode(from)?),
             ENDED => Self::Ended,
             RESOLVER => Self::Resolver(Decode::decode(from)?),
             tag @ (LABELS | DETAILS) => {
@@ -191,7 +198,10 @@ fn encode_claim<E: Encoder>(
         has_steps,
         step_of,
         search,
+        runner,
+        after,
     } = options;
+    let is_of_function = runner.is_some() || after.is_some();
     let settings = (on_failure, resend_for_s, service, request, never_retake);
     let needs_level_6 = report.is_some()
         || by.is_some()
@@ -199,9 +209,13 @@ fn encode_claim<E: Encoder>(
         || step_of.is_some()
         || !search.is_empty()
         || identities.all.iter().any(|one| one.is_renamed || one.owner != NameOwner::Named);
-    if needs_level_6 {
+    if needs_level_6 || is_of_function {
         let reported = report.map(|report| (report.fence, &report.outcome));
         let fields = (settings, identities, created_at, reported, has_steps, step_of, search, by);
+        if is_of_function {
+            let details = report.map_or((false, &None), |report| (report.is_refusal, &report.request));
+            return (CLAIM_OF_FUNCTION, fields, details, runner, after).encode(to);
+        }
         return match report.filter(|report| report.is_refusal || report.request.is_some()) {
             Some(report) => (REPORT_WITH_DETAILS, fields, report.is_refusal, &report.request).encode(to),
             None => (CLAIM, fields).encode(to),
@@ -233,7 +247,8 @@ fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>,
     let created_at = Decode::decode(from)?;
     let (report, has_steps, step_of, search, by): (Option<_>, _, _, _, _) =
         if tag != CLAIM_OF_LEVEL_5 { Decode::decode(from)? } else { Default::default() };
-    let (is_refusal, lost) = if tag == REPORT_WITH_DETAILS { Decode::decode(from)? } else { (false, None) };
+    let (is_refusal, lost) = if tag >= REPORT_WITH_DETAILS { Decode::decode(from)? } else { (false, None) };
+    let (runner, after) = if tag == CLAIM_OF_FUNCTION { Decode::decode(from)? } else { (None, None) };
     let report = report.map(|(fence, outcome)| Box::new(LostReport { fence, outcome, is_refusal, request: lost }));
     let options = ClaimOptions {
         on_failure,
@@ -246,6 +261,8 @@ fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>,
         has_steps,
         step_of,
         search,
+        runner,
+        after,
     };
     Ok(Extension::Claim(Box::new(options), report, by))
 }
@@ -266,10 +283,15 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
         is_barred,
         no_receipt_before,
         is_inferred,
+        function,
+        path,
     } = terms;
     let of_level_5 = (service, recovery, request);
     let of_level_6 = (owner, has_other_names, has_own_window, earlier_fences, waiting, steps, step_of);
-    if *is_inferred || no_receipt_before.is_some() {
+    if function.is_some() || *path != Path::default() {
+        (TERMS_WITH_PATH, of_level_5, of_level_6, search, is_barred, no_receipt_before, is_inferred, function, path)
+            .encode(to)
+    } else if *is_inferred || no_receipt_before.is_some() {
         (TERMS_WITH_EVIDENCE, of_level_5, of_level_6, search, is_barred, no_receipt_before, is_inferred).encode(to)
     } else if *is_barred || !search.is_empty() {
         (TERMS_WITH_SEARCH, of_level_5, of_level_6, search, is_barred).encode(to)
@@ -287,11 +309,14 @@ fn decode_terms<D: Decoder>(tag: u8, from: &mut D) -> Result<Terms, DecodeError>
         (terms.owner, terms.has_other_names, terms.has_own_window) = Decode::decode(from)?;
         (terms.earlier_fences, terms.waiting, terms.steps, terms.step_of) = Decode::decode(from)?;
     }
-    if matches!(tag, TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE) {
+    if tag >= TERMS_WITH_SEARCH {
         (terms.search, terms.is_barred) = Decode::decode(from)?;
     }
-    if tag == TERMS_WITH_EVIDENCE {
+    if tag >= TERMS_WITH_EVIDENCE {
         (terms.no_receipt_before, terms.is_inferred) = Decode::decode(from)?;
+    }
+    if tag == TERMS_WITH_PATH {
+        (terms.function, terms.path) = Decode::decode(from)?;
     }
     Ok(terms)
 }

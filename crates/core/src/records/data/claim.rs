@@ -6,7 +6,8 @@ use bincode::{Decode, Encode};
 
 use super::{
     fields::{Fingerprints, LapseRule, RecordRef, Sealed},
-    names::Identities,
+    function::Runner,
+    names::{Identities, Name},
     outcome::{ProposedOutcome, SearchTerm},
     recovery::OnFailure,
     steps::StepOf,
@@ -67,6 +68,10 @@ pub struct ClaimOptions {
     pub step_of: Option<StepOf>,
     /// What is to find the record.
     pub search: Vec<SearchTerm>,
+    /// Set for a call of a durable function.
+    pub runner: Option<Runner>,
+    /// For a step: another step, which must have the result of its attempt with this fence.
+    pub after: Option<(Name, Fence)>,
 }
 
 /// A request, with all its names and settings.

@@ -10,6 +10,7 @@ use super::{
     encryption::{
         DataKeyAdded, DataKeyRemoved, KeyRotated, RootsRewrapped, SealedInit, SealedTenantOpened, SealingEnabled,
     },
+    function::Steering,
     outcome::OutcomeDetails,
     owner::{OwnerCommand, OwnerOption},
     reconcile::{Forget, Investigate, Resolve, ResolverOptions},
@@ -34,6 +35,8 @@ pub enum Command<'a> {
     Investigate(Cow<'a, Investigate>, ResolverOptions),
     /// Gives a verdict on an indeterminate record.
     Resolve(Cow<'a, Resolve>, ResolverOptions, Option<OutcomeDetails>),
+    /// R50: continues or stops a request with steps. The version and the verdict are ignored.
+    Steer(Cow<'a, Resolve>, Steering),
     /// Erases an outcome.
     Forget(&'a Forget),
     /// Changes a policy.

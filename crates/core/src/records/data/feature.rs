@@ -60,4 +60,5 @@ features! {
     7 ReceiptEvidence   "R42 and R43: a step's receipt tells whether an attempt was lost."
     7 DisputedLag       "R27: an evidence window allows for a lag of cluster time that only some clocks show."
     7 Moves             "R35: a restore without a gap loses no steps."
+    7 Functions         "R44 to R51: durable functions, and the path of every request with steps."
 }

@@ -201,6 +201,21 @@ impl Head {
         Self { terms: self.terms.finished(), ..self.moved_to(version, Stored::compact(grant, done)) }
     }
 
+    /// R48: a completed call once its optional steps are over. Its windows start now, and its arguments go.
+    pub(crate) fn without_function(&self, now: Time) -> Self {
+        let mut new = self.clone();
+        if let Some((replay_until, evidence_until)) = self.terms.function.as_ref().and_then(|function| function.windows)
+        {
+            new.terms = self.terms.finished();
+            new.edit_completion(|done| {
+                let waited_ms = now.since_ms(done.completed.at);
+                (done.replay_until, done.evidence_until) =
+                    (replay_until.plus_ms(waited_ms), evidence_until.plus_ms(waited_ms));
+            });
+        }
+        new
+    }
+
     /// The grant, if the record has one.
     #[inline]
     pub fn grant(&self) -> Option<&Arc<Grant>> {

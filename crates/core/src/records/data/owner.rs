@@ -58,6 +58,6 @@ pub struct OwnerCommand {
 pub enum OwnerOption {
     /// To an in-flight suspend: the handler has stopped. To a release: earlier attempts are fenced off.
     Ended,
-    /// To a completion.
+    /// To a completion, or for its labels to a renewal.
     Details(OutcomeDetails),
 }

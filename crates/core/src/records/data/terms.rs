@@ -4,15 +4,19 @@ use std::{ops::Deref, sync::Arc};
 
 use super::{
     fields::Sealed,
+    function::{Failed, Function, Path},
     names::{Name, NameOwner},
     outcome::{Completed, SearchTerm},
     recovery::Recovery,
-    steps::Steps,
+    steps::{Started, Steps},
 };
-use crate::id::Fence;
+use crate::id::{Fence, Time};
 
 /// The fence that a kept request is encrypted with. No grant has it, so it can't be swapped with an outcome.
 pub const KEPT_REQUEST_FENCE: Fence = Fence(0);
+
+/// How many earlier attempts can still report a success. Replicas must agree on it.
+pub(crate) const EARLIER_FENCES_MAX: usize = 64;
 
 /// The part of a record that outlasts a grant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +50,52 @@ pub struct Terms {
     pub no_receipt_before: Option<Fence>,
     /// R40: the request is known only from a step's report, so its fingerprints may be wrong.
     pub is_inferred: bool,
+    /// Set for a call of a durable function, until it has nothing left to do. Its arguments are the kept request.
+    pub function: Option<Function>,
+    /// R45 and R47: what the attempts at a request with steps have reached.
+    pub path: Path,
+}
+
+impl Terms {
+    /// The steps of a request that may have acted.
+    pub fn started(&self) -> &[Started] {
+        self.steps.as_ref().map_or(&[], |steps| &steps.started)
+    }
+
+    pub(crate) fn reads(&self) -> &[Name] {
+        self.function.as_ref().map_or(&[], |function| &function.reads)
+    }
+
+    /// The `retry` steps of a durable function, and then the steps that may have acted.
+    pub fn all_steps(&self) -> impl Iterator<Item = Name> {
+        self.reads().iter().copied().chain(self.started().iter().map(|one| one.name))
+    }
+
+    pub(crate) fn has_step(&self, name: Name) -> bool {
+        self.all_steps().any(|one| one == name)
+    }
+
+    pub(crate) fn queued_at(&self) -> Option<Time> {
+        self.function.as_ref()?.queued_at
+    }
+
+    /// Takes a step without effect off the list. With `keeps_failed`, a required one stays known.
+    pub(crate) fn remove_step(&mut self, place: usize, keeps_failed: bool) {
+        let (Some(steps), path) = (&mut self.steps, &mut self.path) else { return };
+        let Started { name, is_optional } = steps.started.remove(place);
+        path.failed.retain(|one| one.name != name);
+        for count in path.failed.iter_mut().filter_map(|one| one.started_before.as_mut()) {
+            *count -= usize::from(*count > place);
+        }
+        let started_before = self.function.is_none().then_some(steps.started.len());
+        if keeps_failed && !is_optional && !path.waived.contains(&name) {
+            path.failed.push(Failed { name, started_before });
+        }
+        path.waived.retain(|one| *one != name);
+        if self.function.is_none() {
+            path.unreached.retain(|one| *one != name);
+        }
+    }
 }
 
 static NO_TERMS: Terms = Terms {
@@ -63,6 +113,15 @@ static NO_TERMS: Terms = Terms {
     is_barred: false,
     no_receipt_before: None,
     is_inferred: false,
+    function: None,
+    path: Path {
+        unreached: Vec::new(),
+        failed: Vec::new(),
+        waived: Vec::new(),
+        diverged: Vec::new(),
+        waits_since: None,
+        has_strayed: false,
+    },
 };
 
 /// Copy-on-write [`Terms`]. Empty ones take no allocation.

@@ -9,8 +9,8 @@ use crate::{
         },
         data::{Answer, Command, Moment},
         rules::{
-            State, cancel, claim, clocks, closing, cluster, forget, late_report, owner, policy, reconcile, rekey,
-            reseal, restore, sealing, sweep, tenant, token,
+            State, cancel, claim, clocks, closing, cluster, forget, functions, late_report, owner, policy, reconcile,
+            rekey, reseal, restore, sealing, steer, sweep, tenant, token,
         },
     },
     refusal::{Code, Refusal},
@@ -25,7 +25,10 @@ pub fn apply(state: &mut impl State, entry: &Entry) -> Vec<Applied> {
     for logged in &entry.commands {
         let moment = Moment { position: advance(state, now), at: now };
         let token = if let packed::Command::ByToken(by) = &**logged { Some(&by.token) } else { None };
-        let answer = run(state, &codec::unpack(logged), token, moment);
+        let command = codec::unpack(logged);
+        let request = functions::affected_by(state, &command);
+        let answer = run(state, &command, token, moment);
+        request.iter().for_each(|request| functions::update(state, request, now));
         // A restore moves the position.
         let index = state.globals().position;
         let answer = answer.map(codec::pack_answer).map_err(|refusal| Refusal { index: Some(index), ..refusal });
@@ -61,6 +64,7 @@ fn run(
         Command::Resolve(command, options, labels) => {
             reconcile::resolve(state, command, options, labels.as_ref(), moment)
         }
+        Command::Steer(command, steering) => steer::apply(state, command, *steering, moment),
         Command::Forget(command) => forget::apply(state, command, moment),
         Command::PolicySet(set, patch) => policy::set(state, set, patch, at, now),
         Command::Restored(restored, gap_start) => restore::apply(state, restored, *gap_start, at, now),

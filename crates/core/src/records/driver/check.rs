@@ -14,13 +14,13 @@ use crate::{
             },
         },
         data::{
-            AuditRow, ChainHead, Counters, Deadline, Ended, Feature, Globals, Head, Loss, PolicyLevel, Reading,
+            AuditRow, ChainHead, Counters, Deadline, Ended, Feature, Globals, Head, Loss, Name, PolicyLevel, Reading,
             RecordRef, RecoveryPolicy, RingState, Row, Sealed, SinceList, Stored, TenantState, Token,
         },
         rules::{
             audit, expiry,
             index::{Indexed, indexed},
-            search,
+            queue, search,
         },
     },
 };
@@ -85,6 +85,7 @@ pub fn check<K: AsRef<[u8]>, V: AsRef<[u8]>>(entries: impl IntoIterator<Item = (
     whole.parts()?;
     whole.outcomes()?;
     whole.search()?;
+    whole.queue()?;
     whole.closings()?;
     whole.chains()
 }
@@ -206,6 +207,25 @@ impl Whole {
         for (record, head) in open {
             search::check(record, head, &self.globals, |other| self.heads.get(other))
                 .map_err(|what| broken("R38", format!("{record:?}: {what}")))?;
+        }
+        Ok(())
+    }
+
+    /// R49: every durable function that nobody runs is in the queue, and nothing else is.
+    fn queue(&self) -> Result<(), CheckError> {
+        let place = |request: &RecordRef| Some(queue::place(request, self.heads.get(request)?.terms.queued_at()?));
+        let holders = |entry: &RecordRef| self.heads.get(entry).and_then(Head::holders).unwrap_or_default();
+        for (record, head) in self.heads.iter().filter(|(record, _)| !self.keys.closings.contains_key(&record.tenant)) {
+            let is_right = if record.operation == queue::QUEUE {
+                holders(record).iter().all(|one| place(&one.name.within(&record.tenant)).as_ref() == Some(record))
+            } else {
+                head.terms.function.is_none()
+                    || self.demanded(record, head).counts.in_progress > 0
+                    || place(record).is_some_and(|entry| holders(&entry).iter().any(|one| one.name == Name::of(record)))
+            };
+            if !is_right {
+                return Err(broken("R49", format!("{record:?}: the queue and the request disagree")));
+            }
         }
         Ok(())
     }

@@ -18,6 +18,11 @@ impl Model {
         for of in &found {
             match self.read(of) {
                 Some((Word::Owned { .. }, record)) if !record.grant.ever_begun() => staged.push(of.clone()),
+                Some((Word::Owned { .. } | Word::Doubtful(_), Record { grant, .. }))
+                    if grant.call().is_some() && !self.has_acted(grant) =>
+                {
+                    staged.push(of.clone())
+                }
                 Some((_, record)) if record.grant.is_cancelled => {}
                 _ => {
                     found.iter().for_each(|of| self.bar(of));
@@ -35,7 +40,7 @@ impl Model {
         if evidence_ms == 0 {
             return Said::Refused(Code::InvalidArgument);
         }
-        if self.read(own).is_none() && self.is_over_quota(own, *actual == OVER_QUOTA) {
+        if self.read(own).is_none() && self.is_over_quota(own, false, *actual == OVER_QUOTA) {
             return OVER_QUOTA;
         }
         let freed =
@@ -75,6 +80,8 @@ impl Model {
     }
 
     pub(super) fn finish_cancellation(&mut self, of: &RecordRef, mut record: Record) -> Said {
+        self.drop_call(&mut record.grant);
+        record.grant.steps.iter_mut().for_each(|steps| steps.path = Default::default());
         record.end_attempt(self.now);
         let (fence, since, state) = (self.position, self.now, self.tombstone(record.grant.evidence_ms));
         let grant = Grant {
@@ -131,6 +138,7 @@ impl Model {
             ..first
         };
         let (verdicts, events) = self.records.remove(&claim.record).map_or_else(Default::default, |mut old| {
+            self.drop_call(&mut old.grant);
             old.end_attempt(now);
             (old.verdicts, old.events)
         });

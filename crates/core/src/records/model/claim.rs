@@ -3,6 +3,7 @@
 use super::{
     Grant, Model, Record, Said, State, Word, at_least_zero,
     names::{Found, names},
+    path::WRONG_STATE,
     policy::Declared,
     record::{Doubtful, Method},
     steps::Steps,
@@ -10,15 +11,14 @@ use super::{
 use crate::{
     id::Uuid,
     records::data::{
-        Claim, ClaimOptions, Ending, ExpiredReason, Identity, LapseRule, LostReport, NameOwner, OnFailure, ReasonTag,
-        RecordRef, StateWord,
+        Claim, ClaimOptions, EARLIER_FENCES_MAX, Ending, ExpiredReason, Identity, LapseRule, LostReport, NameOwner,
+        OnFailure, ReasonTag, RecordRef, Runner, StateWord,
     },
     refusal::Code,
 };
 
 const TOO_OLD: Said = Said::Expired { reason: ExpiredReason::TooOld, at: None, until: None };
 pub(super) const OVER_QUOTA: Said = Said::Refused(Code::QuotaExceeded);
-const EARLIER_FENCES_MAX: usize = 64;
 
 impl Model {
     pub(super) fn claim(
@@ -42,6 +42,14 @@ impl Model {
         }
         if let Some(report) = report {
             return self.lost_report(claim, options, found, report);
+        }
+        if options.step_of.is_some_and(|step_of| self.reach(of, &step_of)) {
+            return WRONG_STATE;
+        }
+        if options.runner == Some(Runner::Worker)
+            && self.read(of).is_none_or(|(_, record)| record.grant.call().is_none())
+        {
+            return TOO_OLD;
         }
         let blocks = |name: &Identity| {
             !name.shared
@@ -72,14 +80,14 @@ impl Model {
         let of = &claim.record;
         let declared = self.declared(claim, options, of.operation);
         let step_of = options.step_of.as_ref();
-        let may_start = self.may_go_on(of, step_of).and(self.may_start(of, step_of));
+        let may_start = self.may_run(of, options).and(self.may_go_on(of, step_of)).and(self.may_start(of, step_of));
         let Some((word, record)) = self.read(of) else {
             if self.is_too_old(claim, *actual == TOO_OLD) {
                 return Ok(TOO_OLD);
             }
             let declared = declared?;
             may_start?;
-            if self.is_over_quota(of, *actual == OVER_QUOTA) {
+            if self.is_over_quota(of, step_of.is_some(), *actual == OVER_QUOTA) {
                 return Err(OVER_QUOTA);
             }
             return self.start(claim, options, declared, actual);
@@ -127,6 +135,9 @@ impl Model {
                     (None, Word::Doubtful(doubtful)) => self.in_doubt(doubtful),
                     (None, _) => self.in_doubt(&Doubtful::new(grant.deadline, ReasonTag::LeaseLapsed)),
                 })
+            }
+            (_, Word::Completed) if options.runner == Some(Runner::Worker) => {
+                Ok(if self.is_due(of) && !options.identities.read_only { self.resume(of) } else { self.wait(grant, 0) })
             }
             (_, Word::Expired { .. }) if self.may_start_afresh(of) => {
                 if self.is_too_old(claim, *actual == TOO_OLD) {
@@ -188,7 +199,9 @@ impl Model {
     ) -> Result<Said, Said> {
         let cleared = self.records.get(&claim.record).map_or(0, |old| old.cleared);
         let may_be_lost = self.may_be_lost(claim, options, cleared);
-        if !options.step_of.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some()) {
+        if self.is_read(&claim.record, options)
+            || !options.step_of.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some())
+        {
             return Ok(self.grant(claim, options, declared, Start::First));
         }
         let held = self.grant(claim, options, declared, Start::Lost);
@@ -274,6 +287,11 @@ impl Model {
             (grant.attempt, grant.point) = (before.grant.attempt + 1, before.grant.point);
             if start == Start::Repeat {
                 self.continue_attempts(&mut grant, before);
+                for steps in grant.steps.iter_mut().filter(|_| self.level >= 7) {
+                    steps.call = options.runner.map(|runner| self.call(runner, before.grant.call()));
+                    steps.call.iter_mut().for_each(|call| call.is_accepted &= before.grant.fence >= self.loss.floor);
+                    steps.restart();
+                }
             }
         }
         self.reserve(claim, options, &grant.prints, grant.deadline + grant.evidence_ms);
@@ -305,7 +323,16 @@ impl Model {
             (record.cleared, record.state) = (cleared, State::Doubtful(doubtful));
         }
         self.records.insert(of.clone(), record);
-        step_of.iter().for_each(|step_of| self.enlist(of, step_of));
+        match step_of {
+            Some(step_of) if self.is_read(of, options) => {
+                let Steps { call, path, follows_loss, .. } = self.steps_mut(&step_of.request.within(&of.tenant));
+                path.failed.remove(of);
+                call.iter_mut().for_each(|call| call.is_unsure |= *follows_loss && !call.is_accepted);
+                call.iter_mut().filter(|call| !call.reads.contains(of)).for_each(|call| call.reads.push(of.clone()));
+            }
+            Some(step_of) => self.enlist(of, &step_of),
+            None => {}
+        }
         said
     }
 
@@ -326,7 +353,7 @@ impl Model {
             hold: declared.is_some()
                 || options.never_retake
                 || claim.on_lapse.unwrap_or(policy.on_lapse) == LapseRule::Hold,
-            begun_at: (!claim.staged && !options.has_steps).then_some(self.now),
+            begun_at: ((!claim.staged && !options.has_steps) || options.runner.is_some()).then_some(self.now),
             begun_before: false,
             replay_asked: claim.replay_s,
             evidence_asked: claim.evidence_s,
@@ -338,7 +365,10 @@ impl Model {
             owner: own.map_or(NameOwner::Named, |name| name.owner),
             has_other_names: self.level >= 6 && names.iter().any(|name| name.is_renamed || name.window_s.is_some()),
             earlier: Vec::new(),
-            steps: options.has_steps.then(Default::default),
+            steps: options.has_steps.then(|| Steps {
+                call: declared.and(options.runner).map(|runner| self.call(runner, None)),
+                ..Steps::default()
+            }),
             step_of: options.step_of.map(|step_of| step_of.request.within(&of.tenant)),
             is_barred: false,
             is_cancelled: false,

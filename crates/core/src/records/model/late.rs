@@ -9,6 +9,9 @@ use crate::{
 impl Model {
     /// Whether an attempt after the one with this fence may have done more than its outcome says.
     pub(super) fn is_outdated(&self, of: &RecordRef, grant: &Grant, fence: u64) -> bool {
+        if grant.call().is_some() {
+            return true;
+        }
         let later = grant.earlier.iter().chain([&grant.fence]).filter(|other| **other > fence).min();
         let Some(later) = later.filter(|_| self.level >= 7) else { return false };
         let Some(steps) = &grant.steps else {

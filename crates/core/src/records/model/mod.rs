@@ -6,9 +6,11 @@
 
 mod cancel;
 mod claim;
+mod functions;
 mod late;
 mod names;
 mod owner;
+mod path;
 mod policy;
 mod receipts;
 mod reconcile;
@@ -145,10 +147,12 @@ impl Model {
             || matches!(&unpacked, data::Command::LateReport(_, report) if report.is_refusal);
         let receipt = record_of(command).zip(details.and_then(|details| details.receipt));
         let before = receipt.and_then(|(of, _)| self.read(of)).map(|(_, record)| record.clone());
+        let request = self.concerned(&unpacked);
         let said = self.run(&unpacked, actual);
         if let Some(((of, fence), before)) = receipt.zip(before) {
             self.read_receipt(of, &before, fence.0);
         }
+        request.iter().for_each(|request| self.end_if_done(request));
         said
     }
 
@@ -162,7 +166,10 @@ impl Model {
             Command::Cancel(request, _) => return self.cancel(&request.claim, &request.options, actual),
             Command::Owner(owner, option) => return self.owner(owner, *option == Some(OwnerOption::Ended), actual),
             Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),
-            Command::Resolve(resolve, resolver, _) => return self.resolve(resolve, resolver),
+            Command::Resolve(resolve, resolver, _) => {
+                return self.once(resolve, |model| model.resolve(resolve, resolver));
+            }
+            Command::Steer(steer, steering) => return self.once(steer, |model| model.steer(steer, *steering)),
             Command::Forget(forget) => return self.forget(forget),
             Command::PolicySet(set, patch) => return self.set_policy(set, patch, actual),
             Command::Init(_) if self.is_formed => return Said::Refused(Code::WrongState),

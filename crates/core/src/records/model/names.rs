@@ -212,7 +212,9 @@ impl Model {
         let is_due = |(_, one): &(_, &Reservation)| one.until <= self.now && !one.links.is_empty();
         let due: Vec<_> = self.reservations.iter().filter(is_due).map(|(of, _)| of.clone()).collect();
         for of in due {
-            let ends = self.links(&of).map(|(_, to)| self.end_of(&to).unwrap_or(self.now + HOUR_MS));
+            let ends = self.links(&of).map(|(_, to)| {
+                self.end_of(&to).filter(|_| self.records[&to].grant.call().is_none()).unwrap_or(self.now + HOUR_MS)
+            });
             match ends.max() {
                 Some(until) => self.reservations.entry(of).or_default().until = until,
                 None => self.unreserve(&of),

@@ -33,9 +33,7 @@ impl Model {
             OwnerAction::Checkpoint(_) if has_steps && !matches!(record.state, State::Done(_)) => {
                 return Said::Refused(Code::InvalidArgument);
             }
-            OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
-                if has_steps && !self.has_acted(&record.grant) =>
-            {
+            OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_) if has_steps && !self.goes_on(&record.grant) => {
                 &OwnerAction::Release(None)
             }
             action => action,
@@ -46,6 +44,7 @@ impl Model {
             }
             (OwnerAction::Complete(_), State::Done(_)) => Said::Refused(Code::OutcomeImmutable),
             (_, State::Done(_)) => Said::Refused(Code::WrongState),
+            (OwnerAction::Complete(_), _) if !self.may_end(of) => Said::Refused(Code::WrongState),
             (OwnerAction::Complete(outcome), _) => self.complete(of, record, fence, outcome),
             (OwnerAction::Begin(_) | OwnerAction::Renew(_) | OwnerAction::Checkpoint(_), _) => match word {
                 Word::Owned { lapsed: false } => self.go_on(of, action, record, actual),
@@ -70,6 +69,11 @@ impl Model {
                 };
                 let ending = if has_ended { Ending::Ended } else { Ending::Unknown };
                 record.grant.method = record.grant.method.map(|method| Method { ending, ..method });
+                for steps in
+                    record.grant.steps.iter_mut().filter(|steps| steps.path.has_strayed && !self.has_error(steps))
+                {
+                    steps.path.missed = steps.missing();
+                }
                 record.note(self.now, "suspended", None);
                 self.put(of, Record { state: State::Doubtful(doubtful), ..record })
             }
@@ -187,7 +191,7 @@ impl Model {
 
     fn release(&mut self, of: &RecordRef, mut record: Record, has_evidence: bool, is_fenced: bool) -> Said {
         let stays = match &record.grant {
-            grant if grant.steps.is_some() => self.has_acted(grant),
+            grant if grant.steps.is_some() => self.goes_on(grant),
             grant
                 if is_fenced
                     && grant.step_of.is_some()
@@ -215,7 +219,7 @@ impl Model {
             return self
                 .put(of, Record { state: State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner)), ..record });
         }
-        if grant.ever_begun() && !has_evidence {
+        if grant.ever_begun() && grant.call().is_none() && !has_evidence {
             return Said::Refused(Code::InvalidArgument);
         }
         let fence = grant.fence;
@@ -227,12 +231,20 @@ impl Model {
     }
 
     /// Completes the record with the outcome of this attempt.
-    pub(super) fn complete(&mut self, of: &RecordRef, record: Record, fence: u64, outcome: &ProposedOutcome) -> Said {
+    pub(super) fn complete(
+        &mut self,
+        of: &RecordRef,
+        mut record: Record,
+        fence: u64,
+        outcome: &ProposedOutcome,
+    ) -> Said {
         if self.has_open_step(&record.grant) {
             return Said::Refused(Code::WrongState);
         }
-        let Some(done) = self.done(of, &record, fence, outcome) else { return Said::Refused(Code::OutcomeTooLarge) };
-        self.end_steps(&record.grant, done.replay_until);
+        let Some(mut done) = self.done(of, &record, fence, outcome) else {
+            return Said::Refused(Code::OutcomeTooLarge);
+        };
+        self.end_attempts(&mut record.grant, &mut done);
         let grant = Grant { is_inferred: record.grant.is_inferred && record.grant.is_barred, ..record.grant };
         self.put(of, Record { grant, state: State::Done(done), ..record })
     }
@@ -258,6 +270,7 @@ impl Model {
 
     /// Leaves only the record's history.
     pub(super) fn free(&mut self, of: &RecordRef, mut record: Record, released: Option<u64>, may_return: bool) -> Said {
+        self.drop_call(&mut record.grant);
         self.strike(of, &record.grant, may_return);
         record.end_attempt(self.now);
         let state = State::Gone { until: self.now + record.grant.evidence_ms, released, may_return };

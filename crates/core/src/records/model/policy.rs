@@ -166,7 +166,7 @@ impl Model {
     }
 
     /// Whether a quota refuses a new record. `is_refused` decides if the sweep may be behind, or bytes are limited.
-    pub(super) fn is_over_quota(&self, of: &RecordRef, is_refused: bool) -> bool {
+    pub(super) fn is_over_quota(&self, of: &RecordRef, is_step: bool, is_refused: bool) -> bool {
         let tenant = self.policy_of(&of.tenant, None);
         let own = self.level(&of.tenant, Some(of.operation)).map(|level| level.overrides.clone()).unwrap_or_default();
         let levels = [
@@ -181,7 +181,8 @@ impl Model {
                 let is_stored = matches!(record.state, State::Doubtful(_));
                 indeterminate += u64::from(is_stored || ((is_lenient || self.is_always_swept) && self.is_held(record)));
             }
-            records_max.is_some_and(|max| records >= max) || indeterminate_max.is_some_and(|max| indeterminate >= max)
+            records_max.is_some_and(|max| records >= max)
+                || indeterminate_max.is_some_and(|max| indeterminate >= max && !(is_step && self.level >= 7))
         });
         is_full || (is_refused && self.policy(of).bytes_max.is_some())
     }

@@ -1,7 +1,7 @@
 //! Receipts as evidence of lost attempts (R42 and R43).
 
 use super::{Grant, Model, Record, State, names::mark, steps::is_open};
-use crate::records::data::{OnFailure, RecordRef};
+use crate::records::data::{EARLIER_FENCES_MAX, OnFailure, RecordRef};
 
 /// The last restore with a gap. It may have lost the positions between `kept` and `floor`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +28,9 @@ impl Model {
         }
         if (grant.fence == fence && grant.attempt > 0) || grant.earlier.contains(&fence) {
             self.find_no_receipt(step, grant, fence);
-        } else if let Some(request) = self.request_of_transaction(step, grant) {
+        } else if let Some(request) = self.request_of_transaction(step, grant)
+            && (grant.earlier.len() < EARLIER_FENCES_MAX || fence < self.loss.floor)
+        {
             self.learn_of_loss(&request, fence);
         }
     }
@@ -61,6 +63,7 @@ impl Model {
             let is_in_gap = (self.loss.kept + 1..self.loss.floor).contains(&fence);
             method.first_at = if is_in_gap { method.first_at.min(self.loss.start.unwrap_or(0)) } else { 0 };
             steps.follows_loss = true;
+            steps.call.iter_mut().for_each(|call| call.is_unsure |= !call.reads.is_empty());
         }
     }
 

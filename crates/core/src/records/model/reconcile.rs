@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     records::data::{
-        Basis, Forget, Investigate, KeyedDigest, OnFailure, ReasonTag, RecordRef, Resolve, ResolverOptions, StateWord,
-        Verdict, WHILE_OPEN,
+        Basis, Ending, Forget, Investigate, KeyedDigest, OnFailure, ReasonTag, RecordRef, Resolve, ResolverOptions,
+        StateWord, Verdict, WHILE_OPEN,
     },
     refusal::Code,
     services::selects,
@@ -58,7 +58,8 @@ impl Model {
         Said::Investigated { version: self.position }
     }
 
-    pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions) -> Said {
+    /// Applies a decision, unless its request is known.
+    pub(super) fn once(&mut self, command: &Resolve, decide: impl FnOnce(&mut Self) -> Said) -> Said {
         let of = &command.record;
         if let Some(record) = self.records.get(of)
             && let Some((_, state, version)) = record.verdicts.iter().find(|(id, ..)| *id == command.request_id)
@@ -66,6 +67,16 @@ impl Model {
             let version = (*state != StateWord::Absent).then_some(*version);
             return Said::Changed { state: *state, begun: None, lease_ms: None, deadline: None, version };
         }
+        let said = decide(self);
+        let Said::Changed { state, .. } = said else { return said };
+        let verdicts = &mut self.records.get_mut(of).expect("it was just stored").verdicts;
+        verdicts.push((command.request_id, state, self.position));
+        verdicts.drain(..verdicts.len().saturating_sub(self.limits.resolves_kept.max(1).into()));
+        said
+    }
+
+    pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions) -> Said {
+        let of = &command.record;
         let (mut record, doubtful) = match self.doubtful(of, &command.by.digest, resolver) {
             Ok(found) => found,
             Err(code) => return Said::Refused(code),
@@ -73,6 +84,10 @@ impl Model {
         if command.version.0 != record.version {
             return Said::Refused(Code::VersionChanged);
         }
+        let is_of_call = self.is_of_call(of, &record.grant);
+        let is_held =
+            matches!(self.read(of), Some((word @ Word::Doubtful(_), _)) if self.next_attempt_at(of, &word).is_none());
+        let held_call = record.grant.step_of.clone().filter(|_| is_of_call && is_held);
         let is_question = matches!(command.verdict, Verdict::Unknown(_));
         record.note(self.now, "resolved", merged(resolver).filter(|_| is_question));
         let said = match &command.verdict {
@@ -82,6 +97,21 @@ impl Model {
             }
             Verdict::NoEffect(()) => match self.objection(of, &record, resolver) {
                 Some(refused) => refused,
+                None if is_of_call && self.is_optional(of, &record.grant) => {
+                    let (first_at, ending) = (self.now, Ending::Released);
+                    record.grant.method = record.grant.method.map(|old| Method {
+                        first_at,
+                        ending,
+                        failures: 0,
+                        others_sent_until: None,
+                        ..old
+                    });
+                    self.leave_unsettled(
+                        of,
+                        Record { cleared: self.position, ..record },
+                        Doubtful::new(self.now, ReasonTag::Owner),
+                    )
+                }
                 None if record.grant.is_barred => self.finish_cancellation(of, record),
                 None => {
                     let grant = &record.grant;
@@ -95,10 +125,10 @@ impl Model {
                 self.leave_unsettled(of, record, Doubtful { check_at: Some(check_at.0), looking: None, ..doubtful })
             }
         };
-        let Said::Changed { state, .. } = said else { return said };
-        let verdicts = &mut self.records.get_mut(of).expect("it was just stored").verdicts;
-        verdicts.push((command.request_id, state, self.position));
-        verdicts.drain(..verdicts.len().saturating_sub(self.limits.resolves_kept.max(1).into()));
+        if let Some(request) = held_call.filter(|_| !is_question && matches!(said, Said::Changed { .. })) {
+            let now = self.now;
+            self.steps_mut(&request).call.iter_mut().for_each(|call| call.since = now);
+        }
         said
     }
 
@@ -111,7 +141,11 @@ impl Model {
             return refused;
         }
         let request = record.grant.step_of.as_ref().and_then(|request| self.read(request));
-        if self.is_optional(of, &record.grant) && !matches!(request, Some((Word::Doubtful(_), _))) {
+        let runs_it = request.is_some_and(|(word, Record { grant, .. })| {
+            (matches!(word, Word::Doubtful(_)) || grant.call().is_some())
+                && grant.steps.iter().all(|steps| steps.substitutes(of).is_empty())
+        });
+        if self.is_optional(of, &record.grant) && !runs_it {
             return refused;
         }
         if goes_by_key && self.may_have_run_elsewhere(of, false) {

@@ -3,7 +3,7 @@
 use super::{Grant, Model, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method};
 use crate::{
     id::KeyedHash,
-    records::data::{Claim, ClaimOptions, Ending, LapseRule, OnFailure, ReasonTag, RecordRef},
+    records::data::{Claim, ClaimOptions, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner},
     services,
 };
 
@@ -55,7 +55,7 @@ impl Model {
             return Ok((None, None));
         }
         let method = Method { window_ms: old.window_ms.min(new.window_ms), ..old };
-        Ok((declared, self.runs_at(of, word, (method, lease_ms), &operations, has_other_names)))
+        Ok((declared, self.runs_at(of, word, (method, lease_ms), &operations, has_other_names, options.runner)))
     }
 
     /// From when a claim like the last one may take an indeterminate record over. None: it is held.
@@ -66,7 +66,7 @@ impl Model {
         if self.was_never_lost(of, grant) && !grant.is_barred {
             return Some(0);
         }
-        self.runs_at(of, word, (method, grant.lease_ms), &[of.operation], false)
+        self.runs_at(of, word, (method, grant.lease_ms), &[of.operation], false, Some(Runner::Worker))
     }
 
     /// From when the record's method allows an attempt with this lease, under the policies of these operations.
@@ -77,6 +77,7 @@ impl Model {
         (method, lease_ms): Declared,
         operations: &[KeyedHash],
         has_other_names: bool,
+        runner: Option<Runner>,
     ) -> Option<u64> {
         let record @ Record { grant, .. } = &self.records[of];
         let failures = method.failures + u32::from(method.ending != Ending::Released);
@@ -84,11 +85,14 @@ impl Model {
             |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
         let is_job = method.on_failure == OnFailure::Retry && grant.steps.is_none();
         let has_finished_step = self.has_finished_step(grant);
-        let never_ran = failures == 0 && method.others_sent_until.is_none() && grant.fence >= self.loss.floor;
+        let never_ran = failures == 0 && method.others_sent_until.is_none() && record.cleared >= self.loss.floor;
+        let is_of_call = self.is_of_call(of, grant);
         if (method.on_failure == OnFailure::Hold && !(never_ran && self.is_needed(of, grant)))
             || (grant.is_barred && !has_finished_step)
             || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
-            || (grant.steps.is_none() && operations.iter().any(|operation| failures >= limit(*operation)))
+            || (grant.steps.is_none()
+                && !is_of_call
+                && operations.iter().any(|operation| failures >= limit(*operation)))
         {
             return None;
         }
@@ -98,11 +102,14 @@ impl Model {
             _ => (grant.deadline, false),
         };
         let may_be_running = method.ending == Ending::Unknown || is_restored || self.restored_at(grant).is_some();
-        if is_job && may_be_running {
+        if is_job && !is_of_call && may_be_running {
             at = self.last_sent(record).map_or(at, |sent| sent + self.effect_ms(of, operations));
         }
         at = at.max(self.steps_ready_at(grant)?);
-        if failures > 3 && method.ending != Ending::Released {
+        if let Some(call) = grant.call() {
+            return self.call_runs_at(grant, call, runner, at);
+        }
+        if failures > 3 && !is_of_call && method.ending != Ending::Released {
             at = at.max(grant.since + (250 << (failures - 4).min(8)).min(60_000));
         }
         let closes = self.window_closes(of, operations, method);

@@ -1,6 +1,6 @@
 //! Requests and their steps.
 
-use super::{Done, Grant, Model, Record, Said, State, Word};
+use super::{Done, Grant, Model, Record, Said, State, Word, functions::Call, path::Path};
 use crate::{
     records::data::{RecordRef, STEPS_MAX, StepOf, WHILE_OPEN},
     refusal::Code,
@@ -14,19 +14,30 @@ pub struct Steps {
     pub(super) follows_loss: bool,
     /// The fence of the first step's attempt that found no receipt, or 0.
     pub(super) no_receipt_before: u64,
+    pub(super) call: Option<Call>,
+    pub(super) path: Path,
 }
 
 impl Steps {
-    fn has(&self, step: &RecordRef) -> bool {
-        self.started.iter().any(|(one, _)| one == step)
+    pub(super) fn reads(&self) -> impl Iterator<Item = &RecordRef> {
+        self.call.iter().flat_map(|call| &call.reads)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &RecordRef> {
+        self.started.iter().map(|(one, _)| one).chain(self.reads())
+    }
+
+    pub(super) fn has(&self, step: &RecordRef) -> bool {
+        self.all().any(|one| one == step)
     }
 }
 
 impl Model {
     /// The grant of a step's request, if the claim comes from its running attempt.
-    fn running_request(&self, step: &RecordRef, of: &StepOf) -> Result<&Grant, Code> {
+    pub(super) fn running_request(&self, step: &RecordRef, of: &StepOf) -> Result<&Grant, Code> {
         let (word, record) = self.read(&of.request.within(&step.tenant)).ok_or(Code::StaleFence)?;
         match word {
+            Word::Completed if record.grant.call().is_some() && record.grant.fence == of.fence.0 => Ok(&record.grant),
             _ if record.grant.fence != of.fence.0 || of.fence.0 < self.floor => Err(Code::StaleFence),
             Word::Owned { lapsed: false } if record.grant.steps.is_some() => Ok(&record.grant),
             Word::Owned { lapsed: false } => Err(Code::InvalidArgument),
@@ -43,7 +54,10 @@ impl Model {
     pub(super) fn may_start(&self, step: &RecordRef, of: Option<&StepOf>) -> Result<(), Said> {
         let Some(of) = of else { return Ok(()) };
         let grant = self.running_request(step, of).map_err(Said::Refused)?;
-        let is_full = grant.steps.iter().any(|steps| steps.started.len() >= STEPS_MAX && !steps.has(step));
+        let is_full = grant.steps.iter().filter(|steps| !steps.has(step)).any(|steps| {
+            steps.all().count().max(steps.path.failed.keys().filter(|one| *one != step).count()) >= STEPS_MAX
+                || steps.call.as_ref().is_some_and(|call| call.windows_ms.is_some())
+        });
         if is_full { Err(Said::Refused(Code::InvalidArgument)) } else { Ok(()) }
     }
 
@@ -61,17 +75,25 @@ impl Model {
     pub(super) fn lost_since(&self, step: &RecordRef, of: &StepOf) -> Option<u64> {
         let grant = self.running_request(step, of).ok()?;
         let is_known = self.records.get(step).is_some_and(|record| record.cleared >= self.loss.floor);
-        (grant.steps.as_ref()?.follows_loss && !is_known && !self.is_new(grant)).then_some(grant.method?.first_at)
+        let steps = grant.steps.as_ref()?;
+        let since = grant.method?.first_at;
+        (steps.follows_loss && !is_known && !self.is_new(grant)).then_some(since)
     }
 
     pub(super) fn enlist(&mut self, step: &RecordRef, of: &StepOf) {
         let request = of.request.within(&step.tenant);
+        self.note_start(step, &request);
         let mut record = self.records[&request].clone();
-        let Steps { started, no_receipt_before, .. } = record.grant.steps.as_mut().expect("it may start steps");
+        let Steps { started, no_receipt_before, call, path, .. } =
+            record.grant.steps.as_mut().expect("it may start steps");
         match started.iter_mut().find(|(one, _)| one == step) {
             Some((_, is_optional)) if *is_optional == of.is_optional => return,
             Some((_, is_optional)) => *is_optional = of.is_optional,
-            None => started.push((step.clone(), of.is_optional)),
+            None => {
+                started.push((step.clone(), of.is_optional));
+                path.failed.values_mut().flatten().for_each(|substitutes| substitutes.extend([step.clone()]));
+                call.iter_mut().for_each(|call| call.reads.retain(|one| one != step));
+            }
         }
         if started.len() == 1 {
             *no_receipt_before = 0;
@@ -96,12 +118,16 @@ impl Model {
     /// Whether this is a step of a request that can still run.
     pub(super) fn is_needed(&self, step: &RecordRef, grant: &Grant) -> bool {
         let request = grant.step_of.as_ref().and_then(|request| self.read(request));
-        request.is_some_and(|(word, record)| is_open(&word) && record.grant.steps.iter().any(|steps| steps.has(step)))
+        request.is_some_and(|(word, record)| {
+            (is_open(&word) || record.grant.call().is_some()) && record.grant.steps.iter().any(|steps| steps.has(step))
+        })
     }
 
     pub(super) fn is_optional(&self, step: &RecordRef, grant: &Grant) -> bool {
         let request = grant.step_of.as_ref().and_then(|request| self.read(request));
-        let Some((_, record)) = request.filter(|(word, _)| is_open(word)) else { return grant.step_of.is_some() };
+        let Some((_, record)) = request.filter(|(word, record)| is_open(word) || record.grant.call().is_some()) else {
+            return grant.step_of.is_some();
+        };
         record.grant.steps.iter().any(|steps| steps.started.contains(&(step.clone(), true)))
     }
 
@@ -113,6 +139,11 @@ impl Model {
     /// Whether a request with steps may have had an effect.
     pub(super) fn has_acted(&self, grant: &Grant) -> bool {
         self.follows_loss(grant) || grant.steps.iter().any(|steps| !steps.started.is_empty())
+    }
+
+    /// Whether a request with steps outlasts a failed attempt.
+    pub(super) fn goes_on(&self, grant: &Grant) -> bool {
+        self.has_acted(grant) || grant.call().is_some_and(|call| call.is_stopped || !call.has_caller)
     }
 
     /// The steps of a request that exist, each with whether it is optional.
@@ -137,7 +168,16 @@ impl Model {
 
     /// The results of a request's steps end at this time.
     pub(super) fn end_steps(&mut self, grant: &Grant, until: u64) {
-        for (step, _) in grant.steps.iter().flat_map(|steps| &steps.started) {
+        for step in grant.steps.iter().flat_map(Steps::reads) {
+            if let Some(mut record) =
+                self.read(step).filter(|(word, _)| is_open(word)).map(|(_, record)| record.clone())
+            {
+                let fence = record.grant.fence;
+                record.note(self.now, "released", None);
+                self.free(step, record, Some(fence), false);
+            }
+        }
+        for step in grant.steps.iter().flat_map(Steps::all) {
             if let Some(done) = self
                 .records
                 .get_mut(step)
@@ -154,8 +194,14 @@ impl Model {
     pub(super) fn strike(&mut self, step: &RecordRef, grant: &Grant, may_return: bool) {
         let Some(request) = grant.step_of.as_ref().filter(|_| self.is_needed(step, grant)) else { return };
         let mut record = self.records[request].clone();
-        record.grant.steps.iter_mut().for_each(|steps| steps.started.retain(|(one, _)| one != step));
-        if self.has_acted(&record.grant) {
+        let Some(steps) = record.grant.steps.as_mut().filter(|steps| steps.reads().all(|one| one != step)) else {
+            return;
+        };
+        if self.level >= 7 {
+            steps.remember(step);
+        }
+        steps.started.retain(|(one, _)| one != step);
+        if self.has_acted(&record.grant) || record.grant.call().is_some() {
             self.put(request, record);
         } else if matches!(record.state, State::Owned(_)) {
             (record.grant.begun_at, record.grant.begun_before) = (None, false);

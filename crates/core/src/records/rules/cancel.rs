@@ -12,6 +12,7 @@ use super::{
     audit,
     change::{change, load_for_update},
     clocks::evidence_start,
+    functions,
     history::{self, add_row},
     losses, names,
     policy::{self, effective},
@@ -79,6 +80,7 @@ pub fn fate(state: &impl State, request: &Request<'_>, now: Time) -> Fate {
             Standing::InProgress { grant, .. } if !grant.ever_begun() || planted!(BegunCancelled) => {
                 staged = Some(record);
             }
+            standing if functions::is_idle(state, standing) => staged = Some(record),
             Standing::Cancelled { .. } => cancelled = Some(record),
             _ => return Fate::Recorded(record),
         }
@@ -280,7 +282,7 @@ impl<'a> Cancelling<'a> {
         // A staged record under another name loses its owner, and that name then points here like those that were listed.
         let mut all = self.identities();
         for (record, head) in records(state, self.request, moment.at) {
-            if record != *own && matches!(head.stored, Stored::InProgress(_)) {
+            if record != *own && !head.is_cancelled() {
                 // The actor and the evidence are encrypted for the addressed record alone.
                 let is_bare = Feature::WholeCancellation.is_on(state.globals());
                 let row = if is_bare { Row { actor: None, detail: None, ..row.clone() } } else { row.clone() };
@@ -339,6 +341,7 @@ impl<'a> Cancelling<'a> {
         let is_own = *record == self.request.claim.record;
         add_row(state, record, &mut new, if is_own { row } else { Row { actor: None, detail: None, ..row } });
         change(state, record, Some(&old), Some(new), now);
+        functions::schedule(state, record, now);
     }
 
     fn identities(&self) -> Vec<Identity> {
@@ -397,7 +400,7 @@ impl<'a> Cancelling<'a> {
         new.terms = Terms { is_barred: true, ..terms }.into();
         let old = state.load(record);
         let past = history::inherit(state, record, old.as_deref(), &mut new, now);
-        let staged = past.filter(|past| matches!(past.stored, Stored::InProgress(_)));
+        let staged = past.filter(|past| matches!(past.stored, Stored::InProgress(_)) || past.terms.function.is_some());
         if let Some(row) = staged.and_then(|staged| history::past_attempt(staged, now)) {
             add_row(state, record, &mut new, row);
         }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::{
     history,
     index::{self, indexed, is_swept, reindex},
-    losses, read, search,
+    losses, queue, read, search,
     state::State,
 };
 use crate::{
     id::Time,
-    records::data::{Feature, Grant, Head, Moment, Name, RecordRef, Row, RowKind, Stored},
+    records::data::{Feature, Grant, Head, Moment, Name, RecordRef, Row, RowKind, Standing, Stored},
 };
 
 /// Writes or removes a head, and everything that follows from it.
@@ -25,6 +25,7 @@ pub(super) fn change(
     let new = index::write(state, record, old, new, now)?;
     search::follow(state, record, old.map(|old| &**old), &new, now);
     if let Some(old) = old {
+        queue::follow(state, record, old, &new, now);
         if let Some(request) = old.terms.step_of.filter(|_| new.grant().is_none()) {
             remove_step(
                 state,
@@ -34,10 +35,12 @@ pub(super) fn change(
                 Moment { position: new.version, at: now },
             );
         }
-        if let Some(steps) = &old.terms.steps
+        if old.terms.steps.is_some()
             && let Some(until) = steps_needed_until(old, &new, now)
         {
-            steps.started.iter().for_each(|step| limit_windows(state, &step.name.within(&record.tenant), until, now));
+            old.terms.all_steps().for_each(|step| limit_windows(state, &step.within(&record.tenant), until, now));
+            let moment = Moment { position: new.version, at: now };
+            old.terms.reads().iter().for_each(|step| free_read(state, &step.within(&record.tenant), moment));
         }
     }
     Some(new)
@@ -50,6 +53,7 @@ pub(super) fn rewrite(state: &mut impl State, record: &RecordRef, old: &Arc<Head
     let new = Arc::new(new);
     state.save(record, Some(new.clone()));
     search::follow(state, record, Some(old), &new, now);
+    queue::follow(state, record, old, &new, now);
 }
 
 /// Like [`read::head`], but stores what it reads, as every command must before it changes the head.
@@ -88,6 +92,7 @@ fn steps_needed_until(old: &Head, new: &Head, now: Time) -> Option<Time> {
             Some(done.forgotten.map_or(done.replay_until, |at| at.min(done.replay_until)))
         }
         (_, Stored::Cancelled { grant, .. }) => Some(grant.granted.at),
+        (_, Stored::Trace { .. }) if old.terms.function.is_some() => Some(now),
         // A late report has given the key to another request.
         (_, Stored::Indeterminate(other, _)) if other.attempt == 0 && other.granted != old.grant()?.granted => {
             Some(now)
@@ -110,16 +115,29 @@ fn limit_windows(state: &mut impl State, step: &RecordRef, end: Time, now: Time)
     });
 }
 
+/// R46: an unfinished `retry` step ends with its request, and needs no verdict.
+fn free_read(state: &mut impl State, step: &RecordRef, moment: Moment) {
+    let Some(old) = state.load(step) else { return };
+    let standing = Standing::of(Some(&old), moment.at, state.globals());
+    if let Some((_, grant)) = standing.present().filter(|_| standing.is_open()) {
+        let row = Row::new(RowKind::Released, moment, grant.fence(), None, None);
+        let freed = history::trace(state, step, &old, row, Some(grant.fence()), moment);
+        change(state, step, Some(&old), Some(freed), moment.at);
+    }
+}
+
 /// Takes a step without effect off its open request's list. R31: if it was the last, nobody has to settle the request.
 /// `may_return`: the step can still report a success.
 fn remove_step(state: &mut impl State, request: &RecordRef, step: &RecordRef, may_return: bool, moment: Moment) {
     let Some(old) = state.load(request) else { return };
     let (Stored::InProgress(grant) | Stored::Indeterminate(grant, _)) = &old.stored else { return };
-    let Some(mut steps) = old.terms.steps.clone().filter(|steps| steps.find(step).is_some()) else { return };
-    steps.started.retain(|one| one.name != Name::of(step));
-    let is_idle = !losses::may_have_acted(state, &steps, grant) && !planted!(IdleRequestKept);
+    let Some(place) = old.terms.started().iter().position(|one| one.name == Name::of(step)) else { return };
     let mut new = Head { version: moment.position, ..(*old).clone() };
-    new.terms.edit(|terms| terms.steps = Some(steps));
+    new.terms.edit(|terms| terms.remove_step(place, Feature::Functions.is_on(state.globals())));
+    // R44: a durable function goes on until its caller is told of the failure.
+    let is_idle = new.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
+        && new.terms.function.is_none()
+        && !planted!(IdleRequestKept);
     if is_idle && matches!(old.stored, Stored::InProgress(_)) {
         new.stored = Stored::InProgress(Arc::new(Grant { begun: None, begun_before: false, ..(**grant).clone() }));
     } else if is_idle {

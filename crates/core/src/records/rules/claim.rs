@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use super::{
     change::{amend, change, load_for_update},
+    functions,
     history::{self, add_row},
     in_flight::last_sent,
     losses,
     method::Declared,
     names::{self, Relation},
+    path,
     policy::{self, effective},
     quarantine::{self, Gap},
     quota, read,
@@ -24,16 +26,14 @@ use crate::{
     records::{
         codec::bundle,
         data::{
-            Claim, ClaimAnswer, ClaimOptions, Completed, Effective, ExpiredClaims, ExpiredReason, Feature,
-            Fingerprints, Globals, Grant, Head, Identities, Indeterminate, LapseRule, Moment, Name, OnFailure, Reason,
-            ReasonTag, RecordRef, Replay, Request, Standing, StateWord, Steps, Stored, Terms,
+            Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims, ExpiredReason,
+            Feature, Fingerprints, Function, Globals, Grant, Head, Identities, Indeterminate, LapseRule, Moment, Name,
+            OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Reread, Runner, Standing, StateWord, Steps,
+            Stored, Terms,
         },
     },
     refusal::{Code, Refusal},
 };
-
-/// How many earlier attempts can still report a success. Replicas must agree on it.
-const EARLIER_FENCES_MAX: usize = 64;
 
 /// What a claim would do.
 #[derive(Debug)]
@@ -66,6 +66,10 @@ enum Decided<'a> {
     Link(&'a Grant),
     /// The record becomes a step of the claim's request before it is answered.
     Adopt,
+    /// The claim's request gets this path before the claim is answered.
+    Reach(Name, Path),
+    /// R48: a worker runs the optional steps of a completed call.
+    Resume(&'a Arc<Head>),
 }
 
 /// Applies a claim.
@@ -84,6 +88,14 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
                 quota::admit_link(state, request, grant, policy, now)?;
                 names::reserve(state, &options.identities, claim, head.as_ref(), grant, moment);
             }
+            Decided::Reach(request, new) => {
+                path::store(state, &request.within(&claim.record.tenant), new, now);
+                continue;
+            }
+            Decided::Resume(head) => {
+                functions::edit(state, &claim.record, now, |function| function.taken_at = now);
+                return Ok(ClaimAnswer::New { head: head.clone(), repeated: true });
+            }
             Decided::Adopt => {
                 options.step_of.iter().for_each(|of| steps::adopt(state, of, &claim.record, moment));
                 head = state.load(&claim.record);
@@ -95,10 +107,15 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
         Some(of) => steps::gap(state, of, &claim.record.tenant, head.as_deref(), now),
         None => quarantine::gap_for(state, request, head.as_deref(), now),
     };
-    let gap = gap.filter(|_| !matches!(change, Change::Recovery));
+    let is_read = options.step_of.is_some_and(|of| steps::is_read(state, &of, request));
+    let gap = gap.filter(|_| !matches!(change, Change::Recovery) && !is_read);
     let head = quota::admit(state, request, head, policy, moment)?;
     let head = NewAttempt { request, policy, declared, change, moment }.store(state, head.as_ref(), gap)?;
-    options.step_of.iter().for_each(|of| steps::enlist(state, of, &claim.record, moment));
+    match &options.step_of {
+        Some(of) if is_read => steps::enlist_read(state, of, &claim.record, now),
+        Some(of) => steps::enlist(state, of, &claim.record, moment),
+        None => {}
+    }
     match gap {
         None => Ok(ClaimAnswer::New { head, repeated: false }),
         // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
@@ -119,7 +136,7 @@ pub fn decide(state: &impl State, request: &Request<'_>, now: Time) -> Result<De
     Ok(match decided(state, request, head.as_ref(), &effective(state, record), now, true)? {
         Decided::Answer(answer) => Decision::Answer(answer),
         Decided::Replay(head, done) => Decision::Answer(replay(state, &request.claim, head, done)?),
-        Decided::Change(..) | Decided::Link(_) | Decided::Adopt => Decision::Propose,
+        _ => Decision::Propose,
     })
 }
 
@@ -127,10 +144,9 @@ pub fn decide(state: &impl State, request: &Request<'_>, now: Time) -> Result<De
 pub fn would_change(state: &impl State, request: &Request<'_>, now: Time) -> bool {
     let record = &request.claim.record;
     let (head, policy) = (read::head(state, record, now), effective(state, record));
-    matches!(
-        decided(state, request, head.as_ref(), &policy, now, true),
-        Ok(Decided::Change(..) | Decided::Link(_) | Decided::Adopt)
-    ) && open_tenant(state, &record.tenant).is_ok()
+    decided(state, request, head.as_ref(), &policy, now, true)
+        .is_ok_and(|decided| !matches!(decided, Decided::Answer(_) | Decided::Replay(..)))
+        && open_tenant(state, &record.tenant).is_ok()
 }
 
 /// The record that the claim must be addressed to at `now`.
@@ -180,6 +196,19 @@ fn decided<'a>(
     let (holder, relation) = locate(state, request, &options.identities, head, now);
     if holder != Name::of(&claim.record) {
         return Err(names::moved());
+    }
+    if let Some(of) = &options.step_of
+        && let Ok(running) = steps::running_request(state, of, &claim.record.tenant, now)
+    {
+        if let Some(new) = path::after_claim(state, of, &claim.record, &running.terms, now) {
+            return Ok(Decided::Reach(of.request, new));
+        }
+        path::check_known(&running.terms, Name::of(&claim.record), now)?;
+    }
+    let resumed = head.filter(|head| head.terms.function.is_some() && options.runner == Some(Runner::Worker));
+    if options.runner == Some(Runner::Worker) && resumed.is_none() {
+        // R49: the call has ended since it was listed, and its caller may have been told that nothing has happened.
+        return Ok(too_old());
     }
     match (relation, head.zip(standing.present())) {
         (_, Some((_, (_, grant)))) if may_link && names::must_link(&options.identities, relation) => {
@@ -250,6 +279,12 @@ fn decided<'a>(
                 }
             }
         }
+        Standing::Completed { grant, .. } if let Some(head) = resumed => {
+            match functions::due_at(state, &claim.record, head, now) {
+                Some(at) if now >= at && !options.identities.read_only => Decided::Resume(head),
+                _ => in_progress(state, grant, 0),
+            }
+        }
         Standing::Cancelled { until, .. } => Decided::Answer(ClaimAnswer::Cancelled { until }),
         Standing::Completed { head, done, expired_since: None, .. } => Decided::Replay(head, done),
         Standing::Completed { done, expired_since: Some(_), .. } => {
@@ -273,7 +308,7 @@ fn decided<'a>(
         Standing::Absent { .. } => Decided::Change(Change::Fresh, declared()?),
     };
     if let (Decided::Change(..), Some(of)) = (&decided, &options.step_of) {
-        steps::check_start(state, of, &claim.record, now)?;
+        steps::check_start(state, of, request, now)?;
     }
     Ok(decided)
 }
@@ -435,7 +470,8 @@ impl NewAttempt<'_> {
             evidence_s_wanted: claim.evidence_s,
             replay_s: replay_s.max(promised_replay_s),
             evidence_s: evidence_s.max(promised_evidence_s),
-            begun: (!(claim.staged || options.has_steps) || recovered.is_some()).then_some(moment),
+            begun: (!(claim.staged || options.has_steps) || options.runner.is_some() || recovered.is_some())
+                .then_some(moment),
             begun_before: acted.is_some(),
             checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
             actor: bundle::resolve(&claim.actor, &claim.id).clone(),
@@ -455,6 +491,7 @@ impl NewAttempt<'_> {
             steps: options.has_steps.then(Steps::default),
             step_of: options.step_of.map(|of| of.request),
             search: options.search.clone(),
+            function: options.runner.filter(|_| declared.is_some()).map(|runner| Function::new(runner, self.moment)),
             ..Terms::default()
         }
     }
@@ -475,6 +512,22 @@ impl NewAttempt<'_> {
                 steps.started.clear();
             }
         }
+        if let Some(new) = first.function {
+            before.function = Some(match before.function {
+                Some(Function { since, reads, reread, wanted, .. }) => {
+                    // What an operator has accepted doesn't cover a later restore.
+                    let is_outdated = reread == Reread::Accepted && grant.granted.position < losses::loss(state).floor;
+                    let wanted = if new.runner == Runner::Worker { wanted } else { new.wanted };
+                    Function { since, reads, reread: if is_outdated { Reread::No } else { reread }, wanted, ..new }
+                }
+                None => {
+                    // The request becomes a durable function, which needs its arguments in place of what was kept.
+                    before.request = None;
+                    new
+                }
+            });
+        }
+        let path = if Feature::Functions.is_on(globals) { path::restarted(&before) } else { Path::default() };
         let mut earlier_fences = before.earlier_fences;
         earlier_fences.extend((Feature::LateReports.is_on(globals) && grant.attempt > 0).then(|| grant.fence()));
         earlier_fences.drain(..earlier_fences.len().saturating_sub(EARLIER_FENCES_MAX));
@@ -493,6 +546,8 @@ impl NewAttempt<'_> {
             is_barred: false,
             no_receipt_before: before.no_receipt_before,
             is_inferred: false,
+            function: before.function,
+            path,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! How an outcome is recorded, whether an owner, an earlier attempt or a verdict brings it.
 
-use std::sync::Arc;
+use std::{mem::replace, sync::Arc};
 
 use super::{
     clocks::{Clocks, evidence_start},
@@ -11,7 +11,8 @@ use super::{
 use crate::{
     id::{Fence, Time},
     records::data::{
-        BodyPlace, Completed, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, WHILE_OPEN,
+        BodyPlace, Completed, Function, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, Reread,
+        Started, WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
@@ -42,7 +43,26 @@ impl Completion<'_> {
             state.put_body(self.record, Some(self.outcome.body.clone()));
             *place = BodyPlace::Separate(bytes);
         }
-        Ok(self.head.completed(state.globals(), self.grant, done))
+        let mut head = self.head.completed(state.globals(), self.grant, done);
+        self.head.terms.function.iter().for_each(|function| self.end_function(state, function, &mut head));
+        Ok(head)
+    }
+
+    /// Lists a call's `retry` steps like its others. R48: while an optional step is open, it keeps everything.
+    fn end_function(self, state: &impl State, function: &Function, head: &mut Head) {
+        let (before, now) = (&self.head.terms, self.moment.at);
+        let reads = function.reads.iter().map(|name| Started { name: *name, is_optional: false });
+        let started = reads.chain(before.started().iter().copied()).collect();
+        head.terms.edit(|terms| terms.steps.get_or_insert_default().started = started);
+        if steps::open_ones(state, &self.record.tenant, before, now).is_empty() || planted!(OptionalStepDropped) {
+            return;
+        }
+        let windows = head.edit_completion(|done| {
+            (replace(&mut done.replay_until, WHILE_OPEN), replace(&mut done.evidence_until, WHILE_OPEN))
+        });
+        let function =
+            Function { since: now, taken_at: now, reads: Vec::new(), reread: Reread::No, windows, ..*function };
+        head.terms.edit(|terms| (terms.function, terms.request) = (Some(function), before.request.clone()));
     }
 
     /// What the record keeps of the outcome, with the body inline. Both windows are fixed anew, never shorter.

@@ -24,6 +24,11 @@ pub(crate) fn apply(state: &mut impl State, command: &Forget, moment: Moment) ->
     let has_labels = !stored.terms.search.is_empty() && Feature::WholeCancellation.is_on(state.globals());
     let (grant, replay_until) = match Standing::of(Some(&stored), now, state.globals()) {
         Standing::Absent { .. } => return Err(not_found()),
+        Standing::Completed { head, .. } if head.terms.function.is_some() => {
+            let detail =
+                "an optional step of this request is unfinished and needs its results; resolve that step first";
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
         Standing::Completed { done, .. } if done.replay_until >= WHILE_OPEN => {
             let detail = "this step's request is still open and needs its result; finish the request, and forget that";
             return Err(Refusal::new(Code::WrongState, detail));
@@ -68,7 +73,7 @@ pub fn erase_outcome(state: &mut impl State, record: &RecordRef) -> bool {
     if head.evidence_until().is_none() || (head.outcome().is_none() && head.terms.search.is_empty()) {
         return false;
     }
-    change(state, record, Some(&old), Some(erased(head, Some(now))), now);
+    change(state, record, Some(&old), Some(erased(&head.without_function(now), Some(now))), now);
     true
 }
 

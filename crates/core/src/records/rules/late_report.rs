@@ -130,6 +130,8 @@ impl Report<'_> {
                     && terms.recovery.is_some_and(|it| it.ending == Ending::Released);
                 (self.is_refusal || is_resent) && grant.attempt > 0 && grant.fence() > self.fence && !is_last_sender
             }
+            // R45: only the running attempt's result can be checked against the path, and a worker will bring one.
+            Some(_) if head.terms.function.is_some() => true,
             // After a restore, a retry repeats the steps that a successful attempt has already taken.
             Some(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
             Some(_) => steps::has_later_one(state, &self.record.tenant, head, self.fence, self.is_refusal),

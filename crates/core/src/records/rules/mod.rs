@@ -2,10 +2,10 @@
 //!
 //! | Modules | Job |
 //! | --- | --- |
-//! | `claim`, `owner`, `late_report`, `cancel`, `reconcile`, `forget` | The commands on a record |
+//! | `claim`, `owner`, `late_report`, `cancel`, `reconcile`, `steer`, `forget` | The commands on a record |
 //! | `cluster`, `tenant`, `policy`, `restore`, `token`, `sealing`, `rekey`, `reseal`, `closing` | The administrative commands |
-//! | `names`, `method`, `repeat`, `steps`, `quarantine`, `losses`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
-//! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `details`, `late_step`, `receipts`, `audit` | Writes |
+//! | `names`, `method`, `repeat`, `steps`, `path`, `functions`, `quarantine`, `losses`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
+//! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `queue`, `details`, `late_step`, `receipts`, `audit` | Writes |
 //! | `sweep`, `expiry` | What happens when a deadline passes |
 //! | `read`, `timeline`, `answers` | Reads and common answers |
 
@@ -21,6 +21,7 @@ mod completion;
 mod details;
 pub(crate) mod expiry;
 pub mod forget;
+pub mod functions;
 mod history;
 pub mod in_flight;
 pub(crate) mod index;
@@ -31,8 +32,10 @@ mod marks;
 mod method;
 pub mod names;
 pub(crate) mod owner;
+pub mod path;
 pub mod policy;
 pub mod quarantine;
+pub mod queue;
 mod quota;
 pub mod read;
 mod receipts;
@@ -45,6 +48,7 @@ pub mod restore;
 pub(crate) mod sealing;
 pub mod search;
 mod state;
+pub(crate) mod steer;
 pub mod steps;
 pub(crate) mod sweep;
 pub(crate) mod tenant;

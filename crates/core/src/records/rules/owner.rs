@@ -10,7 +10,7 @@ use super::{
     details,
     history::{self, add_row},
     late_report::Report,
-    losses,
+    losses, path,
     policy::{self, effective},
     quota::over_quota,
     read, receipts, repeat,
@@ -23,9 +23,9 @@ use crate::{
     records::{
         codec::size,
         data::{
-            Answer, AuditKind, Effective, Ending, Feature, Grant, Head, Indeterminate, Moment, OnFailure, OwnerAction,
-            OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag, RecordRef, Recovery, Row,
-            RowKind, Sealed, Standing, StateWord, Stored,
+            Answer, AuditKind, Effective, Ending, Feature, Function, Grant, Head, Indeterminate, Moment, OnFailure,
+            OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag, RecordRef,
+            Recovery, Row, RowKind, Runner, Sealed, Standing, StateWord, Steps, Stored,
         },
     },
     refusal::{Code, Refusal},
@@ -44,6 +44,11 @@ pub(crate) fn apply(
         Some(OwnerOption::Details(details)) => (Ending::Unknown, Some(details)),
         None => (Ending::Unknown, None),
     };
+    if let (OwnerAction::Renew(_), Some(added)) = (&command.action, details) {
+        let answer = run(state, command, ending, false, moment)?;
+        details::set_labels(state, &command.record, added.labels.as_ref(), &added.search, moment.at);
+        return Ok(answer);
+    }
     let is_refusal = details.is_some_and(|details| details.is_refusal);
     details::with_outcome(state, &command.record, details, moment.at, |state| {
         run(state, command, ending, is_refusal, moment)
@@ -117,14 +122,14 @@ fn run(
         }
         // R31: without a step, nothing is in doubt.
         OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
-            if steps().is_some_and(|(steps, grant)| !losses::may_have_acted(state, steps, grant)) =>
+            if steps().is_some_and(|(steps, grant)| !owner.must_go_on(state, steps, grant)) =>
         {
             owner.release(state, None, false)
         }
         OwnerAction::Begin(lease_ms) => owner.begin(state, *lease_ms),
         OwnerAction::Renew(lease_ms) => owner.renew(state, *lease_ms),
         OwnerAction::Checkpoint(point) => owner.checkpoint(state, point),
-        OwnerAction::Complete(outcome) => owner.complete(state, outcome),
+        OwnerAction::Complete(outcome) => owner.complete(state, outcome, is_refusal),
         OwnerAction::Release(evidence) => owner.release(state, evidence.as_ref(), ending == Ending::Ended),
         OwnerAction::Suspend(reason) => owner.suspend(state, ReasonTag::Owner, reason.as_ref(), ending),
         OwnerAction::SuspendInFlight(reason) => owner.suspend(state, ReasonTag::InFlight, reason.as_ref(), ending),
@@ -145,6 +150,14 @@ impl CurrentOwner<'_> {
 
     fn now(&self) -> Time {
         self.moment.at
+    }
+
+    /// R31 and R44: whether a request with steps stays after a failure. A worker has no caller to tell of one.
+    fn must_go_on(&self, state: &impl State, steps: &Steps, grant: &Grant) -> bool {
+        let stays = |function: &Function| {
+            function.is_stopped || (function.runner == Runner::Worker && !planted!(WorkerFreesKey))
+        };
+        losses::may_have_acted(state, steps, grant) || self.stored.terms.function.as_ref().is_some_and(stays)
     }
 
     /// The grant while its lease runs, for what an owner may do only then.
@@ -248,7 +261,7 @@ impl CurrentOwner<'_> {
         Ok(())
     }
 
-    fn complete(&self, state: &mut impl State, outcome: &ProposedOutcome) -> Result<Answer, Refusal> {
+    fn complete(&self, state: &mut impl State, outcome: &ProposedOutcome, is_refusal: bool) -> Result<Answer, Refusal> {
         if let Stored::Completed(grant, done) = &self.stored.stored
             && !planted!(OutcomeOverwritten)
         {
@@ -270,6 +283,9 @@ impl CurrentOwner<'_> {
         }
         let Some(grant) = self.stored.grant() else { return Err(wrong_state(StateWord::Absent)) };
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
+        if head.terms.function.is_some() {
+            path::check_result(state, record, &head.terms, is_refusal, moment.at)?;
+        }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
         let head = completion.store(state)?;
         Ok(self.put(state, head))
@@ -282,7 +298,7 @@ impl CurrentOwner<'_> {
         };
         let terms = &self.stored.terms;
         let stays = |recovery: &Recovery| match &terms.steps {
-            Some(steps) => losses::may_have_acted(state, steps, grant) && !planted!(StepsReleased),
+            Some(steps) => self.must_go_on(state, steps, grant) && !planted!(StepsReleased),
             // Its request may complete without an optional step, which must then be in the queue.
             None if steps::is_optional(state, self.record(), terms, self.now()) => true,
             // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
@@ -297,7 +313,7 @@ impl CurrentOwner<'_> {
                 _ => Ok(self.release_attempt(state, grant, evidence)),
             };
         }
-        let begun = grant.ever_begun();
+        let begun = grant.ever_begun() && terms.function.is_none();
         if begun && evidence.is_none() {
             return Err(evidence_missing());
         }
@@ -357,6 +373,9 @@ impl CurrentOwner<'_> {
         };
         let mut head = self.with(Stored::Indeterminate(grant.clone(), Box::new(doubt)));
         head.terms.edit_recovery(|recovery| recovery.ending = ending);
+        if let Some(missing) = path::replaced(state, &self.record().tenant, &head.terms, self.now()) {
+            head.terms.edit(|terms| terms.path.diverged = missing);
+        }
         add_row(state, self.record(), &mut head, self.row(RowKind::Suspended, reason));
         Ok(self.put(state, head))
     }

@@ -7,7 +7,7 @@ use crate::{
     id::{KeyedHash, Time},
     records::{
         codec::size,
-        data::{Claim, Effective, Grant, Head, Moment, Quotas, Request, Standing},
+        data::{Claim, Effective, Feature, Grant, Head, Moment, Quotas, Request, Standing},
     },
     refusal::{Code, Refusal},
 };
@@ -39,7 +39,9 @@ pub(super) fn admit(
             continue;
         }
         let counters = state.counters(&claim.record.tenant, level);
-        if quotas.indeterminate_max.is_some_and(|max| counters.indeterminate >= max) {
+        // A backlog of requests can only shrink if their steps run.
+        let is_step = || options.step_of.is_some() && Feature::Functions.is_on(state.globals());
+        if quotas.indeterminate_max.is_some_and(|max| counters.indeterminate >= max) && !is_step() {
             return Err(over_quota("indeterminate_max"));
         }
         let own = head.as_deref().map_or(0, size::of_head);

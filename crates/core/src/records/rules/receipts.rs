@@ -12,15 +12,17 @@ use super::{
 };
 use crate::{
     id::{Fence, Time},
-    records::data::{Feature, Head, OnFailure, RecordRef},
+    records::data::{EARLIER_FENCES_MAX, Feature, Head, OnFailure, RecordRef},
 };
 
 /// Takes note of the receipt that has given a step its outcome. `head` is the step's from before that.
 pub(super) fn note_receipt(state: &mut impl State, step: &RecordRef, head: &Head, fence: Fence, now: Time) {
     let Some(request) = request_of(state, step, head, now) else { return };
+    // In a long outage, a step has more attempts than its record lists.
+    let is_forgotten = head.terms.earlier_fences.len() == EARLIER_FENCES_MAX && fence.0 >= loss(state).floor.0;
     if head.was_granted(fence) {
         note_none_before(state, step, head, fence, now);
-    } else if !planted!(UnknownReceiptIgnored) {
+    } else if !is_forgotten && !planted!(UnknownReceiptIgnored) {
         let loss = loss(state);
         amend(state, &request, now, |head| head.terms.edit(|terms| note_lost_attempt(loss, terms, fence)));
     }

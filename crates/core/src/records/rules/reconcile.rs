@@ -7,7 +7,7 @@ use super::{
     audit, cancel,
     change::{change, load_for_update},
     completion::Completion,
-    details,
+    details, functions,
     history::{self, add_row, merge_row},
     in_flight::owner_may_act_ms,
     policy::{self, effective},
@@ -19,9 +19,9 @@ use super::{
 use crate::{
     id::{Position, Time},
     records::data::{
-        Answer, AuditKind, Basis, Changed, Feature, Grant, Head, Indeterminate, Investigate, Investigation,
-        KeyedDigest, Moment, OnFailure, OutcomeDetails, ReasonTag, RecordRef, Resolve, Resolved, ResolverOptions, Row,
-        RowKind, Standing, StateWord, Stored, Terms, Verdict, VerdictWord,
+        Answer, AuditKind, Basis, Changed, Ending, Feature, Grant, Head, Indeterminate, Investigate, Investigation,
+        KeyedDigest, Moment, OnFailure, OutcomeDetails, ReasonTag, RecordRef, Recovery, Resolve, Resolved,
+        ResolverOptions, Row, RowKind, Standing, StateWord, Stored, Terms, Verdict, VerdictWord,
     },
     refusal::{Code, Refusal},
     services,
@@ -162,12 +162,30 @@ fn store_verdict(
         verdict: Some(word),
         ..Row::new(RowKind::Resolved, moment, found.grant.fence(), Some(&by.actor), Some(&command.evidence))
     };
+    let is_of_function = steps::is_of_function(state, &command.record, terms, now);
+    let stays_queued = is_of_function && steps::is_optional(state, &command.record, terms, now);
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
             let (record, head, grant) = (&command.record, &*found.stored, &found.grant);
             let completion =
                 Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
             Head { cleared: at, ..completion.store(state)? }
+        }
+        // R48: the step stays in sight until a worker has run it.
+        Verdict::NoEffect(()) if stays_queued => {
+            check_no_effect(state, &command.record, &found.stored, options, now)?;
+            let mut head = Head { cleared: at, ..found.unsettled(at, Indeterminate::new(now, ReasonTag::Owner)) };
+            head.terms.edit_recovery(|recovery| {
+                *recovery = Recovery {
+                    first_at: now,
+                    earlier_failures: 0,
+                    sent_until: None,
+                    ending: Ending::Released,
+                    ..*recovery
+                };
+            });
+            add_row(state, &command.record, &mut head, Row { fence: None, ..row.clone() });
+            head
         }
         Verdict::NoEffect(()) => {
             check_no_effect(state, &command.record, &found.stored, options, now)?;
@@ -189,22 +207,41 @@ fn store_verdict(
         VerdictWord::Unknown => is_repeat = add_question(state, &command.record, &mut head, row, options),
         VerdictWord::NoEffect => {}
     }
+    // R49: the time for which a call was held doesn't count against it.
+    let was_held = is_of_function
+        && repeat::next_attempt(state, &command.record, &found.stored, now).is_some_and(|next| next.is_err());
+    if let Some(request) = terms.step_of.filter(|_| was_held && word != VerdictWord::Unknown) {
+        functions::edit(state, &request.within(&command.record.tenant), now, |function| function.since = now);
+    }
+    Ok(store_decision(state, command, &found.stored, head, !is_repeat, moment))
+}
+
+/// Stores the head that a decision leaves, which remembers it for a repeated request.
+pub(super) fn store_decision(
+    state: &mut impl State,
+    command: &Resolve,
+    old: &Arc<Head>,
+    mut head: Head,
+    is_audited: bool,
+    moment: Moment,
+) -> Answer {
+    let Moment { position: at, at: now } = moment;
     let kept = state.globals().formed.as_ref().map_or(1, |formed| usize::from(formed.limits.resolves_kept.max(1)));
     let to = Standing::of(Some(&head), now, state.globals()).word();
     head.resolves.push(Resolved { request_id: command.request_id, state: to, version: at });
     let surplus = head.resolves.len().saturating_sub(kept);
     head.resolves.drain(..surplus);
-    let head = change(state, &command.record, Some(&found.stored), Some(head), now);
+    let head = change(state, &command.record, Some(old), Some(head), now);
     let note = audit::Note {
         kind: AuditKind::Resolved,
         record: Some(command.record.record),
-        actor: Some(&by.actor),
+        actor: Some(&command.by.actor),
         detail: Some(&command.evidence),
     };
-    if !is_repeat {
+    if is_audited {
         audit::append(state, Some(&command.record.tenant), at, now, note);
     }
-    Ok(Answer::Changed(changed(head.as_deref(), now, state)))
+    Answer::Changed(changed(head.as_deref(), now, state))
 }
 
 /// Refuses the verdict `no_effect` where freeing the key could repeat an effect or lose one.
@@ -268,7 +305,7 @@ fn has_fenced_owners(options: &ResolverOptions, terms: &Terms) -> Result<bool, R
 }
 
 /// The first answer of a request that is known, also where its verdict left the record absent.
-fn known_request(state: &impl State, command: &Resolve, now: Time) -> Option<Changed> {
+pub(super) fn known_request(state: &impl State, command: &Resolve, now: Time) -> Option<Changed> {
     let head = read::head(state, &command.record, now)?;
     if Standing::of(Some(&head), now, state.globals()).is_gone() {
         return None;

@@ -200,6 +200,7 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
             let labels = added.as_ref().and_then(|added| added.labels.as_ref());
             check(&resolve.record.tenant, &[Some(&resolve.by.actor), Some(&resolve.evidence), labels, one, two])
         }
+        Command::Steer(steer, _) => check(&steer.record.tenant, &[Some(&steer.by.actor), Some(&steer.evidence)]),
         Command::Forget(forget) => check(&forget.record.tenant, &[Some(&forget.actor), forget.reason.as_ref()]),
         Command::PolicySet(set, _) => check(&set.tenant, &[Some(&set.actor), Some(&set.detail)]),
         Command::TokenCreated(created) => {

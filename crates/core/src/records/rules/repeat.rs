@@ -7,6 +7,7 @@
 use super::{
     clocks::Clocks,
     in_flight::last_sent,
+    losses::{loss, may_have_lost_path},
     method::Declared,
     names,
     policy::{effective_of, effective_recovery},
@@ -18,8 +19,8 @@ use super::{
 use crate::{
     id::{KeyedHash, Tenant, Time},
     records::data::{
-        ATTEMPTS_MAX_DEFAULT, Effective, Ending, Feature, Grant, Head, LapseRule, Name, OnFailure, ReasonTag,
-        RecordRef, Recovery, RecoveryPolicy, Request, Standing, Steps, Terms,
+        ATTEMPTS_MAX_DEFAULT, Effective, Ending, Feature, Function, Grant, Head, LapseRule, Name, OnFailure, ReasonTag,
+        RecordRef, Recovery, RecoveryPolicy, Request, Runner, Standing, Steps, Terms,
     },
     refusal::{Code, Refusal},
     services,
@@ -53,6 +54,14 @@ pub enum Held {
     ResendWindow,
     /// R33: this step is held.
     Step(Name),
+    /// R45.
+    Diverged,
+    /// R50.
+    Stopped,
+    /// R49.
+    Overdue,
+    /// R51.
+    Restored,
 }
 
 impl Held {
@@ -66,6 +75,10 @@ impl Held {
             Held::AttemptsMax => Some("attempts_max"),
             Held::ResendWindow => Some("resend_window"),
             Held::Step(_) => Some("step"),
+            Held::Diverged => Some("diverged"),
+            Held::Stopped => Some("stopped"),
+            Held::Overdue => Some("overdue"),
+            Held::Restored => Some("restored"),
         }
     }
 }
@@ -97,6 +110,8 @@ pub(super) struct Sender<'a> {
     /// The operation that it calls the request by, if that is not the record's. Both policies apply.
     operation: Option<KeyedHash>,
     has_other_names: bool,
+    /// Set if it runs a durable function.
+    runner: Option<Runner>,
 }
 
 impl<'a> Sender<'a> {
@@ -109,6 +124,7 @@ impl<'a> Sender<'a> {
             may_retake: !options.never_retake,
             service: options.service.as_deref(),
             operation: None,
+            runner: options.runner,
             has_other_names: names::may_run_elsewhere(state, &options.identities, &claim.record),
         };
         let own = options.identities.first(&claim.record).operation;
@@ -131,7 +147,16 @@ impl<'a> Sender<'a> {
         let Recovery { on_failure, resend_for_s, from_policy, .. } = terms.recovery?;
         let (lease_ms, has_own_window, has_steps) = (grant.lease_ms, terms.has_own_window, terms.steps.is_some());
         let declared = Some(Declared { on_failure, resend_for_s, lease_ms, from_policy, has_own_window, has_steps });
-        Some(Self { record, declared, may_retake: false, service: None, operation: None, has_other_names: false })
+        let runner = terms.function.as_ref().map(|_| Runner::Worker);
+        Some(Self {
+            record,
+            declared,
+            runner,
+            may_retake: false,
+            service: None,
+            operation: None,
+            has_other_names: false,
+        })
     }
 
     /// Decides by the strictest of the sender's settings, the record's and today's policies.
@@ -162,7 +187,8 @@ impl<'a> Sender<'a> {
         let method = self.declared.map_or(OnFailure::Hold, |declared| declared.on_failure);
         let has_steps = self.declared.is_some_and(|declared| declared.has_steps);
         let recorded = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
-        if (method, has_steps) != (recorded, terms.steps.is_some()) && !planted!(MethodLoosened) {
+        let drops_function = terms.function.is_some() && self.runner.is_none();
+        if ((method, has_steps) != (recorded, terms.steps.is_some()) || drops_function) && !planted!(MethodLoosened) {
             return Held::MethodChanged.into();
         }
         let may_repeat = |_: &_| method != OnFailure::Hold || steps::awaits_first_run(state, self.record, head, now);
@@ -179,23 +205,54 @@ impl<'a> Sender<'a> {
         {
             return Held::OtherName.into();
         }
-        let steps_ready_at = match terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)) {
+        let ready =
+            terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)).map_err(Held::Step);
+        if let Some(function) = &terms.function {
+            let runs_at =
+                unless_held(function, ready, now).and_then(|at| self.turn(state, head, function, at.max(since), now));
+            return Repeat { runs_at, resend_until: None };
+        }
+        let steps_ready_at = match ready {
             Ok(at) => at,
-            Err(step) => return Held::Step(step).into(),
+            Err(held) => return held.into(),
         };
-
+        // R49. A durable function paces its steps and limits their time, so an outage uses up no attempts.
+        let is_paced = steps::is_of_function(state, self.record, &terms, now) && !planted!(OutageUsesAttempts);
+        let backoff_ms = if is_paced { Some(0) } else { self.backoff_ms(state, &recovery) };
         // R15. The whole attempt must fit into the time for which the provider remembers the key.
         let arrives_until = self.arrives_until(state, &terms);
         let resend_until = arrives_until.map(|until| Time(until.0.saturating_sub(declared.lease_ms.into())));
-        let must_not_overlap = method == OnFailure::Retry && !has_steps;
+        let must_not_overlap = method == OnFailure::Retry && !has_steps && !is_paced;
         let running = must_not_overlap.then(|| may_run_until(state, head, tag, recovery.ending, now));
         let safe_at = running.flatten().map_or(since.max(steps_ready_at), |at| at.plus_ms(self.effect_ms(state)));
-        let runs_at = match self.backoff_ms(state, &recovery).map(|ms| safe_at.max(grant.granted.at.plus_ms(ms))) {
+        let runs_at = match backoff_ms.map(|ms| safe_at.max(grant.granted.at.plus_ms(ms))) {
             None => Err(Held::AttemptsMax),
             Some(at) if resend_until.is_some_and(|until| at.max(now) >= until) => Err(Held::ResendWindow),
             Some(at) => Ok(at),
         };
         Repeat { runs_at, resend_until }
+    }
+
+    /// When this sender may run a durable function whose steps are ready at the given time.
+    fn turn(
+        &self,
+        state: &impl State,
+        head: &Head,
+        function: &Function,
+        ready_at: Time,
+        now: Time,
+    ) -> Result<Time, Held> {
+        let is_worker = self.runner == Some(Runner::Worker);
+        // R51. The lost cluster may have freed or cancelled the key, unless a step had acted by then.
+        if is_worker
+            && function.wanted < loss(state).floor
+            && !steps::has_finished_one(state, &self.record.tenant, &head.terms, now)
+            && !planted!(RestoredCallResumed)
+        {
+            return Err(Held::Restored);
+        }
+        let waits = is_worker || head.grant().is_some_and(|grant| grant.attempt > FAILURES_WITHOUT_BACKOFF);
+        Ok(if waits { ready_at.max(function.next_attempt_at()) } else { ready_at })
     }
 
     /// Under `resend`: the last time at which a request may leave and still arrive while the provider knows its key.
@@ -241,6 +298,44 @@ impl<'a> Sender<'a> {
     }
 }
 
+/// Adds the reasons to hold a durable function to those of its steps.
+pub(super) fn unless_held(function: &Function, ready_at: Result<Time, Held>, now: Time) -> Result<Time, Held> {
+    match ready_at {
+        _ if function.is_stopped && !planted!(StopIgnored) => Err(Held::Stopped),
+        Ok(_) if function.is_overdue(now) => Err(Held::Overdue),
+        _ => ready_at,
+    }
+}
+
+/// Why further attempts at a request are unlikely to end it. They still run, because the cause may go away.
+pub(super) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> Option<Held> {
+    let is_open = |step: &&Name| {
+        Standing::of(read::head(state, &step.within(tenant), now).as_deref(), now, state.globals()).is_open()
+    };
+    let is_required = |step: &&Name| request.started().iter().any(|one| one.name == **step && !one.is_optional);
+    if !request.path.diverged.is_empty() {
+        Some(Held::Diverged)
+    } else if may_have_lost_path(state, request) {
+        Some(Held::Restored)
+    } else {
+        request.path.waived.iter().filter(is_required).find(is_open).map(|step| Held::Step(*step))
+    }
+}
+
+/// From when a claim like the last one may take a record over. None unless it is indeterminate.
+pub(super) fn next_attempt(
+    state: &impl State,
+    record: &RecordRef,
+    head: &Head,
+    now: Time,
+) -> Option<Result<Time, Held>> {
+    let Standing::Indeterminate { grant, .. } = Standing::of(Some(head), now, state.globals()) else { return None };
+    Some(
+        Sender::like(record, grant, &head.terms)
+            .map_or(Err(Held::Hold), |sender| sender.decide(state, head, now).runs_at),
+    )
+}
+
 /// The time from which `effect_ms_max` counts for a handler that may still be running. None: it has ended.
 fn may_run_until(state: &impl State, head: &Head, tag: ReasonTag, ending: Ending, now: Time) -> Option<Time> {
     if tag != ReasonTag::Restored && restored_at(state.globals(), head).is_none() {
@@ -284,7 +379,8 @@ pub fn outlook(state: &impl State, record: &RecordRef, head: &Head, now: Time) -
     // Changing the policy stops the retries that inherited their method, so it stops a resolver's resends too.
     let inherited = || effective_recovery(state, &record.tenant, Some(record.operation)).on_failure;
     let is_withdrawn = recovery.from_policy && inherited() != Some(recovery.on_failure);
-    Some(if is_withdrawn { Outlook { runs_at: None, resend_until: None, ..outlook } } else { outlook })
+    let is_stuck = stuck(state, &record.tenant, &head.terms, now).is_some();
+    Some(if is_withdrawn || is_stuck { Outlook { runs_at: None, resend_until: None, ..outlook } } else { outlook })
 }
 
 fn outlook_for_same_method(

@@ -6,6 +6,7 @@ use super::{
     answers::forbidden,
     audit,
     change::{load_for_update, rewrite},
+    functions,
     losses::loss,
     quarantine::Gap,
     state::State,
@@ -166,6 +167,7 @@ fn keep_indeterminate(state: &mut impl State, doubt: Doubt, now: Time) -> Result
             let why = Indeterminate::new(doubt.since, ReasonTag::Restored);
             let new = head.moved_to(head.version, Stored::Indeterminate(grant.clone(), Box::new(why)));
             rewrite(state, record, &head, new, now);
+            functions::schedule(state, record, now);
         }
     }
     if records.len() < RECORDS_MAX {

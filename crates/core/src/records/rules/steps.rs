@@ -11,8 +11,9 @@ use std::sync::Arc;
 use super::{
     answers::stale,
     change::{amend, change},
-    losses::{is_proven_new, loss},
+    losses::{is_proven_new, loss, may_have_lost_path},
     marks::Mark,
+    path,
     quarantine::Gap,
     read,
     state::State,
@@ -20,17 +21,40 @@ use super::{
 use crate::{
     id::{Fence, Tenant, Time},
     records::data::{
-        Feature, Grant, Head, Moment, Name, OnFailure, RecordRef, STEPS_MAX, Standing, Started, StepOf, Steps, Stored,
-        Terms, WHILE_OPEN,
+        Feature, Grant, Head, Moment, Name, OnFailure, RecordRef, Request, STEPS_MAX, Standing, Started, StepOf, Steps,
+        Stored, Terms, WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
 
 /// Refuses a step that may not start.
-pub(super) fn check_start(state: &impl State, of: &StepOf, step: &RecordRef, now: Time) -> Result<(), Refusal> {
-    let steps = of_running_request(state, of, &step.tenant, now)?;
-    if steps.find(step).is_some() {
+pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, now: Time) -> Result<(), Refusal> {
+    let step = &claim.claim.record;
+    let request = running_request(state, of, &step.tenant, now)?;
+    let (terms, is_listed) = (&request.terms, request.terms.has_step(Name::of(step)));
+    if matches!(request.stored, Stored::Completed(..)) && !(is_listed && of.is_optional) && !planted!(StepAfterResult) {
+        let detail =
+            "this request has its result, so only its unfinished optional steps can run; deploy code that reaches them";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
+    let is_recorded = |(name, fence): (Name, Fence)| {
+        let head = read::head(state, &name.within(&step.tenant), now);
+        matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { head, expired_since: None, .. }
+            if head.outcome().is_some_and(|outcome| outcome.fence == fence))
+    };
+    if !claim.options.after.is_none_or(is_recorded) {
+        return Err(Refusal::new(Code::WrongState, "the result in `after` was not recorded; report it alone first"));
+    }
+    path::check_start(state, terms, step, now)?;
+    if is_listed {
         return Ok(());
+    }
+    // R51. The first transaction may still prove the call new.
+    let is_proof = claim.options.on_failure == Some(OnFailure::Receipt)
+        && terms.started().is_empty()
+        && loss(state).are_receipts_trusted;
+    if may_have_lost_path(state, terms) && !is_proof && !is_read(state, of, claim) {
+        return Err(path::lost());
     }
     // R33: the new step may be a substitute for the failed one, such as a charge at a second provider.
     let has_failed = |other| {
@@ -38,12 +62,12 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, step: &RecordRef, now
         let standing = Standing::of(head.as_deref(), now, state.globals());
         matches!(standing, Standing::Indeterminate { grant, .. } if grant.fence().0 > of.fence.0)
     };
-    if steps.required(&step.tenant).any(has_failed) {
+    if terms.steps.iter().flat_map(|steps| steps.required(&step.tenant)).any(has_failed) {
         let detail = "a required step of this request has failed and may have taken effect, so no other step can \
                           start; let its error propagate";
         return Err(Refusal::new(Code::WrongState, detail));
     }
-    if steps.started.len() >= STEPS_MAX {
+    if !has_room(terms, step) {
         return Err(Refusal::invalid(format!(
             "a request may have at most {STEPS_MAX} steps; put several items into one step, or use an import"
         )));
@@ -51,40 +75,47 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, step: &RecordRef, now
     Ok(())
 }
 
-/// R30: the request's steps, if the claim comes from its running attempt.
-fn of_running_request(state: &impl State, of: &StepOf, tenant: &Tenant, now: Time) -> Result<Steps, Refusal> {
+/// Steps that have failed have a limit of their own.
+fn has_room(request: &Terms, step: &RecordRef) -> bool {
+    let failed = request.path.failed.iter().filter(|one| one.name != Name::of(step));
+    request.all_steps().count() < STEPS_MAX && failed.count() < STEPS_MAX
+}
+
+/// R30: the request, if the claim comes from its running attempt, or from a worker that runs its optional steps (R48).
+pub(super) fn running_request(
+    state: &impl State,
+    of: &StepOf,
+    tenant: &Tenant,
+    now: Time,
+) -> Result<Arc<Head>, Refusal> {
     let head = read::head(state, &of.request.within(tenant), now);
     let standing = Standing::of(head.as_deref(), now, state.globals());
     let is_current = |grant: &Grant| grant.fence() == of.fence && of.fence.0 >= state.globals().fence_floor.0;
-    let request = match standing {
-        Standing::InProgress { head, grant, lapsed: false, .. }
-            if is_current(grant) || planted!(StaleOwnerStartsStep) =>
-        {
-            head
-        }
+    match standing {
+        Standing::InProgress { grant, lapsed: false, .. } if is_current(grant) || planted!(StaleOwnerStartsStep) => {}
+        Standing::Completed { head, grant, .. } if head.terms.function.is_some() && grant.fence() == of.fence => {}
         Standing::InProgress { grant, .. } | Standing::Indeterminate { grant, .. } if is_current(grant) => {
             let detail = "the request's attempt has ended or lost its lease, so it can't start a step; retry the \
                               request";
             return Err(Refusal::new(Code::LeaseLapsed, detail));
         }
         _ => return Err(stale()),
-    };
-    request
-        .terms
-        .steps
-        .clone()
+    }
+    head.filter(|head| head.terms.steps.is_some())
         .ok_or_else(|| Refusal::invalid("step_of names a request that was not claimed with steps"))
 }
 
 /// Whether the running attempt already has this step. It is then the same request, whatever its fingerprints are.
 pub(super) fn is_listed(state: &impl State, of: &StepOf, step: &RecordRef, now: Time) -> bool {
-    of_running_request(state, of, &step.tenant, now).is_ok_and(|steps| steps.find(step).is_some())
+    running_request(state, of, &step.tenant, now).is_ok_and(|request| request.terms.has_step(Name::of(step)))
 }
 
 /// Whether a record that exists under the step's name has yet to be listed, and can be.
 pub(super) fn must_adopt(state: &impl State, of: &StepOf, step: &RecordRef, now: Time) -> bool {
-    let steps = of_running_request(state, of, &step.tenant, now);
-    steps.is_ok_and(|steps| steps.find(step).is_none() && steps.started.len() < STEPS_MAX)
+    running_request(state, of, &step.tenant, now).is_ok_and(|request| {
+        let is_open = matches!(request.stored, Stored::InProgress(_));
+        is_open && !request.terms.has_step(Name::of(step)) && has_room(&request.terms, step)
+    })
 }
 
 /// R35: the period in which an attempt at this step may have been lost. `head` is the step's.
@@ -93,14 +124,45 @@ pub(super) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option
     let is_known =
         !Standing::of(head, now, globals).is_gone() && head.is_some_and(|head| head.cleared >= loss(state).floor);
     let terms = state.load(&of.request.within(tenant))?.terms.clone();
+    if !terms.steps.as_ref()?.is_incomplete {
+        return None;
+    }
     let (quarantine, start) = (Gap::of(state), terms.recovery.map(|recovery| recovery.first_at));
     let is_remembered = quarantine.is_some() || !planted!(LostStepsForgotten);
     let gap = Gap { start, end: quarantine.map_or(now, |gap| gap.end), new_after: None };
-    (terms.steps.as_ref()?.is_incomplete && !is_known && is_remembered && !is_proven_new(state, &terms)).then_some(gap)
+    (!is_known && is_remembered && !is_proven_new(state, &terms)).then_some(gap)
+}
+
+/// R46: whether a claim is for a required `retry` step of a durable function.
+pub(super) fn is_read(state: &impl State, of: &StepOf, claim: &Request<'_>) -> bool {
+    let step = &claim.claim.record;
+    let takes_it = |request: Arc<Head>| {
+        request.terms.function.is_some() && request.terms.steps.iter().all(|steps| steps.find(step).is_none())
+    };
+    claim.options.on_failure == Some(OnFailure::Retry)
+        && !of.is_optional
+        && state.load(&of.request.within(&step.tenant)).is_some_and(takes_it)
+}
+
+/// Adds such a step to its request.
+pub(super) fn enlist_read(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
+    path::note_start(state, of, step, now);
+    amend(state, &of.request.within(&step.tenant), now, |head| {
+        head.terms.edit(|terms| {
+            let Some(function) = &mut terms.function else { return };
+            if !function.reads.contains(&Name::of(step)) {
+                function.reads.push(Name::of(step));
+            }
+            if terms.steps.as_ref().is_some_and(|steps| steps.is_incomplete) {
+                function.note_reread();
+            }
+        });
+    });
 }
 
 /// Adds a step that may act to its request, which has begun from then on.
 pub(super) fn enlist(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
+    path::note_start(state, of, step, moment.at);
     let request = of.request.within(&step.tenant);
     let Some(old) = state.load(&request) else { return };
     let entry = Started { name: Name::of(step), is_optional: of.is_optional };
@@ -120,6 +182,8 @@ pub(super) fn enlist(state: &mut impl State, of: &StepOf, step: &RecordRef, mome
         // R43: another step is the first now.
         terms.no_receipt_before.take_if(|_| steps.started.len() == 1);
         terms.steps = Some(steps);
+        // A deploy may have changed the step's kind.
+        terms.function.iter_mut().for_each(|function| function.reads.retain(|name| *name != entry.name));
     });
     change(state, &request, Some(&old), Some(new), moment.at);
 }
@@ -203,10 +267,11 @@ pub(super) fn check_finished(state: &impl State, tenant: &Tenant, steps: &Steps,
     Ok(())
 }
 
-/// The request of a step, while it is open.
+/// The request of a step, while it is open or has optional steps to run.
 fn open_request(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> Option<Arc<Head>> {
     let request = state.load(&terms.step_of?.within(&step.tenant))?;
-    Standing::of(Some(&request), now, state.globals()).is_open().then_some(request)
+    (request.terms.function.is_some() || Standing::of(Some(&request), now, state.globals()).is_open())
+        .then_some(request)
 }
 
 fn entry_in(request: &Head, step: &RecordRef) -> Option<Started> {
@@ -215,14 +280,14 @@ fn entry_in(request: &Head, step: &RecordRef) -> Option<Started> {
 
 /// Whether a record is a step of a request that is open.
 pub(super) fn is_needed(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
-    open_request(state, step, terms, now).is_some_and(|request| entry_in(&request, step).is_some())
+    open_request(state, step, terms, now).is_some_and(|request| request.terms.has_step(Name::of(step)))
 }
 
 /// R34: whether a step is still wanted and has only been released, so that running it repeats nothing, even under `hold`.
 /// A release from a backup doesn't count, because the lost cluster may have run the step afterwards.
 pub(super) fn awaits_first_run(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
     head.terms.recovery.is_some_and(|recovery| !recovery.may_have_acted())
-        && head.grant().is_some_and(|grant| grant.granted.position >= loss(state).floor)
+        && head.cleared >= loss(state).floor
         && is_needed(state, step, &head.terms, now)
 }
 
@@ -239,5 +304,29 @@ pub(super) fn is_optional(state: &impl State, step: &RecordRef, terms: &Terms, n
 pub fn is_passed_over(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
     let request = open_request(state, step, terms, now);
     let awaits_retry = matches!(Standing::of(request.as_deref(), now, state.globals()), Standing::Indeterminate { .. });
-    !awaits_retry && is_optional(state, step, terms, now)
+    let runs_again = request.is_some_and(|request| {
+        (awaits_retry || request.terms.function.is_some())
+            && path::followers(&request.terms, Name::of(step)).next().is_none()
+    });
+    !runs_again && is_optional(state, step, terms, now)
+}
+
+/// Whether a record is a step of a durable function that has work left.
+pub(super) fn is_of_function(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    open_request(state, step, terms, now)
+        .is_some_and(|request| request.terms.function.is_some() && request.terms.has_step(Name::of(step)))
+}
+
+/// The listed steps of a request that are running or indeterminate.
+pub(super) fn open_ones(
+    state: &impl State,
+    tenant: &Tenant,
+    request: &Terms,
+    now: Time,
+) -> Vec<(RecordRef, Arc<Head>)> {
+    let open = |step: RecordRef| {
+        let head = read::head(state, &step, now)?;
+        Standing::of(Some(&head), now, state.globals()).is_open().then_some((step, head))
+    };
+    request.started().iter().filter_map(|one| open(one.name.within(tenant))).collect()
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use super::{
     audit,
     change::load_for_update,
-    closing, expiry,
+    closing, expiry, functions,
     index::{Indexed, reindex},
+    queue::QUEUE,
     reservation, search,
     state::State,
 };
@@ -23,7 +24,7 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
     let found = state.due(now, max as usize);
     // What may go beyond one for each entry that is due: rows of audit chains.
     let mut left = max as usize - found.len();
-    let mut migration = None;
+    let (mut migration, mut calls) = (None, Vec::new());
     for (due, record, deadline) in found {
         if deadline.kind == DeadlineKind::Audit {
             left -= audit::trim(state, &record.tenant, due, now, 1 + left).saturating_sub(1);
@@ -31,10 +32,20 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
             state.put_deadline(due, &record, None, false);
             migration = Some(record);
         } else {
+            if deadline.kind == DeadlineKind::LeaseHold {
+                calls.extend(functions::request_of(state, &record));
+            } else if record.operation == QUEUE
+                && let Some(entry) = state.load(&record)
+            {
+                calls.extend(
+                    entry.holders().unwrap_or_default().iter().map(|holder| holder.name.within(&record.tenant)),
+                );
+            }
             write_down(state, &record, due, deadline, at, now);
         }
     }
-    // After the loop, because it rewrites deadline entries that `found` may hold.
+    // After the loop, because both rewrite deadline entries that `found` may hold.
+    calls.iter().for_each(|request| functions::schedule(state, request, now));
     if let Some(cursor) = migration {
         expiry::migrate(state, Some(&cursor), now);
     }
@@ -87,7 +98,7 @@ fn write_down(state: &mut impl State, record: &RecordRef, due: Time, deadline: D
         }
         DeadlineKind::Audit | DeadlineKind::Migration => {}
         DeadlineKind::Trace if record.operation == search::INDEX => search::refresh(state, record, None, now),
-        DeadlineKind::Trace if reservation::prolong(state, record, now) => {}
+        DeadlineKind::Trace if record.operation != QUEUE && reservation::prolong(state, record, now) => {}
         DeadlineKind::Trace => {
             let counts = Counters { records: 0, ..counts };
             remove(state, record, Indexed { since: None, counts, ..owned });

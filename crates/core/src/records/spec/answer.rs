@@ -14,7 +14,7 @@ use crate::{
             BodyPlace, Changed, Completed, Effective, Event, Head, Indeterminate, Point, Reason, RecordRef, Sealed,
             SinceList, Standing, StateWord, Terms,
         },
-        rules::{State, read, repeat, timeline},
+        rules::{State, functions, path::Obstacle, read, repeat, timeline},
     },
     refusal::{Code, Refusal},
 };
@@ -59,7 +59,19 @@ pub(crate) fn of(world: &World, applied: &Applied) -> String {
     }
 }
 
+/// When a worker may take a request, and why it needs a person.
+pub(super) fn due(world: &World, record: &RecordRef, now: Time) -> String {
+    let Some(head) = world.state.load(record) else { return "never".to_owned() };
+    let at = functions::due_at(&world.state, record, &head, now)
+        .map(|at| format!("due from={}ms", at.since_ms(world.time(0))));
+    let held = functions::held(&world.state, record, &head, now).and_then(|held| held.word());
+    format!("{} held={}", at.as_deref().unwrap_or("never"), held.unwrap_or("no"))
+}
+
 fn refused(refusal: &Refusal) -> String {
+    if let Some(obstacle) = Obstacle::of(refusal) {
+        return format!("{obstacle:?}").to_lowercase();
+    }
     let mut words =
         if crate::records::rules::names::is_moved(refusal) { "moved" } else { refusal.code.as_str() }.to_owned();
     if refusal.code == Code::QuotaExceeded {

@@ -76,7 +76,9 @@ impl Line {
 
     /// Whether the line is a command on a record: these are numbered.
     pub(crate) fn is_record_command(&self) -> bool {
-        const VERBS: [&str; 10] = [
+        const VERBS: [&str; 12] = [
+            "continue",
+            "stop",
             "claim",
             "begin",
             "renew",

@@ -206,6 +206,9 @@ impl Writer {
 
     fn claim_with_steps(&self, key: &str, more: &[u8; 8]) -> String {
         let part = match key {
+            "a" if self.level >= 7 && more[4] > 170 => {
+                format!("steps keep=cart runner={}", pick(more[4], &["caller", "caller", "worker"]))
+            }
             "a" if self.names => format!("steps{}", pick(more[3], &["", " names=a,b renamed", " within=x"])),
             "a" => "steps".to_owned(),
             _ => {
@@ -284,6 +287,86 @@ fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
     )
 }
 
+/// Attempts at one request, whose steps mostly end at once, so that long paths arise.
+fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
+    (any::<[bool; 3]>(), prop::collection::vec(any::<[u8; 6]>(), 1..30)).prop_map(
+        |([is_durable, restores, edits], seeds)| {
+            let runners: &[_] =
+                if is_durable { &["caller", "caller", "worker"] } else { &["", "", "", "", "", "", "caller"] };
+            let claim =
+                |seed| format!("claim a steps keep=cart runner={} ", pick(seed, runners)).replace("runner= ", "");
+            let mut lines = vec![
+                "raise level=7".to_owned(),
+                "policy replay_s=5s evidence_s=10s effect_ms_max=1s attempts_max=2".to_owned(),
+                claim(0),
+            ];
+            let mut now = 0;
+            for [verb, key, how, ending, wait, rare] in seeds.iter().copied() {
+                let step = pick(key, &["s", "t", "u"]);
+                let kind = if edits && rare < 40 { how } else { seeds[0][usize::from(key % 3) + 1] };
+                let kind = pick(
+                    kind,
+                    &[
+                        "hold",
+                        "receipt",
+                        "retry",
+                        "resend resend_for=60s",
+                        "hold optional",
+                        "resend resend_for=60s optional",
+                        "retry optional",
+                    ],
+                );
+                let text = match verb % 16 {
+                    0..=7 => {
+                        let end = [
+                            "complete",
+                            "complete",
+                            "complete",
+                            "release evidence=log",
+                            "release evidence=log",
+                            "suspend",
+                            "renew",
+                        ];
+                        format!(
+                            "claim {step} of=a on_failure={kind}{}; {} {step} fence=own",
+                            if rare > 230 { " after=s" } else { "" },
+                            pick(ending, &end)
+                        )
+                    }
+                    8 | 9 => format!("suspend a fence=own; {}", claim(how)),
+                    10 | 11 => claim(how),
+                    12 => format!("complete a fence={}", pick(how, &["own", "own", "own refusal", "before"])),
+                    13 => format!("resolve {step} version=now verdict={}", pick(how, &["no_effect", "completed"])),
+                    14 if restores => {
+                        pick(how, &["restored kept=0s", "restored kept=0s", "end-doubt", "trust-receipts"]).to_owned()
+                    }
+                    _ => pick(
+                        how,
+                        &[
+                            "continue a",
+                            "suspend a fence=own; continue a",
+                            "stop a",
+                            "claim a fp=none cancel",
+                            "forget a",
+                            "complete s fence=before",
+                            "resolve a version=now verdict=completed",
+                        ],
+                    )
+                    .to_owned(),
+                };
+                now += match (verb % 16, wait) {
+                    (10 | 11, 250..) => 86_400_000,
+                    (10 | 11 | 13, _) => [0, 1_000, 5_000, 7_000][usize::from(wait % 4)],
+                    (_, 210..) => 2_000,
+                    _ => 0,
+                };
+                lines.extend(text.split(';').map(|line| format!("{line} at={now}ms")));
+            }
+            (false, lines.iter().map(|line| Line::parse(line)).collect())
+        },
+    )
+}
+
 fn failed(mode: &str, told: &[Line], problem: &str) -> TestCaseError {
     let story: Vec<_> = told.iter().map(Line::to_string).collect();
     TestCaseError::fail(format!("{mode}\n{}\n{problem}", story.join("\n")))
@@ -345,7 +428,7 @@ fn shares(entry: &[Line], line: &Line) -> bool {
     let command = |line: &Line| is_command(line) && line.is_record_command();
     command(line)
         && line.value("of").is_none()
-        && !entry.iter().any(|before| command(before) && ["s", "t"].contains(&before.key()))
+        && !entry.iter().any(|before| command(before) && ["s", "t", "u"].contains(&before.key()))
         && entry
             .iter()
             .all(|before| command(before) && before.value("at") == line.value("at") && record(before) != record(line))
@@ -360,7 +443,7 @@ proptest! {
     })]
 
     #[test]
-    fn the_core_answers_as_the_contract_does((depends_on_sweep, lines) in lines()) {
+    fn the_core_answers_as_the_contract_does((depends_on_sweep, lines) in prop_oneof![2 => lines(), 1 => attempts()]) {
         let wanted = told_in_full(&lines, Sweeps::Eagerly)?;
         if !depends_on_sweep {
             for (index, (got, wanted)) in told_in_full(&lines, Sweeps::Never)?.iter().zip(&wanted).enumerate() {

@@ -88,6 +88,13 @@ fn story_of_level_7() -> World {
     run(&["restored moved", "end-doubt", "restored kept=1h", "trust-receipts"]);
     run(&["claim new steps", "claim row of=new on_failure=receipt", "complete row fence=own receipt=own"]);
     run(&["claim mail of=lost on_failure=hold report=lost refusal"]);
+    run(&["end-doubt", "claim call steps runner=caller keep=cart", "claim read of=call on_failure=retry"]);
+    run(&[
+        "complete read fence=own",
+        "claim pay of=call on_failure=hold after=read",
+        "release pay fence=own evidence=no",
+    ]);
+    run(&["claim call steps runner=worker at=1h+5s", "complete call fence=own", "suspend call fence=own", "stop call"]);
     world
 }
 
@@ -100,7 +107,7 @@ fn level_7_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 31).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [1, 7, 7, 7, 7], "the raise, and the commands that need it");
+    assert_eq!(levels, [&[1][..], &[7; 8]].concat(), "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 4, "a version that 0.4.0 rejects");
 }
 

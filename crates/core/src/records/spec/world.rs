@@ -260,6 +260,7 @@ impl World {
                 let heads = self.state.heads_after(None, usize::MAX);
                 format!("index entries={}", heads.iter().filter(|(at, _)| at.operation == search::INDEX).count())
             }
+            "due" => answer::due(self, &record(), now),
             "history" => answer::history(self, &record(), now),
             "counters" => {
                 let operation = line.value("op").map(|_| operation(line));
@@ -297,6 +298,10 @@ impl World {
                 resolver(line),
                 self.details(line),
             )),
+            verb if let Some(steering) = data::Steering::parse(verb) => {
+                let line = Line::parse(&format!("{line} version=other verdict=unknown check_at=0s"));
+                codec::pack(data::Command::Steer(Cow::Owned(self.resolve(&line, number)), steering))
+            }
             "forget" => Command::Forget(Box::new(Forget {
                 record: self.record(line),
                 actor: actor(line),
@@ -386,6 +391,11 @@ impl World {
             identities: identities(line),
             created_at: line.ms("created").map(|ms| self.time(ms)),
             search: terms(line),
+            runner: line.value("runner").map(|word| data::Runner::parse(word).expect("caller or worker")),
+            after: line.value("after").map(|step| {
+                let step = reference(line, step);
+                (Name::of(&step), Fence(self.own.get(&step).and_then(|grants| grants.last()).map_or(0, |at| at.0)))
+            }),
         };
         let claim = Claim {
             record: self.record(line),

@@ -1,0 +1,195 @@
+//! Calls of durable functions (R46 and R48 to R51).
+
+use super::{Done, Grant, Model, Said, State, Word, path::WRONG_STATE, steps::is_open};
+use crate::{
+    records::data::{ClaimOptions, Command, OnFailure, RecordRef, Resolve, Runner, Steering, WHILE_OPEN},
+    refusal::Code,
+};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Call {
+    pub has_caller: bool,
+    pub since: u64,
+    pub tried_at: u64,
+    pub wanted: u64,
+    pub is_stopped: bool,
+    pub reads: Vec<RecordRef>,
+    /// A lost attempt may have read other values, and whether an operator has accepted that.
+    pub is_unsure: bool,
+    pub is_accepted: bool,
+    /// Once it has its result: the lengths of its two windows.
+    pub windows_ms: Option<(u64, u64)>,
+}
+
+impl Call {
+    fn is_held(&self, now: u64) -> bool {
+        self.is_stopped || now >= self.since + 86_400_000
+    }
+
+    fn rests_until(&self) -> u64 {
+        self.tried_at + (self.tried_at.saturating_sub(self.since) / 2).clamp(1_000, 60_000)
+    }
+}
+
+impl Grant {
+    pub(super) fn call(&self) -> Option<&Call> {
+        self.steps.as_ref()?.call.as_ref()
+    }
+}
+
+impl Model {
+    /// The call as a new attempt leaves it.
+    pub(super) fn call(&self, runner: Runner, before: Option<&Call>) -> Call {
+        let (before, has_caller) =
+            (before.cloned().unwrap_or(Call { since: self.now, ..Call::default() }), runner == Runner::Caller);
+        Call {
+            has_caller,
+            tried_at: self.now,
+            wanted: if has_caller { self.position } else { before.wanted },
+            ..before
+        }
+    }
+
+    pub(super) fn is_read(&self, step: &RecordRef, options: &ClaimOptions) -> bool {
+        let of = options.step_of.filter(|of| !of.is_optional && options.on_failure == Some(OnFailure::Retry));
+        let steps = of.and_then(|of| self.records.get(&of.request.within(&step.tenant))?.grant.steps.as_ref());
+        steps.is_some_and(|steps| steps.call.is_some() && steps.started.iter().all(|(one, _)| one != step))
+    }
+
+    pub(super) fn is_of_call(&self, step: &RecordRef, grant: &Grant) -> bool {
+        self.is_needed(step, grant) && grant.step_of.iter().any(|request| self.records[request].grant.call().is_some())
+    }
+
+    /// From when an open call may run, if its steps allow it from `ready_at`.
+    pub(super) fn call_runs_at(
+        &self,
+        grant: &Grant,
+        call: &Call,
+        runner: Option<Runner>,
+        ready_at: u64,
+    ) -> Option<u64> {
+        match runner? {
+            _ if call.is_held(self.now) => None,
+            Runner::Worker if call.wanted < self.loss.floor && !self.has_finished_step(grant) => None,
+            Runner::Caller if grant.attempt <= 3 => Some(ready_at),
+            _ => Some(ready_at.max(call.rests_until())),
+        }
+    }
+
+    /// Whether a worker would be given this request now.
+    pub fn is_due(&self, of: &RecordRef) -> bool {
+        let Some((word, record)) = self.read(of) else { return false };
+        let Some(call) = record.grant.call() else { return false };
+        let may_run = |of, word: &Word| {
+            matches!(word, Word::Doubtful(_)) && self.next_attempt_at(of, word).is_some_and(|at| at <= self.now)
+        };
+        if is_open(&word) {
+            return may_run(of, &word);
+        }
+        let mut open = self.steps_of(&record.grant).filter(|(.., word)| is_open(word)).peekable();
+        self.now >= call.rests_until()
+            && (open.peek().is_none() || (!call.is_held(self.now) && open.any(|(step, _, word)| may_run(step, &word))))
+    }
+
+    /// A worker takes a completed call, which has no lease.
+    pub(super) fn resume(&mut self, of: &RecordRef) -> Said {
+        let now = self.now;
+        self.steps_mut(of).call.iter_mut().for_each(|call| call.tried_at = now);
+        let (version, Grant { fence, attempt, point, .. }) = (self.records[of].version, self.records[of].grant.clone());
+        Said::New { fence, attempt, begun: true, version, repeated: true, lease_ms: 0, deadline: 0, point }
+    }
+
+    /// A request gets its result.
+    pub(super) fn end_attempts(&mut self, grant: &mut Grant, done: &mut Done) {
+        let (now, is_unfinished) = (self.now, self.steps_of(grant).any(|(.., word)| is_open(&word)));
+        let windows_ms = (done.replay_until - now, done.evidence_until - now);
+        if is_unfinished && grant.call().is_some() {
+            (done.replay_until, done.evidence_until) = (WHILE_OPEN.0, WHILE_OPEN.0);
+        }
+        self.end_steps(grant, done.replay_until);
+        let Some(steps) = &mut grant.steps else { return };
+        steps.path = Default::default();
+        let Some(mut call) = steps.call.take() else { return };
+        steps.started.splice(..0, call.reads.drain(..).map(|step| (step, false)));
+        steps.no_receipt_before = 0;
+        steps.call = is_unfinished.then_some(Call {
+            since: now,
+            tried_at: now,
+            windows_ms: Some(windows_ms),
+            is_unsure: false,
+            ..call
+        });
+    }
+
+    /// A request is freed or cancelled.
+    pub(super) fn drop_call(&mut self, grant: &mut Grant) {
+        if grant.call().is_some() {
+            self.end_steps(grant, self.now);
+            grant.steps.iter_mut().for_each(|steps| steps.call = None);
+        }
+    }
+
+    /// The request whose last optional step a command may end.
+    pub(super) fn concerned(&self, command: &Command<'_>) -> Option<RecordRef> {
+        let of = match command {
+            Command::Claim(request) | Command::LateReport(request, _) => {
+                let (own, options) = (&request.claim.record, &request.options);
+                return options
+                    .step_of
+                    .map(|of| of.request.within(&own.tenant))
+                    .or(options.runner.and(Some(own.clone())));
+            }
+            Command::Owner(command, _) => &command.record,
+            Command::Investigate(command, _) => &command.record,
+            Command::Resolve(command, ..) | Command::Steer(command, _) => &command.record,
+            _ => return None,
+        };
+        self.records.get(of)?.grant.step_of.clone().or(Some(of.clone()))
+    }
+
+    pub(super) fn end_if_done(&mut self, of: &RecordRef) {
+        self.complete_waiting();
+        let Some(mut record) = self.records.get(of).filter(|record| record.grant.call().is_some()).cloned() else {
+            return;
+        };
+        if let (Some((replay_ms, evidence_ms)), State::Done(done)) =
+            (record.grant.call().and_then(|call| call.windows_ms), &mut record.state)
+            && !self.steps_of(&record.grant).any(|(.., word)| is_open(&word))
+        {
+            (done.replay_until, done.evidence_until) = (self.now + replay_ms, self.now + evidence_ms);
+            self.end_steps(&record.grant, done.replay_until);
+            self.records.insert(of.clone(), record);
+            self.steps_mut(of).call = None;
+        }
+    }
+
+    pub(super) fn steer(&mut self, command: &Resolve, steering: Steering) -> Said {
+        let Some((word, record)) = self.read(&command.record) else { return Said::Refused(Code::NotFound) };
+        if record.grant.call().is_none() && !matches!(word, Word::Doubtful(_)) {
+            return WRONG_STATE;
+        }
+        let mut record = record.clone();
+        let Some(steps) = &mut record.grant.steps else { return Said::Refused(Code::InvalidArgument) };
+        let mut skipped = steps.path.missed.clone();
+        match (&mut steps.call, steering) {
+            (None, Steering::Stop) => return Said::Refused(Code::InvalidArgument),
+            (Some(call), Steering::Stop) => (call.is_stopped, skipped) = (true, Default::default()),
+            (Some(call), Steering::Continue) => {
+                (call.is_stopped, call.since, call.wanted) = (false, self.now, self.position);
+                call.is_accepted |= std::mem::take(&mut call.is_unsure);
+            }
+            (None, Steering::Continue) if skipped.is_empty() => skipped = steps.missing(),
+            (None, Steering::Continue) => {}
+        }
+        for step in skipped {
+            steps.path.missed.remove(&step);
+            steps.path.owed.remove(&step);
+            steps.path.failed.remove(&step);
+            if steps.has(&step) {
+                steps.path.excused.insert(step);
+            }
+        }
+        record.note(self.now, "resolved", None);
+        self.put(&command.record, record)
+    }
+}

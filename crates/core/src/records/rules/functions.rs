@@ -1,0 +1,117 @@
+//! Gets durable functions finished: says when one is due or why it is held, and keeps its place in the queue (R48, R49).
+
+use std::sync::Arc;
+
+use super::{
+    change::{amend, change},
+    losses, path, queue, read,
+    repeat::{self, Held},
+    state::State,
+    steps,
+    tenant::open_tenant,
+};
+use crate::{
+    id::Time,
+    records::data::{Command, Function, Head, Name, RecordRef, Standing, Stored, WHILE_OPEN},
+};
+
+// Replicas must agree on these numbers.
+/// How often the sweep looks at a queued call, s. That finds what time, a policy or an operator's statement has changed.
+const RECHECK_S: u32 = 600;
+/// The same after a restore, when such statements are expected.
+const RECHECK_RESTORED_S: u32 = 30;
+
+/// From when a worker may take a call, which may be in the past. None if it is running or held.
+pub fn due_at(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Time> {
+    head.terms.function.as_ref()?;
+    next(state, record, head, now)?.ok()
+}
+
+/// Why a request with steps needs a person. One that has diverged stays due, because other code may match.
+pub fn held(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
+    head.terms.steps.as_ref()?;
+    match next(state, record, head, now)? {
+        Ok(_) | Err(Held::Overdue) if let Some(held) = repeat::stuck(state, &record.tenant, &head.terms, now) => {
+            Some(held)
+        }
+        Ok(_) if path::has_ended_short(state, &record.tenant, head, now) => Some(Held::Diverged),
+        next => next.err(),
+    }
+}
+
+/// None while it is running, and once nothing is left to do.
+fn next(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Result<Time, Held>> {
+    if !matches!(head.stored, Stored::Completed(..)) {
+        return repeat::next_attempt(state, record, head, now);
+    }
+    let function = head.terms.function.as_ref()?;
+    let open = steps::open_ones(state, &record.tenant, &head.terms, now);
+    let Some((first, _)) = open.first() else { return Some(Ok(function.next_attempt_at())) };
+    let runs_at = |(step, head): &(RecordRef, Arc<Head>)| match repeat::next_attempt(state, step, head, now) {
+        Some(next) => next.ok(),
+        None => head.grant().map(|running| running.deadline),
+    };
+    let ready_at = open.iter().filter_map(runs_at).min().ok_or(Held::Step(Name::of(first)));
+    Some(repeat::unless_held(function, ready_at, now).map(|at| at.max(function.next_attempt_at())))
+}
+
+/// The request that a record is, or is a step of. It may be a durable function.
+#[inline]
+pub(super) fn request_of(state: &impl State, record: &RecordRef) -> Option<RecordRef> {
+    let head = state.load(record)?;
+    let terms = head.freed().map_or(&head.terms, |freed| &freed.terms);
+    let own = terms.function.as_ref().map(|_| record.clone());
+    own.or_else(|| Some(terms.step_of?.within(&record.tenant)))
+}
+
+/// The request that must be [updated](update) after a command.
+#[inline]
+pub(crate) fn affected_by(state: &impl State, command: &Command<'_>) -> Option<RecordRef> {
+    match command {
+        Command::Claim(request) | Command::LateReport(request, _) => {
+            let (record, options) = (&request.claim.record, &request.options);
+            options.step_of.map(|of| of.request.within(&record.tenant)).or(options.runner.map(|_| record.clone()))
+        }
+        Command::Owner(command, _) => request_of(state, &command.record),
+        Command::Investigate(command, _) => request_of(state, &command.record),
+        Command::Resolve(command, ..) | Command::Steer(command, _) => request_of(state, &command.record),
+        _ => None,
+    }
+}
+
+/// Ends a call that has nothing left to do, and moves any other to its place in the queue.
+pub(crate) fn update(state: &mut impl State, request: &RecordRef, now: Time) {
+    let Some(head) = state.load(request).filter(|head| head.terms.function.is_some()) else { return };
+    let is_over = matches!(head.stored, Stored::Completed(..))
+        && steps::open_ones(state, &request.tenant, &head.terms, now).is_empty();
+    if is_over && open_tenant(state, &request.tenant).is_ok() {
+        change(state, request, Some(&head), Some(head.without_function(now)), now);
+    } else {
+        schedule(state, request, now);
+    }
+}
+
+/// Moves a call to its place in the queue, which changes no answer.
+pub(super) fn schedule(state: &mut impl State, request: &RecordRef, now: Time) {
+    let Some(head) = read::head(state, request, now).filter(|head| head.terms.function.is_some()) else { return };
+    let Some(next) = next(state, request, &head, now).filter(|_| open_tenant(state, &request.tenant).is_ok()) else {
+        return;
+    };
+    let is_overlooked = planted!(LapseNeverDue) && matches!(head.stored, Stored::InProgress(_));
+    let at = next.ok().filter(|_| !is_overlooked).unwrap_or(WHILE_OPEN).min(WHILE_OPEN);
+    edit(state, request, now, |function| function.queued_at = Some(at));
+    let is_restored = state.globals().doubt.is_some()
+        && head.terms.steps.iter().zip(head.grant()).any(|(steps, grant)| losses::may_lack_steps(state, steps, grant));
+    queue::add(state, request, at, now.plus_s(if is_restored { RECHECK_RESTORED_S } else { RECHECK_S }), now);
+}
+
+/// Changes a request without a new version, if it is a call of a durable function.
+pub(super) fn edit(state: &mut impl State, request: &RecordRef, now: Time, edit: impl FnOnce(&mut Function)) {
+    amend(state, request, now, |head| head.terms.edit(|terms| terms.function.as_mut().map_or((), edit)));
+}
+
+/// R36: whether a call can be cancelled, because none of its steps may have acted.
+pub(super) fn is_idle(state: &impl State, standing: Standing<'_>) -> bool {
+    let Some((head, grant)) = standing.present().filter(|_| standing.is_open()) else { return false };
+    head.terms.function.is_some() && head.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
+}

@@ -1,0 +1,264 @@
+//! Keeps a request's attempts on one path (R44, R45 and R47).
+//!
+//! An attempt *reaches* a step by claiming it, even if it only gets the stored result. A step that may not run before
+//! others are reached waits for them. If they run beside it, they arrive. If they don't, the code has gone another way.
+
+use super::{change::amend, losses, read, state::State};
+use crate::{
+    id::{Fence, Tenant, Time},
+    records::data::{
+        Failed, Feature, Function, Head, Name, Path, RecordRef, Reread, Standing, StateWord, StepOf, Stored, Terms,
+    },
+    refusal::{Code, Refusal},
+};
+
+/// How long a step waits while no other step of its attempt runs or is reached, ms. Replicas must agree on it.
+const WAIT_MS: u64 = 2_000;
+
+/// Why a step may not start, or a result may not be recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Steps beside it may still be reached.
+    Waits,
+    /// R45: a step of an earlier attempt was not reached.
+    Diverged,
+    /// R47: it has failed, and the handler has gone on without it.
+    Passed,
+    /// R50: an operator has stopped the request.
+    Stopped,
+}
+
+impl Obstacle {
+    fn detail(self) -> &'static str {
+        match self {
+            Self::Waits => "the step waits for the steps of an earlier attempt; claim it again",
+            Self::Diverged => {
+                "diverged: the code did not reach a step of an earlier attempt; deploy code that does, or run `semel continue`"
+            }
+            Self::Passed => "this step has failed and the request has gone on without it, so it does not run again",
+            Self::Stopped => "an operator has stopped this request; run `semel continue` to let it go on",
+        }
+    }
+
+    /// The obstacle that a refusal stands for.
+    pub fn of(refusal: &Refusal) -> Option<Self> {
+        let all = [Self::Waits, Self::Diverged, Self::Passed, Self::Stopped];
+        all.into_iter().find(|one| refusal.code == Code::WrongState && refusal.detail == one.detail())
+    }
+
+    fn refuse(self) -> Result<(), Refusal> {
+        Err(Refusal::new(Code::WrongState, self.detail()))
+    }
+}
+
+/// The first step that the request's attempt has yet to reach, or that it missed when it diverged.
+pub fn missing(request: &Terms) -> Option<Name> {
+    all_missing(request).next().or(request.path.diverged.first().copied())
+}
+
+/// Outside durable functions, an attempt may leave optional steps out.
+pub(super) fn all_missing(request: &Terms) -> impl Iterator<Item = Name> {
+    let is_optional = |name: &Name| request.started().iter().any(|one| one.is_optional && one.name == *name);
+    request.path.unreached.iter().copied().filter(move |name| request.function.is_some() || !is_optional(name))
+}
+
+/// The path of a new attempt, which has reached nothing yet.
+pub(super) fn restarted(request: &Terms) -> Path {
+    let before = &request.path;
+    let mut unreached: Vec<_> = request.all_steps().collect();
+    if request.function.is_some() && !planted!(FailedStepForgotten) {
+        unreached.extend(before.failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
+    }
+    unreached.retain(|name| !before.waived.contains(name));
+    Path { unreached, waits_since: None, has_strayed: false, ..before.clone() }
+}
+
+fn is_known(request: &Terms, step: Name) -> bool {
+    request.has_step(step) || request.path.failed.iter().any(|one| one.name == step)
+}
+
+/// R45: whether a step is new, although the attempt must first reach others.
+fn is_off_path(request: &Terms, step: Name) -> bool {
+    (request.function.is_some() || !request.path.diverged.is_empty())
+        && all_missing(request).next().is_some()
+        && !is_known(request, step)
+        && !planted!(PathLeft)
+}
+
+/// R47: the steps that have started after this one failed, and that may stand in for it.
+pub(super) fn followers(request: &Terms, step: Name) -> impl Iterator<Item = Name> {
+    let failed = request.path.failed.iter().find(|one| one.name == step && !planted!(PassedStepRuns));
+    request.started().iter().skip(failed.and_then(|one| one.started_before).unwrap_or(usize::MAX)).map(|one| one.name)
+}
+
+fn is_passed(request: &Terms, step: Name) -> bool {
+    followers(request, step).any(|follower| request.path.unreached.contains(&follower))
+}
+
+fn has_waited(path: &Path, now: Time) -> bool {
+    path.waits_since.is_some_and(|since| now >= since.plus_ms(WAIT_MS))
+}
+
+/// The state of a step, and whether the attempt with this fence has run it.
+fn state_of(state: &impl State, step: &RecordRef, attempt: Fence, now: Time) -> (StateWord, bool) {
+    let head = read::head(state, step, now);
+    let standing = Standing::of(head.as_deref(), now, state.globals());
+    (standing.word(), standing.present().is_some_and(|(_, grant)| grant.fence() > attempt))
+}
+
+/// The request's path after its running attempt has claimed this step, if that changes it.
+pub(super) fn after_claim(
+    state: &impl State,
+    of: &StepOf,
+    step: &RecordRef,
+    before: &Terms,
+    now: Time,
+) -> Option<Path> {
+    let Path { unreached, waived, .. } = &before.path;
+    if unreached.is_empty() && waived.is_empty() {
+        return None;
+    }
+    let (name, mut request) = (Name::of(step), before.clone());
+    request.path.waived.retain(|one| *one != name);
+    request.path.unreached.retain(|one| *one != name);
+    // Where several steps were passed, only the first of them waits.
+    if unreached.contains(&name) && (request.function.is_some() || !has_waited(&request.path, now)) {
+        request.path.waits_since = None;
+    }
+    if all_missing(&request).next().is_none() {
+        request.path.diverged.clear();
+    }
+    let is_running =
+        |other: Name| state_of(state, &other.within(&step.tenant), of.fence, now) == (StateWord::InProgress, true);
+    if is_off_path(&request, name) || is_passed(&request, name) {
+        let is_idle = !before.all_steps().any(is_running);
+        request.path.waits_since = is_idle.then(|| request.path.waits_since.unwrap_or(now));
+        if is_off_path(&request, name) && has_waited(&request.path, now) {
+            request.path.diverged = all_missing(&request).collect();
+        }
+    }
+    (request.path != before.path).then_some(request.path)
+}
+
+/// R45: refuses a new step while one of an earlier attempt is unreached.
+pub(super) fn check_known(request: &Terms, step: Name, now: Time) -> Result<(), Refusal> {
+    match is_off_path(request, step) {
+        true if has_waited(&request.path, now) => Obstacle::Diverged.refuse(),
+        true => Obstacle::Waits.refuse(),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a step that is about to run.
+pub(super) fn check_start(state: &impl State, request: &Terms, step: &RecordRef, now: Time) -> Result<(), Refusal> {
+    check_running(request)?;
+    if is_passed(request, Name::of(step)) {
+        return if has_waited(&request.path, now) { Obstacle::Passed } else { Obstacle::Waits }.refuse();
+    }
+    if request.function.is_some() && !is_known(request, Name::of(step)) && has_failed(state, &step.tenant, request, now)
+    {
+        return Err(attempt_failed());
+    }
+    Ok(())
+}
+
+/// R44: whether a required step that this attempt has reached neither runs nor has a result.
+fn has_failed(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> bool {
+    let Path { unreached, waived, failed, .. } = &request.path;
+    let required = request.started().iter().filter(|one| !one.is_optional).map(|one| one.name);
+    let freed = failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name));
+    let mut reached = required.chain(freed).chain(request.reads().iter().copied());
+    reached.any(|name| {
+        let (word, _) = state_of(state, &name.within(tenant), Fence(0), now);
+        matches!(word, StateWord::Absent | StateWord::Indeterminate)
+            && !(unreached.contains(&name) || waived.contains(&name) || planted!(ErrorCaught))
+    })
+}
+
+pub(super) fn lost() -> Refusal {
+    let detail = "restored: an attempt that a restore has lost may have read other values; check its effects, and then \
+                  resolve the request or run `semel continue`";
+    Refusal::new(Code::WrongState, detail)
+}
+
+fn check_running(request: &Terms) -> Result<(), Refusal> {
+    let is_stopped = request.function.as_ref().is_some_and(|function| function.is_stopped);
+    if is_stopped && !planted!(StopIgnored) { Obstacle::Stopped.refuse() } else { Ok(()) }
+}
+
+fn attempt_failed() -> Refusal {
+    let detail =
+        "a step has failed, so this attempt can start no other step and record no result; let its error propagate";
+    Refusal::new(Code::WrongState, detail)
+}
+
+/// Notes that a step is about to be listed, or to run again.
+pub(super) fn note_start(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
+    let (record, name) = (of.request.within(&step.tenant), Name::of(step));
+    let Some(head) = state.load(&record).filter(|_| Feature::Functions.is_on(state.globals())) else { return };
+    let (request, mut path) = (&head.terms, head.terms.path.clone());
+    path.failed.retain(|one| one.name != name);
+    if request.function.is_none() && !request.has_step(name) {
+        path.has_strayed |= !is_known(request, name) && all_missing(request).next().is_some();
+        // The handler has seen these fail, and may be starting a substitute.
+        for other in request.started().iter().filter(|one| one.is_optional) {
+            let (word, _) = state_of(state, &other.name.within(&step.tenant), of.fence, now);
+            let is_noted = path.failed.iter().any(|one| one.name == other.name);
+            if word == StateWord::Indeterminate && !is_noted && !path.unreached.contains(&other.name) {
+                path.failed.push(Failed { name: other.name, started_before: Some(request.started().len()) });
+            }
+        }
+    }
+    if path != request.path {
+        store(state, &record, path, now);
+    }
+}
+
+pub(super) fn store(state: &mut impl State, request: &RecordRef, path: Path, now: Time) {
+    amend(state, request, now, |head| head.terms.edit(|terms| terms.path = path));
+}
+
+/// R47: the steps that an attempt has replaced by others, as far as that shows once it has ended by itself.
+pub(super) fn replaced(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> Option<Vec<Name>> {
+    (request.path.has_strayed && !has_failed(state, tenant, request, now)).then(|| all_missing(request).collect())
+}
+
+/// Outside durable functions: whether the handler has ended short of an earlier step, although none has failed it anew.
+pub(super) fn has_ended_short(state: &impl State, tenant: &Tenant, head: &Head, now: Time) -> bool {
+    let request = &head.terms;
+    request.function.is_none()
+        && matches!(&head.stored, Stored::Indeterminate(_, why) if why.reason.is_some())
+        && all_missing(request).next().is_some()
+        && (has_waited(&request.path, now) || !has_failed(state, tenant, request, now))
+}
+
+/// R44, R45 and R51: refuses the result of a durable function that does not tell what has happened.
+pub(super) fn check_result(
+    state: &mut impl State,
+    record: &RecordRef,
+    request: &Terms,
+    is_refusal: bool,
+    now: Time,
+) -> Result<(), Refusal> {
+    check_running(request)?;
+    if has_failed(state, &record.tenant, request, now) {
+        return Err(attempt_failed());
+    }
+    if !request.path.unreached.is_empty() && !planted!(SkippedStepIgnored) {
+        store(state, record, Path { diverged: request.path.unreached.clone(), ..request.path.clone() }, now);
+        return Obstacle::Diverged.refuse();
+    }
+    let may_lack_steps =
+        request.steps.as_ref().is_some_and(|steps| steps.is_incomplete) && !losses::had_no_receipt(state, request);
+    // A check outside the steps may have seen the effects of a lost attempt.
+    let is_unchecked = request.function.as_ref().is_some_and(|function| function.reread == Reread::No);
+    if (is_refusal && may_lack_steps && is_unchecked && request.started().is_empty())
+        || losses::may_have_lost_path(state, request)
+    {
+        amend(state, record, now, |head| {
+            head.terms.edit(|terms| terms.function.iter_mut().for_each(Function::note_reread))
+        });
+        return Err(lost());
+    }
+    Ok(())
+}

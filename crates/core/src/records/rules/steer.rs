@@ -1,0 +1,69 @@
+//! An operator's `continue` and `stop` of a request with steps (R50).
+
+use super::{
+    answers::{not_found, wrong_state},
+    change::load_for_update,
+    history::add_row,
+    path, reconcile,
+    state::State,
+    tenant::open_tenant,
+};
+use crate::{
+    records::data::{Answer, Head, Moment, Reread, Resolve, Row, RowKind, Standing, Steering, Terms},
+    refusal::Refusal,
+};
+
+/// Applies the decision. It names no version, because workers change that all the time.
+pub(crate) fn apply(
+    state: &mut impl State,
+    command: &Resolve,
+    steering: Steering,
+    moment: Moment,
+) -> Result<Answer, Refusal> {
+    let (record, now) = (&command.record, moment.at);
+    open_tenant(state, &record.tenant)?;
+    if let Some(first) = reconcile::known_request(state, command, now) {
+        return Ok(Answer::Changed(first));
+    }
+    let old = load_for_update(state, record, now).ok_or_else(not_found)?;
+    let standing = Standing::of(Some(&old), now, state.globals());
+    let (_, grant) = standing.present().ok_or_else(not_found)?;
+    if old.terms.function.is_none() {
+        if !matches!(standing, Standing::Indeterminate { .. }) {
+            return Err(wrong_state(standing.word()));
+        }
+        if old.terms.steps.is_none() || steering == Steering::Stop {
+            return Err(Refusal::invalid(
+                "only a call of a durable function can be stopped, and only a request with steps can be continued; \
+                 for a step, name its request",
+            ));
+        }
+    }
+    let mut new = Head { version: moment.position, ..(*old).clone() };
+    new.terms.edit(|terms| match (steering, &mut terms.function) {
+        (Steering::Stop, Some(function)) => function.is_stopped = true,
+        _ => go_on(terms, moment),
+    });
+    let row = Row::new(RowKind::Resolved, moment, grant.fence(), Some(&command.by.actor), Some(&command.evidence));
+    add_row(state, record, &mut new, row);
+    Ok(reconcile::store_decision(state, command, &old, new, true, moment))
+}
+
+fn go_on(request: &mut Terms, moment: Moment) {
+    let mut skipped = std::mem::take(&mut request.path.diverged);
+    match &mut request.function {
+        Some(function) => {
+            (function.since, function.wanted, function.is_stopped) = (moment.at, moment.position, false);
+            if function.reread == Reread::Maybe {
+                function.reread = Reread::Accepted;
+            }
+        }
+        // Here the SDK has noticed the missing step, and the store has only seen the attempt end.
+        None if skipped.is_empty() => skipped.extend(path::all_missing(request)),
+        None => {}
+    }
+    request.path.unreached.retain(|name| !skipped.contains(name));
+    request.path.failed.retain(|one| !skipped.contains(&one.name));
+    skipped.retain(|name| request.has_step(*name));
+    request.path.waived.extend(skipped);
+}
