@@ -61,7 +61,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first handler (default: 1)")
     parser.add_argument("--count", type=int, default=12, help="the number of handlers (default: 12)")
     parser.add_argument("--form", choices=("durable", "steps"), help="run them in this form only")
-    parser.add_argument("--wait", type=float, default=180, metavar="S", help="a request's time limit (default: 180)")
+    parser.add_argument("--wait", type=float, default=180, metavar="S", help="the wait for progress (default: 180)")
     parser.add_argument("--reduce", action="store_true", help="shrink each handler that fails")
     parser.add_argument("-v", action="store_true", help="print every message to and from a driver")
     arguments = parser.parse_args()

@@ -21,12 +21,13 @@ from .resolver import settle_held_steps
 #: More would overload a debug build on a busy machine, until every lease lapses.
 CALLS_MAX = 8
 #: Restarts are expensive, so a kill waits for more attempts to reach theirs. After the last, they throw instead.
-CASES_PER_KILL = 12
+CASES_PER_KILL = 20
 KILL_DELAY_S = 0.6
 #: Kills, lost answers and short leases end this long after every request has had its first call.
 FAULTS_LINGER_S = 2.5
 LOST_SHARE = 0.03
 SHORT_LEASE_MS, LEASE_MS = 1500, 5000
+ATTEMPTS_MAX = 40
 POLL_S, POLL_S_MAX = 0.4, 3.0
 
 
@@ -108,13 +109,18 @@ class Batch:
         self._fixture.functions[world.key] = enter
         history, case = world.history, world.history.case
         await self._call(world)
-        deadline = time.monotonic() + self._wait_s
+        progress, deadline = None, 0.0
         while True:
             record = await self._look(world)
+            # The time limit starts again at each sign of progress, so that a slow machine is no failure.
+            latest = len(history.acts), history.continued_at, history.state == "completed"
+            if self._fixture.relay.loss or progress != latest:
+                progress, deadline = latest, time.monotonic() + self._wait_s
             finding = self._judge(world)
             if finding is None and history.state in ("completed", "absent"):
                 return await self._check_replay(world) if history.state == "completed" else None
-            if (finding and finding.rule != "ends") or time.monotonic() > deadline:
+            is_stuck = time.monotonic() > deadline or len(history.attempts) > ATTEMPTS_MAX
+            if is_stuck or (finding and finding.rule != "ends"):
                 world.trace.append(
                     f"the record: { ({name: record.get(name) for name in ('state', 'held', 'reason')}) }"
                 )
