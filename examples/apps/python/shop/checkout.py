@@ -1,6 +1,7 @@
-"""A checkout in three steps: the order, the charge and the mail."""
+"""The checkout, a durable function: the order, the charge and the mail."""
 
 import os
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -8,35 +9,37 @@ import requests
 import semel
 from django.core.mail import send_mail
 from django.db.models import F
-from rest_framework.serializers import ModelSerializer
 from semel.receipts import Django, Receipts
 
-from .errors import SoldOut
 from .models import Order, Product
 
 client = semel.Client()
 receipts = Receipts(client, Django())
 
 
-class OrderSerializer(ModelSerializer):
-    class Meta:
-        model = Order
-        fields = ["id", "customer", "product", "note"]
-        read_only_fields = ["customer"]
+@dataclass
+class Cart:
+    product: str
+    card: str
+    note: str = ""
 
 
-def insert_order(customer_id: int, data: Any) -> Any:
-    serializer = OrderSerializer(data=data)
-    serializer.is_valid(raise_exception=True)
-    order = serializer.save(customer_id=customer_id)
-    if not Product.objects.filter(pk=order.product_id, stock__gt=0).update(stock=F("stock") - 1):
-        raise SoldOut
-    return serializer.data
+def insert_order(customer_id: int, cart: Cart) -> Any:
+    if not Product.objects.filter(pk=cart.product, stock__gt=0).update(stock=F("stock") - 1):
+        raise semel.Declined("not_in_stock")
+    return Order.objects.create(customer_id=customer_id, product_id=cart.product, note=cart.note).pk
 
 
-def pay(order_id: int, key: str) -> Any:
-    url = os.environ.get("PROVIDER_URL", "http://127.0.0.1:8090")
-    response = requests.post(f"{url}/charges", json={"order": order_id}, headers={"Idempotency-Key": key}, timeout=10)
+def cancel_order(order_id: int, cart: Cart) -> None:
+    Order.objects.filter(pk=order_id).delete()
+    Product.objects.filter(pk=cart.product).update(stock=F("stock") + 1)
+
+
+def pay(order_id: int, card: str, key: str) -> Any:
+    url, headers = os.environ.get("PROVIDER_URL", "http://127.0.0.1:8090"), {"Idempotency-Key": key}
+    response = requests.post(f"{url}/charges", json={"order": order_id, "card": card}, headers=headers, timeout=10)
+    if response.status_code == 402:
+        raise semel.Declined("card_declined")
     response.raise_for_status()
     return response.json()["id"]
 
@@ -45,17 +48,14 @@ def confirm(order_id: int) -> None:
     send_mail(f"Order {order_id}", "Thank you.", "shop@example.com", ["customer@example.com"])
 
 
-def check_out(customer_id: int, data: Any, steps: semel.Steps) -> Any:
-    order = steps.transaction("order", receipts, lambda _: insert_order(customer_id, data))
-    charge = steps.resend("charge", lambda key: pay(order["id"], key), within=timedelta(hours=23))
-    steps.once("mail", lambda: confirm(order["id"]), optional=True)
-    return {**order, "charge": charge}
-
-
-def finish_abandoned(older_than_s: float = 60) -> int:
-    """Finishes the checkouts whose customers have not retried."""
-
-    def finish(left: semel.Abandoned, steps: semel.Steps) -> semel.Outcome:
-        return semel.Outcome.json(201, check_out(int(left.principal or ""), left.json(), steps))
-
-    return client.finish("POST /orders", finish, older_than_s=older_than_s)
+@client.durable("checkout")
+def check_out(steps: semel.Steps, customer_id: int, cart: Cart) -> dict[str, Any]:
+    order = steps.transaction("order", receipts, lambda _: insert_order(customer_id, cart))
+    steps.label("order", order)
+    try:
+        charge = steps.resend("charge", lambda key: pay(order, cart.card, key), within=timedelta(hours=23))
+    except semel.Declined:
+        steps.transaction("cancel", receipts, lambda _: cancel_order(order, cart))
+        raise
+    steps.once("mail", lambda: confirm(order), optional=True)
+    return {"id": order, "customer": customer_id, "product": cart.product, "note": cart.note, "charge": charge}

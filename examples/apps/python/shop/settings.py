@@ -8,10 +8,7 @@ SECRET_KEY = os.environ["SECRET_KEY"]
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 ROOT_URLCONF = "shop.urls"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "rest_framework.authtoken", "shop"]
-MIDDLEWARE = [
-    "django.middleware.gzip.GZipMiddleware",
-    "semel.drf.IdempotencyMiddleware",
-]
+MIDDLEWARE = ["django.middleware.gzip.GZipMiddleware"]
 DATABASES = {"default": dj_database_url.config(conn_max_age=60)}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 REST_FRAMEWORK = {
