@@ -134,6 +134,7 @@ Start the nodes at their new addresses first. If a majority has moved, name them
     /// You state that no application database has lost or cleaned up a receipt since the gap's start, which `semel cluster
     /// status` shows, and that handlers which begin with a transaction did so then too and let its error end them. A request
     /// whose first step is a transaction that finds no receipt then counts as new, also if it is already held.
+    /// You also state that every call of such a durable function begins with the same transaction, whatever it has read.
     ///
     /// If the statement is false, a `once` step can run twice. It covers all tenants and can't be withdrawn. The next
     /// restore with a gap resets it.

@@ -102,10 +102,11 @@ def test_workers_get_what_is_due_by_function_and_service(api: Api, box: Sandbox)
     api("policy/set", policy={"indeterminate_max": "1", "key_bytes_min": 40})
     assert killed.resume()["kept_request"] == ARGUMENTS
     assert (api.due("killed"), killed.read()["labels"]) == ([], {"order": "7"})
+    killed.run("charge")
     for call in [*many, rare]:
         api("stop", record=call.record, reason="test")
     assert api.node.metric("semel_oldest_due_age_seconds") == 0
-    assert len(api("list")["records"]) == 15
+    assert len(api("list")["records"]) == 16
 
 
 def test_the_backlog_of_another_service_hides_no_call(api: Api) -> None:

@@ -42,8 +42,8 @@ pub fn way_out(held: &str) -> Option<&'static str> {
         "stopped" => "An operator has stopped it. Run `semel continue` to let it go on.",
         "overdue" => "It has not finished within a day. Fix the cause, and then run `semel continue`.",
         "restored" => {
-            "A restore may have lost a later attempt, whose caller may have been told that it failed. If it is still \
-             wanted, run `semel continue`."
+            "A restore may have lost an attempt that read other values, or that told its caller of a failure. Check its \
+             effects. Then settle it with `semel resolve`, or let it go on with `semel continue`."
         }
         "other_name" => {
             "It may have run under another name before a restore. Find out, and settle it with `semel resolve`."
