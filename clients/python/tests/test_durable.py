@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import hashlib
 import itertools
 import sqlite3
 import subprocess
@@ -59,6 +60,34 @@ def test_three_steps_take_five_writes_and_are_replayed(client, receipts, events,
     for other in ("bob", "anonymous"):
         checkout(Decimal("1.10"), key="k", principal=other)
     assert len(effects) == 9
+
+
+@pytest.mark.parametrize("formerly", [[], ["whose", "POST /whose"]])
+def test_users_with_one_key_do_not_meet(client, formerly):
+    numbers, lookalike = itertools.count(), hashlib.sha256(b"ann").hexdigest()
+    whose = client.durable("whose", formerly=formerly)(lambda steps: next(numbers))
+    users = [lookalike, "ann", "anonymous", *range(18)]
+    assert [whose(key="k", principal=user) for user in users * 2] == [*range(21)] * 2
+    whose(key="first", principal="ann")
+    fails(semel.Conflict, whose, key="first", principal=lookalike)
+
+
+def test_a_stop_loses_no_optional_step(client):
+    effects = Effects()
+
+    def steer(verb):
+        (call,) = client.records.list(operation="order")
+        client.records.call(f"/v1/{verb}", {"record": call["record"], "reason": "a test"})
+
+    @client.durable("order")
+    def order(steps):
+        steps.once("charge", lambda: steer("stop"))
+        steps.once("mail", effects("mail"), optional=True)
+
+    fails(Pending, order)
+    steer("continue")
+    until("it is finished", client.finish_due)
+    assert effects == ["mail"]
 
 
 def test_a_held_completion_is_sent_while_the_function_goes_on(client):

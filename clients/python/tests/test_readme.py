@@ -20,7 +20,7 @@ class Readme(WithNode):
         blocks = re.findall(r"^```python\n(.*?)^```\n(?:\nIt prints\n\n```\n(.*?)^```\n)?", README, re.S | re.M)
         # `check-package` runs this without any framework. test_docs.py runs the other examples too.
         blocks = [one for one in blocks if not re.search(r"django|fastapi|flask|celery|powertools", one[0])]
-        self.assertEqual(len(blocks), 7)
+        self.assertEqual(len(blocks), 8)
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.addCleanup(os.chdir, os.getcwd())

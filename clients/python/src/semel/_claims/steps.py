@@ -207,9 +207,11 @@ class _Steps:
                     self._claim._progress.held = name
                 # Otherwise the step may not be in the queue, and would be lost.
                 is_queued = has_started or isinstance(error, (Indeterminate, InProgress, NotStored))
-                if isinstance(error, Indeterminate) and error.held == "diverged" and not has_started:
+                if isinstance(error, Indeterminate) and error.held in ("diverged", "stopped") and not has_started:
                     raise
-                if not (is_optional and is_queued) or (self._is_durable and isinstance(error, Unrecorded)):
+                if self._is_durable and isinstance(error, Unrecorded if has_started else InProgress):
+                    raise
+                if not (is_optional and is_queued):
                     raise
                 log.warning("the request goes on without its optional step %r: %r", name, error)
                 return None

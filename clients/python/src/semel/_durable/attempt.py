@@ -96,7 +96,7 @@ class Attempt:
                 step: Any = self.host.own(named, answer, sent_at)
                 step._hold_back = self._hold_back
                 return Once(step)
-            if answer["answer"] != "in_progress" or options["_step_of"]["optional"] or time.monotonic() > give_up:
+            if answer["answer"] != "in_progress" or time.monotonic() > give_up:
                 return Once(outcome=replayed_outcome(answer))
             await self.host.sleep(max(POLL_S, answer.get("retry_after_ms", 0) / 1000))
             if self._failure:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -46,7 +47,10 @@ def identify(names: Sequence[str], key: Any, principal: object, nobody: str | No
     own, *others = (given(operation=operation, principal=owner, key=spelling) for operation, owner, spelling in found)
     for one in others:
         is_listed = one["operation"] in names[1:] and (one.get("principal"), one["key"]) == (hashed, bare)
-        one.update(optional=not is_listed, shared=one.get("principal") != hashed)
+        is_shared = one.get("principal") != hashed
+        # A readable id that looks hashed may name another user's record.
+        is_lookalike = is_shared and re.fullmatch("[0-9a-f]{64}", one.get("principal", ""))
+        one.update(optional=not is_listed, shared=is_shared, reserve=len(names) > 1 and not is_lookalike)
     return own, others
 
 
