@@ -247,6 +247,47 @@ def test_only_code_that_uses_a_missing_result_fails(client, receipts):
             bool(value)
 
 
+def test_catching_the_use_of_a_missing_result_starts_no_fallback(client):
+    effects = Effects()
+
+    @client.durable("pay")
+    def pay(steps):
+        try:
+            return steps.once("charge", object).id
+        except Exception:
+            return steps.once("backup", effects("backup"))
+
+    assert "return an id" in str(fails(Pending, pay))
+    assert effects == []
+    assert "return an id" in str(fails(semel.NotStored, client.durable("page")(lambda steps: object())))
+
+
+def test_a_providers_object_keeps_its_attributes(client):
+    class Charge(dict):
+        def __getattr__(self, name):
+            if name not in self:
+                raise AttributeError(name)
+            return self[name]
+
+    pay = client.durable("pay")(lambda steps: steps.once("charge", lambda: Charge(card=Charge(id="c1"))).card.id)
+    assert pay(**ANN) == "c1"
+
+
+def test_a_double_click_waits_for_the_result(client, events):
+    answers = []
+    second = threading.Thread(target=lambda: answers.append(pay(**ANN)))
+
+    @client.durable("pay")
+    def pay(steps):
+        second.start()
+        until("the second click", lambda: any(one.result == "in_progress" for one in events))
+        return "paid"
+
+    assert pay(**ANN) == "paid"
+    second.join()
+    assert answers == ["paid"]
+
+
 def test_a_refusal_that_the_policy_cannot_store_stays_a_refusal(client):
     client.records.set_policy({"outcome_bytes_max": 8})
     effects = Effects(charge=Declined("x" * 100), end=OSError())

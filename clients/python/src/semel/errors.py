@@ -262,7 +262,7 @@ class NoEffect(SemelError):
     retryable = True
     effect = NONE
 
-    def __init__(self, evidence: str) -> None:
+    def __init__(self, evidence: str = "the handler says so") -> None:
         self.evidence = evidence
         super().__init__(evidence)
 

@@ -79,11 +79,14 @@ class Attempt:
             raise
         except BaseException as error:
             cause = error if isinstance(error, Exception) else InterruptedError(f"the step {name!r} was cancelled")
-            self._failure = self._failure or (cause, name)
+            self.end_with(cause, name)
             raise
         finally:
             with self._lock:
                 self._under_way -= 1
+
+    def end_with(self, error: Exception, step: str) -> None:
+        self._failure = self._failure or (error, step)
 
     async def claim(self, name: str, key: str, **options: Any) -> Once:
         record = record_id(name, key, options.pop("principal"), options.pop("tenant"))
@@ -165,4 +168,4 @@ class Attempt:
         if isinstance(error, (Indeterminate, Refused)):
             return error.reason if isinstance(error, Indeterminate) else error.detail
         where = f"the step `{self._failure[1]}`" if self._failure else "the function"
-        return f"{where} failed: {self.request._describe(error)}"
+        return f"{where} failed: {error if isinstance(error, ConfigurationError) else self.request._describe(error)}"

@@ -16,6 +16,7 @@ from .._claims.refusals import outcome_without_body
 from .._contract.failures import answerable
 from .._transport.bridge import run_blocking
 from .._values.message_keys import MessageId
+from .._values.unusable import Unusable
 from ..errors import NONE, ConfigurationError, Indeterminate, InProgress, NotStored, Pending, SemelError
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
@@ -28,6 +29,9 @@ from .results import value_of
 from .steps import AsyncDurableSteps, DurableSteps
 
 R_co = TypeVar("R_co", covariant=True)
+
+#: How long a second caller, as after a double click, waits for the first one's result.
+WAIT_S = 5.0
 
 
 class Durable(Protocol[R_co]):
@@ -75,19 +79,28 @@ class Function:
                 )
             found = await self._claim(record, formerly, kept, fingerprint)
             outcome = found if isinstance(found, Outcome) else await self.attempt(found, kept, fingerprint)
-            return value_of(self._operations[0], outcome, self._body)
+            value = value_of(self._operations[0], outcome, self._body)
+            if isinstance(value, Unusable):
+                error = NotStored({"answer": "completed"})
+                error.args = (f"the call has finished, but {value._message}",)
+                raise error
+            return value
 
     async def _claim(
         self, record: Answer, formerly: list[Answer], kept: str, fingerprint: Fingerprint
     ) -> Owner | Outcome:
         host = self._host
         options = {"begun": True, "kept_request": kept, "_steps": True, "_more": {"durable": True}}
+        is_known = False
         try:
-            record, answer, sent_at = await host.blocking._claim(
-                host.records, record, [fingerprint], formerly, **options
-            )
+            for wait_s in (0.0, WAIT_S):
+                record, answer, sent_at = await host.blocking._claim(
+                    host.records, record, [fingerprint], formerly, wait_s=wait_s, **options
+                )
+                if not (is_known := answer["answer"] == "in_progress"):
+                    break
         except SemelError as error:
-            if error.effect == NONE:
+            if error.effect == NONE and not is_known:
                 raise
             raise Pending("the store has not answered") from error
         if answer["answer"] == "new":
@@ -100,7 +113,7 @@ class Function:
             return replayed_outcome(answer)
         except NotStored as error:
             return outcome_without_body(error)
-        except InProgress as error:
-            raise Pending("another attempt is running, or has just failed") from error
+        except InProgress:
+            raise Pending("another attempt is running, or has just failed") from None
         except Indeterminate as error:
             raise Pending(error.reason, error.held, error.retry_after_ms) from error

@@ -10,6 +10,7 @@ from .._claims.steps import AsyncSteps, Steps, _Steps
 from .._results import Done
 from .._values.declared import EntityError
 from .._values.step_names import StepId
+from .._values.unusable import Unusable
 from ..errors import ConfigurationError
 from .attempt import Attempt
 from .results import outcome_of, value_of
@@ -53,7 +54,10 @@ class _Durable(_Steps):
             raise ConfigurationError(f"the step {name!r} is rolled back, because its result {error}") from None
 
     def _decode(self, name: str, done: Done, function: Callable[..., Any]) -> Any:
-        return value_of(name, done.outcome, function)
+        value = value_of(name, done.outcome, function)
+        if isinstance(value, Unusable):
+            value._on_use = lambda error: self._attempt.end_with(error, name)
+        return value
 
 
 class DurableSteps(_Durable, Steps):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NoReturn
 
 from ..errors import ConfigurationError
@@ -16,12 +17,16 @@ class UnusableResult(ConfigurationError):
 class Unusable:
     def __init__(self, name: str, why: str = NOT_STORABLE) -> None:
         self._message = f"the result of {name!r} {why}"
+        #: Told of each use, because the code may catch the error.
+        self._on_use: Callable[[Exception], None] = lambda _: None
 
     def __repr__(self) -> str:
         return f"<{self._message}>"
 
     def _fail(self, *_: object) -> NoReturn:
-        raise UnusableResult(self._message)
+        error = UnusableResult(self._message)
+        self._on_use(error)
+        raise error
 
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("__"):
