@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import suppress
 
 from runner.cluster import Json
@@ -109,17 +108,17 @@ class Batch:
         self._fixture.functions[world.key] = enter
         history, case = world.history, world.history.case
         await self._call(world)
-        progress, deadline = None, 0.0
+        progress, waited_s = None, 0.0
         while True:
             record = await self._look(world)
-            # The time limit starts again at each sign of progress, so that a slow machine is no failure.
+            # Only pauses since the last sign of progress count, so that a slow machine is no failure.
             latest = len(history.acts), history.continued_at, history.state == "completed"
             if self._fixture.relay.loss or progress != latest:
-                progress, deadline = latest, time.monotonic() + self._wait_s
+                progress, waited_s = latest, 0.0
             finding = self._judge(world)
             if finding is None and history.state in ("completed", "absent"):
                 return await self._check_replay(world) if history.state == "completed" else None
-            is_stuck = time.monotonic() > deadline or len(history.attempts) > ATTEMPTS_MAX
+            is_stuck = waited_s > self._wait_s or len(history.attempts) > ATTEMPTS_MAX
             if is_stuck or (finding and finding.rule != "ends"):
                 world.trace.append(
                     f"the record: { ({name: record.get(name) for name in ('state', 'held', 'reason')}) }"
@@ -131,9 +130,10 @@ class Batch:
             is_answered = any(answer.result in ("ok", "declined") for answer in history.answers)
             # A caller that has left asks again only for the recorded result.
             if is_answered or not (case.caller_retries or history.state == "completed"):
-                await _await_activity(world)
+                waited_s += await _await_activity(world)
             else:
-                await asyncio.sleep(min(POLL_S * len(history.answers), POLL_S_MAX / 2) * (history.state != "completed"))
+                pause_s = POLL_S if history.state == "completed" else min(POLL_S + waited_s / 2, POLL_S_MAX)
+                waited_s += await asyncio.sleep(pause_s, pause_s)
                 await self._call(world)
 
     async def _call(self, world: World) -> None:
@@ -176,14 +176,12 @@ class Batch:
         )
 
 
-async def _await_activity(world: World) -> None:
-    """Spares the store a poll while nothing happens."""
-    seen = len(world.trace)
-    for _ in range(int(POLL_S_MAX / POLL_S)):
-        is_active = len(world.trace) > seen
-        await asyncio.sleep(POLL_S)
-        if is_active:
-            return
+async def _await_activity(world: World) -> float:
+    """Spares the store a poll while nothing happens. Returns how long it has paused."""
+    seen, waited_s = len(world.trace), 0.0
+    while len(world.trace) == seen and waited_s < POLL_S_MAX:
+        waited_s += await asyncio.sleep(POLL_S, POLL_S)
+    return waited_s + await asyncio.sleep(POLL_S, POLL_S)
 
 
 def _form(world: World) -> str:

@@ -1,4 +1,4 @@
-"""An operator who settles held `once` steps by what the providers really did."""
+"""An operator who settles held `once` steps, and open steps that `continue` has skipped, by what really happened."""
 
 from __future__ import annotations
 
@@ -23,13 +23,19 @@ async def settle_held_steps(fixture: Fixture, worlds: Mapping[str, World]) -> No
         steps = {_step(world, one["record"]): one for one in records if one.get("step_of", {}).get("key") == key}
         world.history.queued = set(steps)
         for step, record in steps.items():
+            is_held = record["on_failure"] == "hold" and record.get("next") == "resolve"
+            is_skipped = world.history.continued_at is not None and step not in world.history.attempts[-1].called
+            is_held |= is_skipped and world.history.held == "step"
             # A step that is claimed after the listing has another version, so the store refuses a stale verdict.
-            if record["on_failure"] == "hold" and record.get("next") == "resolve" and not world.running[step]:
+            if is_held and not world.running[step]:
                 await _settle(fixture, world, step, record)
 
 
 async def _settle(fixture: Fixture, world: World, step: str, record: Json) -> None:
-    act = next((act for act in reversed(world.history.acts) if act.step == step and act.result != "error"), None)
+    acts = [act for act in world.history.acts if act.step == step and act.result != "error"]
+    if record["on_failure"] == "receipt":
+        acts = [act for act in acts if fixture.committed([act.value])]
+    act = acts[-1] if acts else None
     verdict: Json = {"verdict": "no_effect"}
     if act:
         outcome: Json = {"status": 200, "content_type": "application/json", "body_text": json.dumps(act.value)}
