@@ -26,6 +26,14 @@ MISTAKES = [
     ("short_window", "charges", "kill-after-provider.1", "stuck", "The window of the resend step"),
 ]
 SAMPLE = {"time_in_the_call", "retry_loop_in_once", "timeout_as_decline"}
+TLS_PROVIDER = """
+import provider, ssl, sys
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+context.load_cert_chain("cert.pem", "key.pem")
+server = provider.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), provider.Handler)
+server.socket = context.wrap_socket(server.socket, server_side=True)
+server.serve_forever()
+"""
 
 
 def orders(box):
@@ -61,12 +69,12 @@ def mails(box):
     return f"SMTP=smtp://127.0.0.1:{server.port}", "wc -l < mails"
 
 
-def run(shop, handler, effects, *options):
+def run(shop, handler, effects, *options, module="handlers"):
     """Starts the server of each effect, with the function of its name."""
     for name in effects.split():
         dependency, count = globals()[name](shop.box)
         options += (f"--dependency={dependency}", f"--effect={name}={count}")
-    return shop.report(f"{PYTHON} -m handlers {handler}", "", "--wait=15s", *options)
+    return shop.report(f"{PYTHON} -m {module} {handler}", "", "--wait=15s", *options)
 
 
 def check(report, scenario, verdict, words):
@@ -114,6 +122,24 @@ def test_a_kill_falls_on_its_side_of_a_mysql_commit(shop):
     assert (report["status"], report["exchanges"]) == (0, {"mysql.1": "COMMIT of INSERT orders"})
     for side, count in [("before", 0), ("after", 1)]:
         assert f"is back; counts: rows +{count}" in str(report["scenarios"][f"kill-{side}-mysql.1"]["timeline"])
+
+
+@pytest.mark.slow
+def test_a_provider_is_reached_over_tls_if_its_certificate_is_trusted(shop):
+    need_tools("openssl")
+    box, port = shop.box, shop.box.port()
+    request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=provider"
+    extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    box.run(*request.split(), *extensions.split(), binary="openssl")
+    box.serve(port, sys.executable, "-c", TLS_PROVIDER, port, PYTHONPATH=str(ROOT / "examples/apps"))
+    options = [
+        f"--dependency=PROVIDER_URL=https://127.0.0.1:{port}",
+        "--effect=charges=curl -fsS --cacert cert.pem $PROVIDER_URL/charges",
+        "--only=drop-after-provider.1",
+    ]
+    assert "invalid peer certificate" in run(shop, "own_provider_key", "", *options)["error"]
+    box.env["SSL_CERT_FILE"] = "cert.pem"
+    check(run(shop, "own_provider_key", "", *options), "drop-after-provider.1", "twice", "another key")
 
 
 @pytest.mark.slow

@@ -54,6 +54,8 @@ struct Log {
     /// Counts the resets, so that a late answer is not noted for another scenario's exchange.
     scenario: u64,
     trap: Option<(Side, Site, mpsc::Sender<Intercepted>)>,
+    /// Why a relay could not reach its dependency. The application sees only a broken connection.
+    failure: Option<String>,
 }
 
 /// What the connections of one relay share.
@@ -63,6 +65,10 @@ struct Tap {
 }
 
 impl Tap {
+    fn note_failure(&self, error: impl std::fmt::Display) {
+        self.log.lock().failure = Some(format!("The relay could not reach {}: {error}", self.target.name));
+    }
+
     fn note(&self, label: String, http: Option<HttpCall>) -> Passage {
         let dependency = self.target.name.clone();
         let exchange =
@@ -160,6 +166,10 @@ impl Dependencies {
     /// The exchanges since the last reset.
     pub(super) fn exchanges(&self) -> Vec<Exchange> {
         self.log.lock().exchanges.clone()
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.log.lock().failure.clone()
     }
 
     /// Intercepts this exchange and its repeats, until the receiver is dropped.

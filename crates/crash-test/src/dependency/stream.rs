@@ -69,7 +69,7 @@ pub(super) async fn listen<D: Decoder>(tap: Arc<Tap>) -> Result<Listener> {
 }
 
 async fn serve<D: Decoder>(mut client: TcpStream, tap: Arc<Tap>) -> io::Result<()> {
-    let mut server = connect(&tap.target).await?;
+    let mut server = connect(&tap.target).await.inspect_err(|error| tap.note_failure(error))?;
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let ((mut from_client, to_client), (mut from_server, to_server)) = (client.split(), server.split());
     let (to_client, mut to_server) = (tokio::sync::Mutex::new(BufWriter::new(to_client)), BufWriter::new(to_server));

@@ -145,6 +145,7 @@ impl Runner<'_> {
                     true => "Put valid credentials into the request, or give --login",
                     false => "It must succeed each time that it is sent with a new key; --prepare can set that up",
                 };
+                let advice = self.dependencies.failure().unwrap_or_else(|| advice.to_owned());
                 bail!("the request gets {}\n{advice}", reply.excerpt());
             }
         }
