@@ -94,7 +94,8 @@ impl Call {
 
     /// How the attempt has left the path of an earlier one, as the store or the SDK says.
     pub(super) fn divergence(&self) -> Option<&str> {
-        let skipped = self.details.reason.as_deref().filter(|reason| reason.contains(SKIPPED));
+        let is_divergence = |reason: &&str| reason.contains(SKIPPED) || reason.starts_with("diverged:");
+        let skipped = self.details.reason.as_deref().filter(is_divergence);
         skipped.or_else(|| self.answer.as_ref()?.divergence.as_deref())
     }
 

@@ -165,6 +165,11 @@ fn details_in(name: &str, request: &[u8]) -> Details {
             let claim = wire::ClaimRequest::decode(request).unwrap_or_default();
             details.is_optional = claim.step_of.as_ref().is_some_and(|step| step.optional());
             details.step_of = claim.step_of.and_then(|step| step.record).map(record_of);
+            details.after = claim.after.and_then(|step| step.record).map(record_of);
+        }
+        "complete" => {
+            let complete = wire::CompleteRequest::decode(request).unwrap_or_default();
+            details.after = complete.after.and_then(|step| step.record).map(record_of);
         }
         "release" => details.reason = wire::ReleaseRequest::decode(request).unwrap_or_default().evidence,
         "suspend" => details.reason = wire::SuspendRequest::decode(request).unwrap_or_default().reason,
@@ -194,7 +199,7 @@ fn claim_answer(claim: wire::ClaimAnswer) -> Answer {
         word: plain(claim.answer().as_str_name(), "ANSWER_"),
         on_failure: claim.on_failure.map(|_| plain(claim.on_failure().as_str_name(), "ON_FAILURE_")),
         has_steps: claim.steps(),
-        is_durable: false,
+        is_durable: claim.durable(),
         is_nested: claim.nested(),
         divergence: (claim.held() == "diverged").then(|| claim.reason().to_owned()),
         lease_ms: claim.lease_ms.map(u64::from),

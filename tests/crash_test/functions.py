@@ -1,0 +1,46 @@
+"""Durable functions: `python -m functions NAME` serves the function NAME, and answers 202 while it is pending."""
+
+import os
+import sys
+from pathlib import Path
+
+import semel
+from handlers import WINDOW, client, pay, send_mail
+from shop import authenticated, route, serve
+
+
+def checkout(steps, body):
+    charge = steps.resend("charge", pay, within=WINDOW)
+    steps.once("mail", send_mail, optional=True)
+    return charge
+
+
+def required_mail(steps, body):
+    steps.resend("charge", pay, within=WINDOW)
+    steps.once("mail", send_mail)
+
+
+def without_a_worker(steps, body):
+    steps.resend("charge", pay, within=WINDOW)
+
+
+def branch_outside_steps(steps, body):
+    """Takes another branch after a restart."""
+    Path(f"started-{os.getpid()}").touch()
+    steps.resend("card" if len(list(Path().glob("started-*"))) == 1 else "invoice", pay, within=WINDOW)
+
+
+def handle(environ):
+    try:
+        return 201, function(environ["body"], key=environ["key"], principal=environ["user"])
+    except semel.Pending:
+        return 202, "processing"
+    except semel.SemelError as error:
+        return semel.http_answer(error).status, None
+
+
+if __name__ == "__main__":
+    function = client.durable("checkout")(globals()[sys.argv[1]])
+    if sys.argv[1] != "without_a_worker":
+        client.start_worker()
+    serve(authenticated(route(handle)))
