@@ -35,6 +35,30 @@ SDKS = {
             r"\b(_middleware|pauses|writes\.hook|ambient\.after_end)\b": "from .._middleware import exceptions",
         },
     ),
+    "typescript": Sdk(
+        [
+            "clients/typescript/src/*/durable-*.ts",
+            "clients/typescript/src/claims/progress.ts",
+            "clients/typescript/src/claims/steps.ts",
+            "clients/typescript/src/database.ts",
+            "clients/typescript/src/values/step-results.ts",
+        ],
+        {
+            r"from '(express|fastify|hono|@nestjs|node:(fs|inspector|module|v8|vm))\b": "import fs from 'node:fs';",
+            r"\.stack\b|StackTrace|getCallSites": "new Error().stack",
+            r"toString\.call|\b(privacyOf|declaredDefaults|ofRequest)\b": "Function.prototype.toString.call(body)",
+            r"prototype[.\[]\S+ = |defineProperty|setPrototypeOf|globalThis": "Layer.prototype.handle = handle;",
+            r"/middleware/|pg-watch": "import { watchErrors } from '../middleware/express-errors.js';",
+        },
+    ),
+    "rust": Sdk(
+        ["crates/client/src/durable/*.rs", "crates/client/src/steps/*.rs", "crates/client/src/receipts/database.rs"],
+        {
+            r"\b(Backtrace|Location::caller|track_caller|type_name\w*)\b": "Backtrace::capture()",
+            r"\b(file|line|module_path|stringify)!": "stringify!(function)",
+            r"\b(set_hook|take_hook|unsafe)\b": "panic::set_hook(hook)",
+        },
+    ),
 }
 
 

@@ -15,6 +15,8 @@ import { peekBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { NoEffectError } from './values/errors.js';
 
+export { answerErrors } from './middleware/express-errors.js';
+
 declare global {
   namespace Express {
     interface Request {

@@ -2,6 +2,7 @@ import { types } from 'node:util';
 import type { FastifyPluginAsync, FastifyReply, FastifyRequest } from 'fastify';
 import type { Claim } from './claims/claim.js';
 import type { Semel } from './claims/client.js';
+import { adapterAnswer, isAnswerable } from './contract/durable-answers.js';
 import { refuse } from './contract/options.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { BodyBudget } from './middleware/body-budget.js';
@@ -30,6 +31,13 @@ type Options = MiddlewareOptions<FastifyRequest>;
 export type IdempotencyOptions = StaticOptions<FastifyRequest>;
 
 const HOOKED = Symbol('semel.hooked');
+
+/** Answers a refusal or the error of a durable function, and rethrows any other. */
+function answer(reply: FastifyReply, error: unknown): FastifyReply {
+  if (!isAnswerable(error) || reply.sent || reply.raw.headersSent) throw error;
+  const { status, headers, body } = adapterAnswer(error, (name) => reply.getHeader(name));
+  return reply.code(status).headers(headers).send(Buffer.from(body));
+}
 
 /**
  * Idempotency-Key plugin for Fastify. Await it before declaring routes, so that it runs after their own hooks.
@@ -65,6 +73,16 @@ export function idempotency(semel: Semel, options: Options = {}): FastifyPluginA
       request.semel = decision.claim;
       recorders.set(request, decision);
       return recordReply(reply, decision);
+    }
+    if (decision.isValue && /^[[{]/.test(decision.body.toString())) {
+      // The route's schema and hooks may hide fields.
+      const status = Object.keys(request.routeOptions.schema?.response ?? {}).find((code) => /^2\d\d$/.test(code));
+      await reply
+        .code(Number(status ?? 200))
+        .headers(decision.headers)
+        .send(JSON.parse(decision.body.toString()));
+      // If the caller has left, the reply is still unsent, and the handler must not run.
+      return void reply.hijack();
     }
     // A recorded response has already been through the serializer and the onSend hooks.
     copyHeaders(reply);
@@ -102,15 +120,20 @@ export function idempotency(semel: Semel, options: Options = {}): FastifyPluginA
     });
     // Run last, so that a replay passes the route's own authentication and validation.
     app.addHook('onRoute', (route) => {
-      if (!guardFor(route.config?.idempotency)) return;
-      route.preHandler = [route.preHandler ?? [], admit].flat();
       const { handler } = route;
       route.handler = function (request, reply) {
         const recorder = recorders.get(request);
-        if (!recorder) return handler.call(this, request, reply);
-        const result = recorder.commits.collect(() => handler.call(this, request, reply));
-        return types.isPromise(result) ? result.then((payload) => sendIfEmpty(reply, payload)) : result;
+        const call = () => handler.call(this, request, reply);
+        try {
+          const result = recorder ? recorder.commits.collect(call) : call();
+          if (!types.isPromise(result)) return result;
+          return result.then(recorder && ((payload) => sendIfEmpty(reply, payload)), (error) => answer(reply, error));
+        } catch (error) {
+          return answer(reply, error);
+        }
       };
+      if (!guardFor(route.config?.idempotency)) return;
+      route.preHandler = [route.preHandler ?? [], admit].flat();
       route.config = Object.assign({ [HOOKED]: true }, route.config);
     });
     // onRoute misses routes that were declared before the plugin loaded. They must not go unprotected.

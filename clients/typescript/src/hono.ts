@@ -2,6 +2,7 @@ import type { Context, Env, HonoRequest, MiddlewareHandler, Next } from 'hono';
 import type { StatusCode } from 'hono/utils/http-status';
 import type { Claim } from './claims/claim.js';
 import type { Semel } from './claims/client.js';
+import { adapterAnswer, isAnswerable } from './contract/durable-answers.js';
 import { HeaderLines, type HttpResponse } from './contract/message.js';
 import { EXPOSE_HEADERS, mergeHeader } from './contract/outcomes.js';
 import { HEADER_CLAIM } from './contract/rules.js';
@@ -94,13 +95,22 @@ function replaceResponse(c: Context, { status, headers, body }: HttpResponse): v
   c.res = new Response(body, { status, headers: kept });
 }
 
+/** Middleware that answers the errors of durable functions with `httpAnswer`: `app.use(answerErrors)`. */
+export async function answerErrors(c: Context, next: Next): Promise<void> {
+  await next();
+  if (!isAnswerable(c.error)) return;
+  const answer = adapterAnswer(c.error, (name) => c.res.headers.get(name));
+  replaceResponse(c, { ...answer, body: Buffer.from(answer.body) });
+  c.error = undefined;
+}
+
 async function run(c: Context, next: Next, recorder: Recorder): Promise<void> {
   c.set('semel', recorder.claim);
   const { headers } = c.req.raw;
   const mayBeCut = hideDisconnect(c, recorder);
   try {
     if (headers.has(HEADER_CLAIM)) headers.delete(HEADER_CLAIM);
-    await recorder.commits.collect(next);
+    await answerErrors(c, () => recorder.commits.collect(next));
     if (c.error) recorder.threw(c.error);
     recorder.errorHandled = true; // Hono's default handler copies no status.
     if (!c.finalized) return void (await recorder.abandon('the handler returned no response'));
@@ -130,7 +140,7 @@ export function idempotency<E extends Env = Env>(
 
   return async function idempotency(c, next) {
     const guard = guardFor(() => headOf(c));
-    if (!guard.applies(c.req.method, () => headOf(c))) return next();
+    if (!guard.applies(c.req.method, () => headOf(c))) return answerErrors(c, next);
     if (options.steps === true && c.req.routePath.endsWith('*')) refuseForAllRoutes();
     if (c.var.semel) {
       await c.var.semel.release(NOT_STARTED);
@@ -140,7 +150,7 @@ export function idempotency<E extends Env = Env>(
     try {
       const read = c.req.raw.bodyUsed ? consumedBody(c.req) : budget.read((limit) => peekBody(c.req, limit));
       const decision = await guard.admit(c, headOf(c), await read);
-      if (!decision) return await next();
+      if (!decision) return await answerErrors(c, next);
       if (decision instanceof Recorder) return await run(c, next, decision);
       const { status, body } = decision;
       const { [EXPOSE_HEADERS]: exposed, ...headers } = decision.headers;

@@ -1,7 +1,9 @@
 export type { Checkpoint, Claim } from './claims/claim.js';
 export { type ClaimParams, type Replay, type RunParams, type RunResult, Semel } from './claims/client.js';
+export type { Durable, DurableCall } from './claims/durable-function.js';
 export type { Abandoned, FinishOptions } from './claims/finishing.js';
 export { type OnceOptions, type ResendOptions, type StepOptions, type Steps, stepsOf } from './claims/steps.js';
+export { grpcStatus, type HttpAnswer, httpAnswer } from './contract/durable-answers.js';
 export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';
 export {
   type ImportFailure,
@@ -26,6 +28,7 @@ export {
   ClusterChangedError,
   ConfigurationError,
   ConflictError,
+  DeclinedError,
   ExpiredError,
   IndeterminateError,
   InProgressError,
@@ -33,6 +36,7 @@ export {
   LeaseLostError,
   NoEffectError,
   NotStoredError,
+  PendingError,
   SemelError,
   UnavailableError,
   UnrecordedError,

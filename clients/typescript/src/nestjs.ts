@@ -13,12 +13,15 @@ import {
   type NestInterceptor,
   UseFilters,
 } from '@nestjs/common';
-import { Observable } from 'rxjs';
+import { Observable, throwError } from 'rxjs';
 import { tap } from 'rxjs/operators';
 import { Semel } from './claims/client.js';
 import { stepsOf } from './claims/steps.js';
+import { adapterAnswer, grpcStatus, isAnswerable } from './contract/durable-answers.js';
 import type { HttpResponse } from './contract/message.js';
 import { refuse } from './contract/options.js';
+import { Problem } from './contract/problems.js';
+import { PROBLEM_NOT_STORED } from './contract/rules.js';
 import { hasLeft } from './middleware/awareness.js';
 import { Guard, mountedTwice } from './middleware/guard.js';
 import { NestExchange } from './middleware/nest-exchange.js';
@@ -27,7 +30,7 @@ import { type MiddlewareOptions, routeOptions } from './middleware/options.js';
 import { CUT_OFF, Recorder } from './middleware/recorder.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { shareClasses, shared } from './values/copies.js';
-import { ConfigurationError, NoEffectError } from './values/errors.js';
+import { ConfigurationError, NoEffectError, type SemelError } from './values/errors.js';
 
 /** What the requests of Express and Fastify have in common. */
 export interface NestRequest {
@@ -48,6 +51,8 @@ const DEFAULTS = Symbol.for('the options of SemelModule.forRoot()');
 const ROUTE_OPTIONS = Symbol.for('semel.options');
 /** Where `@UseInterceptors` keeps its list. */
 const INTERCEPTORS = '__interceptors__';
+/** Where `@SerializeOptions` keeps its argument. */
+const SERIALIZER = 'class_serializer:options';
 /** Placeholders that several callers share. */
 const NOBODY = /^(|0|-1|anon(ymous(user)?)?|guest|null|undefined|\[object .*)$/i;
 
@@ -92,7 +97,27 @@ class IdempotencyFilter implements ExceptionFilter {
 }
 Catch(IdempotencyResponse)(IdempotencyFilter);
 
-async function admit(guard: Guard<never>, exchange: NestExchange): Promise<Recorder | undefined> {
+/** Answers a refusal, or the error of a durable function. */
+class AnswerFilter implements ExceptionFilter {
+  catch(error: SemelError, host: ArgumentsHost): unknown {
+    if (host.getType() === 'rpc') return throwError(() => grpcStatus(error));
+    if (host.getType() !== 'http') return error;
+    const response = host.switchToHttp().getResponse();
+    const res = response.raw ?? response;
+    if (res.headersSent) return void res.destroy();
+    const { status, headers, body } = adapterAnswer(error, (name) => response.getHeader(name));
+    for (const [name, value] of Object.entries(headers)) response.header(name, value);
+    return void response.status(status).send(Buffer.from(body));
+  }
+}
+// Nest selects a filter with `instanceof`.
+Catch(Object.defineProperty(class {}, Symbol.hasInstance, { value: isAnswerable }))(AnswerFilter);
+
+async function admit(
+  guard: Guard<never>,
+  exchange: NestExchange,
+  context: ExecutionContext,
+): Promise<Recorder | undefined> {
   const { request, head } = exchange;
   if (!guard.applies(head.method, () => head)) return undefined;
   if (request.semel) {
@@ -102,8 +127,11 @@ async function admit(guard: Guard<never>, exchange: NestExchange): Promise<Recor
   }
   const decision = await guard.admit(request as never, head, await exchange.readBody(guard.settings));
   if (!decision || decision instanceof Recorder) return decision;
-  exchange.answerWith(decision);
-  throw new IdempotencyResponse(decision);
+  const mayLeak =
+    decision.isValue && [context.getHandler(), context.getClass()].some((one) => Reflect.hasMetadata(SERIALIZER, one));
+  const response = mayLeak ? new Problem(PROBLEM_NOT_STORED).toResponse(guard.settings) : decision;
+  exchange.answerWith(response);
+  throw new IdempotencyResponse(response);
 }
 
 async function intercept(
@@ -116,7 +144,7 @@ async function intercept(
   const exchange = new NestExchange(context.switchToHttp().getRequest(), context.switchToHttp().getResponse());
   const earlier = admitted.get(exchange.request);
   if (earlier) refuseRepeat(earlier);
-  const recorder = await admit(guard, exchange);
+  const recorder = await admit(guard, exchange, context);
   if (!recorder) return next.handle();
   const attempt: Attempt = { exchange, recorder };
   admitted.set(exchange.request, attempt);
@@ -249,7 +277,7 @@ export function Idempotent<Request = NestRequest>(
     // First in the list, to read an upload before FileInterceptor consumes it.
     const others = Reflect.getMetadata(INTERCEPTORS, subject) ?? [];
     Reflect.defineMetadata(INTERCEPTORS, [interceptorFor(own, inherited, prototype), ...others], subject);
-    UseFilters(new IdempotencyFilter())(subject);
+    UseFilters(new IdempotencyFilter(), new AnswerFilter())(subject);
   };
 }
 
@@ -274,6 +302,7 @@ export class SemelModule {
       providers: [
         { provide: Semel, useFactory: () => client ?? new Semel() },
         { provide: DEFAULTS, useValue: defaults },
+        { provide: 'APP_FILTER', useValue: new AnswerFilter() },
         ...otherCopies.map((provide) => ({ provide, useExisting: Semel })),
       ],
       exports: [Semel, DEFAULTS, ...otherCopies],
@@ -284,6 +313,7 @@ export class SemelModule {
 
   /** Other modules may close the database in the next phase. */
   beforeApplicationShutdown(): Promise<void> {
+    this.semel.worker?.stop();
     return this.semel.transport.reports.flushForShutdown();
   }
 

@@ -87,7 +87,13 @@ function functions(vector: Json): Record<string, () => unknown> {
       target: redirectTarget(vector.outcome, vector.first) ?? null,
       next_key: nextKey(vector.key ?? 'k'),
     }),
-    instruction: () => instructions(request, head[1], decide(settings, request, ...head, inCamelCase(vector.attempt))),
+    instruction: () =>
+      instructions(
+        request,
+        head[1],
+        decide(settings, request, ...head, inCamelCase(vector.attempt)),
+        vector.attempt?.has_acted,
+      ),
     claim() {
       const kept = JSON.parse(keptRequest(settings, request, body.raw, resolved) ?? 'null');
       const found = { labels: labels(request), within: within(request), wait_ms: waitMs(settings, request), kept };
@@ -130,6 +136,12 @@ for (const file of [...Object.keys(functions({})), 'steps']) {
     }
   });
 }
+
+it('passes the instruction vectors of steps that have acted', () => {
+  for (const vector of load('durable').filter((one) => one.function === 'instruction')) {
+    assert.deepEqual(run('instruction', vector), vector.expect, vector.name);
+  }
+});
 
 it('computes the published digests of scheme 2', () => {
   for (const vector of JSON.parse(readFileSync(`${ROOT}tests/vectors/fingerprint-v2.json`, 'utf8')).requests) {

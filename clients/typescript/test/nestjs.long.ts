@@ -15,6 +15,7 @@ import {
   ParseIntPipe,
   Post,
   Res,
+  SerializeOptions,
   UnauthorizedException,
   UploadedFile,
   UseInterceptors,
@@ -25,7 +26,7 @@ import { FastifyAdapter } from '@nestjs/platform-fastify';
 import compression from 'compression';
 import express from 'express';
 import { catchError, map, mergeMap, type OperatorFunction, retry, takeUntil, throwError, throwIfEmpty } from 'rxjs';
-import { type Claim, NoEffectError } from 'semel';
+import { type Claim, DeclinedError, NoEffectError, type Steps } from 'semel';
 import { idempotency } from 'semel/express';
 import { CurrentClaim, type IdempotencyOptions, Idempotent, SemelModule } from 'semel/nestjs';
 import { gate, mustNotRun, timeOut } from './faults.js';
@@ -345,6 +346,44 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
       await assert.rejects(post({ signal: controller.signal }));
       await app.close();
       assert.equal(owned && (await node.client().records.get(owned.record))?.state, 'completed');
+    });
+
+    it('answers refusals, and replays no value that a serializer would filter', async (t) => {
+      const [client, operation] = [node.client(), randomUUID()];
+      const decline = (steps: Steps) => steps.once('charge', () => Promise.reject(new DeclinedError()));
+      const order = (steps: Steps) => steps.once('order', () => ({ cost: 'secret' }));
+      const pay = client.durable('pay', decline);
+      @Controller()
+      class Shop {
+        @Post('durable')
+        durable() {
+          return pay(null, { key: operation, principal: 1 });
+        }
+
+        @Post('steps')
+        @Idempotent({ steps: true })
+        steps(@CurrentClaim() { steps }: Claim) {
+          return decline(steps);
+        }
+
+        @Post('orders')
+        @Idempotent({ steps: true, keepRequest: true, operation })
+        @SerializeOptions({ excludePrefixes: ['cost'] })
+        orders(@CurrentClaim() { steps }: Claim) {
+          return order(steps).then(timeOut);
+        }
+      }
+      const imports = [SemelModule.forRoot({ client, principal: () => 'ann', storeTimeoutMs: 60_000 })];
+      const app = await NestFactory.create({ module: class Root {}, imports, controllers: [Shop] }, new Adapter(), {
+        logger: false,
+      });
+      t.after(() => app.close());
+      await app.listen(0, '127.0.0.1');
+      const post = caller(await app.getUrl());
+      for (const path of ['/durable', '/steps']) assert.equal(await result(post(as(), path)), 'declined');
+      assert.equal(await result(post(as())), 500);
+      await client.finish(operation, (_, steps) => order(steps), { olderThanSeconds: 0 });
+      assert.equal(await result(post(as())), 'outcome_not_stored');
     });
 
     it('does not start with a bad option or without its module', async () => {

@@ -8,7 +8,7 @@ import express from 'express';
 import Fastify from 'fastify';
 import { Hono } from 'hono';
 import knex from 'knex';
-import { consume, Outcome, type Steps, stepsOf } from 'semel';
+import { consume, DeclinedError, NoEffectError, Outcome, type Steps, stepsOf } from 'semel';
 import { idempotency as forExpress, type IdempotencyOptions } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
@@ -363,4 +363,116 @@ it('refuses a result that cannot be stored by its type, and in the test kit', as
       /cannot be stored/,
     );
   }
+});
+
+const decline = (): Promise<never> => Promise.reject(new DeclinedError('card'));
+const noEffect = (): Promise<never> => Promise.reject(new NoEffectError('refused'));
+const httpError = (status: number) =>
+  Promise.reject(Object.assign(new Error('no'), { answer: status, status, expose: true }));
+const NOW = { olderThanSeconds: 0 };
+
+for (const [name, serve] of Object.entries(frameworks)) {
+  it(`records an uncaught refusal in ${name}, and marks a 403 after an effect`, async () => {
+    const post = caller(await serve((steps) => steps.once('charge', decline)));
+    assert.equal(await result(post(as())), 'declined');
+    const replay = await post(as());
+    assert.deepEqual([replay.headers.has('idempotent-replayed'), Object(await replay.json()).data], [true, 'card']);
+    for (const [kind, effect] of [
+      ['once', 'unknown'],
+      ['retry', null],
+    ] as const) {
+      const response = await caller(await serve((steps) => steps[kind]('a', () => 1).then(() => httpError(403))))(as());
+      assert.deepEqual([response.status, response.headers.get('semel-effect')], [403, effect]);
+    }
+  });
+}
+
+it('acknowledges a declined message, and reports that it is partly done', async () => {
+  const [params, runs] = [request(), [] as string[]];
+  const client = kit.connect({ onEvent: ({ kind, result }) => void (kind === 'run' && runs.push(result)) });
+  const handler = ({ steps }: { steps: Steps }) =>
+    steps
+      .once('pay', () => 1)
+      .then(() => steps.once('book', noEffect))
+      .catch(decline);
+  for (const duplicate of [false, true])
+    assert.deepEqual(await consume(client, params, handler), { action: 'ack', duplicate });
+  assert.deepEqual([runs.at(-2), (await semel.records.get(params))?.labels], ['partial', { failed_step: 'book' }]);
+});
+
+it('runs no step that the handler has gone past', async (t) => {
+  const [params, first] = [request(), t.mock.fn(noEffect)];
+  const run = () => semel.run(params, ({ steps }) => steps.once('a', first).catch(() => steps.once('b', () => 2)));
+  await assert.rejects(run(), { code: 'indeterminate' });
+  assert.deepEqual([(await run()).value, first.mock.callCount()], [2, 1]);
+});
+
+it('starts no fallback while the store does not know of the failure', async (t) => {
+  const [client, fallback] = [kit.connect({ fetch: dropping('release'), reportTimeoutMs: 50 }), t.mock.fn()];
+  await assert.rejects(
+    client.run(request(), ({ steps }) => steps.once('a', noEffect).catch(() => steps.once('b', fallback))),
+  );
+  assert.equal(fallback.mock.callCount(), 0);
+  await client.close();
+});
+
+it('goes on after a result that was not stored, unless it is used', async () => {
+  const [client, params] = [(await startNode()).client(), request()];
+  const run = (next: (value: unknown) => unknown) =>
+    client.run(params, ({ steps }) => steps.once('mail', (): unknown => new Response()).then(next));
+  await assert.rejects(run(timeOut), /timeout/);
+  await assert.rejects(
+    run((response) => Object(response).ok),
+    /was not stored/,
+  );
+  assert.match(String((await client.records.get(params))?.reason), /the step "mail"/);
+  assert.equal((await run(() => 1)).value, 1);
+});
+
+it('finishes a route as it is spelled, with its serializer or its refusal', async () => {
+  const app = Fastify();
+  await app.register(forFastify(semel, { ...slowStore, principal: () => 'ann', keepRequest: true }));
+  const schema = { response: { 201: { type: 'object', properties: { id: { type: 'number' } } } } };
+  const order = (steps: Steps) => steps.once('order', () => ({ id: 1, cost: 'secret' }));
+  await app
+    .post('/placeOrder/', { schema, config: { idempotency: { steps: true } } }, (req) =>
+      order(stepsOf(req)).then(timeOut),
+    )
+    .ready();
+  const origin = await listen(app.server);
+  for (const [end, status, body] of [
+    [undefined, 201, /^{"id":1}$/],
+    [decline, 422, /card/],
+    [() => httpError(402), 402, /no/],
+  ] as const) {
+    const post = caller(origin);
+    assert.equal(await result(post(as(), '/placeOrder/')), 500);
+    assert.equal(await semel.finish('POST /placeOrder/', (_, steps) => order(steps).then(end), NOW), 1);
+    const replay = await post(as(), '/placeOrder/');
+    assert.equal(replay.status, status);
+    assert.match(await replay.text(), body);
+  }
+});
+
+it('tries a call once in a pass and later with backoff, and takes no principal from its request', async (t) => {
+  const params = { ...request(), operation: 'left', request: { principal: 'admin' }, keepRequest: true };
+  await assert.rejects(semel.run(params, ({ steps }) => steps.once('order', () => 1).then(timeOut)));
+  const seen: unknown[] = [];
+  const pass = (olderThanSeconds: number) =>
+    semel.finish(
+      'left',
+      (left, steps) =>
+        steps
+          .once('order', mustNotRun)
+          .then(() => seen.push(left.principal))
+          .then(timeOut),
+      { olderThanSeconds },
+    );
+  await pass(0);
+  const since = Date.parse(String((await semel.records.get(params))?.since));
+  const filter = { operation: 'left', state: 'indeterminate' as const, older_than_ms: 1000 };
+  await until(async () => (await semel.records.list(filter).next()).value);
+  t.mock.method(Date, 'now', () => since + 1500);
+  await pass(1);
+  assert.deepEqual(seen, [undefined]);
 });

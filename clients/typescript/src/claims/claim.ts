@@ -17,10 +17,11 @@ import {
 } from '../values/errors.js';
 import { addLabel, BEHIND_PROXY } from '../values/labels.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
-import { fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
+import { fromValue, NO_RESULT_STATUS, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
 import type { Completions } from './completions.js';
+import type { Attempt } from './durable-attempt.js';
 import { type Instant, Lease, now } from './lease.js';
 import type { Steps } from './steps.js';
 
@@ -53,6 +54,10 @@ export class Claim {
   readonly lastCheckpoint: Checkpoint | undefined;
   /** @internal The name of a required step that is held because a restore may have lost an attempt at it. */
   heldStep: string | undefined;
+  /** @internal Set for a step of a durable function. */
+  stepOf: Attempt | undefined;
+  /** @internal Whether a refusal was recorded although one step has failed and another may have acted. */
+  isPartial = false;
   readonly #transport: Transport;
   readonly #grant: Grant;
   readonly #lease: Lease;
@@ -67,7 +72,8 @@ export class Claim {
   #cancelled = false;
   #hasReceipt = false;
   #receiptFence: string | undefined;
-  #omittedResult = false;
+  #omittedResult: Outcome | undefined;
+  #sentLabels: Record<string, string> | undefined;
   #steps: Steps | undefined;
   /** Set for a step that need not wait for its own completion. */
   #completions: Completions | undefined;
@@ -161,9 +167,25 @@ export class Claim {
     if (this.onFailure === 'receipt' || this.onFailure === 'resend') this.#completions = completions;
   }
 
-  /** @internal Whether `complete` could not store the result. */
-  get omittedResult(): boolean {
+  /** @internal What `complete` has recorded in place of a result that it could not store. */
+  get omittedResult(): Outcome | undefined {
     return this.#omittedResult;
+  }
+
+  /** @internal Whether a step may have taken effect. */
+  get hasActed(): boolean {
+    return this.#steps?.progress.hasActed === true;
+  }
+
+  /** @internal The labels for a step's claim or a `suspend`: those that the store does not have yet. */
+  get earlyLabels(): Record<string, string> | undefined {
+    const unsent = [...(this.#labels ?? [])].filter(([name, value]) => this.#sentLabels?.[name] !== value);
+    return this.#grant.follows_path && unsent.length > 0 ? Object.fromEntries(unsent) : undefined;
+  }
+
+  /** @internal */
+  noteSentLabels(labels: Record<string, string> | undefined): void {
+    if (labels) this.#sentLabels = { ...this.#sentLabels, ...labels };
   }
 
   /** @internal Whether `complete` or `release` was called. */
@@ -225,12 +247,12 @@ export class Claim {
     if (!this.#grant.wants_receipt_fence) return;
     this.#receiptFence = fence;
     // An earlier attempt's receipt may prove that a restore has lost later steps, so their claims must wait for it.
-    if (fence !== this.fence) this.#completions = undefined;
+    if (fence !== this.fence) this.#completions = this.stepOf = undefined;
   }
 
   /** @internal Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new. */
   async refreshMethod(): Promise<void> {
-    if (this.onFailure !== 'resend') return;
+    if (this.onFailure !== 'resend' || this.#grant.durable) return;
     await this.#steps?.completions.answered();
     // The claim would then start another attempt.
     if (this.#decided || this.#gaveUp || !this.#lease.isLive) return;
@@ -250,14 +272,14 @@ export class Claim {
   }
 
   /**
-   * Adds a label that is stored with the outcome, so that `semel find VALUE` finds the request. It never throws: the
+   * Adds a label that is stored with the next step or the outcome, so that `semel find VALUE` finds the request. It never throws: the
    * value becomes text of at most 256 bytes, and an empty label or a 17th is logged and left out. So is any label
    * behind `semel proxy`, which records the outcome.
    */
   label(name: string, value: unknown): void {
     this.#labels ??= new Map();
     if (this.nested) {
-      this.#warn('goes on without a label', BEHIND_PROXY);
+      if (!this.#grant.durable) this.#warn('goes on without a label', BEHIND_PROXY);
     } else if (this.#decided || !addLabel(this.#labels, name, value)) {
       this.#warn('goes on without a label', 'it is empty, one too many, or comes after the outcome');
     }
@@ -287,12 +309,21 @@ export class Claim {
       const obstacle = progress.obstacle(result instanceof Outcome ? result.status : 200);
       if (obstacle) return this.#leaveUnfinished(obstacle);
     }
+    const failedStep = this.#steps?.progress.failedAfterEffect;
+    if (failedStep) {
+      this.#labels ??= new Map();
+      addLabel(this.#labels, 'failed_step', failedStep);
+    }
     let outcome: Outcome | undefined;
     let stored: Outcome;
     const omitResult = (error: unknown): Outcome => {
       this.#warn('completed, but its result cannot be replayed', error);
-      this.#omittedResult = true;
-      return notStored(outcome?.status);
+      const isStep = this.#grant.claim && 'step_of' in this.#grant.claim;
+      this.#omittedResult = notStored(
+        isStep && outcome?.status === 200 ? NO_RESULT_STATUS : outcome?.status,
+        outcome?.headers,
+      );
+      return this.#omittedResult;
     };
     try {
       outcome = fromValue(result);
@@ -302,13 +333,17 @@ export class Claim {
     }
     // A server that gives no proof refuses the member.
     const labels = this.#grant.proof && this.#labels?.size ? Object.fromEntries(this.#labels) : undefined;
+    const command = () => ({
+      record: this.record,
+      fence: this.fence,
+      outcome: stored,
+      labels,
+      receipt_fence: this.#receiptFence,
+    });
     const complete = (call: Call): Promise<unknown> =>
-      sendComplete(
-        this.#transport,
-        { record: this.record, fence: this.fence, outcome: stored, labels, receipt_fence: this.#receiptFence },
-        this.#grant,
-        call,
-      );
+      this.#steps?.attempt?.write((more) =>
+        sendComplete(this.#transport, { ...command(), ...more }, this.#grant, call),
+      ) ?? sendComplete(this.#transport, command(), this.#grant, call);
     const send = (call: Call): Promise<unknown> =>
       complete(call).catch((error) => {
         if (!hasCode(error, ...UNSTORABLE)) throw error;
@@ -320,18 +355,28 @@ export class Claim {
       JSON.stringify(stored.headers).length +
       (labels ? JSON.stringify(labels).length : 0);
     const record = () => this.#record({ method: 'complete', status: String(stored.status), bytes, send }, outcome);
+    if (this.stepOf && this.#lease.isLive && this.stepOf.holdBack(command(), record)) {
+      this.#lease.stop();
+      this.#untrack?.();
+      return outcome;
+    }
     // After a lapse, the store refuses the next claim until it has this result.
     await (this.#completions && this.#lease.isLive ? this.#completions.start(record) : record());
+    this.isPartial = failedStep !== undefined;
+    if (failedStep)
+      this.#warn('was refused although a step may have taken effect', `its step "${failedStep}" has failed`);
     return outcome;
   }
 
   async #record(report: Omit<Report, 'record' | 'fence'>, outcome: Outcome | undefined): Promise<void> {
     try {
-      await this.#report(report);
+      // The caller of a durable function need not wait out an outage, because a worker goes on after it.
+      await this.#report(report, this.stepOf || this.#grant.durable ? this.#shortTimeoutMs : undefined);
       this.#recorded = outcome;
     } catch (error) {
       if (this.#cancelled) throw error;
-      if (this.#steps && hasCode(error, 'wrong_state')) return await this.#leaveUnfinished(rules.STEP_OPEN);
+      if (this.#steps && !this.#grant.durable && hasCode(error, 'wrong_state'))
+        return await this.#leaveUnfinished(rules.STEP_OPEN);
       throw new UnrecordedError(outcome ?? notStored(), error);
     } finally {
       this.#lease.stop();
@@ -366,14 +411,26 @@ export class Claim {
    * for it. Never throws: if the store is down, the call is repeated in the background.
    */
   async suspend(reason: string, { ended = false }: { ended?: boolean } = {}): Promise<void> {
+    await this.reportFailure(reason, ended);
+  }
+
+  get #shortTimeoutMs(): number {
+    return Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
+  }
+
+  /** @internal `suspend`, which returns the record's new state if the store has answered. */
+  async reportFailure(reason: string, ended: boolean): Promise<string | undefined> {
     this.#gaveUp = 'suspended';
     this.#lease.revoke();
-    const params = failureReport(this.#grant, reason, ended);
-    const send = (call: Call): Promise<unknown> => this.#call('suspend', params, call);
-    const timeoutMs = Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
-    await this.#report({ method: 'suspend', send }, timeoutMs).catch(() => {
+    const params = { ...failureReport(this.#grant, reason, ended), labels: this.earlyLabels };
+    let state: string | undefined;
+    const send = async (call: Call): Promise<void> => {
+      state = Object(await this.#call('suspend', params, call)).state;
+    };
+    await this.#report({ method: 'suspend', send }, this.#shortTimeoutMs).catch(() => {
       // A refusal is logged, and the lease lapses. Server 0.1.0 refuses in_flight, without which the key could be freed early.
     });
+    return state;
   }
 
   /** @internal Reports what a handler threw. */

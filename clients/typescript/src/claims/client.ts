@@ -1,4 +1,5 @@
 import { randomUUID } from 'node:crypto';
+import { checkNames } from '../contract/durable-names.js';
 import { toCreatedAt } from '../contract/first-sent.js';
 import { withClaim } from '../transport/completion.js';
 import {
@@ -12,15 +13,13 @@ import {
 } from '../transport/key-status.js';
 import { type CallOptions, env, type SemelOptions } from '../transport/options.js';
 import { Records } from '../transport/records.js';
+import type { Entered } from '../transport/telemetry.js';
 import { type Call, Transport } from '../transport/transport.js';
 import { withdraw } from '../transport/withdrawal.js';
 import {
   ConfigurationError,
-  ConflictError,
+  DeclinedError,
   ExpiredError,
-  IndeterminateError,
-  InProgressError,
-  NotStoredError,
   needsServerUpgrade,
   SemelError,
   unsupported,
@@ -28,9 +27,10 @@ import {
 import { Fingerprint } from '../values/fingerprint.js';
 import { keptJson } from '../values/kept-request.js';
 import { checkRange } from '../values/limits.js';
-import { fromWire, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
+import { checkStored, fromValue, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, checkService, type RecoveryOptions } from '../values/recovery.js';
 import { formerIdentities, forOlderServer, type RenameOptions } from '../values/rename.js';
+import { throwIfDeclined } from '../values/step-results.js';
 import type {
   ClaimAnswer,
   ClaimCommand,
@@ -40,11 +40,15 @@ import type {
   StepOf,
   WireFingerprint,
 } from '../values/wire.js';
+import { claimError, replayedOutcome } from './answers.js';
 import { Claim } from './claim.js';
 import type { Completions } from './completions.js';
+import type { Attempt } from './durable-attempt.js';
+import { type Durable, DurableFunction } from './durable-function.js';
+import { Worker } from './durable-worker.js';
 import { type Finisher, type FinishOptions, finish } from './finishing.js';
 import { now } from './lease.js';
-import { Steps } from './steps.js';
+import { type Effect, Steps } from './steps.js';
 
 const PROXY_IN_FRONT = 'A route with steps must not be handled by the proxy as well. Exempt it there.';
 
@@ -90,6 +94,8 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
   stepOf?: StepOf;
   /** @internal Those of a required step's request. */
   completions?: Completions;
+  /** @internal Set for a step of a durable function. */
+  durableAttempt?: Attempt;
   /** @internal Those of another claim or a record. They replace that of `request`. */
   fingerprints?: WireFingerprint[];
 }
@@ -161,27 +167,6 @@ export function recordsOf({ record, formerly = [] }: ClaimCommand): RecordId[] {
   return [record, ...formerly.map((name) => ({ ...name, tenant: record.tenant }))];
 }
 
-/** Why a claim got neither the key nor an outcome. */
-export function claimError(answer: ClaimAnswer): SemelError {
-  switch (answer.answer) {
-    case 'conflict':
-      return new ConflictError();
-    case 'in_progress':
-      return new InProgressError(new Date(answer.since), answer.retry_after_ms);
-    case 'indeterminate':
-      return new IndeterminateError(answer.reason, {
-        retryAfterMs: answer.retry_after_ms,
-        held: answer.held,
-        record: answer.record,
-        step: answer.step,
-      });
-    case 'expired':
-      return new ExpiredError(answer.reason);
-    default:
-      return new SemelError('protocol', `Unknown answer ${JSON.stringify(answer.answer)}. Upgrade this client.`);
-  }
-}
-
 export function runResult<T>(outcome: Outcome, replayed: boolean): RunResult<T> {
   try {
     return { value: outcome.json() as Jsonified<T>, outcome, replayed };
@@ -201,6 +186,8 @@ export class Semel {
   readonly transport: Transport;
   /** @internal */
   readonly defaultService: string | undefined;
+  /** @internal */
+  readonly worker: Worker = new Worker(this);
 
   constructor(options: SemelOptions | string = {}) {
     const settings = typeof options === 'string' ? { endpoint: options } : options;
@@ -208,6 +195,41 @@ export class Semel {
     checkService(this.defaultService, 'service (or SEMEL_SERVICE)');
     this.transport = new Transport(settings);
     this.records = new Records(this.transport, settings.tenant ?? env('SEMEL_TENANT'));
+  }
+
+  /**
+   * Defines a function that runs once for each key, and that a worker finishes if it is interrupted. Put each effect, and
+   * each read that a later step uses, in a step. Its input is one JSON value of up to 64 KiB.
+   *
+   * `formerly` lists its earlier names, and the operation of a route or a `run` that it replaces.
+   *
+   * @example
+   * const welcome = semel.durable('welcome', (steps, to: string) => steps.once('mail', () => sendMail(to)));
+   * await welcome(user.email, { key, principal: user.id });
+   */
+  durable<Input, Result>(
+    name: string,
+    body: Effect<[steps: Steps, input: Input], Result>,
+    { formerly = [] }: { formerly?: readonly string[] } = {},
+  ): Durable<Input, Result> {
+    checkNames(name, formerly);
+    checkHandler(body);
+    const durable = new DurableFunction(this, name, [...formerly], body);
+    this.worker.register(durable);
+    return (input, call) => durable.call(input, call) as Promise<Jsonified<Result>>;
+  }
+
+  /**
+   * Finishes interrupted calls of this client's durable functions, 8 at a time, and deletes old receipts. It keeps the
+   * process alive until `close`. The token needs the permission `finish`.
+   */
+  startWorker(): void {
+    this.worker.start();
+  }
+
+  /** Tries each call that is due once, and returns how many have finished. For a scheduled job, in place of a worker. */
+  finishDue(): Promise<number> {
+    return this.worker.finishDue();
   }
 
   /**
@@ -224,21 +246,30 @@ export class Semel {
   async run<T>(params: RunParams, handler: (claim: Claim) => T | PromiseLike<T>): Promise<RunResult<T>> {
     checkHandler(handler);
     checkRecovery(params);
-    return this.transport.telemetry.run(params.operation, (entered) => this.#run(params, handler, entered));
+    const result = await this.transport.telemetry.run(params.operation, (entered) =>
+      this.#run(params, handler, entered),
+    );
+    if (params.steps) throwIfDeclined(result.outcome);
+    return result;
   }
 
   async #run<T>(
     params: RunParams,
     handler: (claim: Claim) => T | PromiseLike<T>,
-    entered: () => void,
+    entered: Entered,
   ): Promise<RunResult<T>> {
     const { claim, outcome: replay } = await this.claim(params);
     if (!claim) return runResult(replay, true);
-    entered();
+    entered(claim);
     let result: T;
     try {
       result = await handler(claim);
     } catch (error) {
+      if (params.steps && error instanceof DeclinedError && !claim.decided) {
+        const refusal = fromValue(error);
+        await claim.complete(refusal);
+        return runResult(refusal, false);
+      }
       await claim.fail(error, { ended: true });
       throw claim.cancelled ? new ExpiredError('cancelled') : error;
     }
@@ -289,14 +320,17 @@ export class Semel {
     const command = claimCommand(this.records.identify(params), params, this.defaultService);
     if (params.steps) Object.assign(command, { staged: false, steps: true });
     if (params.stepOf) Object.assign(command, { staged: false, step_of: params.stepOf });
-    const answer = await this.acquire({ ...command, ...members }, params);
+    const send = (more: object) => this.acquire({ ...command, ...more }, params);
+    const answer = await (params.durableAttempt?.claim((more) => send({ ...more, attempt_id: randomUUID() })) ??
+      send(members));
     if (answer instanceof Claim) {
       if (params.completions) await answer.follow(params.completions);
       return { claim: answer };
     }
     if (answer.answer !== 'completed') throw claimError(answer);
-    if (answer.not_stored) throw new NotStoredError();
-    return { outcome: fromWire(answer.outcome), completedAt: new Date(answer.completed_at), stale: answer.stale };
+    const outcome = replayedOutcome(answer);
+    if (!params.stepOf && !(params.steps && isDeclined(outcome))) checkStored(outcome);
+    return { outcome, completedAt: new Date(answer.completed_at), stale: answer.stale };
   }
 
   /** @internal Sends a claim. If it throws, a grant that nobody will use is released in the background. */
@@ -313,7 +347,8 @@ export class Semel {
       answer = withClaim(answer, command);
       const record = answer.record ?? command.record;
       if (command.steps) {
-        if (answer.nested)
+        if (command.durable && !answer.durable) throw unsupported('durable functions', undefined);
+        if (answer.nested && !command.resumes)
           throw new ConfigurationError(PROXY_IN_FRONT, { cause: new SemelError('nested', 'The proxy owns this key.') });
         if (!answer.steps) throw unsupported('steps', undefined);
         // Its first step begins it.
@@ -348,11 +383,14 @@ export class Semel {
   }
 
   /**
-   * Waits up to `drainTimeoutMs` until every running handler has ended and its outcome is recorded. Logs and drops what is
-   * left. Call it after you stop taking work, and before you close the database or call `process.exit()`. A process that
+   * Stops the worker, and waits up to `drainTimeoutMs` until every running handler has ended and its outcome is recorded.
+   * Logs and drops what is left.
+   *
+   * Call it after you stop taking work, and before you close the database or call `process.exit()`. A process that
    * runs out of work waits for the outcomes by itself, as does `app.close()` in Fastify and NestJS.
    */
   async close(): Promise<void> {
+    this.worker.stop();
     await this.transport.reports.close();
   }
 

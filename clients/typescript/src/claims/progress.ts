@@ -1,7 +1,7 @@
 // Which steps one attempt at a request has reached.
 import { AsyncLocalStorage } from 'node:async_hooks';
 import * as rules from '../contract/rules.js';
-import { ConfigurationError } from '../values/errors.js';
+import { ConfigurationError, isHeld } from '../values/errors.js';
 import type { RecordId } from '../values/wire.js';
 
 /** Work that a step has started, such as a timer, keeps this context after the step has ended. */
@@ -9,16 +9,35 @@ const enclosing = new AsyncLocalStorage<{ progress: Progress; name: string; isRu
 
 /** Steps are known by their name and key. They may run side by side. */
 export class Progress {
-  /** Whether the function of any step has started. */
+  /** Whether the function of any step but a `retry` has started. */
   hasStarted = false;
+  /** Whether an earlier attempt, or a transaction of this one, may have taken effect. */
+  mayHaveCommitted = false;
+  /** The claims of the `once` and `resend` steps whose functions have started. */
+  readonly effects: { readonly gaveUp: string | undefined }[] = [];
   readonly #unreached: Map<string, string>;
   readonly #taken = new Set<string>();
   /** The steps that have failed, each with whether its function started. If not, the store may not know. */
   readonly #failed = new Map<string, boolean>();
+  /** The failures that the store may not know. A fallback must wait, or a retry would run both steps. */
+  readonly #unreported = new Map<string, unknown>();
   readonly #claims: Promise<void>[] = [];
 
-  constructor(earlier: readonly RecordId[] = []) {
+  /** `isQueued` tells whether a step's report still waits for the store. */
+  constructor(
+    private readonly isQueued: (step: RecordId) => boolean,
+    earlier: readonly RecordId[] = [],
+  ) {
     this.#unreached = new Map(earlier.map(({ operation, key }) => [`${operation}\n${key}`, operation]));
+  }
+
+  get hasActed(): boolean {
+    return this.mayHaveCommitted || this.effects.some(({ gaveUp }) => gaveUp !== 'released');
+  }
+
+  /** The name of a failed step, if an outcome would leave the request partly done. */
+  get failedAfterEffect(): string | undefined {
+    return this.hasActed ? this.#failed.keys().next().value?.split('\n')[0] : undefined;
   }
 
   /** Why this attempt may not record an outcome, as far as it knows without the store. */
@@ -43,6 +62,7 @@ export class Progress {
     if (this.#taken.has(id)) {
       throw new ConfigurationError(`The request has two steps "${name}". In a loop, give each item its own id.`);
     }
+    if (this.#unreported.size > 0 && !this.#unreported.delete(id)) throw this.#unreported.values().next().value;
     this.#taken.add(id);
     this.#unreached.delete(id);
     this.#failed.delete(id);
@@ -56,12 +76,15 @@ export class Progress {
     const current = { progress: this, name, isRunning: true };
     try {
       return await enclosing.run(current, work, () => {
-        hasStarted = this.hasStarted = true;
+        hasStarted = true;
         answered();
       });
     } catch (error) {
       this.#taken.delete(id);
+      // An earlier attempt has gone on without this step, so it is not open.
+      if (!hasStarted && isHeld(error, 'passed')) throw error;
       this.#failed.set(id, hasStarted);
+      if (!hasStarted || this.isQueued({ operation: name, key })) this.#unreported.set(id, error);
       throw error;
     } finally {
       current.isRunning = false;

@@ -1,15 +1,28 @@
 // Runs each effect of a request as a record of its own. The store decides what may run; see conformance/steps.md.
 import type { CallOptions } from '../transport/options.js';
-import { ConfigurationError, hasCode, IndeterminateError, messageOf } from '../values/errors.js';
+import { outcomeOf } from '../values/durable-values.js';
+import {
+  ConfigurationError,
+  DeclinedError,
+  hasCode,
+  IndeterminateError,
+  isHeld,
+  messageOf,
+  NoEffectError,
+  NotStoredError,
+} from '../values/errors.js';
 import { refuseHiddenFields } from '../values/hidden-fields.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
-import type { Jsonified } from '../values/outcome.js';
+import { fromValue, isDeclined, isStored, type Jsonified, NO_RESULT_STATUS, notStored } from '../values/outcome.js';
 import { RESEND_SECONDS_MAX, type RecoveryOptions } from '../values/recovery.js';
 import { type StepId, stepKey } from '../values/step-names.js';
+import { bodyOf, throwIfDeclined, unusable } from '../values/step-results.js';
 import type { ClaimCommand, Grant } from '../values/wire.js';
-import type { Claim } from './claim.js';
+import { type Claim, provesNoEffect } from './claim.js';
 import type { RunParams, RunResult, Semel } from './client.js';
 import { Completions } from './completions.js';
+import { Attempt } from './durable-attempt.js';
+import type { ReceiptTable } from './durable-worker.js';
 import { Progress } from './progress.js';
 
 export interface StepOptions {
@@ -18,7 +31,10 @@ export interface StepOptions {
 }
 
 export interface OnceOptions<Optional extends boolean = boolean> extends StepOptions {
-  /** If the step fails, it returns undefined and waits in the queue, and the request goes on. */
+  /**
+   * If the step fails, it returns undefined and waits in the queue, and the request goes on. In a durable function it
+   * always returns undefined.
+   */
   optional?: Optional;
 }
 
@@ -28,9 +44,11 @@ export interface ResendOptions<Optional extends boolean = boolean> extends OnceO
 }
 
 /** `Receipts` for any database library. `Tx` is that library's transaction. */
-interface Transactions<Tx> {
+interface Transactions<Tx> extends ReceiptTable {
   run(params: never, handler: (tx: Tx, claim: Claim) => unknown): Promise<unknown>;
   createTable(): Promise<void>;
+  /** @internal */
+  isEntity?(value: object): boolean;
 }
 
 /** A response, a blob, a stream or a function. */
@@ -47,14 +65,14 @@ type Storable<T> = unknown extends T
     ? unknown
     : 'This result cannot be stored. Return an id or plain data.';
 
-type Effect<Args extends unknown[], T> = ((...args: Args) => T | PromiseLike<T>) & Storable<T>;
+export type Effect<Args extends unknown[], T> = ((...args: Args) => T | PromiseLike<T>) & Storable<T>;
 type Result<T, Optional extends boolean> = Jsonified<T> | (Optional extends true ? undefined : never);
 
 /**
  * Put each effect of a request in a step. Code outside steps may run again.
  *
- * A step that has finished does not run again: a retry gets its stored result. So return a definite refusal, such as a
- * declined card, as a result. Steps may run side by side, as in `Promise.all`.
+ * A step that has finished does not run again: a retry gets its stored result. For a definite refusal, such as a
+ * declined card, throw `DeclinedError`. Steps may run side by side, as in `Promise.all`.
  *
  * Return plain data. A `Response`, `Error`, `Blob` or stream does not compile, and an instance of a class with
  * `@Exclude()` is refused, because a replay would lose that.
@@ -64,6 +82,8 @@ export class Steps {
   readonly progress: Progress;
   /** @internal */
   readonly completions: Completions;
+  /** @internal Set in a durable function. */
+  readonly attempt: Attempt | undefined;
   readonly #semel: Semel;
   readonly #request: Claim;
   readonly #shared: Omit<RunParams, 'operation' | 'key'>;
@@ -71,13 +91,25 @@ export class Steps {
 
   /** @internal */
   constructor(semel: Semel, request: Claim, command: ClaimCommand, grant: Grant, call: CallOptions) {
-    this.progress = new Progress(grant.earlier_steps);
+    this.progress = new Progress(
+      (step) => semel.transport.reports.has(step),
+      command.durable ? [] : grant.earlier_steps,
+    );
+    this.progress.mayHaveCommitted = request.recovering;
+    if (command.durable) this.attempt = new Attempt(semel.transport, request, !grant.nested && !grant.test_kit);
     this.completions = new Completions(semel.transport);
     this.#semel = semel;
     this.#request = request;
     const { fingerprints, service } = command;
-    this.#shared = { ...call, tenant: request.record.tenant ?? '', request: null, fingerprints, service };
-    this.#isTesting = grant.test_kit === true;
+    this.#shared = {
+      ...call,
+      tenant: request.record.tenant ?? '',
+      request: null,
+      fingerprints,
+      service,
+      durableAttempt: this.attempt,
+    };
+    this.#isTesting = grant.test_kit === true && !this.attempt;
   }
 
   /** Calls `work` in a transaction of its own that also stores its result, and commits it. */
@@ -85,8 +117,17 @@ export class Steps {
     name: string,
     receipts: Transactions<Tx>,
     work: Effect<[tx: Tx], T>,
-    { id, optional }: StepOptions & { optional?: never } = {},
+    options: StepOptions & { optional?: never } = {},
   ): Promise<Jsonified<T>> {
+    return this.#inAttempt(name, () => this.#transaction(name, receipts, work, options));
+  }
+
+  async #transaction<Tx>(
+    name: string,
+    receipts: Transactions<Tx>,
+    work: (tx: Tx) => unknown,
+    { id, optional }: OnceOptions,
+  ): Promise<unknown> {
     if (typeof receipts?.createTable !== 'function') {
       throw new ConfigurationError(
         `The step "${name}" commits by itself. Pass Receipts as its second argument, without transacting().`,
@@ -94,16 +135,25 @@ export class Steps {
     }
     if (optional) throw new ConfigurationError(`The step "${name}" is a transaction, so it cannot be optional.`);
     const params = { ...this.#params(name, work, { id }), strict: true };
-    return this.#step(name, params.key, async (granted) => {
+    if (this.attempt) this.#semel.worker.noteTable(receipts);
+    return this.#step(params, async (granted) => {
       await this.completions.beforeClaim(false);
       let hasStarted = false;
       try {
-        const result = await receipts.run(params as never, async (tx) => {
+        const result = (await receipts.run(params as never, async (tx, claim) => {
           hasStarted = true;
-          granted();
-          return refuseHiddenFields(name, await work(tx));
-        });
-        return storedValue(result as RunResult<T>);
+          granted(claim);
+          const value = this.#beforeCommit(name, receipts, await refuseHiddenFields(name, await work(tx)));
+          // Even a commit that fails may have taken effect.
+          this.progress.mayHaveCommitted = true;
+          return value;
+        })) as RunResult<unknown>;
+        const { outcome } = result;
+        // This is a provisional receipt, so only a part of the work may have committed.
+        if (!isStored(outcome) && !isDeclined(outcome) && outcome.status !== NO_RESULT_STATUS)
+          throw new NotStoredError();
+        this.progress.mayHaveCommitted = true;
+        return result;
       } catch (error) {
         // No later step may start until the store knows of the receipt that this one has found.
         if (!hasStarted && hasCode(error, 'unrecorded')) this.completions.failure ??= error;
@@ -114,21 +164,36 @@ export class Steps {
     });
   }
 
-  /** Calls `send`, which must give `key` to a provider as its idempotency key. After a failure it gets the same key. */
+  #beforeCommit<Tx>(name: string, receipts: Transactions<Tx>, value: unknown): unknown {
+    if (!this.attempt) return value;
+    let hasEntity = false;
+    const outcome = outcomeOf(value, (object) => {
+      hasEntity ||= receipts.isEntity?.(object) === true;
+    });
+    if (!hasEntity) return outcome;
+    throw new ConfigurationError(`The step "${name}" is rolled back, because it returns an entity. Return its id.`);
+  }
+
+  /**
+   * Calls `send`, which must give `key` to a provider as its idempotency key. After a failure it gets the same key. If the
+   * provider takes only UUIDs, give it `downstreamUuid(key)`.
+   */
   async resend<T, Optional extends boolean = false>(
     name: string,
     send: Effect<[key: string], T>,
     options: ResendOptions<Optional>,
   ): Promise<Result<T, Optional>> {
-    const seconds = options?.withinSeconds;
-    if (!Number.isInteger(seconds) || seconds < 1 || seconds > RESEND_SECONDS_MAX) {
-      throw new ConfigurationError(
-        `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
-      );
-    }
-    const method: RecoveryOptions = { onFailure: 'resend', resendForSeconds: seconds };
-    const params = { ...this.#params(name, send, options), ...method };
-    return this.#run(params, (claim) => send(claim.downstreamKey)) as Promise<Result<T, Optional>>;
+    return this.#inAttempt(name, () => {
+      const seconds = options?.withinSeconds;
+      if (!Number.isInteger(seconds) || seconds < 1 || seconds > RESEND_SECONDS_MAX) {
+        throw new ConfigurationError(
+          `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
+        );
+      }
+      const method: RecoveryOptions = { onFailure: 'resend', resendForSeconds: seconds };
+      const params = { ...this.#params(name, send, options), ...method };
+      return this.#run(params, (claim) => send(claim.downstreamKey));
+    });
   }
 
   /** Calls `effect` at most once. After a failure the step is held until it is resolved. */
@@ -137,8 +202,20 @@ export class Steps {
     effect: Effect<[], T>,
     options: OnceOptions<Optional> = {},
   ): Promise<Result<T, Optional>> {
-    const params: RunParams = { ...this.#params(name, effect, options), onFailure: 'hold' };
-    return this.#run(params, () => effect()) as Promise<Result<T, Optional>>;
+    return this.#inAttempt(name, () =>
+      this.#run({ ...this.#params(name, effect, options), onFailure: 'hold' }, () => effect()),
+    );
+  }
+
+  /** For reads, ids, times and calls that are harmless to repeat. The first result that is stored counts. */
+  async retry<T, Optional extends boolean = false>(
+    name: string,
+    read: Effect<[], T>,
+    options: OnceOptions<Optional> = {},
+  ): Promise<Result<T, Optional>> {
+    return this.#inAttempt(name, () =>
+      this.#run({ ...this.#params(name, read, options), onFailure: 'retry' }, () => read()),
+    );
   }
 
   /** Labels the request, as `Claim.label` does. Call it after a step and not inside, so that a retry calls it too. */
@@ -146,13 +223,43 @@ export class Steps {
     this.#request.label(name, value);
   }
 
-  #step<T>(name: string, key: string, work: (granted: () => void) => Promise<T>): Promise<T> {
-    return this.progress.step(name, key, (granted) =>
-      work(granted).catch(async (error) => {
+  #inAttempt<T>(name: string, work: () => Promise<unknown>): Promise<T> {
+    return (this.attempt ? this.attempt.step(name, work) : work()) as Promise<T>;
+  }
+
+  /** Returns the step's value. `work` calls `granted` before the step's function. */
+  async #step(
+    { operation: name, key, stepOf }: RunParams,
+    work: (granted: (claim: Claim) => void) => Promise<RunResult<unknown> | undefined>,
+  ): Promise<unknown> {
+    let own: Claim | undefined;
+    const run = (granted: () => void) =>
+      work((claim) => {
+        own = claim;
+        this.progress.hasStarted ||= claim.onFailure !== 'retry';
+        this.#request.noteSentLabels(stepOf?.labels);
+        granted();
+      }).catch(async (error) => {
         await this.#request.throwIfCancelled(error);
         throw error;
-      }),
-    );
+      });
+    const result = await this.progress.step(name, key, run).catch((error) => {
+      if (own || !isHeld(error, 'passed')) throw error;
+      const passed = new NoEffectError(`The step "${name}" has failed before, and the handler went on without it.`);
+      provesNoEffect(passed); // It is used up here, so that it cannot free the request's key.
+      throw passed;
+    });
+    if (!result) return undefined;
+    // In a durable function, the first attempt gets what a retry would.
+    const outcome = (this.attempt && own?.omittedResult) || result.outcome;
+    const isLost = !isStored(outcome) && (result.replayed || this.attempt);
+    if (stepOf?.optional && (this.attempt || isLost || isDeclined(outcome))) return undefined;
+    throwIfDeclined(outcome);
+    if (!isLost) return isStored(outcome) ? bodyOf(outcome) : result.value;
+    return unusable(name, (error) => {
+      this.attempt?.fail(error);
+      this.completions.failure ??= error;
+    });
   }
 
   /** Checks a step before it has any effect, and returns the parameters of its claim. */
@@ -169,29 +276,31 @@ export class Steps {
         `The step "${name}" comes after its request has ended. Await it before you respond.`,
       );
     }
-    const stepOf = { record, fence, optional: Boolean(optional) };
+    const stepOf = { record, fence, optional: Boolean(optional), labels: this.#request.earlyLabels };
     // The test kit has to know at once whether the store has taken a result.
-    const completions = optional || this.#isTesting ? undefined : this.completions;
+    const completions = optional || this.#isTesting || this.attempt ? undefined : this.completions;
     return { ...this.#shared, operation: name, key: stepKey(downstreamKey, id), stepOf, completions };
   }
 
   #run(params: RunParams, effect: (claim: Claim) => unknown): Promise<unknown> {
-    const { operation: name, key, stepOf } = params;
-    return this.#step(name, key, async (granted) => {
+    const { operation: name, stepOf } = params;
+    return this.#step(params, async (granted) => {
       await this.completions.beforeClaim(Boolean(stepOf?.optional));
       let own: Claim | undefined;
       let result: RunResult<unknown>;
       try {
-        result = await this.#semel.run(params, async (claim) => {
+        result = await this.#semel.run(params, (claim) => {
           own = claim;
-          granted();
-          return refuseHiddenFields(name, await effect(claim));
+          granted(claim);
+          return this.#call(name, claim, effect);
         });
       } catch (error) {
-        const isHeld = !own && error instanceof IndeterminateError && error.reason === 'restored';
-        if (isHeld && !stepOf?.optional) this.#request.heldStep = name;
+        const isRestored = !own && error instanceof IndeterminateError && error.reason === 'restored';
+        if (isRestored && !stepOf?.optional) this.#request.heldStep = name;
         // Otherwise the step may not be in the queue, and would be lost.
-        const isQueued = own !== undefined || hasCode(error, 'indeterminate', 'in_progress', 'not_stored');
+        const isQueued = own !== undefined || hasCode(error, 'indeterminate', 'in_progress');
+        if (!own && isHeld(error, 'diverged', 'stopped')) throw error;
+        if (this.attempt && hasCode(error, own ? 'unrecorded' : 'in_progress')) throw error;
         if (!stepOf?.optional || !isQueued) throw error;
         this.#semel.transport.logger.warn(
           `semel: ${stepOf.record.operation} goes on without its optional step "${name}": ${JSON.stringify(messageOf(error))}`,
@@ -201,17 +310,25 @@ export class Steps {
       if (this.#isTesting && own?.omittedResult) {
         throw new ConfigurationError(`The result of the step "${name}" cannot be stored. Return an id or plain data.`);
       }
-      return storedValue(result);
+      return result;
     });
   }
-}
 
-/** A person who resolves a step may give it any body, or none. */
-function storedValue<T>(result: RunResult<T>): Jsonified<T> {
-  try {
-    return result.value;
-  } catch {
-    return result.outcome.text() as Jsonified<T>;
+  /** Calls the function of a step outside the database, and returns what to record. */
+  async #call(name: string, claim: Claim, effect: (claim: Claim) => unknown): Promise<unknown> {
+    if (claim.onFailure !== 'retry') this.progress.effects.push(claim);
+    try {
+      const checked = refuseHiddenFields(name, await effect(claim));
+      return await (this.attempt ? checked.then(outcomeOf, () => notStored(NO_RESULT_STATUS)) : checked);
+    } catch (error) {
+      if (error instanceof DeclinedError) return fromValue(error);
+      if (claim.onFailure === 'retry') {
+        provesNoEffect(error);
+        // If the release fails, it is repeated in the background.
+        await claim.release('the step is harmless to repeat').catch(() => {});
+      }
+      throw error;
+    }
   }
 }
 

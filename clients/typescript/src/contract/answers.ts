@@ -49,7 +49,7 @@ export function heldAt(step: string): Problem {
   return toProblem({ kind: 'indeterminate', step }, false);
 }
 
-function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0, step }: Answer, binds: boolean): Problem {
+export function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0, step }: Answer, binds: boolean): Problem {
   switch (kind) {
     case 'conflict':
       return new Problem(binds ? rules.PROBLEM_REUSED_OR_OTHER_CALLER : rules.PROBLEM_REUSED);

@@ -64,6 +64,20 @@ export function nameText(value: unknown, subject: string): string | undefined {
   return String(value);
 }
 
+export function isRoute(name: string): boolean {
+  return ROUTE.test(name);
+}
+
+export function isTemplate(name: string): boolean {
+  return isRoute(name) && TEMPLATE.test(name);
+}
+
+/** An operation as it is written and, for a method and a path, as middleware stores it. */
+export function spellings(name: string): string[] {
+  const [method, path = ''] = cut(name, ' ');
+  return isRoute(name) ? [...new Set([name, defaultOperation(method, path)])] : [name];
+}
+
 function defaultOperation(method: string, path: ByteString): string {
   return fitOperation(`${method.toUpperCase()} `, foldPath(path));
 }

@@ -63,7 +63,7 @@ export function fitKey(key: ByteString): string {
 }
 
 /** A structured-field string (RFC 9651) or a bare key. The first bad character decides the error. */
-function parseHeader(value: ByteString): string {
+export function parseHeader(value: ByteString): string {
   const [, quoted, rest = ''] = /^"((?:[ !#-[\]-~]|\\["\\])*)(.*)/s.exec(value) ?? [];
   if (quoted !== undefined && rest !== '"') {
     throw new Problem(/^[^ -~]/.test(rest) ? rules.PROBLEM_KEY_NOT_PRINTABLE : rules.PROBLEM_KEY_BAD_QUOTES);

@@ -24,7 +24,7 @@ export class Problem extends Error {
     super(value === undefined ? text.detail : text.detail.replace('{value}', () => String(value)));
   }
 
-  toResponse(settings: Settings): HttpResponse {
+  toResponse(settings: Pick<Settings, 'expiredStatus' | 'problemBase'> & Partial<Settings>): HttpResponse {
     const { code, effect } = this.text;
     const { title, retryable, stripeType, stripeCode } = CODES.get(code) as rules.ErrorCode;
     const shouldRetry = retryable && !this.retry.needsOperator;

@@ -47,6 +47,7 @@ export async function consume<Args extends unknown[]>(
     if (started ? claim?.cancelled : error instanceof ExpiredError && error.reason === 'cancelled') {
       return { action: 'ack', duplicate: true, cancelled: true };
     }
+    if (params.steps && hasCode(error, 'declined')) return { action: 'ack', duplicate: !started };
     // A handler's error may be about another key. The next delivery learns the state of this one.
     if (started || !(error instanceof SemelError)) return { action: 'retry', delayMs: RETRY_DELAY_MS, error };
     if (error instanceof ConfigurationError) throw error;

@@ -1,13 +1,6 @@
+import { claimError } from '../claims/answers.js';
 import { provesNoEffect } from '../claims/claim.js';
-import {
-  checkHandler,
-  claimCommand,
-  claimError,
-  type RunParams,
-  recordsOf,
-  type Semel,
-  type Windows,
-} from '../claims/client.js';
+import { checkHandler, claimCommand, type RunParams, recordsOf, type Semel, type Windows } from '../claims/client.js';
 import { Lease, now } from '../claims/lease.js';
 import { needsProof, sendComplete, withClaim } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';

@@ -1,6 +1,7 @@
 // Express has no hook for the errors of later handlers, and an error handler added here would come after the
 // application's own. So this wraps the methods through which its router calls every handler, as tracing libraries do.
 import type { Request, Response } from 'express';
+import { adapterAnswer, isAnswerable } from '../contract/durable-answers.js';
 import { whenDone } from './node-response.js';
 import type { Recorder } from './recorder.js';
 
@@ -11,6 +12,19 @@ const METHODS = ['handle_request', 'handleRequest'];
 const ERROR_METHODS = ['handle_error', 'handleError'];
 const recorders = new WeakMap<Request, Recorder>();
 const wrapped = new WeakSet<object>();
+
+/**
+ * An error handler that answers the errors of durable functions with `httpAnswer`, and passes all others on. Mount it after
+ * the routes, and before your own: `app.use(answerErrors)`.
+ */
+export function answerErrors(error: unknown, _req: Request, res: Response, next: Next): void {
+  if (isAnswerable(error) && !res.headersSent) {
+    const { status, headers, body } = adapterAnswer(error, (name) => res.getHeader(name));
+    res.status(status).set(headers).send(Buffer.from(body));
+  } else {
+    next(error);
+  }
+}
 
 function wrap(prototype: Record<string, unknown>): void {
   if (wrapped.has(prototype)) return;
@@ -26,7 +40,7 @@ function wrap(prototype: Record<string, unknown>): void {
         // The default error handler closes the connection, and the response that the route has ended is still held.
         if (res.writableEnded) return void new Promise<void>((sent) => whenDone(res, sent)).then(() => next(error));
         recorder.threw(error);
-        return next(error);
+        return answerErrors(error, req, res, next);
       });
     };
   }

@@ -23,6 +23,7 @@ import {
   needsServerUpgrade,
   SemelError,
 } from '../values/errors.js';
+import { VALUE_HEADER } from '../values/outcome.js';
 import type { ClaimCommand, FormerIdentity, NoGrant, RecordId, StoredRecord } from '../values/wire.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
 import { legacyIdentities } from './legacy.js';
@@ -32,6 +33,9 @@ import { type Head, peerCredentials, toRequest } from './request.js';
 
 /** The bytes as they were sent, what a parser has left of them, or why they were not read. */
 export type ReadBody = Buffer | ConsumedBody | Problem;
+
+/** `isValue`: it replays a value from `finish` or a resolver, which has not been through the route's serializer. */
+type Reply = HttpResponse & { isValue?: boolean };
 
 /** The claim of a request as if it had been sent to this path with this key. */
 type CommandAt = (path: string, key: string) => ClaimCommand;
@@ -67,7 +71,7 @@ export class Guard<Context> {
   }
 
   /** Returns a recorder if the handler is to run under a claim, undefined if without one, else the response to send. */
-  async admit(context: Context, head: Head, read: ReadBody): Promise<Recorder | HttpResponse | undefined> {
+  async admit(context: Context, head: Head, read: ReadBody): Promise<Recorder | Reply | undefined> {
     const { settings } = this;
     const request = { ...toRequest(head), peer: peerCredentials(head) };
     try {
@@ -185,7 +189,7 @@ export class Guard<Context> {
     request: HttpRequest,
     resolved: Resolved,
     acquire: (call: Call) => Promise<Claim | NoGrant>,
-  ): Promise<Recorder | HttpResponse> {
+  ): Promise<Recorder | Reply> {
     const { settings } = this;
     const { logger, timeoutMs, telemetry } = this.#semel.transport;
     const emit = telemetry.start('run', 'run', resolved.operation || request.method);
@@ -198,7 +202,11 @@ export class Guard<Context> {
       if (found instanceof Claim) return new Recorder(found, request, settings, logger, emit);
       if (found.answer === 'completed') emit(found.not_stored ? 'not_stored' : 'replayed');
       else emit(found.answer);
-      return respond(settings, request, resolved, toAnswer(found));
+      const answer = toAnswer(found);
+      const response = respond(settings, request, resolved, answer);
+      return answer.outcome?.headers?.[VALUE_HEADER] && response.status === 200
+        ? { ...response, isValue: true }
+        : response;
     } catch (error) {
       if (!(error instanceof SemelError)) throw error;
       emit(error.code);

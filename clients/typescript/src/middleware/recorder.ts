@@ -143,7 +143,7 @@ export class Recorder {
     const decision = this.#decide(status, headers);
     const added = this.claim.nested
       ? this.#forProxy(status, headers, decision)
-      : instructions(this.request, headers, decision);
+      : instructions(this.request, headers, decision, this.claim.hasActed);
     // Another service's error says nothing about what the handler that relays it did.
     if (headers.has(rules.HEADER_ERROR)) added[rules.HEADER_EFFECT] = 'unknown';
     for (const [name, value] of Object.entries(added))
@@ -235,7 +235,14 @@ export class Recorder {
       this.logger.warn(`semel: the response of ${claim.record.operation} is not recorded: ${error.reason}.`);
       return this.#problem(rules.PROBLEM_UNFINISHED);
     }
-    if (isFirst) this.emit(claim.gaveUp ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp] : 'ran');
+    if (isFirst)
+      this.emit(
+        claim.gaveUp
+          ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp]
+          : claim.isPartial
+            ? 'partial'
+            : 'ran',
+      );
     if (!claim.decided && !claim.nested) {
       const retry = 'A retry may run it again, unless `semel list --state indeterminate` shows a held step.';
       const advice = (claim.onFailure ?? 'hold') === 'hold' ? LIST_HINT : retry;

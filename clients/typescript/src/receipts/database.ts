@@ -18,6 +18,7 @@ export interface Database<Tx> {
   transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T>;
   /** Runs a handler in `scope`. Its statements join the transaction, or are refused if they would not commit with it. */
   confine<T>(tx: Tx, scope: Scope, handler: (tx: Tx) => T | PromiseLike<T>): Promise<T>;
+  isEntity?(value: object): boolean;
 }
 
 /** Replaces `?` with PostgreSQL's placeholders. */

@@ -17,9 +17,11 @@ import { sleep } from '../transport/retry.js';
 import {
   ConfigurationError,
   ConflictError,
+  DeclinedError,
   hasCode,
   IndeterminateError,
   InvalidInputError,
+  isHeld,
   LeaseLostError,
   messageOf,
   SemelError,
@@ -39,6 +41,8 @@ const SETTLE_PAUSE_MS = 250;
 const INVESTIGATION_MS = 2000;
 const CLEANUP_BATCH_ROWS = 1000;
 const WARNED_OPERATIONS_MAX = 1000;
+/** Why a step may be held although it needs no verdict. */
+const OFF_PATH = ['diverged', 'passed', 'stopped', 'overdue'];
 const RETRY_SOON = { mayRunAgain: true, retryAfterMs: SETTLE_RETRY_MS };
 /** Written before the handler runs, so that an effect never commits without a receipt, whoever commits it. */
 const PROVISIONAL = Buffer.from(JSON.stringify(notStored()));
@@ -139,6 +143,11 @@ export class BaseReceipts<Tx> {
     });
   }
 
+  /** @internal */
+  isEntity(value: object): boolean {
+    return this.#database.isEntity?.(value) === true;
+  }
+
   /** @internal Checks the arguments of a run, and emits its event. */
   protected async prepare<T>(
     params: Params,
@@ -163,7 +172,7 @@ export class BaseReceipts<Tx> {
   protected async acquire(params: Prepared): Promise<Claim | Outcome> {
     for (let attempt = 1; ; attempt++) {
       const found = await this.#semel.claim(params).catch(async (error) => {
-        if (!(error instanceof IndeterminateError)) throw error;
+        if (!(error instanceof IndeterminateError) || isHeld(error, ...OFF_PATH)) throw error;
         if (attempt > ATTEMPTS_MAX)
           throw new IndeterminateError(error.reason, { retryAfterMs: SETTLE_RETRY_MS, record: error.record });
         await this.#settle(params, error);
@@ -200,11 +209,16 @@ export class BaseReceipts<Tx> {
 
       let result: Applied;
       let receipt: Receipt | undefined;
-      try {
-        result = await this.#transaction(async (tx) => {
+      const commit = (work: Handler<Tx, unknown>) =>
+        this.#transaction(async (tx) => {
           receipt = await this.lock(tx, claim);
-          return this.apply(tx, claim, receipt, params, handler);
+          return this.apply(tx, claim, receipt, params, work);
         });
+      try {
+        // A step's refusal undoes its writes, but commits as its receipt. Otherwise a paused attempt could still commit.
+        result = await commit(handler).catch((error) =>
+          params.stepOf && error instanceof DeclinedError ? commit(() => fromValue(error)) : Promise.reject(error),
+        );
       } catch (error) {
         if (error instanceof CommitUnknown) {
           await claim.suspend('the result of COMMIT is unknown', { ended: true });
@@ -224,7 +238,7 @@ export class BaseReceipts<Tx> {
       }
       claim.noteReceiptFence(result.replayed ? receipt?.fence : claim.fence);
       await claim.complete(result.outcome);
-      return toResult(result);
+      return params.stepOf ? runResult(result.outcome, result.replayed) : toResult(result);
     }
   }
 
@@ -385,7 +399,7 @@ export class BaseReceipts<Tx> {
       const verdict = await this.resolve(lastAttempt(record));
       await records.resolve(record, verdict, call).catch((error) => {
         if (verdict.verdict !== 'completed' || !hasCode(error, ...UNSTORABLE)) throw error;
-        return records.resolve(record, { ...verdict, result: notStored() }, call);
+        return records.resolve(record, { ...verdict, result: notStored(200, fromValue(verdict.result).headers) }, call);
       });
     } catch (cause) {
       signal?.throwIfAborted();

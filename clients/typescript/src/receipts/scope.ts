@@ -1,9 +1,10 @@
 // Tracks one call of a receipt's handler, so that statements anywhere below it can be tied to its transaction.
-import { AsyncLocalStorage } from 'node:async_hooks';
+import type { AsyncLocalStorage } from 'node:async_hooks';
+import { ambientTransaction } from '../claims/ambient.js';
 import { ConfigurationError } from '../values/errors.js';
 import { isAborted, isConflict } from './errors.js';
 
-const storage = new AsyncLocalStorage<Scope | undefined>();
+const storage = ambientTransaction as AsyncLocalStorage<Scope | undefined>;
 
 export interface ScopeOptions {
   /** Refuses a write on another connection even where a release allowed it. */

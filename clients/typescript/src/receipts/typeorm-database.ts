@@ -15,6 +15,7 @@ interface DataSource {
   options: { type: string; isolationLevel?: string };
   /** `master` is the pool of node-postgres. */
   driver: { master?: object };
+  hasMetadata(target: unknown): boolean;
   createQueryRunner(mode?: string): QueryRunner;
 }
 
@@ -66,6 +67,10 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
     this.#dataSource = dataSource;
     this.#settings = postgresSettings(timeouts);
     this.#hook = hooks.get(dataSource) ?? install(dataSource, dialect);
+  }
+
+  isEntity(value: object): boolean {
+    return typeof value.constructor === 'function' && this.#dataSource.hasMetadata(value.constructor);
   }
 
   query(manager?: Manager): Query {

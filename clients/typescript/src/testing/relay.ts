@@ -40,7 +40,7 @@ export class Relay {
     const body: Command = JSON.parse(String(bytes));
     const commands = (body.items ?? [{ [method]: body }]).flatMap((item) => Object.entries(item));
     for (const [name, command] of commands) {
-      for (const scope of [name === 'list' ? command : command.record, command.step_of?.record]) {
+      for (const scope of [name === 'list' || name === 'due' ? command : command.record, command.step_of?.record]) {
         if (scope) scope.tenant = this.#rename(scope.tenant || 'default');
       }
     }

@@ -5,7 +5,7 @@ import type { Call, Transport } from './transport.js';
 
 /** The grant with the claim that it answers. */
 export function withClaim<T extends Grant>(grant: T, command: object): T {
-  return grant.proof ? { ...grant, claim: { ...command, kept_request: undefined } } : grant;
+  return grant.proof ? { ...grant, claim: { ...command, kept_request: undefined, after: undefined } } : grant;
 }
 
 /** Whether a `complete` that failed like this may succeed with the grant's proof. */

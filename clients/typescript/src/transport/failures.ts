@@ -1,5 +1,5 @@
 // What an attempt reports when it has failed or had no effect.
-import { messageOf } from '../values/errors.js';
+import { messageOf, UnusableResultError } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
 import type { Grant, RecordId } from '../values/wire.js';
 import type { Report } from './reports.js';
@@ -39,7 +39,7 @@ export function releaseReport(transport: Transport, record: RecordId, grant: Att
 
 /** What is stored about a handler's error. */
 export function failureReason({ storeErrorText }: Transport, error: unknown): string {
-  if (storeErrorText) return messageOf(error);
+  if (storeErrorText || error instanceof UnusableResultError) return messageOf(error);
   // AbortSignal.timeout throws this, and its class alone would hide the cause.
   if (error instanceof DOMException && error.name === 'TimeoutError') return error.name;
   return Object.getPrototypeOf(Object(error))?.constructor?.name || 'Error';

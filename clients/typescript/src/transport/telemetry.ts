@@ -20,7 +20,7 @@ export interface SemelEvent {
   readonly operation: string;
   /**
    * - `call`: `ok` or an error code.
-   * - `run`: `ran`, `replayed`, `no_effect`, `failed`, `unrecorded` or an error code.
+   * - `run`: `ran`, `replayed`, `partial`, `no_effect`, `failed`, `unrecorded` or an error code.
    * - `report`: `queued`, `recorded`, `refused` or `dropped`.
    */
   readonly result: string;
@@ -28,6 +28,7 @@ export interface SemelEvent {
 }
 
 export type Emit = (result: string) => void;
+export type Entered = (claim?: { isPartial: boolean }) => void;
 
 export function errorCode(error: unknown): string {
   if (error instanceof SemelError) return error.code;
@@ -75,14 +76,14 @@ export class Telemetry {
   }
 
   /** Emits the event of one run. `work` calls `entered` before the handler, whose errors may be about other keys. */
-  async run<R extends { replayed: boolean }>(operation: string, work: (entered: () => void) => Promise<R>): Promise<R> {
+  async run<R extends { replayed: boolean }>(operation: string, work: (entered: Entered) => Promise<R>): Promise<R> {
     const emit = this.start('run', 'run', operation);
-    let entered = false;
+    let entered: { isPartial?: boolean } | undefined;
     try {
-      const result = await work(() => {
-        entered = true;
+      const result = await work((claim) => {
+        entered = claim ?? {};
       });
-      emit(result.replayed ? 'replayed' : 'ran');
+      emit(result.replayed ? 'replayed' : entered?.isPartial ? 'partial' : 'ran');
       return result;
     } catch (error) {
       emit(!entered || hasCode(error, 'no_effect', 'unrecorded') ? errorCode(error) : 'failed');

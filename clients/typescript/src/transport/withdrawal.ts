@@ -63,8 +63,8 @@ async function findGrant(
     // Attempt 0 was never granted: it records a claim that a restore left in doubt.
     return isOpen && found.attempt_id === command.attempt_id && found.attempt > 0 ? found : undefined;
   }
-  // A step cannot be staged.
-  if (!isRecent || command.step_of) return undefined;
+  // A step cannot be staged, and a worker creates no record.
+  if (!isRecent || command.step_of || command.resumes) return undefined;
   const repeat = { ...command, staged: !command.steps, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
   const answer = await transport.call<ClaimAnswer>('claim', repeat, call);
   return answer.answer === 'new' && !answer.nested ? answer : undefined;

@@ -12,6 +12,8 @@ export function shared<T>(name: string, create: () => T): T {
 export function shareClasses(classes: Record<string, { prototype: object }>): void {
   for (const [name, type] of Object.entries(classes)) {
     const mark = Symbol.for(`semel.class.${name}`);
+    // A minifier may have renamed the class.
+    Object.defineProperty(type, 'name', { value: name });
     Object.defineProperty(type.prototype, mark, { value: true });
     Object.defineProperty(type, Symbol.hasInstance, {
       value(this: unknown, value: unknown): boolean {

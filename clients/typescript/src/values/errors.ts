@@ -39,6 +39,14 @@ export class ConfigurationError extends SemelError {
   }
 }
 
+/** Code has used a result that was not stored. The message has nothing of the request, so it may be stored as a reason. */
+export class UnusableResultError extends ConfigurationError {}
+
+/** The key, the principal or the size of a call is wrong, which may be the fault of the application's own caller. */
+export function invalidCall(code: string, message: string): InvalidInputError {
+  return Object.assign(new InvalidInputError(message), { code });
+}
+
 /** A key, request or value cannot be used. */
 export class InvalidInputError extends SemelError {
   constructor(message: string) {
@@ -127,6 +135,8 @@ export class IndeterminateError extends SemelError {
   readonly record: RecordId | undefined;
   /** The step that holds the request, and must be resolved. */
   declare readonly step?: RecordId;
+  /** @internal */
+  declare readonly held?: string;
 
   constructor(
     readonly reason: string,
@@ -146,6 +156,7 @@ export class IndeterminateError extends SemelError {
     this.mayRunAgain = mayRunAgain;
     this.record = record;
     if (step) this.step = step;
+    if (held) this.held = held;
   }
 }
 
@@ -190,23 +201,53 @@ export class UnrecordedError extends SemelError {
 /** Throw this from a handler that knows that nothing happened, to let a retry run. A timeout is never such proof. */
 export class NoEffectError extends SemelError {
   constructor(
-    readonly evidence: string,
+    readonly evidence: string = 'the handler has reported that it had no effect',
     options?: ErrorOptions,
   ) {
     super('no_effect', evidence, { ...options, effect: 'none', retryable: true });
   }
 }
 
+/**
+ * A definite refusal, such as a declined card. Throw it in a step, or in a function that has steps. It is stored like a
+ * result, so every later attempt gets it again. `data` is a JSON value of up to 16 KiB, which `httpAnswer` shows.
+ */
+export class DeclinedError extends SemelError {
+  constructor(readonly data: unknown = null) {
+    super('declined', 'The request was declined.');
+  }
+}
+
+/** A call of a durable function has not finished, and may have had effects. Never report it as a failure. */
+export class PendingError extends SemelError {
+  /** Why the call needs a person, if the store has said so: `step`, `diverged`, `stopped` or `overdue`, for example. */
+  readonly held: string | undefined;
+
+  constructor(
+    reason: string,
+    { held, retryAfterMs, ...options }: ErrorOptions & { held?: string; retryAfterMs?: number } = {},
+  ) {
+    const advice = held ? `It is held (${held}); see \`semel get\`.` : 'A worker or a retry with the same key goes on.';
+    const details = { ...options, retryable: !held, retryAfterMs: retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS };
+    super('pending', `The call has not finished (${reason}). ${advice}`, details);
+    this.held = held;
+  }
+}
+
 shareClasses({ SemelError, ConfigurationError, InvalidInputError, ApiError, UnavailableError, ClusterChangedError });
 shareClasses({ ConflictError, InProgressError, IndeterminateError, ExpiredError, NotStoredError, LeaseLostError });
-shareClasses({ UnrecordedError, NoEffectError });
+shareClasses({ UnrecordedError, NoEffectError, DeclinedError, PendingError, UnusableResultError });
 
 const UNKNOWN_OPTION =
-  /\b(on_failure|resend_for_s|services?|kept_request|resend|basis|formerly|within|never_retake|created_at|steps|step_of): unknown field/;
+  /\b(on_failure|resend_for_s|services?|kept_request|resend|basis|formerly|within|never_retake|created_at|steps|step_of|durable): unknown field/;
 const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps|upgrade every node)\b/;
 
 export function unsupported(feature: string, cause: unknown): ConfigurationError {
-  const release = /^(step|cancel|key-status)/.test(feature) ? '0.4.0' : '0.3.0';
+  const release = feature.startsWith('durable')
+    ? '0.5.0'
+    : /^(step|cancel|key-status)/.test(feature)
+      ? '0.4.0'
+      : '0.3.0';
   return new ConfigurationError(`The server does not support ${feature}: upgrade every node to ${release} first.`, {
     cause,
   });
@@ -229,6 +270,11 @@ export function fromRefusal(refusal: Refusal): SemelError {
 
 export function hasCode(error: unknown, ...codes: string[]): boolean {
   return error instanceof SemelError && codes.includes(error.code);
+}
+
+/** Whether the store holds a claim for one of these reasons. */
+export function isHeld(error: unknown, ...reasons: string[]): boolean {
+  return error instanceof IndeterminateError && reasons.includes(error.held ?? '');
 }
 
 export function messageOf(error: unknown): string {

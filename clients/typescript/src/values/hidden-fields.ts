@@ -14,8 +14,8 @@ const CLASS_TO_PLAIN = 1;
 let installed: Promise<{ defaultMetadataStorage?: Metadata } | undefined> | undefined;
 
 /** Returns the result, unless it holds an instance of a class that hides fields. */
-export async function refuseHiddenFields<T>(step: string, result: T): Promise<T> {
-  installed ??= import(MODULE).catch(() => undefined);
+export async function refuseHiddenFields<T>(name: string, result: T, kind = 'step'): Promise<T> {
+  installed ??= import(/* webpackIgnore: true */ MODULE).catch(() => undefined);
   const metadata = (await installed)?.defaultMetadataStorage;
   if (!metadata) return result;
   const values = new Set<unknown>([result]);
@@ -23,7 +23,7 @@ export async function refuseHiddenFields<T>(step: string, result: T): Promise<T>
     if (typeof value !== 'object' || value === null || 'toJSON' in value) continue;
     if (hidesFields(metadata, value.constructor)) {
       throw new ConfigurationError(
-        `The step "${step}" returns a ${value.constructor.name}, which would lose its @Exclude() or groups. Return an id or plain data.`,
+        `The ${kind} "${name}" returns a ${value.constructor.name}, which would lose its @Exclude() or groups. Return an id or plain data.`,
       );
     }
     for (const member of Object.values(value)) values.add(member);

@@ -52,7 +52,7 @@ export function lostFromRequest(value: object): string | undefined {
 }
 
 /** For an object in a result, whose class may keep private fields to itself. */
-export function lostFromResult(value: object): string | undefined {
+export function lostFromResult(value: object, findPrivacy = privacyOf): string | undefined {
   if (Array.isArray(value) || types.isSet(value) || types.isBoxedPrimitive(value)) return undefined;
   if (types.isMap(value)) {
     const names = [...value.keys()].filter((key) => Object(key) !== key && typeof key !== 'symbol').map(String);
@@ -60,7 +60,7 @@ export function lostFromResult(value: object): string | undefined {
   }
   if (types.isNativeError(value) || types.isPromise(value) || ArrayBuffer.isView(value)) return describe(value);
   if (value instanceof Stream || value instanceof Blob || value instanceof Response) return describe(value);
-  const privacy = privacyOf(value);
+  const privacy = findPrivacy(value);
   const isOpaque = privacy === 'private' || Object.prototype.toString.call(value) !== '[object Object]';
   return privacy === 'exposed' || (isOpaque && Object.keys(value).length === 0) ? describe(value) : undefined;
 }

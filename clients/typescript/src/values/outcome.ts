@@ -1,12 +1,16 @@
 import { types } from 'node:util';
 import { OUTCOME_NOT_STORED as NOT_STORED_HEADER } from '../contract/rules.js';
 import { shareClasses } from './copies.js';
-import { InvalidInputError, messageOf, NotStoredError, SemelError } from './errors.js';
+import { DeclinedError, InvalidInputError, messageOf, NotStoredError, SemelError } from './errors.js';
 import { isInvalidDate, lostFromResult } from './lossy.js';
 import type { WireOutcome } from './wire.js';
 
 /** Marks a handler's return value. The Python decorator returns a value only when it is set. */
-const VALUE_HEADER = 'semel-python-value';
+export const VALUE_HEADER = 'semel-python-value';
+const DECLINED_HEADER = 'semel-declined';
+const DECLINED_DATA_BYTES_MAX = 16 << 10;
+/** The status of a step that has finished, but whose result is not stored. */
+export const NO_RESULT_STATUS = 204;
 
 /** The type of a value after it was stored as JSON and read back. */
 export type Jsonified<T> = unknown extends T
@@ -42,22 +46,27 @@ export interface OutcomeInit {
   contentType?: string;
 }
 
-function replacer(this: Record<string, unknown>, name: string, value: unknown): unknown {
+type FindLoss = (value: object) => string | undefined;
+
+function toStored(holder: Record<string, unknown>, name: string, value: unknown, findLoss: FindLoss): unknown {
   if (typeof value === 'bigint') return String(value);
   if (typeof value === 'number' && !Number.isFinite(value)) throw new TypeError(`it holds ${value}`);
   if (typeof value !== 'object') return value;
-  const original = this[name];
+  const original = holder[name];
   if (isInvalidDate(original)) throw new TypeError('it holds an invalid Date');
   if (value === null) return value;
   if (types.isUint8Array(original)) return Buffer.from(original).toString('base64');
-  const lost = lostFromResult(value);
+  const lost = findLoss(value);
   if (lost) throw new TypeError(`it holds ${lost}`);
   if (types.isMap(value)) return Object.fromEntries(value);
   if (types.isSet(value)) return [...value];
   return value;
 }
 
-export function stringify(value: unknown, what: 'request' | 'result'): string {
+export function stringify(value: unknown, what: 'request' | 'result', findLoss: FindLoss = lostFromResult): string {
+  function replacer(this: Record<string, unknown>, name: string, member: unknown): unknown {
+    return toStored(this, name, member, findLoss);
+  }
   try {
     return JSON.stringify(value, replacer) ?? 'null';
   } catch (error) {
@@ -110,7 +119,23 @@ export class Outcome {
 
 shareClasses({ Outcome });
 
+/** A refusal stands even if its data cannot be stored. */
+function fromDeclined({ data }: DeclinedError): Outcome {
+  const init = { status: 422, headers: { [DECLINED_HEADER]: 'true' } };
+  try {
+    const outcome = Outcome.json(data, init);
+    return outcome.body.length > DECLINED_DATA_BYTES_MAX ? Outcome.json(null, init) : outcome;
+  } catch {
+    return Outcome.json(null, init);
+  }
+}
+
+export function isDeclined(outcome: Outcome): boolean {
+  return DECLINED_HEADER in outcome.headers;
+}
+
 export function fromValue(value: unknown): Outcome {
+  if (value instanceof DeclinedError) return fromDeclined(value);
   return value instanceof Outcome ? value : Outcome.json(value, { headers: { [VALUE_HEADER]: '1' } });
 }
 
@@ -128,7 +153,7 @@ export function checkStored(outcome: Outcome): Outcome {
 }
 
 export function decodeOutcome(wire: WireOutcome): Outcome {
-  if (wire.not_stored) return notStored(wire.status);
+  if (wire.not_stored) return notStored(wire.status, wire.headers);
   return new Outcome(Buffer.from(wire.body ?? '', 'base64'), {
     status: wire.status,
     headers: wire.headers ?? {},
@@ -137,8 +162,9 @@ export function decodeOutcome(wire: WireOutcome): Outcome {
 }
 
 /** Completes a key whose real outcome cannot be stored, so that a finished effect is not left in doubt. */
-export function notStored(status = 200): Outcome {
-  return new Outcome('', { status: status | 0, headers: { [NOT_STORED_HEADER]: 'true' } });
+export function notStored(status = 200, headers?: object | null): Outcome {
+  const refusal = headers && DECLINED_HEADER in headers && { [DECLINED_HEADER]: 'true' };
+  return new Outcome('', { status: status | 0, headers: { [NOT_STORED_HEADER]: 'true', ...refusal } });
 }
 
 /** The error codes with which the server rejects an outcome itself. */

@@ -42,6 +42,7 @@ export interface StepOf {
   record: RecordId;
   fence: string;
   optional: boolean;
+  labels?: Record<string, string>;
 }
 
 export type State = 'in_progress' | 'indeterminate' | 'completed' | 'expired';
@@ -97,6 +98,10 @@ export interface StoredRecord {
   /** From `investigate` with `resend`: the time left to start sending the request again. */
   resend_ms_left?: number;
   has_steps?: boolean;
+  /** Set for a call of a durable function that has work left. */
+  durable?: boolean;
+  /** Why a request with steps needs a person. */
+  held?: string;
   /** From `get`: the steps that have or may have taken effect. A step's name is its operation. */
   steps?: { record: RecordId; state: State; optional?: boolean }[];
   /** @internal From `investigate`: a verdict from a receipt should have its fence. */
@@ -125,6 +130,9 @@ export interface Grant {
   earlier_steps?: RecordId[];
   /** The completion should have the fence in the step's receipt. */
   wants_receipt_fence?: boolean;
+  durable?: boolean;
+  /** Labels may be sent with a step's claim and with `suspend`. */
+  follows_path?: boolean;
   /** The test kit's relay adds it. */
   test_kit?: boolean;
 }

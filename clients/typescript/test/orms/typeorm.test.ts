@@ -34,6 +34,26 @@ for (const [dialect, skip] of DIALECTS) {
         await work().finally(() => dataSource.subscribers.pop());
       }
 
+      it('rolls back an entity as the result of a durable step', async (t) => {
+        class Row {
+          cart = order().key;
+        }
+        const row = new Row();
+        const entity = new library.EntitySchema<Row>({
+          name: 'Row',
+          target: Row,
+          tableName: 'orders',
+          columns: { cart: { type: String, primary: true } },
+        });
+        const source = await new library.DataSource({ ...dataSource.options, entities: [entity] }).initialize();
+        t.after(() => source.destroy());
+        const save = kit.client.durable(row.cart, (steps) =>
+          steps.transaction('save', new Receipts(kit.client, source), (tx) => tx.save(row)),
+        );
+        await assert.rejects(save(null, { key: 'k', principal: 1 }), /returns an entity/);
+        assert.equal(await orders.countBy({ cart: row.cart }), 0);
+      });
+
       it('joins every way to write', async () => {
         const params = order();
         const cart = params.key;

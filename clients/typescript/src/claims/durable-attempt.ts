@@ -1,0 +1,135 @@
+// One attempt at a call of a durable function, by its caller or by a worker.
+import { setImmediate } from 'node:timers/promises';
+import { failureReason } from '../transport/failures.js';
+import { isTemporary } from '../transport/reports.js';
+import { sleep } from '../transport/retry.js';
+import type { Transport } from '../transport/transport.js';
+import { outcomeOf } from '../values/durable-values.js';
+import {
+  ApiError,
+  ConfigurationError,
+  DeclinedError,
+  IndeterminateError,
+  messageOf,
+  PendingError,
+  UnrecordedError,
+} from '../values/errors.js';
+import { refuseHiddenFields } from '../values/hidden-fields.js';
+import { fromValue, type Outcome } from '../values/outcome.js';
+import type { NoGrant } from '../values/wire.js';
+import { Claim, provesNoEffect } from './claim.js';
+import { HeldCompletion, type Write } from './durable-held.js';
+
+const HELD_BODY_BYTES_MAX = 16 << 10;
+const POLL_MS = 10;
+
+export class Attempt {
+  #underWay = 0;
+  #hasEnded = false;
+  #failure: { error: unknown; step?: string } | undefined;
+  #held: HeldCompletion | undefined;
+
+  constructor(
+    private readonly transport: Transport,
+    private readonly request: Claim,
+    private readonly mayHoldBack: boolean,
+  ) {}
+
+  /** Returns the recorded outcome. Throws `PendingError`, or the error itself if the key is free again. */
+  async run(body: () => unknown): Promise<Outcome> {
+    const { request } = this;
+    request.detach();
+    let outcome: Outcome | undefined;
+    try {
+      outcome = outcomeOf(await refuseHiddenFields(request.record.operation, await body(), 'function'));
+    } catch (error) {
+      if (error instanceof DeclinedError) outcome = fromValue(error);
+      else this.fail(error);
+    }
+    await this.#waitForSteps();
+    if (!outcome || this.#failure) return this.#suspend();
+    try {
+      await request.complete(outcome);
+      return request.omittedResult ?? outcome;
+    } catch (error) {
+      const cause = error instanceof UnrecordedError ? error.cause : error;
+      if (isTemporary(cause)) throw new PendingError('its result is not recorded yet', { cause });
+      this.fail(cause);
+      return this.#suspend();
+    }
+  }
+
+  /** Ends the attempt, even if the function catches the error. */
+  fail(error: unknown, step?: string): void {
+    this.#failure ??= { error, step };
+  }
+
+  async step<T>(name: string, work: () => Promise<T>): Promise<T> {
+    if (this.#failure) throw this.#failure.error;
+    if (this.#hasEnded)
+      throw new ConfigurationError(`The step "${name}" comes after its function has ended. Await it.`);
+    this.#underWay++;
+    try {
+      return await work();
+    } catch (error) {
+      if (!(error instanceof DeclinedError)) this.fail(error, name);
+      throw error;
+    } finally {
+      this.#underWay--;
+    }
+  }
+
+  /** Repeats a step's claim while it waits for the steps beside it. */
+  async claim(send: Write<Claim | NoGrant>): Promise<Claim | NoGrant> {
+    const deadline = performance.now() + this.transport.timeoutMs;
+    for (;;) {
+      const found = await this.write(send);
+      if (found instanceof Claim) found.stepOf = this;
+      if (found instanceof Claim || found.answer !== 'in_progress' || performance.now() > deadline) return found;
+      await sleep(Math.max(POLL_MS, Math.min(found.retry_after_ms, deadline - performance.now())));
+      if (this.#failure) throw this.#failure.error;
+    }
+  }
+
+  write<T>(send: Write<T>): Promise<T> {
+    return this.#held ? this.#held.sendWith(send) : send({});
+  }
+
+  /** Whether the attempt takes over a step's completion. */
+  holdBack(after: { outcome: Outcome }, report: () => Promise<void>): boolean {
+    if (!this.mayHoldBack || this.#underWay > 1 || after.outcome.body.length > HELD_BODY_BYTES_MAX) return false;
+    this.#held = new HeldCompletion(after, report);
+    return true;
+  }
+
+  /** Also waits for the steps that follow at once, as in the other branches of a `Promise.all` that has failed. */
+  async #waitForSteps(): Promise<void> {
+    await setImmediate();
+    for (let wasBusy = false; wasBusy || this.#underWay > 0; await sleep(POLL_MS)) wasBusy = this.#underWay > 0;
+    this.#hasEnded = true;
+  }
+
+  async #suspend(): Promise<never> {
+    const { error, step } = this.#failure ?? {};
+    const reason = this.#reason(error, step);
+    provesNoEffect(error); // It is used up here, so that it cannot free an outer key.
+    await this.#held?.flush();
+    if ((await this.request.reportFailure(reason, true)) === 'absent') throw error;
+    await this.request.throwIfCancelled();
+    // An adapter answers the error, so the framework will not log its cause.
+    this.transport.logger.warn(
+      `semel: a call of ${this.request.record.operation} is pending (${reason}): ${JSON.stringify(messageOf(error))}`,
+    );
+    throw new PendingError(reason, {
+      cause: error,
+      held: error instanceof IndeterminateError ? error.held : undefined,
+    });
+  }
+
+  #reason(error: unknown, step: string | undefined): string {
+    if (error instanceof IndeterminateError) return error.reason;
+    if (error instanceof ApiError) return error.message.replace(`${error.code}: `, '');
+    const why = error instanceof ConfigurationError ? error.message : failureReason(this.transport, error);
+    return `${step ? `the step \`${step}\`` : 'the function'} failed: ${why}`;
+  }
+}

@@ -1,0 +1,98 @@
+// Transactional receipts for any database library.
+import type { Semel } from './claims/client.js';
+import { type Database as Driver, postgresSettings } from './receipts/database.js';
+import { commitError, isConflict, rolledBack } from './receipts/errors.js';
+import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
+import type { Scope } from './receipts/scope.js';
+import type { Dialect, Query } from './receipts/table.js';
+import { ConfigurationError } from './values/errors.js';
+
+export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
+
+/** What `Receipts` needs from a database library. `Tx` is that library's transaction. */
+export interface Database<Tx> {
+  /** `mysql` is also for MariaDB. */
+  dialect: 'postgres' | 'mysql';
+  /** Calls `work` in a new transaction. It commits if `work` returns, and otherwise rolls back and rethrows. */
+  transaction(work: (tx: Tx) => Promise<void>): PromiseLike<unknown>;
+  /** Runs one statement, given as for a tagged template. `rowCount` is the number of rows that it changed. */
+  execute(
+    tx: Tx,
+    strings: TemplateStringsArray,
+    values: (string | number | Buffer)[],
+  ): PromiseLike<{ rows: readonly unknown[]; rowCount: number | null }>;
+}
+
+class AnyDatabase<Tx> implements Driver<Tx> {
+  readonly dialect: Dialect;
+  #isChecked = false;
+
+  constructor(
+    private readonly library: Database<Tx>,
+    private readonly settings: string,
+  ) {
+    if (!['postgres', 'mysql'].includes(library?.dialect) || !library.transaction || !library.execute) {
+      throw new ConfigurationError("Pass an object with a dialect ('postgres' or 'mysql'), transaction and execute.");
+    }
+    this.dialect = library.dialect;
+  }
+
+  query(tx?: Tx): Query {
+    return async (script, values) => {
+      if (!tx) return this.#transaction((own) => this.query(own)(script, values));
+      let answer: Awaited<ReturnType<Database<Tx>['execute']>> | undefined;
+      for (const raw of script.split(';').map((statement) => statement.trim().split('?'))) {
+        answer = await this.library.execute(tx, Object.assign([...raw], { raw }), values);
+      }
+      if (answer?.rowCount === undefined) throw new ConfigurationError('execute must return { rows, rowCount }.');
+      return { rows: answer.rows as Record<string, unknown>[], count: Number(answer.rowCount) };
+    };
+  }
+
+  async transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
+    if (this.dialect === 'mysql') return this.#transaction(work);
+    const { id, result } = await this.#transaction(async (tx) => {
+      const { rows } = await this.query(tx)(`${this.settings}; SELECT txid_current()::text AS id`, []);
+      return { id: String(rows[0]?.id), result: await work(tx) };
+    });
+    // PostgreSQL answers the COMMIT of a failed transaction with ROLLBACK, which libraries take for a success.
+    const status = await this.query()('SELECT txid_status(?::bigint) AS status', [id]).then(
+      ({ rows }) => rows[0]?.status,
+      () => 'unknown',
+    );
+    if (status === 'committed') return result;
+    throw status === 'aborted' ? rolledBack() : commitError(`the transaction's status is ${status}`);
+  }
+
+  confine<T>(tx: Tx, scope: Scope, handler: (tx: Tx) => T | PromiseLike<T>): Promise<T> {
+    return scope.run(() => handler(tx));
+  }
+
+  async #transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
+    let done: { result: T } | undefined;
+    try {
+      await this.library.transaction(async (tx) => {
+        // This fails unless `execute` works in a transaction.
+        if (!this.#isChecked) await this.query(tx)('SAVEPOINT semel_probe; RELEASE SAVEPOINT semel_probe', []);
+        this.#isChecked = true;
+        done = { result: await work(tx) };
+      });
+    } catch (error) {
+      // A library may wrap its driver's error.
+      const cause: unknown = Object(error).cause ?? error;
+      throw done ? commitError(cause) : isConflict(cause) ? cause : error;
+    }
+    if (!done) throw commitError('transaction must await its function, and rethrow its error');
+    return done.result;
+  }
+}
+
+/**
+ * Exactly one effect for a transaction in PostgreSQL, MySQL or MariaDB, through any library. It cannot see the library's
+ * statements, so write only through `tx`. In MySQL and MariaDB, don't catch a deadlock: later writes would commit alone.
+ */
+export class Receipts<Tx> extends BaseReceipts<Tx> {
+  constructor(semel: Semel, database: Database<Tx>, options: ReceiptsOptions = {}) {
+    super(semel, new AnyDatabase(database, postgresSettings(options)), options);
+  }
+}

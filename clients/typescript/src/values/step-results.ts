@@ -1,0 +1,31 @@
+// Reads the stored outcome of a step, or of a request with steps.
+import { DeclinedError, UnusableResultError } from './errors.js';
+import { isDeclined, type Outcome } from './outcome.js';
+
+/** A person who resolves a record may give it any body, or none. */
+export function bodyOf(outcome: Outcome): unknown {
+  try {
+    return outcome.json();
+  } catch {
+    return outcome.text();
+  }
+}
+
+export function throwIfDeclined(outcome: Outcome): void {
+  if (isDeclined(outcome)) throw new DeclinedError(bodyOf(outcome));
+}
+
+/** A placeholder for a result that was not stored, so that only code that uses the result fails. */
+export function unusable(step: string, onUse: (error: Error) => void): object {
+  function fail(): never {
+    const error = new UnusableResultError(
+      `The result of the step "${step}" is too large or not JSON-serializable, so it was not stored. Return an id or plain data.`,
+    );
+    onUse(error);
+    throw error;
+  }
+  // `await` reads `then`, and `instanceof` looks for the symbols of this package's classes.
+  const get = (_: object, name: string | symbol) => (name === 'then' ? undefined : fail());
+  const has = (_: object, name: string | symbol) => typeof name === 'string' && fail();
+  return new Proxy({}, { get, has, set: fail, ownKeys: fail, getPrototypeOf: fail, getOwnPropertyDescriptor: fail });
+}

@@ -1,0 +1,56 @@
+// Runs conformance/http/vectors/durable.json. contract.test.ts runs its instructions.
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { it } from 'node:test';
+import { claimError } from '../src/claims/answers.js';
+import { grpcStatus, httpAnswer } from '../src/contract/durable-answers.js';
+import { identifyCall } from '../src/contract/durable-names.js';
+import { keepInput } from '../src/values/durable-values.js';
+import * as errors from '../src/values/errors.js';
+import { fromValue } from '../src/values/outcome.js';
+import { ROOT } from './server.js';
+
+type Json = ReturnType<typeof JSON.parse>;
+
+const vectors: Json[] = JSON.parse(readFileSync(`${ROOT}conformance/http/vectors/durable.json`, 'utf8'));
+
+function errorOf(error: Json): errors.SemelError {
+  if (error.kind === 'declined') return new errors.DeclinedError(error.data);
+  if (error.kind === 'pending')
+    return new errors.PendingError('secret', { held: error.held, retryAfterMs: error.retry_after_ms });
+  if (error.kind === 'invalid') return errors.invalidCall(error.code, 'secret');
+  if (error.kind === 'no_effect') return new errors.NoEffectError('secret');
+  if (error.kind === 'store') return errors.fromRefusal(error);
+  return error.answer === 'completed' ? new errors.NotStoredError() : claimError(error);
+}
+
+const functions: Record<string, (vector: Json) => unknown> = {
+  failure({ error }) {
+    const { body, ...head } = httpAnswer(errorOf(error));
+    return { ...head, json: JSON.parse(body), grpc: Object.values(grpcStatus(errorOf(error))) };
+  },
+  call(vector) {
+    try {
+      return identifyCall(vector.operation, vector.formerly, vector);
+    } catch (error) {
+      return { invalid: Object(error).code };
+    }
+  },
+  refusal({ data }) {
+    const outcome = fromValue(new errors.DeclinedError(data));
+    return { ...outcome.toJSON(), body: outcome.text() };
+  },
+  arguments(vector) {
+    const { kept, fingerprint } = keepInput(vector.arguments);
+    return { kept, fingerprint: `${fingerprint.scheme}:${fingerprint.digest}` };
+  },
+};
+
+for (const [name, run] of Object.entries(functions)) {
+  it(`passes the ${name} vectors of durable functions`, () => {
+    // An input has no declared defaults.
+    const own = vectors.filter((one) => one.function === name && !one.expect.kept?.includes('EUR'));
+    assert.ok(own.length > 0);
+    for (const one of own) assert.deepEqual([one.name, JSON.parse(JSON.stringify(run(one)))], [one.name, one.expect]);
+  });
+}

@@ -1,0 +1,282 @@
+// Durable functions. The generated handlers of conformance/handlers.md cover kills, deploys and branches.
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { createServer, type Server } from 'node:http';
+import { after, describe, it } from 'node:test';
+import { createAdaptorServer } from '@hono/node-server';
+import { Exclude } from 'class-transformer';
+import express from 'express';
+import Fastify from 'fastify';
+import { Hono } from 'hono';
+import type { PoolClient } from 'pg';
+import { DeclinedError, NoEffectError, type Steps, stepsOf } from 'semel';
+import { Receipts as AnyReceipts, type Database } from 'semel/database';
+import { answerErrors, idempotency } from 'semel/express';
+import { idempotency as forFastify } from 'semel/fastify';
+import { answerErrors as forHono } from 'semel/hono';
+import { Receipts } from 'semel/pg';
+import { gate, intercept, mustNotRun, timeOut } from './faults.js';
+import { caller, result } from './http.js';
+import { createSchema, skipWithoutPostgres } from './postgres.js';
+import { listen, startNode, until } from './server.js';
+
+const node = await startNode();
+const semel = node.client();
+const ann = () => ({ key: randomUUID(), principal: 'ann' });
+const HOUR = { withinSeconds: 3600 };
+const decline = (): Promise<never> => Promise.reject(new DeclinedError({ reason: 'card' }));
+const DECLINED = { code: 'declined', data: { reason: 'card' } };
+
+/** Defines a function, and returns calls of it that all have one key. */
+function define(body: (steps: Steps) => unknown, client = semel) {
+  const [durable, call] = [client.durable(randomUUID(), body), ann()];
+  return () => durable(null, call);
+}
+
+it('replays a typed result to its own user, and refuses another input', async () => {
+  const order = semel.durable('typed', (steps, { item }: { item: string }) =>
+    steps.once('order', () => ({ item, id: randomUUID(), at: new Date(0) })),
+  );
+  const call = ann();
+  const first: { id: string; at: string } = await order({ item: 'tea' }, call);
+  assert.equal(first.at, '1970-01-01T00:00:00.000Z');
+  assert.deepEqual(await order({ item: 'tea' }, call), first);
+  assert.notEqual((await order({ item: 'tea' }, { ...call, principal: 'bob' })).id, first.id);
+  await assert.rejects(order({ item: 'coffee' }, call), { code: 'conflict' });
+});
+
+it('refuses bad definitions and calls before any claim', async () => {
+  const client = node.client({ fetch: mustNotRun });
+  await assert.rejects(client.finishDue(), /no durable function/);
+  const call = client.durable('any', mustNotRun);
+  for (const input of [new Date(), new Map(), [undefined], { a: Number.NaN }, 1n, new (class Cart {})(), mustNotRun]) {
+    await assert.rejects(call(input, ann()), /input cannot be stored/);
+  }
+  // @ts-expect-error A retry would get a string.
+  await assert.rejects(client.durable('date', (_, at: Date) => at)(new Date(), ann()), /input cannot be stored/);
+  await assert.rejects(call('x'.repeat(65_536), ann()), { code: 'arguments_too_large' });
+  await assert.rejects(call(1, undefined as never), { code: 'key_missing' });
+  await assert.rejects(call(1, { key: 'k', principal: String({}) }), { code: 'principal_missing' });
+  assert.throws(() => client.durable('new', mustNotRun, { formerly: ['any'] }), /already has/);
+  assert.throws(() => client.durable('new', mustNotRun, { formerly: ['POST /carts/:id'] }), /fixed operation/);
+});
+
+it('does not run if the server does not grant it', async () => {
+  const fetch = intercept(async (_, send) => Response.json({ ...Object(await (await send()).json()), durable: false }));
+  await assert.rejects(define(mustNotRun, node.client({ fetch }))(), /upgrade every node to 0.5.0/);
+});
+
+it('gives the caller the error itself if nothing has acted', async () => {
+  const call = define((steps) =>
+    steps.retry('read', () => 1).then(() => steps.once('mail', () => Promise.reject(new NoEffectError()))),
+  );
+  for (const _ of [1, 2]) await assert.rejects(call(), { code: 'no_effect' });
+});
+
+it('starts no fallback after an error, and says when a person is needed', async (t) => {
+  const fallback = t.mock.fn();
+  const call = define((steps) =>
+    steps
+      .once('ship', timeOut)
+      .catch(() => steps.once('refund', fallback))
+      .catch(() => 'failed'),
+  );
+  await assert.rejects(call(), { code: 'pending', cause: new Error('timeout') });
+  await assert.rejects(call(), { code: 'pending', held: 'step', retryable: false });
+  assert.equal(fallback.mock.callCount(), 0);
+});
+
+it('finishes with the first read, and sends an optional mail later', async (t) => {
+  const [client, effects] = [node.client(), [] as unknown[]];
+  t.after(() => client.close());
+  let [price, sends, mails] = [0, 0, 0];
+  const call = define(async (steps) => {
+    const cents = await steps.retry('price', () => ++price);
+    await steps.resend('charge', async () => (sends++ ? effects.push(cents) : timeOut()), HOUR);
+    return steps.once(
+      'mail',
+      async () => (mails++ ? effects.push('mail') : Promise.reject(new NoEffectError('refused'))),
+      { optional: true },
+    );
+  }, client);
+  await assert.rejects(call(), { code: 'pending' });
+  client.startWorker();
+  await until(() => effects.length === 2);
+  assert.deepEqual([await call(), effects], [null, [1, 'mail']]);
+});
+
+it('lets a second click wait for the first', async () => {
+  const waiting = gate();
+  const fetch = intercept(async (_, send, body) => {
+    if (body.includes('wait_ms')) {
+      waiting.open();
+      await Promise.race(calls);
+    }
+    return send();
+  });
+  const call = define((steps) => steps.once('order', () => waiting.opened.then(() => 7)), node.client({ fetch }));
+  const calls: Promise<unknown>[] = [call(), call()];
+  assert.deepEqual(await Promise.all(calls), [7, 7]);
+});
+
+it('fails only code that uses a result that is not stored, even if it catches that', async (t) => {
+  class User {
+    password = 'secret';
+  }
+  Exclude()(User.prototype, 'password');
+  const backup = t.mock.fn();
+  for (const value of [new Response(), 'x'.repeat(2 << 20), new User()] as unknown[]) {
+    assert.equal(await define((steps) => steps.once('charge', () => value).then(() => 1))(), 1);
+    const call = define((steps) =>
+      steps
+        .once('charge', () => value)
+        .then((charge) => Object(charge).id)
+        .catch(() => steps.once('backup', backup)),
+    );
+    for (const _ of [1, 2]) await assert.rejects(call(), { code: 'pending', message: /"charge".*Return an id/ });
+  }
+  assert.equal(backup.mock.callCount(), 0);
+  await assert.rejects(define(() => Number.NaN)(), { code: 'not_stored', message: /return an id/ });
+});
+
+it('sends a held completion alone if the store refuses its size, and keeps a refusal', async () => {
+  await node.policy('small', 'outcome_bytes_max=1024');
+  let runs = 0;
+  const refuse = () => Promise.reject(new DeclinedError('x'.repeat(4096)));
+  const call = define(async (steps) => {
+    const code = await steps.once('small', refuse).catch((error) => error.code);
+    return steps.resend('next', async () => (runs++ ? code : timeOut()), HOUR);
+  });
+  await assert.rejects(call(), { code: 'pending' });
+  assert.equal(await call(), 'declined');
+});
+
+it('waits for the other mails when one is declined', async () => {
+  const sent: number[] = [];
+  const call = define((steps) =>
+    Promise.all(
+      Array.from({ length: 20 }, (_, id) => steps.once('mail', async () => (id ? sent.push(id) : decline()), { id })),
+    ),
+  );
+  for (const _ of [1, 2]) await assert.rejects(call(), DECLINED);
+  assert.equal(sent.length, 19);
+});
+
+it('shares its keys with the route that it replaces', async () => {
+  let runs = 0;
+  const protect = idempotency(semel, { steps: true, principal: () => 'ann', storeTimeoutMs: 60_000 });
+  const app = express().post('/placeOrder/', protect, async (req, res) => {
+    await stepsOf(req).once('order', () => ++runs);
+    res.sendStatus(req.get('idempotency-key') === 'open' ? 500 : 201);
+  });
+  const post = caller(await listen(createServer(app)));
+  const route = (key: string) => result(post({ headers: { 'idempotency-key': key } }, '/placeOrder/'));
+  const order = semel.durable('moved', (steps) => steps.once('order', () => ++runs), {
+    formerly: ['POST /placeOrder/'],
+  });
+  assert.deepEqual([await route('"done"'), await route('open')], [201, 500]);
+  for (const key of ['"done"', 'open'])
+    await assert.rejects(order(null, { key, principal: 'ann' }), { code: 'conflict' });
+  await order(null, { key: 'new', principal: 'ann' });
+  assert.notEqual(await route('new'), 201);
+  assert.equal(runs, 3);
+});
+
+it('has its errors answered by the adapters', async () => {
+  const durable = semel.durable('answers', (steps, kind: string) =>
+    steps.once('charge', kind === 'declined' ? decline : timeOut),
+  );
+  const handle = (kind: string) =>
+    durable(kind === 'bug' ? Object(1n) : kind, { ...ann(), ...(kind === 'keyless' && { key: '' }) });
+  const fastify = Fastify();
+  await fastify.register(forFastify(semel));
+  await fastify.post('/:kind', { config: { idempotency: false } }, (req) => handle(req.url.slice(1))).ready();
+  const inExpress = express()
+    .set('env', 'test')
+    .post('/:kind', (req) => handle(req.params.kind))
+    .use(answerErrors);
+  const hono = new Hono()
+    .onError((_, c) => c.text('', 500))
+    .use(forHono)
+    .post('/:kind', (c) => handle(c.req.param('kind')));
+  for (const server of [createServer(inExpress), fastify.server, createAdaptorServer(hono) as Server]) {
+    const post = caller(await listen(server));
+    const answers = ['declined', 'pending', 'keyless', 'bug'].map((kind) => result(post({}, `/${kind}`)));
+    assert.deepEqual(await Promise.all(answers), ['declined', 'outcome_indeterminate', 'key_missing', 500]);
+  }
+});
+
+describe('transactions', { skip: skipWithoutPostgres }, async () => {
+  const { pool, drop } = await createSchema();
+  after(drop);
+  const receipts = new Receipts(semel, pool);
+  await Promise.all([receipts.createTable(), pool.query('CREATE TABLE orders (id serial)')]);
+  const insert = (tx: PoolClient) => tx.query('INSERT INTO orders DEFAULT VALUES');
+  const takeOrders = async () => (await pool.query('DELETE FROM orders')).rowCount;
+  const library: Database<PoolClient> = {
+    dialect: 'postgres',
+    async transaction(work) {
+      const tx = await pool.connect();
+      try {
+        await tx.query('BEGIN');
+        await work(tx);
+        await tx.query('COMMIT');
+      } finally {
+        tx.release(true);
+      }
+    },
+    execute: (tx, strings, values) =>
+      tx.query(
+        strings.reduce((sql, part, at) => `${sql}$${at}${part}`),
+        values,
+      ),
+  };
+
+  it('undo the writes of a refusal, and commit its receipt', async () => {
+    for (const table of [receipts, new AnyReceipts(semel, library)]) {
+      const call = define(async (steps) => {
+        await steps.transaction('first', table, insert);
+        await steps.transaction('second', table, (tx) => insert(tx).then(decline));
+      });
+      for (const _ of [1, 2]) await assert.rejects(call(), DECLINED);
+      const { rowCount } = await pool.query('DELETE FROM semel_receipts WHERE outcome IS NOT NULL');
+      assert.deepEqual([await takeOrders(), rowCount], [1, 2]);
+    }
+  });
+
+  it('refuse a call of a durable function', async () => {
+    await assert.rejects(
+      define((steps) => steps.transaction('outer', receipts, define(mustNotRun)))(),
+      /outside the transaction/,
+    );
+  });
+
+  it('notice a library that works outside its transaction, or misses a rollback', async () => {
+    const attempt = (faults: Partial<typeof library>) =>
+      define((steps) => steps.transaction('order', new AnyReceipts(semel, { ...library, ...faults }), insert))();
+    await assert.rejects(
+      attempt({ execute: (_, ...rest) => library.execute(pool as never, ...rest) }),
+      /transaction blocks/,
+    );
+    const spoil = (tx: PoolClient) => tx.query('SELECT 1/0').then(mustNotRun, () => {});
+    await assert.rejects(
+      attempt({ transaction: (work) => library.transaction((tx) => work(tx).then(() => spoil(tx))) }),
+      { code: 'rolled_back' },
+    );
+    assert.equal(await takeOrders(), 0);
+  });
+
+  it('have their old receipts deleted by the worker', async (t) => {
+    const client = node.client();
+    t.after(() => client.close());
+    await define((steps) => steps.transaction('order', receipts, () => 1), client)();
+    await pool.query("INSERT INTO semel_receipts (id, fence, touched_at) VALUES ($1, 1, '2001-01-01')", [
+      'a'.repeat(64),
+    ]);
+    const count = async () => Number((await pool.query('SELECT FROM semel_receipts')).rowCount);
+    const [before, { now }] = [await count(), Date];
+    client.startWorker();
+    t.mock.method(Date, 'now', () => now() + 60_000);
+    await until(async () => (await count()) === before - 1);
+  });
+});
