@@ -17,6 +17,23 @@ class Sdk(NamedTuple):
 
 
 SDKS = {
+    # Left out of internal/call: steps.go takes the goroutine's id, and no frame, from the header of runtime.Stack,
+    # because Go has no thread-local storage. panics.go writes the stack of a panic to the log.
+    "go": Sdk(
+        [
+            "clients/go/declined.go",
+            "clients/go/durable*.go",
+            "clients/go/step*.go",
+            "clients/go/internal/*/durable.go",
+            "clients/go/internal/receipt/*.go",
+            "clients/go/semelsql/session.go",
+        ],
+        {
+            r'"(runtime(/\w+)?|unsafe|plugin|(go|debug)/\w+)"$|go:linkname': '\t"runtime/debug"',
+            r"gin-gonic|labstack|gorm\.io|google\.golang\.org/grpc": '\t"github.com/gin-gonic/gin"',
+            r"\bhttp\.Default[\w.]+ = ": "\thttp.DefaultTransport = own",
+        },
+    ),
     "python": Sdk(
         [
             "clients/python/src/semel/_durable/*.py",

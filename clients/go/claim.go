@@ -50,6 +50,9 @@ type Claim struct {
 	freed     atomic.Bool
 	hasSteps  bool        // it begins only with its first step
 	cancelled atomic.Bool // the store has said so
+	dropped   atomic.Bool // the store has taken the outcome without its body
+
+	takesEarlyLabels bool
 
 	receiptFence *uint64 // see call.Options; nil unless the store wants it
 
@@ -60,6 +63,7 @@ type Claim struct {
 	ended         bool
 	cancelHandler context.CancelCauseFunc
 	labels        map[string]string
+	sentLabels    map[string]string
 }
 
 func newClaim(ctx context.Context, client *Client, request claimRequest, answer *claimAnswer) *Claim {
@@ -80,6 +84,8 @@ func newClaim(ctx context.Context, client *Client, request claimRequest, answer 
 		nested:        answer.Nested,
 		hasSteps:      answer.Steps,
 		lease:         millis(answer.LeaseMS),
+
+		takesEarlyLabels: answer.FollowsPath,
 	}
 }
 
@@ -302,6 +308,7 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 			return call("complete", request, nil)
 		})
 		if dropped && err == nil {
+			c.dropped.Store(true)
 			c.warn("the outcome is too large or malformed, so retries will not get it", "bytes", bodyBytes)
 		}
 		return err
@@ -316,6 +323,11 @@ func (c *Claim) isNewAfterAll(ctx context.Context) bool {
 	request := c.proof.Claim
 	answer, err := c.client.claim(ctx, &request, 0)
 	return err == nil && answer.Fence == c.grant.Fence && answer.OnFailure == OnFailureRetry
+}
+
+// mayDecline reports whether a request with steps can end in a refusal. It cannot if a restore may have lost its effects.
+func (c *Claim) mayDecline(ctx context.Context) bool {
+	return c.OnFailure != OnFailureResend || c.isNewAfterAll(ctx)
 }
 
 // needsProof reports whether a complete that failed like this may succeed with the grant's proof.
@@ -382,7 +394,13 @@ func (c *Claim) suspend(reason string, handlerEnded bool) {
 	request := c.grant
 	request.Reason, request.InFlight = statement(reason), true
 	request.Ended = handlerEnded && c.OnFailure != "" // A server before 0.3.0 would refuse it.
-	send := func(call caller) error { return call("suspend", request, nil) }
+	request.Labels = c.earlyLabels()
+	send := func(call caller) error {
+		var answer ownerAnswer
+		err := call("suspend", request, &answer)
+		c.freed.Store(err == nil && answer.State == "absent")
+		return err
+	}
 	_ = c.client.reports.deliver(&report{claim: c, verb: "suspend", bytes: len(reason), send: send}, c.client.timeout)
 }
 

@@ -27,7 +27,9 @@ type Client struct {
 	recovery               *Recovery
 	renames                *rename
 	createdAt              time.Time
-	stepOf                 *stepOf // set on the client of one step
+	stepOf                 *stepOf         // set on the client of one step
+	durable                *durableAttempt // set if that is a step of a durable function
+	worker                 *worker
 	settings               *settings
 	reports                *reportQueue
 }
@@ -57,6 +59,7 @@ func New(config Config, options ...Option) (*Client, error) {
 		logger:        config.Logger,
 		settings:      settings,
 		reports:       newReportQueue(transport, settings),
+		worker:        newWorker(),
 	}
 	return client.WithRecovery(Recovery{Service: settings.getenv("SEMEL_SERVICE")})
 }
@@ -71,9 +74,10 @@ func (c *Client) WithCreatedAt(createdAt time.Time) *Client {
 	return &derived
 }
 
-// Close waits for running handlers and for outcomes that the store has not taken yet, for up to 30 s
+// Close stops the worker. It waits for running handlers and for outcomes that the store has not taken yet, for up to 30 s
 // ([WithDrainTimeout]), and logs those that are left. Call it before the process exits. It does not interrupt calls.
 func (c *Client) Close() {
+	c.worker.cancel()
 	c.reports.drain()
 	c.transport.pool.CloseIdleConnections()
 }
@@ -86,8 +90,14 @@ func (c *Client) Do(
 	ctx = withOperation(ctx, cmp.Or(options.EventOperation, params.Operation))
 	startedAt, ending := time.Now(), "failed" // if the handler panics
 	defer func() { c.transport.telemetry.emit(ctx, EventRun, "run", ending, startedAt) }()
+	if options.Steps {
+		options.Partial = new(bool)
+	}
 	result, err = c.do(ctx, params, options, handler)
 	ending = runResult(result.Replayed || options.Replayed != nil && *options.Replayed, err)
+	if options.Steps && *options.Partial {
+		ending = "partial"
+	}
 	return result, err
 }
 
@@ -99,7 +109,11 @@ func (c *Client) do(
 		return result, err
 	}
 	claimedAt, wasStaged := time.Now(), request.Staged
-	answer, err := c.claim(ctx, &request, params.Wait)
+	send := c.claim
+	if c.durable != nil {
+		send = c.durable.claimStep
+	}
+	answer, err := send(ctx, &request, params.Wait)
 	// This comes second, because a server before 0.3.0 refuses former identities.
 	if err == nil && Code(answer.Answer) == CodeConflict && request.addFormerRequest() {
 		if again, againErr := c.claim(ctx, &request, params.Wait); ErrorCode(againErr) != CodeMisconfigured {
@@ -144,6 +158,9 @@ func (c *Client) do(
 	}()
 	invoke := func(ctx context.Context) (err error) {
 		result.Value, err = handler(ctx, claim)
+		if IsDeclined(err) && (c.stepOf != nil || request.Steps && claim.mayDecline(ctx)) {
+			result.Value, err = refusalOutcome(details(err).data), nil
+		}
 		return err
 	}
 	var steps *stepAttempt
@@ -154,9 +171,12 @@ func (c *Client) do(
 	if err := claim.invoke(ctx, invoke); err != nil {
 		return Result[Outcome]{}, err
 	}
-	if steps != nil {
-		err = steps.complete(claim, result.Value)
-	} else {
+	switch {
+	case steps != nil:
+		*options.Partial, err = steps.complete(claim, result.Value)
+	case c.durable != nil:
+		result.Value, err = c.durable.completeStep(claim, result.Value, options.Replayed != nil && *options.Replayed)
+	default:
 		err = claim.complete(result.Value, options.Durable || options.HTTP != nil && options.HTTP.Durable)
 	}
 	if options.HTTP != nil {

@@ -17,7 +17,7 @@ const (
 type Action string
 
 const (
-	// ActionAck means that the message has taken effect, now or earlier, or that its key was cancelled.
+	// ActionAck means that the message has taken effect, now or earlier, or that it was declined or cancelled.
 	ActionAck Action = "ack"
 	// ActionRetry means that the message should be handled again after [Decision.Delay]. Unless its handler has failed, keep
 	// the delivery and call again, as the example of [Consume] shows. A broker counts each redelivery, and at its limit may drop the message.
@@ -56,13 +56,13 @@ func MessageKey[ID ~string | ~[]byte](id ID) string {
 // nullOutcome is stored for a handler that returns no value.
 var nullOutcome = jsonOutcome([]byte("null"))
 
-// Decide maps the error of [Run], [Client.Do] or semelsql.Run to a decision.
+// Decide maps the error of [Durable.Call], [Run], [Client.Do] or semelsql.Run to a decision.
 //
 // An indeterminate key is retried, because [OnFailure] may let it run again, or a resolver may free it.
 // [CodeMisconfigured] is retried too, because the message is not at fault.
 func Decide(err error) Decision {
 	switch e := details(err); {
-	case err == nil, completedEarlier(err), wasCancelled(err):
+	case err == nil, completedEarlier(err), wasCancelled(err), IsDeclined(err):
 		return Decision{Action: ActionAck, Err: err}
 	case e.Code == CodeConflict, e.Code == CodeExpired, e.Code == CodeInvalidArgument:
 		return Decision{Action: ActionDeadLetter, Err: err}

@@ -1,6 +1,7 @@
 // Package semel is the Go client of Semel, a replicated idempotency store. It makes retries safe: a request takes
 // effect at most once, and every retry gets the first result.
 //
+// [NewDurable] defines a function with several effects, which a retry or [Client.StartWorker] finishes after any failure.
 // [Run] protects a function, [Consume] a message handler and [Import] a bulk load. [RunSteps] is for a function with
 // several effects. [Client.WithRecovery] says what a retry does after a failure, and [NewResolverHandler] settles keys
 // whose outcome is unknown. Package semelhttp has net/http middleware, and package semelsql runs a database transaction

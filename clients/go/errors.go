@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/contract"
 )
 
 // A Code classifies an [Error]. Besides the constants here it can be any error code of the HTTP API, such as
@@ -48,6 +49,11 @@ const (
 	CodeNotFound Code = "not_found"
 	// CodeTooLate means that [Client.Cancel] changed nothing, because a request has or may have taken effect.
 	CodeTooLate Code = "too_late"
+	// CodeDeclined is the code of [Declined].
+	CodeDeclined Code = "declined"
+	// CodePending means that a call of a durable function may have taken effect, and has not finished. A retry with the
+	// same key or a worker finishes it, unless [Error.Held] says that it needs a person.
+	CodePending Code = "pending"
 
 	codeOwnerMayAct Code = "owner_may_act"
 )
@@ -84,6 +90,8 @@ type Error struct {
 	sign         sign
 	record, step RecordID
 	held         string
+	data         string            // of a refusal, as JSON
+	problem      *contract.Problem // if the caller of a durable function is at fault
 }
 
 // A sign is what a failed attempt shows about the store. The zero value is nothing, as after a redirect or a cancellation.
@@ -99,7 +107,8 @@ const (
 func (e *Error) Record() RecordID { return e.record }
 
 // Held says why [OnFailure] did not let a retry of an indeterminate key run: "method_changed", "attempts_max",
-// "resend_window", "other_service", "other_name" or "step". Otherwise it is empty.
+// "resend_window", "other_service", "other_name" or "step". With steps it can also be "diverged", "stopped", "overdue" or
+// "restored". Otherwise it is empty.
 func (e *Error) Held() string { return e.held }
 
 // Step names the step that must be resolved if [Error.Held] is "step". Otherwise it is zero.

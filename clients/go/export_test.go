@@ -49,3 +49,16 @@ func (c *Client) Held() (count int) {
 
 // ReloadToken reads the token file now.
 func (c *Client) ReloadToken() { c.transport.token.get(0) }
+
+// CleanUpNow runs the worker's hourly clean-up with one table.
+func (c *Client) CleanUpNow(ctx context.Context, table receiptCleaner) {
+	c.worker.noteTable("table", table)
+	c.cleanUpReceipts(ctx)
+}
+
+// IsAbandoned reports whether Finish takes a request that has waited for so many minutes after this attempt.
+func IsAbandoned(attempt, minutes int) bool {
+	record := recordAnswer{HasSteps: true}
+	record.Next, record.Attempt, record.Since = NextRetry, attempt, time.Now().Add(-time.Duration(minutes)*time.Minute)
+	return isAbandoned(&record, abandonedAfter)
+}

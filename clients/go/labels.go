@@ -21,7 +21,7 @@ var reservedLabels = []string{"method", "path", "request_id", "alias_of"}
 type labelledKey struct{}
 
 // Label is like [Claim.Label] for the request that a handler's context belongs to. Outside one, it does nothing. Call it
-// after a step and not inside, because a retry skips the function of a step that has finished.
+// after a step and not inside, because a retry skips the function of a step that has finished. It is stored with the next step.
 func Label(ctx context.Context, name, value string) {
 	claim, _ := call.Value(ctx, labelledKey{}).(*Claim)
 	claim.Label(name, value)
@@ -67,6 +67,27 @@ func (c *Claim) outcomeLabels() map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.labels)
+}
+
+// earlyLabels returns the labels that the store does not have yet, if it takes them before the outcome.
+func (c *Claim) earlyLabels() map[string]string {
+	if !c.takesEarlyLabels {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	labels := maps.Clone(c.labels)
+	maps.DeleteFunc(labels, func(name, value string) bool { return c.sentLabels[name] == value })
+	return labels
+}
+
+func (c *Claim) noteSent(labels map[string]string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sentLabels == nil && len(labels) > 0 {
+		c.sentLabels = map[string]string{}
+	}
+	maps.Copy(c.sentLabels, labels)
 }
 
 // labelling returns a handler's context. The labels of a step's function belong to its request.

@@ -3,6 +3,7 @@ package semel
 import (
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
 
@@ -75,5 +76,8 @@ func storeOutcome(outcome Outcome, store func(*Outcome) error) (dropped bool, er
 	}
 	marker := NotStored()
 	marker.Status = int(int32(outcome.Status))
+	if outcome.isRefusal() {
+		marker.Headers[call.DeclinedHeader] = "true"
+	}
 	return true, store(&marker)
 }

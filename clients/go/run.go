@@ -35,7 +35,7 @@ func Run[T any](
 	if wasCancelled(err) {
 		return Result[T]{}, err
 	}
-	if !raw.Replayed {
+	if err != nil || !raw.Replayed && !raw.Value.isRefusal() {
 		return result, err
 	}
 	return Decode[T](raw)
@@ -53,9 +53,12 @@ func outcomeOf[T any](claim *Claim, value *T) Outcome {
 	return outcome
 }
 
-// Decode reads the JSON body of a result of [Client.Do].
+// Decode reads the JSON body of a result of [Client.Do]. A stored refusal is an error, as from [Declined].
 func Decode[T any](raw Result[Outcome]) (Result[T], error) {
 	result := Result[T]{Replayed: raw.Replayed, CompletedAt: raw.CompletedAt, Stale: raw.Stale}
+	if raw.Value.isRefusal() {
+		return result, declined(raw.Value.Body)
+	}
 	if raw.Value.Headers[notStoredHeader] != "" {
 		return Result[T]{}, &Error{Code: CodeNotStored, Message: notStoredMessage}
 	}

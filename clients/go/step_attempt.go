@@ -4,9 +4,12 @@ package semel
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
@@ -27,7 +30,8 @@ func StepID(id string, more ...string) StepOption {
 }
 
 // Optional lets the request finish without a step of [Once] or [Resend]. If the step fails, it returns the zero value and
-// no error, and waits to be resolved.
+// no error, and waits to be resolved. In a durable function it always returns the zero value, and a worker runs it again
+// if that is safe.
 func Optional() StepOption { return func(s *stepSettings) { s.optional = true } }
 
 type stepName struct{ name, key string }
@@ -47,7 +51,9 @@ type stepAttempt struct {
 	params        Params // those that all steps share
 	downstreamKey string
 	claim         *Claim
-	route         *call.HTTP // nil for a call
+	route         *call.HTTP      // nil for a call
+	durable       *durableAttempt // nil unless the request is a call of a durable function
+	hasActed      *atomic.Bool    // a step of this attempt or an earlier one may have taken effect
 
 	mu        sync.Mutex
 	ended     bool
@@ -57,6 +63,8 @@ type stepAttempt struct {
 	running   map[string]string // the step on each goroutine
 
 	unrecorded error // of a step that found a receipt, which the store must know of before any later step
+	// unreported has the failures that the store may not know. A fallback must wait, or a retry would run both steps.
+	unreported map[stepName]error
 }
 
 func newStepAttempt(claim *Claim, earlier []RecordID, route *call.HTTP) *stepAttempt {
@@ -64,11 +72,37 @@ func newStepAttempt(claim *Claim, earlier []RecordID, route *call.HTTP) *stepAtt
 		client: claim.client, request: claim.grant, downstreamKey: claim.DownstreamKey, claim: claim, route: route,
 		params: Params{Tenant: claim.ID.Tenant, Fingerprints: slices.Clone(claim.Fingerprints)},
 		taken:  map[stepName]bool{}, failed: map[stepName]bool{}, running: map[string]string{},
+		unreported: map[stepName]error{}, hasActed: new(atomic.Bool),
 	}
+	if route != nil {
+		a.hasActed = &route.HasActed
+	}
+	a.noteEffect(claim.Recovering)
 	for _, id := range earlier {
 		a.unreached = append(a.unreached, stepName{id.Operation, id.Key})
 	}
 	return a
+}
+
+func (a *stepAttempt) noteEffect(mayHaveActed bool) { a.hasActed.CompareAndSwap(false, mayHaveActed) }
+
+// Refuse fails a step that cannot start.
+func (a *stepAttempt) Refuse(name string, err error) error {
+	return a.guard(name, func() error { return err })
+}
+
+func (a *stepAttempt) guard(name string, step func() error) error {
+	if a.durable != nil {
+		return a.durable.step(name, step)
+	}
+	return step()
+}
+
+// NoteTable lets the worker delete the old receipts of a durable function's table.
+func (a *stepAttempt) NoteTable(pool any, cleanUp receiptCleaner) {
+	if a.durable != nil {
+		a.client.worker.noteTable(pool, cleanUp)
+	}
 }
 
 // Transaction is how package receipt runs a step.
@@ -80,8 +114,12 @@ func (a *stepAttempt) Transaction(ctx context.Context, name string, options []St
 	return err
 }
 
-// run checks a step before it has any effect. A step that fails may be called again. A transaction has no method.
-func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption, method Recovery, do stepCall) (err error) {
+func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption, method Recovery, do stepCall) error {
+	return a.guard(name, func() error { return a.runChecked(ctx, name, options, method, do) })
+}
+
+// runChecked checks a step before it has any effect. A step that fails may be called again. A transaction has no method.
+func (a *stepAttempt) runChecked(ctx context.Context, name string, options []StepOption, method Recovery, do stepCall) (err error) {
 	var settings stepSettings
 	for _, option := range options {
 		if option == nil {
@@ -92,6 +130,8 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 	switch {
 	case !contract.IsOperation(name):
 		return invalid("a step's name must be 1 to %d printable ASCII characters, not %q", contract.NameOperationBytesMax, name)
+	case method.OnFailure == OnFailureResend && method.ResendFor < time.Second:
+		return misconfigured("the step %q needs the time for which its provider remembers a key, such as 23*time.Hour", name)
 	case settings.optional && method.OnFailure == "":
 		return misconfigured("the step %q is a transaction, which cannot be optional; remove Optional", name)
 	}
@@ -99,14 +139,16 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 	if err := a.take(ctx, step, goroutine); err != nil {
 		return err
 	}
-	succeeded, started := false, true
+	succeeded, started, isPassed, isQueued := false, true, false, false
 	defer func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		delete(a.running, goroutine)
 		a.taken[step] = succeeded
-		if delete(a.failed, step); !succeeded {
-			a.failed[step] = started
+		if delete(a.failed, step); !succeeded && !isPassed {
+			if a.failed[step] = started; !started || isQueued {
+				a.unreported[step] = err
+			}
 		}
 		if !started && ErrorCode(err) == CodeUnrecorded {
 			a.unrecorded = err
@@ -114,10 +156,23 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 	}()
 
 	client, params := a.client.withMethod(method), a.params
-	client.stepOf = &stepOf{Record: a.request.Record, Fence: a.request.Fence, Optional: settings.optional}
+	client.stepOf = &stepOf{Record: a.request.Record, Fence: a.request.Fence, Optional: settings.optional, Labels: a.claim.earlyLabels()}
+	client.durable = a.durable
 	params.Operation, params.Key = step.name, step.key
 	started, err = do(context.WithValue(ctx, call.InStepKey{}, runningStep{a, name}), client, params)
-	succeeded = err == nil
+	if succeeded = err == nil || IsDeclined(err); started {
+		a.claim.noteSent(client.stepOf.Labels)
+		a.noteEffect(method.OnFailure == "" && ErrorCode(err) != CodeNoEffect)
+	}
+	isQueued = !succeeded && a.client.reports.find(params.ID()) != nil
+	if isPassed = !started && details(err).held == "passed"; isPassed {
+		message := fmt.Sprintf("the step %q has failed before, and the handler went on without it", name)
+		return &Error{Code: CodeNoEffect, Message: message, StillOpen: true}
+	}
+	if failure := details(err); failure.Code == CodeNotStored {
+		const format = "the result of the step %q is not stored or does not fit its type; correct that, or use struct{} to go on without it"
+		return &Error{Code: CodeNotStored, Message: failure.Message, Err: call.Reason(fmt.Sprintf(format, name))}
+	}
 	if a.route != nil && !started && ErrorCode(err) == CodeIndeterminate && details(err).Reason == "restored" {
 		a.route.HeldStep.Store(&name)
 	}
@@ -141,6 +196,12 @@ func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine string)
 	case a.taken[step]:
 		return misconfigured("the request has two steps %q; in a loop, give each item its own semel.StepID", step.name)
 	}
+	if a.unreported[step] == nil {
+		for _, failure := range a.unreported {
+			return failure
+		}
+	}
+	delete(a.unreported, step)
 	a.taken[step], a.running[goroutine] = true, step.name
 	a.unreached = slices.DeleteFunc(a.unreached, func(other stepName) bool { return other == step })
 	return nil
@@ -163,11 +224,12 @@ func (a *stepAttempt) around(handler func(context.Context) error) func(context.C
 }
 
 // complete records the request's outcome after [stepAttempt.around], unless a required step was skipped or is open.
-func (a *stepAttempt) complete(claim *Claim, outcome Outcome) error {
-	reason := contract.StepOpen
+func (a *stepAttempt) complete(claim *Claim, outcome Outcome) (isPartial bool, err error) {
+	reason, failed := contract.StepOpen, ""
 	a.mu.Lock()
 	isOpen, unreached := false, a.unreached
-	for _, started := range a.failed {
+	for step, started := range a.failed {
+		failed = step.name
 		isOpen = isOpen || !started || outcome.Status < 400
 	}
 	a.mu.Unlock()
@@ -176,12 +238,20 @@ func (a *stepAttempt) complete(claim *Claim, outcome Outcome) error {
 	case len(unreached) > 0:
 		reason = strings.ReplaceAll(contract.StepSkipped, "{value}", unreached[0].name)
 	default:
-		if err := claim.complete(outcome, false); ErrorCode(details(err).Err) != "wrong_state" || claim.cancelled.Load() {
-			return err
+		if isPartial = failed != "" && a.hasActed.Load(); isPartial {
+			claim.Label("failed_step", failed)
+		}
+		if err = claim.complete(outcome, false); isPartial && err == nil {
+			a.client.logger.Error("semel: a request is partly done: one step has failed, and another may have taken effect",
+				"operation", claim.ID.Operation, "downstream_key", claim.DownstreamKey, "step", failed)
+			return true, nil
+		}
+		if ErrorCode(details(err).Err) != "wrong_state" || claim.cancelled.Load() {
+			return false, err
 		}
 	}
 	claim.suspend(reason, true)
-	return &Error{
+	return false, &Error{
 		Code: CodeIndeterminate, Message: "the request is unfinished (retry with the same key): " + reason, Reason: reason,
 		MayRunAgain: true, RetryAfter: millis(contract.DefaultRetryAfterMs), Err: call.ErrUnfinished, record: a.request.Record,
 	}

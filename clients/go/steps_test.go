@@ -92,3 +92,44 @@ func TestAStepWhoseResultWouldLoseAFieldDoesNotRun(t *testing.T) {
 	})
 	test.Mentions(t, err, "leaves out the field ID")
 }
+
+func TestStepsStartNoFallbackAfterAFailureThatTheStoreMissed(t *testing.T) {
+	var charges tally
+	_, err := semel.RunSteps(t.Context(), test.Store(t).Client, test.Params(), func(ctx context.Context) (int64, error) {
+		up := test.Store(t).Down()
+		_, err := semel.Once(ctx, "charge", charges.act)
+		test.HasCode(t, err, semel.CodeUnavailable)
+		up()
+		return semel.Once(ctx, "backup", charges.act)
+	})
+	test.Equal(t, err != nil && charges.Load() == 0, true)
+}
+
+func TestStepsMarkARefusalAfterAnEffectAndAFailure(t *testing.T) {
+	var charges, partial tally
+	client, params := test.Client(t, semel.Config{}, semel.WithOnEvent(func(_ context.Context, e semel.Event) {
+		if e.Result == "partial" {
+			partial.Add(1)
+		}
+	})), test.Params()
+	_, err := semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (any, error) {
+		test.Must(semel.Once(ctx, "charge", charges.act))
+		_, _ = semel.Once(ctx, "ship", refusedConnection)
+		return nil, semel.Declined(nil)
+	})
+	test.HasCode(t, err, semel.CodeDeclined)
+	test.Equal(t, test.Must(client.Get(t.Context(), params.ID())).Labels["failed_step"], "ship")
+	test.Equal(t, partial.Load(), 1)
+}
+
+func TestStepsKeyAsAUUIDIsThatOfItsRecord(t *testing.T) {
+	client := test.Store(t).Client
+	sent := test.Must(semel.RunSteps(t.Context(), client, test.Params(), func(ctx context.Context) (string, error) {
+		return semel.Resend(ctx, "charge", time.Hour, func(_ context.Context, key string) (string, error) { return semel.KeyUUID(key), nil })
+	}))
+	var stored []string
+	for record, err := range client.List(t.Context(), semel.ListParams{Operation: "charge"}) {
+		stored = append(stored, test.Must(record, err).DownstreamUUID(""))
+	}
+	test.Equal(t, stored, []string{sent.Value})
+}

@@ -24,6 +24,7 @@ const (
 	notStoredMessage   = "the operation has completed, but its value was not stored"
 	upgradeAdvice      = call.UpgradeAdvice + " to 0.3.0 first"
 	stepsUpgradeAdvice = call.UpgradeAdvice + " to 0.4.0 first"
+	noDurableFunctions = "the server does not support durable functions; " + call.UpgradeAdvice + " to 0.5.0 first"
 )
 
 type claimRequest struct {
@@ -49,6 +50,9 @@ type claimRequest struct {
 	NeverRetake  bool                      `json:"never_retake,omitempty"`
 	Steps        bool                      `json:"steps,omitempty"`
 	StepOf       *stepOf                   `json:"step_of,omitempty"`
+	Durable      bool                      `json:"durable,omitempty"`
+	Resumes      bool                      `json:"resumes,omitempty"`
+	After        *ownerRequest             `json:"after,omitempty"`
 
 	known []fingerprint.Fingerprint // all of the request's, of which the store may compare only some
 }
@@ -70,9 +74,10 @@ func (r *claimRequest) addFormerRequest() bool {
 
 // stepOf names the attempt of a request that a claim is a step of.
 type stepOf struct {
-	Record   RecordID `json:"record"`
-	Fence    uint64   `json:"fence,string"`
-	Optional bool     `json:"optional,omitempty"`
+	Record   RecordID          `json:"record"`
+	Fence    uint64            `json:"fence,string"`
+	Optional bool              `json:"optional,omitempty"`
+	Labels   map[string]string `json:"labels,omitempty"`
 }
 
 type claimAnswer struct {
@@ -98,6 +103,8 @@ type claimAnswer struct {
 	Steps         bool        `json:"steps"`
 	EarlierSteps  []RecordID  `json:"earlier_steps"`
 	Step          RecordID    `json:"step"`
+	Durable       bool        `json:"durable"`
+	FollowsPath   bool        `json:"follows_path"`
 
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
 }
@@ -121,6 +128,9 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 	err.record, err.held, err.step = a.record(request), a.Held, a.Step
 	switch err.Code {
 	case "completed":
+		if a.Outcome != nil && a.Outcome.isRefusal() && (a.NotStored || a.Outcome.Headers[notStoredHeader] != "") {
+			return Result[Outcome]{Value: refusalOutcome("null"), Replayed: true, CompletedAt: a.CompletedAt}, nil
+		}
 		if a.Outcome != nil && !a.NotStored && a.Outcome.Headers[notStoredHeader] == "" {
 			return Result[Outcome]{Value: *a.Outcome, Replayed: true, Stale: a.Stale, CompletedAt: a.CompletedAt}, nil
 		}
@@ -130,6 +140,10 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 	case CodeInProgress:
 		err.Message = "another attempt with this key is in progress, or the next one has to wait; retry later"
 	case CodeIndeterminate:
+		if slices.Contains(call.PathHolds, a.Held) {
+			err.Message = fmt.Sprintf("the request is held as %s: %s", a.Held, a.Reason)
+			break
+		}
 		if a.Step.Operation != "" {
 			err.Message = contract.HeldStepText(a.Step.Operation)
 			break
@@ -164,6 +178,7 @@ type ownerRequest struct {
 	Ended    bool              `json:"ended,omitempty"`
 	Fenced   bool              `json:"fenced,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
+	After    *ownerRequest     `json:"after,omitempty"`
 	*Checkpoint
 	*grantProof
 
@@ -201,6 +216,7 @@ type recordAnswer struct {
 	Investigation *struct{}  `json:"investigation"`
 	OwnerMayActMS uint32     `json:"owner_may_act_ms"`
 	HasSteps      bool       `json:"has_steps"`
+	Durable       bool       `json:"durable"`
 	Steps         []struct{} `json:"steps"`
 
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
@@ -211,6 +227,25 @@ func (a *recordAnswer) request() json.RawMessage {
 		return nil
 	}
 	return json.RawMessage(a.KeptRequest)
+}
+
+type dueRequest struct {
+	Tenant     string   `json:"tenant,omitempty"`
+	Service    string   `json:"service,omitempty"`
+	Operations []string `json:"operations"`
+	Limit      int      `json:"limit"`
+	Before     string   `json:"before,omitempty"`
+}
+
+type dueAnswer struct {
+	Records []recordAnswer `json:"records"`
+	Time    string         `json:"time"`
+}
+
+type policyAnswer struct {
+	Policy struct {
+		EvidenceS uint32 `json:"evidence_s"`
+	} `json:"policy"`
 }
 
 type batchAnswer struct {
@@ -251,7 +286,9 @@ func (p *problem) toError() *Error {
 	case CodeUnavailable, "result_unknown":
 		err.Code, err.Message = CodeUnavailable, "the store is unavailable: "+p.Detail
 	case CodeInvalidArgument:
-		if match := unknownSetting.FindStringSubmatch(p.Detail); match != nil {
+		if strings.Contains(p.Detail, "durable: unknown field") {
+			err.Code, err.Message = CodeMisconfigured, noDurableFunctions
+		} else if match := unknownSetting.FindStringSubmatch(p.Detail); match != nil {
 			advice := upgradeAdvice
 			if strings.HasPrefix(match[1], "step") {
 				advice = stepsUpgradeAdvice

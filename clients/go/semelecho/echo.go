@@ -66,8 +66,10 @@ func isHTTPError(err error) bool {
 	return errors.As(err, new(*echo.HTTPError)) || errors.As(err, new(*echo.BindingError))
 }
 
-// Record is the middleware that records the responses of protected routes, and leaves other routes alone. It calls the
+// Record is the middleware that records the responses of protected routes. It calls the
 // HTTPErrorHandler for them. Add it before any middleware that looks at errors or commits a transaction.
+//
+// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error].
 func Record(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) (err error) {
 		if c.Get(adapter.Key) != nil {
@@ -85,6 +87,10 @@ func Record(next echo.HandlerFunc) echo.HandlerFunc {
 			x.Finish(answered)
 		}()
 		err = next(c)
+		if adapter.Answers(err) && !isHTTPError(err) && !c.Response().Committed {
+			semelhttp.Error(c.Response(), err)
+			err = nil
+		}
 		if _, diverted := x.Writer(); diverted && err != nil {
 			c.Error(x.Returned(err, isHTTPError(err)))
 			err = nil

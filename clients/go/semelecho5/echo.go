@@ -63,8 +63,10 @@ func serve(c *echo.Context, wrap adapter.Middleware, handler echo.HandlerFunc) (
 
 func isHTTPError(err error) bool { return echo.StatusCode(err) != 0 }
 
-// Record is the middleware that records the responses of protected routes, and leaves other routes alone. It calls the
+// Record is the middleware that records the responses of protected routes. It calls the
 // HTTPErrorHandler for them. Add it before any middleware that looks at errors or commits a transaction.
+//
+// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error].
 func Record(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c *echo.Context) (err error) {
 		if c.Get(adapter.Key) != nil {
@@ -72,7 +74,8 @@ func Record(next echo.HandlerFunc) echo.HandlerFunc {
 		}
 		client, x, answered := c.Response(), adapter.Start(c.Response()), false
 		c.Set(adapter.Key, x)
-		c.SetResponse(echo.NewResponse(adapter.Switch{Exchange: x}, c.Logger()))
+		response := echo.NewResponse(adapter.Switch{Exchange: x}, c.Logger())
+		c.SetResponse(response)
 		defer func() {
 			if _, diverted := x.Writer(); diverted {
 				c.SetResponse(client)
@@ -80,6 +83,10 @@ func Record(next echo.HandlerFunc) echo.HandlerFunc {
 			x.Finish(answered)
 		}()
 		err = next(c)
+		if adapter.Answers(err) && !isHTTPError(err) && !response.Committed {
+			semelhttp.Error(c.Response(), err)
+			err = nil
+		}
 		if _, diverted := x.Writer(); diverted && err != nil {
 			c.Echo().HTTPErrorHandler(c, x.Returned(err, isHTTPError(err)))
 			err = nil

@@ -66,8 +66,10 @@ func serve(c *gin.Context, wrap adapter.Middleware, handler gin.HandlerFunc) {
 	}
 }
 
-// Record is the middleware that records the responses of protected routes, and leaves other routes alone. Add it before
+// Record is the middleware that records the responses of protected routes. Add it before
 // any middleware that turns errors into responses or commits a transaction.
+//
+// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error].
 func Record(c *gin.Context) {
 	if _, installed := c.Get(adapter.Key); installed {
 		return
@@ -81,5 +83,8 @@ func Record(c *gin.Context) {
 		w.exchange.Finish(answered)
 	}()
 	c.Next()
+	if last := c.Errors.Last(); last != nil && adapter.Answers(last.Err) && !w.Written() && w.Status() < http.StatusBadRequest {
+		semelhttp.Error(w, last.Err)
+	}
 	answered = w.end()
 }

@@ -127,6 +127,7 @@ func (a *attempt) decide() {
 	}
 	found := a.out.observer.Findings()
 	state := contract.Attempt{OnFailure: string(a.claim.OnFailure), Recovering: a.claim.Recovering, Raised: found.Raised}
+	state.HasActed = a.extras.HasActed.Load()
 	if a.extras.IsNew.Load() {
 		state.OnFailure = string(semel.OnFailureRetry)
 	}
@@ -144,7 +145,7 @@ func (a *attempt) decide() {
 			a.markUnknown(a.out.sent)
 		}
 	default:
-		setHeaders(a.out.sent, a.head.Instructions(lowerCase(a.out.sent), a.verdict, invitesRetry))
+		setHeaders(a.out.sent, a.head.Instructions(lowerCase(a.out.sent), state.Shown(a.verdict), invitesRetry))
 	}
 }
 
@@ -160,7 +161,9 @@ func (a *attempt) markUnknown(header http.Header) {
 
 // markNoEffect has the proxy in front, if there is one, free the key.
 func (a *attempt) markNoEffect(header http.Header) {
-	if a.extras.Nested {
+	if a.extras.HasActed.Load() {
+		a.markUnknown(header)
+	} else if a.extras.Nested {
 		header.Set(contract.HeaderError, string(semel.CodeUnavailable))
 		header.Set(contract.HeaderRefused, a.head.ProofOfRefusal())
 		header.Del(contract.HeaderEffect)

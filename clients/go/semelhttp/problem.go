@@ -3,6 +3,7 @@ package semelhttp
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
 	"strings"
 	"time"
@@ -13,6 +14,16 @@ import (
 )
 
 type problem = contract.Problem
+
+// Error writes the response of [semel.HTTPAnswer] for an error of a durable function, or for [semel.Declined]. It needs no
+// middleware. It logs an error that it answers with 500, since the response does not show it.
+func Error(w http.ResponseWriter, err error) {
+	status, headers, body := semel.HTTPAnswer(err)
+	if status == http.StatusInternalServerError {
+		slog.Error("semel: a request failed", "error", err)
+	}
+	writeResponse(w, contract.Response{Status: status, Headers: headers, Body: body})
+}
 
 // misconfigured reports a mistake in the order of middleware, which start-up cannot see.
 func misconfigured(detail string) *problem {

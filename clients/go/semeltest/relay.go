@@ -10,6 +10,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -20,6 +21,8 @@ const (
 	maxCallBytes   = 32 << 20
 	ownCallTimeout = time.Minute
 )
+
+var sinceYear = regexp.MustCompile(`"since":"\d{4}`)
 
 type object = map[string]any
 
@@ -53,7 +56,7 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		return
 	}
 	verb := strings.TrimPrefix(request.URL.Path, "/v1/")
-	calls := split(verb, body)
+	calls, asksForAge := split(verb, body), body["older_than_ms"] != nil
 	for _, c := range calls {
 		r.setTenant(c)
 		r.watchSteps(c)
@@ -72,6 +75,9 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	answer, err := io.ReadAll(response.Body)
 	if verb == "claim" {
 		r.noteOwner(body["record"], answer)
+	}
+	if asksForAge { // Finish need not wait between attempts either.
+		answer = sinceYear.ReplaceAll(answer, []byte(`"since":"2000`))
 	}
 	if lose || err != nil {
 		panic(http.ErrAbortHandler)
@@ -139,6 +145,9 @@ type storeCall struct {
 
 func split(verb string, body object) []storeCall {
 	calls := []storeCall{{verb, body}}
+	if after, ok := body["after"].(object); ok {
+		calls = slices.Insert(calls, 0, storeCall{"complete", after})
+	}
 	items, _ := body["items"].([]any)
 	for _, item := range items {
 		named, _ := item.(object)
@@ -157,7 +166,7 @@ func (r *relay) setTenant(c storeCall) {
 		r.setTenant(storeCall{body: request})
 	}
 	holder, ok := c.body["record"].(object)
-	if c.verb == "list" || strings.HasPrefix(c.verb, "policy/") {
+	if c.verb == "list" || c.verb == "due" || strings.HasPrefix(c.verb, "policy/") {
 		holder = c.body
 	} else if !ok {
 		return

@@ -65,6 +65,8 @@ type Options struct {
 	Fenced *bool
 	// ReceiptFence is set by the handler of a step to the fence of the attempt that committed its receipt.
 	ReceiptFence *uint64
+	// Partial is set if a request's outcome was recorded although one step has failed and another may have acted.
+	Partial *bool
 	// EventOperation replaces the operation in events, which must not show a path.
 	EventOperation string
 	// HTTP is set by the middleware.
@@ -83,6 +85,8 @@ type HTTP struct {
 	Durable bool
 	// IsNew is set by a step, once a request that may have lost steps in a restore has turned out to be new.
 	IsNew atomic.Bool
+	// HasActed is set once a step of this attempt or an earlier one may have taken effect.
+	HasActed atomic.Bool
 	// HeldStep is set to the name of a required step that is held because a restore may have lost an attempt at it.
 	HeldStep atomic.Pointer[string]
 	// Queued is set afterwards, if the outcome waits in the background queue.

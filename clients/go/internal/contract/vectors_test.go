@@ -104,6 +104,12 @@ func vectors(name string) []vector {
 	return load[[]vector]("/conformance/http/vectors/" + name + ".json")
 }
 
+// durableInstructions leaves the other vectors of that file, which have other members, to the client's tests.
+func durableInstructions() []vector {
+	all := load[[]object]("/conformance/http/vectors/durable.json")
+	return convert[[]vector](slices.DeleteFunc(all, func(v object) bool { return v["function"] != "instruction" }))
+}
+
 // A run is one vector with its inputs parsed.
 type run struct {
 	vector
@@ -296,7 +302,7 @@ func (r *run) redirect() (any, *contract.Problem) {
 func (r *run) instruction() (any, *contract.Problem) {
 	attempt := convert[contract.Attempt](asFields(r.Attempt))
 	verdict, invites := r.settings.Decide(r.request, r.Response.Status, r.Response.headers(), attempt)
-	return r.request.Instructions(r.Response.headers(), verdict, invites), nil
+	return r.request.Instructions(r.Response.headers(), attempt.Shown(verdict), invites), nil
 }
 
 func (r *run) describe(id contract.Identity) object {
@@ -360,7 +366,7 @@ func TestVectors(t *testing.T) {
 	} {
 		all := vectors(name)
 		test.Equal(t, len(all) > 0, true)
-		all = append(all, slices.DeleteFunc(vectors("steps"), func(v vector) bool { return v.Function != name })...)
+		all = append(all, slices.DeleteFunc(append(vectors("steps"), durableInstructions()...), func(v vector) bool { return v.Function != name })...)
 		for _, v := range all {
 			t.Run(name+"/"+v.Name, func(t *testing.T) { test.Equal(t, v.result(f), v.Expect) })
 		}

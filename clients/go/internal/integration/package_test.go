@@ -16,7 +16,7 @@ import (
 
 // snippetHeader completes the README's examples that are not whole programs.
 const snippetHeader = `package main
-import ("context"; "iter"; "net/http"; "testing")
+import ("context"; "iter"; "net/http"; "testing"; "time")
 import semel "github.com/semel-db/semel/clients/go"
 import "github.com/semel-db/semel/clients/go/semelhttp"
 import _ "github.com/semel-db/semel/clients/go/semelsql"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -29,10 +30,11 @@ type attempt[T any] struct {
 	digest   []byte                    // the one that this attempt writes
 
 	value         T
-	replayed      bool // the table already had this request's receipt
-	conflict      bool // it had another request's
-	receiptUnread bool // an earlier attempt may have committed, and this one has not found out
-	fenced        bool // it had none, and no earlier attempt can commit any more
+	refusal       json.RawMessage // the data of a step's semel.Declined, or nil
+	replayed      bool            // the table already had this request's receipt
+	conflict      bool            // it had another request's
+	receiptUnread bool            // an earlier attempt may have committed, and this one has not found out
+	fenced        bool            // it had none, and no earlier attempt can commit any more
 
 	receiptFence uint64 // of the attempt that wrote the receipt
 }
@@ -212,7 +214,10 @@ func (a *attempt[T]) callHandler(ctx context.Context, tx Tx, t table, claim *sem
 	if isSavepointGone(endErr) && !rolledBackByMySQL(err) {
 		return explainLoss(ctx, guard, claim, err)
 	}
-	if err == nil || errors.Is(err, ErrDeclined) {
+	if a.isStep {
+		a.refusal, _ = semel.DeclinedData[json.RawMessage](err)
+	}
+	if err == nil || errors.Is(err, ErrDeclined) || a.refusal != nil {
 		err = endErr
 	}
 	if sqlState(err) == failedTransaction {
@@ -245,6 +250,9 @@ func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerE
 }
 
 func (a *attempt[T]) encode(claim *semel.Claim) (semel.Outcome, error) {
+	if a.refusal != nil {
+		return semel.Outcome{Status: call.DeclinedStatus, Headers: call.DeclinedHeaders(), ContentType: "application/json", Body: a.refusal}, nil
+	}
 	outcome, err := semel.JSONOutcome(&a.value)
 	if err != nil {
 		return outcome, err

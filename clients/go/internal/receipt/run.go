@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
@@ -50,7 +51,7 @@ func run[T any](ctx context.Context, params semel.Params, template attempt[T]) (
 				return none, errors.Join(ambiguousCommit, err)
 			}
 			return result, err
-		case errors.Is(err, errTransactionLost):
+		case errors.Is(err, errTransactionLost), slices.Contains(call.PathHolds, failure.Held()):
 			return none, err
 		case failure.MayRunAgain:
 			ambiguousCommit = failure // The next claim reads the receipt.

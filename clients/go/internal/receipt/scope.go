@@ -12,7 +12,7 @@ import (
 
 type (
 	strictKey struct{}
-	scopeKey  struct{}
+	scopeKey  = call.TransactionKey
 )
 
 // WithStrict turns on the refusals that could break a program written for release 0.3.0: a GORM write beside the
@@ -27,6 +27,9 @@ type scope struct {
 	outer *scope
 	ended atomic.Bool
 }
+
+// IsOpen is for [call.InTransaction].
+func (s *scope) IsOpen() bool { return !s.ended.Load() }
 
 var (
 	scopes     sync.Map // from a goroutine's id to its innermost *scope

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -13,6 +14,8 @@ import (
 // A request is the value of [call.StepsKey]. It checks a step, and gives it the client and parameters of its claim.
 type request interface {
 	Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) (bool, error)) error
+	Refuse(step string, err error) error
+	NoteTable(pool any, cleanUp func(context.Context, *semel.Client, time.Duration) error)
 }
 
 // Step runs a transaction as a step of the request in ctx.
@@ -24,8 +27,12 @@ func Step[T any](
 		return value, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)}
 	}
 	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
-		return value, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)}
+		return value, steps.Refuse(name, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)})
 	}
+	steps.NoteTable(receipts.Database.Pool(), func(ctx context.Context, client *semel.Client, age time.Duration) error {
+		_, err := (&Receipts{Client: client, Database: receipts.Database}).CleanUp(ctx, age)
+		return err
+	})
 	err = steps.Transaction(ctx, name, options, func(ctx context.Context, client *semel.Client, params semel.Params) (started bool, _ error) {
 		if Running(ctx, receipts.Database.Pool()) != nil {
 			return false, InsideTransaction(name)
@@ -37,7 +44,9 @@ func Step[T any](
 			return handler(ctx, guard)
 		}
 		result, err := run(WithStrict(ctx), params, attempt[T]{receipts: &own, handler: start, isStep: true})
-		value = result.Value
+		if value = result.Value; semel.ErrorCode(err) == semel.CodeNotStored && call.HoldsNothing[T]() {
+			err = nil
+		}
 		return started, err
 	})
 	return value, err

@@ -1,0 +1,69 @@
+package semel
+
+import (
+	"net/http"
+	"slices"
+
+	"github.com/semel-db/semel/clients/go/internal/contract"
+)
+
+const (
+	grpcInvalidArgument    = 3
+	grpcAlreadyExists      = 6
+	grpcResourceExhausted  = 8
+	grpcFailedPrecondition = 9
+	grpcInternal           = 13
+	grpcUnavailable        = 14
+	grpcUnauthenticated    = 16
+)
+
+var grpcCodes = map[int]uint32{
+	400: grpcInvalidArgument, 401: grpcUnauthenticated, 413: grpcInvalidArgument, 429: grpcResourceExhausted, 500: grpcInternal,
+}
+
+// HTTPAnswer returns the response for an error of [Durable.Call]: 422 for [Declined], 503 for [CodePending], and 500 for
+// an error that is not Semel's. It shows a refusal's data, and no error's text. With net/http, use semelhttp.Error.
+func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) {
+	settings := contract.Defaults()
+	response := settings.Render(&contract.Request{}, problemOf(err))
+	if IsDeclined(err) {
+		response = contract.DeclinedResponse([]byte(details(err).data))
+	}
+	return response.Status, response.Headers, response.Body
+}
+
+// GRPCStatus is like [HTTPAnswer], for status.Error(codes.Code(code), message). Only [Declined] is FailedPrecondition, and
+// [CodePending] is Unavailable. A nil error is OK.
+func GRPCStatus(err error) (code uint32, message string) {
+	problem := problemOf(err)
+	switch code = grpcCodes[problem.Status]; {
+	case err == nil:
+		return 0, ""
+	case IsDeclined(err):
+		return grpcFailedPrecondition, "declined: " + details(err).data
+	case code == 0 && problem.IsRetryable():
+		code = grpcUnavailable
+	case code == 0:
+		code = grpcAlreadyExists
+	}
+	return code, problem.Code + ": " + problem.Detail
+}
+
+func problemOf(err error) *contract.Problem {
+	e := details(err)
+	switch after := e.RetryAfter.Milliseconds(); {
+	case e.problem != nil:
+		return e.problem
+	case e.Code == CodeNotStored:
+		return contract.ProblemNotStored.New()
+	case e.MayHaveApplied, e.StillOpen, slices.Contains([]Code{CodePending, CodeIndeterminate, CodeUnrecorded}, e.Code):
+		return &contract.Problem{ProblemText: contract.ProblemUnfinished, RetryAfterMs: after, NeedsOperator: e.held != ""}
+	case e.Code == CodeNoEffect, e.Code == CodeCanceled:
+		return contract.ProblemCallNoEffect.New()
+	case e.retryable, slices.Contains([]Code{CodeConflict, CodeExpired, CodeInProgress, CodeUnavailable, "quota_exceeded"}, e.Code):
+		return contract.CallProblem(string(e.Code), e.Reason, after)
+	}
+	internal := &contract.Problem{ProblemText: contract.ProblemInterrupted, NeedsOperator: true}
+	internal.Status = http.StatusInternalServerError
+	return internal
+}

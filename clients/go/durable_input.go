@@ -1,0 +1,61 @@
+package semel
+
+// The input of a durable function as stored data. See FORMAT.md.
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+)
+
+const inputScheme = 6
+
+// keepInput refuses an input that would not come back from its JSON.
+func keepInput[In any](input In) (kept string, digest fingerprint.Fingerprint, err error) {
+	text, err := jsonvalue.Marshal(&input)
+	if len(text) > contract.LimitKeptRequestBytes {
+		const format = "the input takes %d bytes as JSON, and the limit is %d; pass an id in place of the data"
+		message := fmt.Sprintf(format, len(text), contract.LimitKeptRequestBytes)
+		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, problem: contract.ProblemCallTooLarge.New()}
+	}
+	if err == nil {
+		err = jsonvalue.CheckWhole(&input)
+	}
+	if err == nil {
+		input, digest, err = restoreInput[In](text)
+	}
+	if err == nil && !encodesAs(&input, text) {
+		err = errors.New(`it changes on its way through JSON, as a large integer in an "any" does`)
+	}
+	if err != nil {
+		message := "cannot store the input; pass ids and plain data: " + err.Error()
+		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, problem: contract.CallProblem("invalid_argument", "", 0)}
+	}
+	return string(text), digest, nil
+}
+
+func encodesAs(value any, text []byte) bool {
+	again, err := jsonvalue.Marshal(value)
+	before, beforeErr := fingerprint.JSON(text)
+	after, afterErr := fingerprint.JSON(again)
+	return cmp.Or(err, beforeErr, afterErr) == nil && before == after
+}
+
+// restoreInput also fingerprints what it has decoded, so the digest shows whether the type has dropped a value.
+func restoreInput[In any](text []byte) (input In, digest fingerprint.Fingerprint, err error) {
+	if err = jsonvalue.Decode(text, nil, &input); err == nil {
+		text, err = jsonvalue.Marshal(&input)
+	}
+	if err != nil {
+		return input, digest, err
+	}
+	if filled := jsonvalue.WithoutZeroFields(&input, text); filled != nil {
+		text = filled
+	}
+	body, err := fingerprint.JSON(text)
+	return input, fingerprint.Fingerprint{Scheme: inputScheme, Digest: body.Digest}, err
+}

@@ -1,0 +1,98 @@
+package semel
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"reflect"
+	"testing"
+
+	"github.com/semel-db/semel/clients/go/internal/contract"
+)
+
+type durableVector struct {
+	Name, Function, Operation    string
+	Formerly                     []string
+	Key, Principal, Data, Expect any
+	Arguments                    struct {
+		User     string `json:"user"`
+		Currency string `json:"currency"`
+	}
+	Error struct {
+		problem
+		Kind, Held, Answer, Reason string
+		Data                       any
+	}
+}
+
+var invalidCalls = map[Code]contract.ProblemText{
+	"key_missing": contract.ProblemCallKeyMissing, "key_invalid": contract.ProblemCallKeyInvalid,
+	"principal_missing": contract.ProblemPrincipalMissing, "arguments_too_large": contract.ProblemCallTooLarge,
+}
+
+func (v durableVector) failure() any {
+	e := v.Error
+	_, answered := (&claimAnswer{Answer: cmp.Or(e.Answer, "indeterminate"), Reason: e.Reason, Held: e.Held, RetryAfterMS: e.RetryAfterMS}).
+		result(claimRequest{})
+	err := map[string]error{
+		"declined": Declined(e.Data), "pending": pending(RecordID{}, "secret", answered), "answer": answered, "store": e.toError(),
+		"invalid": &Error{problem: invalidCalls[e.Code].New()}, "no_effect": &Error{Code: CodeNoEffect},
+	}[e.Kind]
+	status, headers, body := HTTPAnswer(err)
+	code, message := GRPCStatus(err)
+	return map[string]any{"status": status, "headers": headers, "json": json.RawMessage(body), "grpc": []any{code, message}}
+}
+
+func (v durableVector) call() any {
+	own, all, problem := contract.IdentifyCall(append([]string{v.Operation}, v.Formerly...), fmt.Sprint(v.Key), fmt.Sprint(v.Principal))
+	for code, text := range invalidCalls {
+		if problem != nil && problem.ProblemText == text {
+			return map[string]any{"invalid": code}
+		}
+	}
+	type spelledOut struct {
+		contract.Former
+		Shared   bool `json:"shared"`
+		Optional bool `json:"optional"`
+	}
+	var formerly []spelledOut
+	for _, one := range all {
+		formerly = append(formerly, spelledOut{one, one.Shared, one.Optional})
+	}
+	return map[string]any{"record": own, "formerly": formerly}
+}
+
+// arguments takes the zero value for the vector's default, because Go has no other.
+func (v durableVector) arguments() any {
+	v.Arguments.Currency = cmp.Or(v.Arguments.Currency, "EUR")
+	kept, digest, _ := keepInput(v.Arguments)
+	if v.Arguments.Currency == "EUR" {
+		v.Arguments.Currency = ""
+		_, digest, _ = keepInput(v.Arguments)
+	}
+	return map[string]any{"kept": kept, "fingerprint": fmt.Sprintf("%d:%s", digest.Scheme, digest.Digest)}
+}
+
+func (v durableVector) refusal() any {
+	o := refusalOutcome(details(Declined(v.Data)).data)
+	return map[string]any{"status": o.Status, "content_type": o.ContentType, "headers": o.Headers, "body": string(o.Body)}
+}
+
+func TestDurableVectors(t *testing.T) {
+	var vectors []durableVector
+	text, err := os.ReadFile("../../conformance/http/vectors/durable.json")
+	if err = cmp.Or(err, json.Unmarshal(text, &vectors)); err != nil || len(vectors) == 0 {
+		t.Fatal("no vectors: ", err)
+	}
+	for _, v := range vectors {
+		if v.Function == "instruction" { // Package contract runs these.
+			continue
+		}
+		var got any
+		run := map[string]func() any{"failure": v.failure, "call": v.call, "arguments": v.arguments, "refusal": v.refusal}[v.Function]
+		if text, _ := json.Marshal(run()); json.Unmarshal(text, &got) != nil || !reflect.DeepEqual(got, v.Expect) {
+			t.Errorf("%s: got %v, want %v", v.Name, got, v.Expect)
+		}
+	}
+}

@@ -1,0 +1,36 @@
+package call
+
+import (
+	"context"
+	"reflect"
+)
+
+// A stored refusal has this status and this header.
+const (
+	DeclinedStatus = 422
+	DeclinedHeader = "semel-declined"
+)
+
+// DeclinedHeaders returns the headers of a stored refusal.
+func DeclinedHeaders() map[string]string { return map[string]string{DeclinedHeader: "true"} }
+
+// PathHolds are the values of "held" that concern a request's path, so that settling a step does not lift them.
+var PathHolds = []string{"passed", "diverged", "stopped", "overdue"}
+
+// Answerable marks an error of a durable function's call that an adapter turns into a response.
+type Answerable struct{ Err error }
+
+func (a Answerable) Error() string { return a.Err.Error() }
+func (a Answerable) Unwrap() error { return a.Err }
+
+// TransactionKey is the context key of the transaction whose handler is running.
+type TransactionKey struct{}
+
+// InTransaction reports whether the context is that of a running transaction's handler.
+func InTransaction(ctx context.Context) bool {
+	transaction, ok := ctx.Value(TransactionKey{}).(interface{ IsOpen() bool })
+	return ok && transaction.IsOpen()
+}
+
+// HoldsNothing reports whether T is a type such as struct{}, which needs no stored result.
+func HoldsNothing[T any]() bool { return reflect.TypeFor[T]().Size() == 0 }

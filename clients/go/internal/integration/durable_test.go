@@ -1,0 +1,108 @@
+package integration
+
+import (
+	"context"
+	"database/sql"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semelsql"
+)
+
+// pgxSession and sqlSession stand for libraries that have no package.
+type (
+	pgxSession struct{ pgx.Tx }
+	sqlSession struct{ *sql.Tx }
+)
+
+func (s pgxSession) Query(ctx context.Context, query string, args ...any) (semelsql.Rows, error) {
+	return s.Tx.Query(ctx, query, args...)
+}
+
+func (s sqlSession) Query(ctx context.Context, query string, args ...any) (semelsql.Rows, error) {
+	return s.QueryContext(ctx, query, args...)
+}
+func (s sqlSession) Commit(context.Context) error   { return s.Tx.Commit() }
+func (s sqlSession) Rollback(context.Context) error { return s.Tx.Rollback() }
+
+func (s *shop) sessions() *semelsql.Database[pgxSession] {
+	config := test.Must(pgxpool.ParseConfig(""))
+	config.ConnConfig = s.config
+	pool := test.Must(pgxpool.NewWithConfig(s.t.Context(), config))
+	s.t.Cleanup(pool.Close)
+	return semelsql.NewDatabase(func(ctx context.Context) (pgxSession, error) {
+		tx, err := pool.Begin(ctx)
+		return pgxSession{tx}, err
+	})
+}
+
+func TestDurableTransactionOfAnyLibrarySurvivesACrash(t *testing.T) {
+	s, runs := newShop(t), 0
+	db := s.sessions()
+	f := test.Must(semel.NewDurable(s.Client, "checkout", func(ctx context.Context, declines bool) (int, error) {
+		return semelsql.TransactionIn(ctx, db, "order", func(ctx context.Context, tx pgxSession) (id int, err error) {
+			runs++
+			if err = tx.QueryRow(ctx, "INSERT INTO orders VALUES (DEFAULT) RETURNING id").Scan(&id); declines {
+				err = semel.Declined(nil)
+			}
+			return id, err
+		})
+	}))
+	for key, want := range map[string]semel.Code{"accepted": "", "declined": semel.CodeDeclined} {
+		test.Store(t).CrashAfterEffect()
+		for _, code := range []semel.Code{semel.CodePending, want, want} {
+			_, err := f.Call(t.Context(), semel.Caller{Key: key, Principal: "ann"}, want != "")
+			test.HasCode(t, err, code)
+		}
+	}
+	test.Equal(t, []int{runs, s.count("orders")}, []int{2, 1})
+
+	_, err := semelsql.Run(t.Context(), s.Receipts, s.params, func(ctx context.Context, _ semelsql.Tx) (int, error) {
+		return f.Call(ctx, semel.Caller{Key: "inside", Principal: "ann"}, false)
+	})
+	test.Mentions(t, err, "outside the transaction")
+}
+
+// A tableSpy is a request that only takes what a transaction step gives the worker.
+type tableSpy struct {
+	cleanUp func(context.Context, *semel.Client, time.Duration) error
+}
+
+func (s *tableSpy) NoteTable(_ any, cleanUp func(context.Context, *semel.Client, time.Duration) error) {
+	s.cleanUp = cleanUp
+}
+func (*tableSpy) Refuse(_ string, err error) error { return err }
+func (*tableSpy) Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) (bool, error)) error {
+	return nil
+}
+
+func TestDurableTransactionGivesTheWorkerItsTable(t *testing.T) {
+	s, spy := newShop(t), &tableSpy{}
+	s.exec(`INSERT INTO semel_receipts (id, fence, touched_at)
+		VALUES (repeat('a', 64), 1, now() - interval '2 days'), (repeat('b', 64), 1, now())`)
+	test.Must(semelsql.TransactionIn[pgxSession, int](context.WithValue(t.Context(), call.StepsKey{}, spy), s.sessions(), "order", nil))
+	test.NoError(t, spy.cleanUp(t.Context(), s.Client, 24*time.Hour))
+	test.Equal(t, s.count("semel_receipts"), 1)
+}
+
+func TestDurableSessionInMySQLNeedsAutocommitOff(t *testing.T) {
+	pool := test.MySQL(t)
+	pool.SetMaxOpenConns(1)
+	test.Must(pool.Exec(semelsql.SchemaMySQL))
+	db := semelsql.NewDatabase(func(ctx context.Context) (sqlSession, error) {
+		tx, err := pool.BeginTx(ctx, nil)
+		return sqlSession{tx}, err
+	})
+	f := test.Must(semel.NewDurable(test.Client(t, semel.Config{}), "checkout", func(ctx context.Context, n int) (int, error) {
+		return semelsql.TransactionIn(ctx, db, "order", func(context.Context, sqlSession) (int, error) { return n, nil })
+	}))
+	_, err := f.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 7)
+	test.Mentions(t, err, "set autocommit=0")
+	test.Must(pool.Exec("SET autocommit = 0"))
+	test.Equal(t, test.Must(f.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 7)), 7)
+}
