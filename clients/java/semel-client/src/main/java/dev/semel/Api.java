@@ -77,6 +77,10 @@ final class Api {
         return clockOffsetMillis;
     }
 
+    long callNanos() {
+        return callNanos;
+    }
+
     Telemetry telemetry() {
         return telemetry;
     }

@@ -34,8 +34,12 @@ final class Background {
     }
 
     Future<?> scheduleRenewal(Lease lease, Runnable renew) {
-        long delay = Math.max(lease.nanosUntilRenewal(), MIN_RENEWAL_NANOS);
-        return schedule(() -> renewals.execute(renew), delay);
+        return later(renew, Math.max(lease.nanosUntilRenewal(), MIN_RENEWAL_NANOS));
+    }
+
+    /** Schedules a claim's next call to the store. */
+    Future<?> later(Runnable call, long delayNanos) {
+        return schedule(() -> renewals.execute(call), delayNanos);
     }
 
     /** The task must not block, because all clients share the timer's thread. */
@@ -63,7 +67,7 @@ final class Background {
     }
 
     /** A thread that inherits no caller's thread-local values. */
-    private static Thread detached(Runnable task, String name) {
+    static Thread detached(Runnable task, String name) {
         Thread thread = new Thread(null, task, name, 0, false);
         thread.setDaemon(true);
         return thread;

@@ -39,8 +39,6 @@ public final class Claim implements ClaimResult, AutoCloseable {
     private final JsonNode proven;
     /** Null unless this is a request with steps. */
     private final StepProgress progress;
-    /** What the steps of such a request take over from its claim. */
-    private final ObjectNode inherited;
     private final boolean isStep;
     private final long fence;
     private final AtomicReference<Lease> lease;
@@ -67,15 +65,13 @@ public final class Claim implements ClaimResult, AutoCloseable {
         this.id = id;
         this.grant = grant;
         this.proven = grant.has("proof")
-                ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without("kept_request")
+                ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without(Set.of("kept_request", "after"))
                 : null;
-        this.progress = grant.path("steps").asBoolean() ? new StepProgress(grant) : null;
-        this.inherited = progress == null
-                ? null : Wire.object().<ObjectNode>setAll((ObjectNode) request).retain("fingerprints", "service");
+        this.progress = grant.path("steps").asBoolean() ? new StepProgress(request, grant) : null;
         this.isStep = request.has("step_of");
         this.fence = Wire.number(grant, "fence");
         this.lease = new AtomicReference<>(new Lease(sentAt, Wire.number(grant, "lease_ms")));
-        this.labels = new OutcomeLabels(grant.path("nested").asBoolean(), request.path("labels"));
+        this.labels = new OutcomeLabels(grant, request.path("labels"));
     }
 
     public RecordId id() {
@@ -230,8 +226,12 @@ public final class Claim implements ClaimResult, AutoCloseable {
             suspendEnded(obstacle.get());
             throw cancelled ? new ExpiredException(CANCELLED) : IndeterminateException.unfinished(obstacle.get());
         }
+        Optional<String> failed = Optional.ofNullable(progress).flatMap(StepProgress::failedAfterEffect);
+        failed.ifPresent(step -> label("failed_step", step));
         try {
-            finish("ran", completion(outcome), hasCommittedReceipt);
+            finish(failed.isPresent() ? "partial" : "ran", completion(outcome), hasCommittedReceipt);
+            failed.ifPresent(step -> Log.error("Recorded a refusal after the step '" + step
+                    + "' failed, although another step may have taken effect: " + describe()));
         } catch (SemelException e) {
             if (progress != null && e.code().equals("wrong_state")) {
                 Background.bestEffort(() -> client.reports().send(suspension(suspendCommand(StepProgress.OPEN, true))));
@@ -339,10 +339,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     /** Sends an outcome, and again with the grant's proof if a restore may have lost the claim. */
     private void send(Api.Sender sender, JsonNode outcome) {
-        ObjectNode command = command().set("outcome", outcome);
-        if (receiptFence != null && grant.path("wants_receipt_fence").asBoolean()) {
-            command.put("receipt_fence", receiptFence.toString());
-        }
+        ObjectNode command = completeCommand(outcome);
         // A server that gives no proof refuses labels.
         if (proven != null) {
             labels.addTo(command);
@@ -441,9 +438,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
         return progress;
     }
 
-    /** The members that make a claim a step of this request. */
-    ObjectNode stepMembers(boolean isOptional) {
-        return inherited.deepCopy().put("staged", false).set("step_of", command().put("optional", isOptional));
+    OutcomeLabels labels() {
+        return labels;
     }
 
     boolean isStep() {
@@ -477,6 +473,12 @@ public final class Claim implements ClaimResult, AutoCloseable {
         return id.command().put("fence", Long.toString(fence));
     }
 
+    ObjectNode completeCommand(JsonNode outcome) {
+        ObjectNode command = command().set("outcome", outcome);
+        boolean reportsFence = receiptFence != null && grant.path("wants_receipt_fence").asBoolean();
+        return reportsFence ? command.put("receipt_fence", receiptFence.toString()) : command;
+    }
+
     ObjectNode extendCommand() {
         return command().put("lease_ms", lease().millis());
     }
@@ -486,7 +488,8 @@ public final class Claim implements ClaimResult, AutoCloseable {
     }
 
     ObjectNode suspendCommand(String reason, boolean ended) {
-        ObjectNode command = command().put("reason", Wire.statement(reason)).put("in_flight", true);
+        String cause = progress == null ? reason : progress.lostResult().orElse(reason);
+        ObjectNode command = labels.addNewTo(command()).put("reason", Wire.statement(cause)).put("in_flight", true);
         // Older servers reject "ended", and never answer with a recovery method.
         return ended && onFailure().isPresent() ? command.put("ended", true) : command;
     }
@@ -543,7 +546,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
         }
     }
 
-    private void finish(String result, Report report) {
+    void finish(String result, Report report) {
         finish(result, report, usesReceipt);
     }
 
@@ -563,7 +566,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
                 api.telemetry().endRun("expired");
                 return;
             }
-            api.telemetry().endRun(result.equals("ran") ? "unrecorded" : result);
+            api.telemetry().endRun(result.matches("ran|partial") ? "unrecorded" : result);
             throw e;
         } finally {
             stopRenewing();

@@ -46,6 +46,8 @@ public final class JdbcReceipts implements Resolver {
     private static final int MAX_ATTEMPTS = 5;
     private static final int PAGE_SIZE = 1000;
     private static final String ACTOR = "jdbc-receipts";
+    /** The reasons to hold a step that no receipt can settle. */
+    private static final Set<String> OFF_PATH = Set.of("diverged", "passed", "stopped", "overdue");
     private static final Duration SETTLE_PAUSE = Duration.ofMillis(100);
 
     private final SemelClient client;
@@ -194,35 +196,43 @@ public final class JdbcReceipts implements Resolver {
         return client.prepare(request).put("on_failure", "receipt").without("on_lapse");
     }
 
-    /** Like {@link #run}, with the handler in a {@link StrictScope}. Released programs may rely on a second writer. */
-    <T> RunResult<T> runStrict(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
-            throws SQLException {
-        return run(request, type, claim -> db -> new StrictScope(dataSource, db).run(handler.apply(claim)));
+    /** Puts a step's handler in a {@link StrictScope}. Other released programs may rely on a second writer. */
+    <T> TransactionHandler<T> strict(TransactionHandler<T> handler) {
+        return db -> new StrictScope(dataSource, db).run(handler);
     }
 
     <T> RunResult<T> run(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
             throws SQLException {
+        return claimAndRun(request, body -> client.ask(body, request.maxWait()), answer -> {
+            Outcome outcome = Replay.fromAnswer(answer.json()).outcome();
+            JoinedSteps.returned(answer.id());
+            return new RunResult<>(codec().decode(outcome, type), true);
+        }, claim -> new ReceiptOwner(this, claim, claim.fingerprint()).run(type, handler.apply(claim)));
+    }
+
+    /** Claims again after settling a held key from its receipt, and after a commit whose result is unknown. */
+    <R> R claimAndRun(RunRequest request, Function<ObjectNode, ClaimAnswer> ask, Function<ClaimAnswer, R> replay,
+            Handler<R, SQLException> owner) throws SQLException {
         ObjectNode template = prepare(request);
         IndeterminateException doubt = null;
         for (int attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
             ObjectNode body = template.deepCopy().put("attempt_id", UUID.randomUUID().toString());
-            ClaimAnswer answer = client.ask(body, request.maxWait());
-            ClaimResult result;
+            ClaimAnswer answer = ask.apply(body);
             try {
-                result = answer.result();
+                if (answer.granted() == null) {
+                    return replay.apply(answer);
+                }
             } catch (IndeterminateException e) {
+                if (answer.held() != null && OFF_PATH.contains(answer.held())) {
+                    throw e;
+                }
                 doubt = e;
                 settle(answer.id(), body.path("service").asText(), e);
                 continue;
             }
-            if (result instanceof Replay replay) {
-                JoinedSteps.returned(answer.id());
-                return new RunResult<>(request.isStep()
-                        ? codec().decodeStep(replay.outcome(), type) : codec().decode(replay.outcome(), type), true);
-            }
-            try (Claim claim = (Claim) result) {
+            try (Claim claim = answer.granted()) {
                 claim.begin();
-                return new ReceiptOwner(this, claim, claim.fingerprint()).run(type, handler.apply(claim));
+                return owner.handle(claim);
             } catch (ReceiptOwner.CommitUnknown e) {
                 doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
                 doubt.addSuppressed(e);

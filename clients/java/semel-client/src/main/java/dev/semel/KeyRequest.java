@@ -79,7 +79,7 @@ public final class KeyRequest {
     }
 
     /** An arbitrary toString would name no request, and the cancel would seem to succeed. */
-    private String principalText(Function<Object, String> userIds) {
+    String principalText(Function<Object, String> userIds) {
         if (principal == null) {
             return null;
         }

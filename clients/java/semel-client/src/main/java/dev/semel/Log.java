@@ -7,6 +7,14 @@ final class Log {
     private Log() {
     }
 
+    static void warn(String message, Throwable cause) {
+        LOG.log(System.Logger.Level.WARNING, message.replaceAll("\\p{Cc}", " "), cause);
+    }
+
+    static void error(String message) {
+        LOG.log(System.Logger.Level.ERROR, message.replaceAll("\\p{Cc}", " "));
+    }
+
     static void warn(String message) {
         LOG.log(System.Logger.Level.WARNING, message.replaceAll("\\p{Cc}", " "));
     }

@@ -2,6 +2,7 @@ package dev.semel;
 
 import static java.util.Objects.requireNonNull;
 
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.SemelException;
 import java.time.Duration;
@@ -55,7 +56,13 @@ public final class MessageConsumer {
         try {
             client.runOnce(RunRequest.ofMessage(request), Void.class, claim -> {
                 inHandler.set(true);
-                handler.handle(claim);
+                try {
+                    handler.handle(claim);
+                } catch (DeclinedException e) {
+                    // With steps, this is the message's outcome.
+                    inHandler.set(claim.progress() == null);
+                    throw e;
+                }
                 inHandler.set(false);
                 return null;
             });
@@ -76,8 +83,9 @@ public final class MessageConsumer {
         }
         if (error instanceof SemelException semel) {
             return switch (semel.code()) {
-                case "not_stored", "unrecorded" -> Action.ACK;
-                case "conflict", "invalid_argument", "request_too_large" -> Action.DEAD_LETTER;
+                case "not_stored", "unrecorded", "declined" -> Action.ACK;
+                case "conflict", "invalid_argument", "request_too_large", "key_missing", "key_invalid",
+                        "principal_missing", "arguments_too_large" -> Action.DEAD_LETTER;
                 default -> Action.RETRY_LATER;
             };
         }

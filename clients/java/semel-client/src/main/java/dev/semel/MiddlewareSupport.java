@@ -3,6 +3,7 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import java.lang.reflect.Type;
@@ -11,6 +12,7 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -110,7 +112,7 @@ public final class MiddlewareSupport {
 
     /** The steps of a request that may have yet to be claimed. */
     public static dev.semel.Steps stepsOf(Supplier<Claim> request) {
-        return new dev.semel.Steps(request, List.of());
+        return new dev.semel.Steps(request, List.of(), null);
     }
 
     /** For the test kit: from now on, a step's result that cannot be stored is an error in this JVM. */
@@ -184,6 +186,37 @@ public final class MiddlewareSupport {
     /** What a consumer does about an exception that its handler did not throw. */
     public static MessageConsumer.Action actionFor(Exception error) {
         return MessageConsumer.actionFor(error);
+    }
+
+    public static boolean hasSteps(Claim claim) {
+        return claim.progress() != null;
+    }
+
+    /** Whether a step of this attempt or an earlier one may have taken effect. */
+    public static boolean hasActed(Claim claim) {
+        return hasSteps(claim) && claim.progress().hasActed();
+    }
+
+    /** Whether it is a refusal, or comes from a call of a durable function. */
+    public static boolean isAnswerable(SemelException error) {
+        return error instanceof DeclinedException || DurableFunction.hasThrown(error);
+    }
+
+    public static Outcome responseTo(DeclinedException refusal) {
+        return Refusals.response(refusal);
+    }
+
+    public static String foldPath(String bytes) {
+        return RouteOperations.fold(bytes);
+    }
+
+    /** The function gets an operation, and a finisher's value or exception. It returns the response, or null. */
+    public static void useRouteResponses(SemelClient client, BiFunction<String, Object, Outcome> responses) {
+        client.useRouteResponses(responses);
+    }
+
+    public static void stopWorker(SemelClient client) {
+        client.stopWorker();
     }
 
     public static int queuedReports(SemelClient client) {

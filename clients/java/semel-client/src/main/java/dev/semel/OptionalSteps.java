@@ -7,6 +7,7 @@ import java.util.Optional;
 /**
  * {@link Steps} that a request can do without. If one fails or is held, that is logged and its result is empty. The
  * step then waits in the queue of indeterminate records, and the request goes on. A transaction cannot be optional.
+ * In a durable function the result is always empty, and a worker runs a failed step later if that is safe.
  */
 public final class OptionalSteps {
     private final Steps steps;
@@ -38,6 +39,16 @@ public final class OptionalSteps {
     /** A once step without a result. */
     public void once(String name, Steps.Action<?> action) {
         once(name, Void.class, Step.withoutResult(action));
+    }
+
+    /** See {@link Steps#retry(String, Class, Steps.Call)}. */
+    public <T> Optional<T> retry(String name, Class<T> type, Steps.Call<T, ?> function) {
+        return Optional.ofNullable(steps.<T>step(name, type, true).retry(unchecked(function)));
+    }
+
+    /** A retry step without a result. */
+    public void retry(String name, Steps.Action<?> action) {
+        retry(name, Void.class, Step.withoutResult(action));
     }
 
     /** An optional step never passes its function's exception on, so callers need not declare it. */

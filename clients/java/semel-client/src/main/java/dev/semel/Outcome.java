@@ -123,8 +123,12 @@ public final class Outcome {
             why = e.getMessage();
         }
         Log.warn("Completing a key without its result, which Semel cannot store: " + why);
-        send.accept(notStored(status).toJson());
+        send.accept(withoutBody().toJson());
         return false;
+    }
+
+    Outcome withoutBody() {
+        return Refusals.isRefusal(this) ? notStored(status).withHeader(Refusals.HEADER, "true") : notStored(status);
     }
 
     ObjectNode toJson() {

@@ -13,11 +13,14 @@ final class OutcomeLabels {
     private static final Set<String> PROXY_LABELS = Set.of("method", "path", "request_id");
 
     private final ObjectNode labels = Wire.object();
+    private final ObjectNode stored = Wire.object();
     private final boolean isBehindProxy;
+    private final boolean sendsEarly;
 
     /** Behind a proxy, the record has only the proxy's labels, so those of the claim are left out too. */
-    OutcomeLabels(boolean isBehindProxy, JsonNode ofClaim) {
-        this.isBehindProxy = isBehindProxy;
+    OutcomeLabels(JsonNode grant, JsonNode ofClaim) {
+        this.isBehindProxy = grant.path("nested").asBoolean();
+        this.sendsEarly = grant.path("follows_path").asBoolean();
         if (isBehindProxy) {
             ofClaim.properties().stream().map(Map.Entry::getKey).filter(name -> !PROXY_LABELS.contains(name))
                     .forEach(OutcomeLabels::warnBehindProxy);
@@ -50,6 +53,17 @@ final class OutcomeLabels {
         if (!labels.isEmpty()) {
             command.set("labels", labels.deepCopy());
         }
+    }
+
+    /** Adds those that the store lacks to a step's {@code step_of} or to a suspend, if the store takes them there. */
+    synchronized ObjectNode addNewTo(ObjectNode command) {
+        labels.properties().stream().filter(label -> sendsEarly && !label.getValue().equals(stored.get(label.getKey())))
+                .forEach(label -> command.withObject("/labels").set(label.getKey(), label.getValue()));
+        return command;
+    }
+
+    synchronized void noteStored(JsonNode sent) {
+        sent.properties().forEach(label -> stored.set(label.getKey(), label.getValue()));
     }
 
     private static String cut(Object value, int maxBytes) {

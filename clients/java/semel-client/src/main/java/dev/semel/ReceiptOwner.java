@@ -15,6 +15,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Function;
 
 /** Runs the handler of a granted claim between the lock on its receipt and the commit. */
 final class ReceiptOwner {
@@ -43,22 +44,28 @@ final class ReceiptOwner {
         }
     }
 
-    private record Written<T>(Outcome outcome, T value, boolean earlier) {
+    record Written<T>(Outcome outcome, T value, boolean earlier) {
     }
 
     <T> RunResult<T> run(JavaType type, JdbcReceipts.TransactionHandler<T> handler) throws SQLException {
         Connection ambient = receipts.joinable();
-        Written<T> written = ambient == null ? runAlone(type, handler) : runJoined(ambient, type, handler);
+        Written<T> written = ambient == null ? commitAlone(value -> receipts.codec().encode(value, type), handler)
+                : runJoined(ambient, type, handler);
+        if (ambient == null) {
+            claim.complete(written.outcome());
+        }
         JoinedSteps.returned(claim.id());
         T value = written.earlier() ? receipts.codec().decode(written.outcome(), type) : written.value();
         return new RunResult<>(value, written.earlier());
     }
 
-    private <T> Written<T> runAlone(JavaType type, JdbcReceipts.TransactionHandler<T> handler) throws SQLException {
+    /** Runs the handler in a transaction of its own. Reports a failure, and leaves the completion to the caller. */
+    <T> Written<T> commitAlone(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
+            throws SQLException {
         Written<T> written = null;
         for (int attempt = 1; written == null; attempt++) {
             try {
-                written = transact(type, handler);
+                written = transactOrRefuse(encode, handler);
             } catch (CommitUnknown e) {
                 claim.suspendEnded(e.getMessage());
                 throw e;
@@ -75,11 +82,22 @@ final class ReceiptOwner {
                 }
             }
         }
-        claim.complete(written.outcome());
         return written;
     }
 
-    private <T> Written<T> transact(JavaType type, JdbcReceipts.TransactionHandler<T> handler) throws SQLException {
+    /** A refusal gets a second transaction, because JPA would still flush the step's entities after a savepoint. */
+    private <T> Written<T> transactOrRefuse(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
+            throws SQLException {
+        try {
+            return transact(encode, handler);
+        } catch (RuntimeException e) {
+            Outcome refusal = Throwables.refusal(e).filter(found -> claim.isStep()).orElseThrow(() -> e);
+            return transact(nothing -> refusal, db -> null);
+        }
+    }
+
+    private <T> Written<T> transact(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
+            throws SQLException {
         try (OpenReceipt receipt = open()) {
             if (receipt.earlier != null) {
                 return new Written<>(receipt.earlier, null, true);
@@ -87,7 +105,7 @@ final class ReceiptOwner {
             T value = handler.handle(guarded(receipt.transaction.connection()));
             // A flush gives entities their generated values.
             receipt.transaction.flush();
-            Outcome outcome = receipts.codec().encode(value, type);
+            Outcome outcome = encode.apply(value);
             receipt.commit(outcome);
             return new Written<>(outcome, value, false);
         }

@@ -103,15 +103,24 @@ final class ReportQueue {
 
     /** An owner always gets in. The limits apply to new claims. */
     void add(Report report) {
-        report.emit("queued");
+        if (!contains(report)) {
+            report.emit("queued");
+        }
         synchronized (this) {
-            queued.add(report);
-            bytes += report.bytes();
+            bytes += queued.add(report) ? report.bytes() : 0;
             if (!hasWorker) {
                 Background.daemon(this::work).start();
                 hasWorker = true;
             }
         }
+    }
+
+    private synchronized boolean contains(Report report) {
+        return queued.contains(report);
+    }
+
+    boolean hasReportOf(Claim claim) {
+        return !find(report -> report.claim() == claim, 1).isEmpty();
     }
 
     /** When a withdrawal that found no record looks again. All that are queued when a wait starts share it. */
@@ -139,11 +148,15 @@ final class ReportQueue {
         exitStartedAt = System.nanoTime();
     }
 
+    boolean isExiting() {
+        return exitStartedAt != null;
+    }
+
     boolean isExitOverdue() {
         return exitStartedAt != null && drainNanosLeft() <= 0;
     }
 
-    private long drainNanosLeft() {
+    long drainNanosLeft() {
         return drainTimeout.toNanos() - (exitStartedAt == null ? 0 : System.nanoTime() - exitStartedAt);
     }
 

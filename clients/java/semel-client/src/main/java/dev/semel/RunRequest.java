@@ -3,6 +3,7 @@ package dev.semel;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNull;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ArrayNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
@@ -75,6 +76,13 @@ public final class RunRequest {
     /** For consumers and imports, whose keys are ids that somebody else chose. */
     static RunRequest ofMessage(Consumer<Builder> mutation) {
         return of(mutation.andThen(builder -> builder.messageId(builder.key)));
+    }
+
+    /** Claims a listed request with steps under its own name and fingerprints. */
+    static RunRequest resuming(JsonNode record) {
+        RecordId id = RecordId.fromJson(record.path("record"));
+        return builder().tenant(id.tenant()).principal(id.principal()).operation(id.operation()).key(id.key())
+                .steps(true).withMembers(Wire.object().set("fingerprints", record.get("fingerprints"))).build();
     }
 
     Duration maxWait() {

@@ -19,6 +19,8 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -44,7 +46,9 @@ public final class SemelClient implements AutoCloseable {
     private final String tenant;
     private final String service;
     private final Background background = new Background();
+    private final AtomicReference<Worker> worker = new AtomicReference<>();
     private volatile boolean closed;
+    private volatile BiFunction<String, Object, Outcome> routeResponses = (operation, value) -> null;
     private volatile Supplier<List<?>> transactionManagers = List::of;
     private volatile Function<Object, String> userIds = user -> null;
     private volatile Consumer<List<String>> operationCheck = operations -> { };
@@ -58,6 +62,12 @@ public final class SemelClient implements AutoCloseable {
         this.codec = codec;
         this.tenant = tenant;
         this.service = service;
+    }
+
+    /** The worker for durable functions, which belongs to a higher layer. */
+    interface Worker {
+        /** Takes no more calls, and waits up to the drain timeout for those that it runs. */
+        void stop();
     }
 
     /** Creates a client from the {@code SEMEL_*} environment variables. */
@@ -218,7 +228,11 @@ public final class SemelClient implements AutoCloseable {
             RunRequest request, Type declared, boolean awaitsCommit, Handler<T, E> handler) throws E {
         requireNonNull(handler, "handler");
         JavaType type = codec.resultType(declared);
-        ClaimResult result = claim(request.requireNoReceipt());
+        ClaimAnswer answer = ask(prepare(request.requireNoReceipt()), request.maxWait());
+        if (request.hasSteps() && answer.is("completed")) {
+            Refusals.throwIfRefusal(answer.outcome());
+        }
+        ClaimResult result = answer.result();
         if (result instanceof Replay replay) {
             return new RunResult<>(codec.decode(replay.outcome(), type), true);
         }
@@ -240,7 +254,7 @@ public final class SemelClient implements AutoCloseable {
         }
     }
 
-    private static <T, E extends Throwable> T invoke(Claim claim, Handler<T, E> handler) throws E {
+    static <T, E extends Throwable> T invoke(Claim claim, Handler<T, E> handler) throws E {
         try (JoinedSteps steps = new JoinedSteps()) {
             T value = handler.handle(claim);
             if (steps.anyUndone()) {
@@ -249,7 +263,8 @@ public final class SemelClient implements AutoCloseable {
             return value;
         } catch (Throwable e) {
             if (claim.isOpen()) {
-                claim.fail(e);
+                Throwables.refusal(e).filter(refusal -> claim.progress() != null)
+                        .ifPresentOrElse(claim::complete, () -> claim.fail(e));
             }
             boolean isOwnFailure = e instanceof Exception && !(e instanceof ExpiredException) && Throwables.hasEnded(e);
             if (claim.isCancelled() && isOwnFailure) {
@@ -306,6 +321,31 @@ public final class SemelClient implements AutoCloseable {
 
     void useOperationCheck(Consumer<List<String>> check) {
         operationCheck = check;
+    }
+
+    void useRouteResponses(BiFunction<String, Object, Outcome> responses) {
+        routeResponses = responses;
+    }
+
+    /** What the framework would have made of a route's value or exception, if that is known. */
+    Optional<Outcome> routeResponse(String operation, Object value) {
+        return Optional.ofNullable(routeResponses.apply(operation, value));
+    }
+
+    Worker worker(Supplier<Worker> create) {
+        return worker.updateAndGet(known -> known == null ? create.get() : known);
+    }
+
+    void stopWorker() {
+        Optional.ofNullable(worker.get()).ifPresent(Worker::stop);
+    }
+
+    boolean isClosed() {
+        return closed;
+    }
+
+    String principalText(Object principal) {
+        return new KeyRequest().principal(principal).principalText(userIds);
     }
 
     void useUserIds(Function<Object, String> ids) {

@@ -4,17 +4,23 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.InProgressException;
 import dev.semel.exception.IndeterminateException;
+import dev.semel.exception.NoEffectException;
 import dev.semel.exception.NotStoredException;
 import dev.semel.exception.SemelException;
+import dev.semel.exception.UnrecordedException;
 import java.lang.reflect.Type;
 import java.math.BigInteger;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
 import java.util.UUID;
+import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
@@ -29,27 +35,30 @@ final class Step<T> {
     private final SemelClient client;
     private final String name;
     private final String key;
-    private final JavaType type;
+    private final Type declared;
     private final boolean isOptional;
+    /** Null outside a durable function, like {@link #durableType}. */
+    private final DurableAttempt attempt;
+    private DurableType<T> durableType;
+    private JavaType type;
     /** Null unless the function has started. */
     private Claim own;
+    /** The store's reason not to grant the step, or null. */
+    private String held;
     private T value;
-    private boolean hasReturned;
+    private boolean isTransaction;
 
-    Step(Claim request, String name, List<String> ids, Type type, boolean isOptional) {
+    Step(Claim request, DurableAttempt attempt, String name, List<String> ids, Type declared, boolean isOptional) {
         if (!request.isOpen()) {
             throw new ConfigurationException(
                     "The step '" + name + "' comes after its request has ended. Call it before the handler returns.");
         }
         this.request = request;
+        this.attempt = attempt;
         this.client = request.client();
         this.name = name;
         this.key = request.downstreamKey() + keySuffix(ids);
-        try {
-            this.type = client.codec().resultType(type);
-        } catch (IllegalArgumentException e) {
-            throw unstorable(e);
-        }
+        this.declared = declared;
         this.isOptional = isOptional;
     }
 
@@ -78,30 +87,51 @@ final class Step<T> {
 
     T transaction(JdbcReceipts receipts, JdbcReceipts.TransactionHandler<T> function) throws SQLException {
         requireNonNull(function, "function");
-        RunRequest run = newRequest().build();
-        RunResult<T> result = during(() -> {
+        isTransaction = true;
+        return this.<SQLException>perform(run -> run, run -> {
             requireOwnTransaction(receipts);
             try {
-                return receipts.runStrict(run, type, claim -> db -> {
-                    own = claim;
-                    hasReturned = false;
-                    T returned = function.handle(db);
-                    hasReturned = true;
-                    return returned;
-                });
-            } catch (IllegalArgumentException e) {
-                if (!hasReturned) {
-                    throw e;
-                }
-                // This is no refusal by the function, so the step stays open.
-                own = null;
-                throw unstorable(e);
+                return receipts.claimAndRun(run, this::ask, Step::replayed, claim -> commit(receipts, claim, function));
             } finally {
-                request.refreshMethod();
+                if (attempt == null) {
+                    request.refreshMethod();
+                } else {
+                    attempt.uses(receipts);
+                }
             }
         });
-        value = result.value();
-        return result.replayed() ? value : recorded();
+    }
+
+    private RunResult<Outcome> commit(JdbcReceipts receipts, Claim claim, JdbcReceipts.TransactionHandler<T> function)
+            throws SQLException {
+        var written = new ReceiptOwner(receipts, claim, claim.fingerprint()).commitAlone(this::beforeCommit, db -> {
+            own = claim;
+            // A strict scope inspects its callers, which durable functions never do.
+            return (attempt == null ? receipts.strict(function) : function).handle(db);
+        });
+        if (written.earlier()) {
+            request.progress().noteEffect();
+            claim.complete(written.outcome());
+            return new RunResult<>(written.outcome(), true);
+        }
+        return record(claim, written.outcome());
+    }
+
+    private Outcome beforeCommit(T returned) {
+        value = returned;
+        try {
+            Outcome outcome = attempt == null ? client.codec().encode(value, type) : durableType.encode(value);
+            if (attempt != null && !durableType.isUsable(outcome)) {
+                throw new IllegalArgumentException("It is too large, or JSON does not restore its declared type.");
+            }
+            // Even a commit that fails may have taken effect.
+            request.progress().noteEffect();
+            return outcome;
+        } catch (IllegalArgumentException e) {
+            // This is no refusal by the function, so the step stays open.
+            own = null;
+            throw unstorable(e);
+        }
     }
 
     /** Applications often answer an IllegalArgumentException with a 4xx, which would be recorded. */
@@ -122,66 +152,175 @@ final class Step<T> {
 
     <E extends Exception> T resend(Duration within, Steps.KeyedCall<T, E> function) throws E {
         requireNonNull(function, "function");
-        return run(newRequest().onFailure(OnFailure.RESEND).resendFor(requireNonNull(within, "within")).build(),
-                () -> function.call(own.downstreamKey()));
+        return run(OnFailure.RESEND, requireNonNull(within, "within"), () -> function.call(own.downstreamKey()));
     }
 
     <E extends Exception> T once(Steps.Call<T, E> function) throws E {
-        return run(newRequest().onFailure(OnFailure.HOLD).build(), requireNonNull(function, "function"));
+        return run(OnFailure.HOLD, null, requireNonNull(function, "function"));
     }
 
-    private RunRequest.Builder newRequest() {
-        return RunRequest.builder().tenant(request.id().tenant()).operation(name).key(key)
-                .withMembers(request.stepMembers(isOptional));
+    <E extends Exception> T retry(Steps.Call<T, E> function) throws E {
+        return run(OnFailure.RETRY, null, requireNonNull(function, "function"));
     }
 
-    private <E extends Exception> T run(RunRequest run, Steps.Call<T, E> function) throws E {
-        Handler<Outcome, E> handler = claim -> {
-            own = claim;
-            value = function.call();
-            return client.outcomeOf(value, type);
-        };
-        RunResult<Outcome> result = this.<RunResult<Outcome>, E>during(() -> {
-            try {
+    private <E extends Exception> T run(OnFailure method, Duration within, Steps.Call<T, E> function) throws E {
+        return this.<E>perform(run -> run.onFailure(method).resendFor(within), run -> {
+            ClaimAnswer answer = ask(client.prepare(run));
+            if (answer.granted() == null) {
+                return replayed(answer);
+            }
+            try (Claim claim = answer.granted()) {
+                claim.begin();
+                own = claim;
                 // No rollback of the application's undoes this effect, so it does not wait for a commit.
-                return client.run(run, Outcome.class, false, handler);
-            } catch (Exception e) {
-                if (!isOptional || !isQueued(e)) {
-                    throw e;
-                }
-                if (e instanceof InterruptedException) {
-                    Thread.currentThread().interrupt();
-                }
-                Log.warn("The request goes on without its optional step '" + name + "': " + e);
-                return null;
+                return record(claim, SemelClient.<Outcome, E>invoke(claim, owned -> call(method, function)));
             }
         });
-        if (result == null) {
-            return null;
-        }
-        return result.replayed() ? client.codec().decodeStep(result.value(), type) : recorded();
     }
 
-    private <R, E extends Exception> R during(StepProgress.Work<R, E> work) throws E {
+    private <E extends Exception> Outcome call(OnFailure method, Steps.Call<T, E> function) throws E {
+        boolean mayHaveActed = method != OnFailure.RETRY;
         try {
-            return request.progress().during(name, key, () -> own != null, work);
-        } catch (SemelException e) {
-            throw own == null ? request.explain(e) : e;
+            value = function.call();
+            return attempt == null ? client.outcomeOf(value, type) : durableType.encode(value);
+        } catch (Throwable e) {
+            Optional<Outcome> refusal = Throwables.refusal(e);
+            if (refusal.isPresent()) {
+                return refusal.get();
+            }
+            if (Throwables.isEvidence(e)) {
+                mayHaveActed = false;
+            } else if (method == OnFailure.RETRY) {
+                Background.bestEffort(() -> own.release("the step is harmless to repeat: " + client.reasonFor(e)));
+            }
+            throw e;
+        } finally {
+            if (mayHaveActed) {
+                request.progress().noteEffect();
+            }
+        }
+    }
+
+    private ClaimAnswer ask(ObjectNode body) {
+        ClaimAnswer answer = attempt == null ? client.ask(body, Duration.ZERO) : attempt.claim(body);
+        held = answer.held();
+        if (answer.granted() != null) {
+            request.labels().noteStored(body.at("/step_of/labels"));
+        }
+        return answer;
+    }
+
+    private static RunResult<Outcome> replayed(ClaimAnswer answer) {
+        return new RunResult<>(answer.outcome(), true);
+    }
+
+    private RunResult<Outcome> record(Claim claim, Outcome outcome) {
+        if (attempt != null && attempt.holdBack(claim, outcome)) {
+            return new RunResult<>(outcome, false);
+        }
+        claim.complete(outcome);
+        return new RunResult<>(Objects.requireNonNullElseGet(claim.recorded(), outcome::withoutBody), false);
+    }
+
+    /** Claims the step, and runs or replays it. */
+    private interface Execution<E extends Exception> {
+        RunResult<Outcome> run(RunRequest request) throws E;
+    }
+
+    private <E extends Exception> T perform(UnaryOperator<RunRequest.Builder> method, Execution<E> execution) throws E {
+        StepProgress.Work<T, E> work = () -> {
+            resolveType();
+            ObjectNode stepOf = request.labels().addNewTo(request.command().put("optional", isOptional));
+            RunRequest run = method.apply(RunRequest.builder()).tenant(request.id().tenant()).operation(name).key(key)
+                    .withMembers(request.progress().stepMembers(stepOf)).build();
+            StepProgress.Work<RunResult<Outcome>, E> claimed = () -> executeOrSkip(run, execution);
+            try {
+                return valueOf(request.progress().during(name, key, () -> own, claimed));
+            } catch (SemelException e) {
+                throw own == null ? request.explain(e) : e;
+            }
+        };
+        return attempt == null ? work.run() : attempt.step(name, () -> held, work);
+    }
+
+    private void resolveType() {
+        if (attempt != null) {
+            durableType = DurableType.of(client.codec(), declared, "The result of the step '" + name + "'");
+        }
+        try {
+            type = attempt == null ? client.codec().resultType(declared) : durableType.type();
+        } catch (IllegalArgumentException e) {
+            throw unstorable(e);
+        }
+    }
+
+    /** Returns null if the request goes on without this step. */
+    private <E extends Exception> RunResult<Outcome> executeOrSkip(RunRequest run, Execution<E> execution) throws E {
+        try {
+            return execution.run(run);
+        } catch (Exception e) {
+            if (!"passed".equals(held) && !(isOptional && isQueued(e))) {
+                throw e;
+            }
+            if (e instanceof InterruptedException) {
+                Thread.currentThread().interrupt();
+            }
+            if (isOptional) {
+                Log.warn("The request goes on without its optional step '" + name + "': " + e);
+            }
+            return null;
         }
     }
 
     /** After any other error the step may have no record, and would be lost. */
     private boolean isQueued(Exception error) {
-        return own != null || error instanceof IndeterminateException || error instanceof InProgressException
-                || error instanceof NotStoredException;
+        if (own != null) {
+            return attempt == null || !(error instanceof UnrecordedException);
+        }
+        return error instanceof IndeterminateException && !"diverged".equals(held) && !"stopped".equals(held)
+                || error instanceof InProgressException && attempt == null;
     }
 
     /** The first run returns what a replay would, so that a retry takes the same path. */
-    private T recorded() {
-        Outcome outcome = own.recorded();
-        if (outcome != null && outcome.isStored()) {
-            return client.codec().decodeStep(outcome, type);
+    private T valueOf(RunResult<Outcome> result) {
+        if (isOptional && (result == null || attempt != null || Refusals.isRefusal(result.value()))) {
+            return null;
         }
+        if (result == null) {
+            request.progress().passOver(name, key);
+            NoEffectException passed =
+                    new NoEffectException("The step '" + name + "' has failed before, and the handler went on");
+            // Uses up the evidence, so that it cannot free the request's key.
+            Throwables.provesNoEffect(passed);
+            throw passed;
+        }
+        Outcome outcome = result.value();
+        Refusals.throwIfRefusal(outcome);
+        if (!outcome.isStored() && attempt == null && !result.replayed()) {
+            return unstoredValue();
+        }
+        // A receipt without a result may be the provisional one of a function that committed half of its writes.
+        boolean isUnused = isOptional || type.hasRawClass(Void.class) && !isTransaction;
+        return !outcome.isStored() && isUnused ? null : decode(outcome);
+    }
+
+    private T decode(Outcome outcome) {
+        try {
+            return attempt == null ? client.codec().decodeStep(outcome, type) : durableType.decode(outcome);
+        } catch (NotStoredException e) {
+            String reason = "The result of the step `" + name + "` cannot be used. " + e.getMessage()
+                    + (isTransaction ? "" : " If nothing uses it, declare Void.class.");
+            if (attempt != null) {
+                throw new ConfigurationException(reason);
+            }
+            if (isTransaction || !outcome.isStored()) {
+                request.progress().loseResult(name, key, reason, e);
+            }
+            throw e;
+        }
+    }
+
+    private T unstoredValue() {
         String problem = "The result of the step '" + name + "' cannot be stored, so a retry could not go on after it. "
                 + "Return an id or a small record.";
         if (isTesting) {

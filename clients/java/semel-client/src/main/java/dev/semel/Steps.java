@@ -4,18 +4,21 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.core.type.TypeReference;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.DeclinedException;
 import java.lang.reflect.Type;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.UUID;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /**
  * Runs each effect of a request at most once. Put each effect in a step: code outside steps may run again.
  *
- * <p>A step that has finished is not run again, and a retry gets its stored result. So return a provider's definite
- * refusal, such as a declined card, as a result. Steps may run side by side in several threads.
+ * <p>A step that has finished is not run again, and a retry gets its stored result. For a definite refusal, such as a
+ * declined card, throw {@link DeclinedException}, which is stored too. In a {@link DurableFunction}, any other
+ * exception ends the attempt, even if you catch it. Steps may run side by side in several threads.
  *
  * <pre>{@code
  * long order = steps.transaction("order", receipts, long.class, db -> insertOrder(db, cart));
@@ -29,11 +32,14 @@ public final class Steps {
 
     private final Supplier<Claim> request;
     private final List<String> ids;
+    /** Null outside a durable function. */
+    private final DurableAttempt attempt;
 
     /** Spring MVC resolves a handler's arguments before the request is claimed, so the claim is looked up late. */
-    Steps(Supplier<Claim> request, List<String> ids) {
+    Steps(Supplier<Claim> request, List<String> ids, DurableAttempt attempt) {
         this.request = request;
         this.ids = ids;
+        this.attempt = attempt;
     }
 
     /** An effect without a result. */
@@ -63,7 +69,7 @@ public final class Steps {
     /** The steps of a request that was claimed with {@code steps(true)}. */
     public static Steps of(Claim claim) {
         requireSteps(claim);
-        return new Steps(() -> claim, List.of());
+        return new Steps(() -> claim, List.of(), null);
     }
 
     /**
@@ -71,8 +77,10 @@ public final class Steps {
      * Call it now and then, from any number of processes. A failure of the function is logged. The requests need
      * {@code keepRequest}, and the token needs the permissions {@code reconcile} and {@code read_outcomes}.
      *
-     * <p>Give a route with path variables a fixed operation. The result is recorded as JSON with status 200, written by
-     * the client's object mapper and not by Spring's. For another status, return {@link AbandonedRequest#response}.
+     * <p>Give a route with path variables a fixed operation. The result is recorded as JSON with status 200; for
+     * another status, return {@link AbandonedRequest#response}. The starter writes it with Spring's converter, and
+     * stores no body if a {@code JsonView} or {@code ResponseBodyAdvice} could hide a field. An {@link Outcome} is
+     * stored as it is. {@link DeclinedException} is recorded too, and so is a route's {@code ResponseStatusException}.
      */
     public static int finish(SemelClient client, String operation, Finisher function) {
         return finish(client, operation, ABANDONED_AFTER, function);
@@ -86,13 +94,13 @@ public final class Steps {
 
     /** The steps for one item of a loop. Its ids are strings, integers or UUIDs, and the same in every attempt. */
     public Steps forItem(Object... itemIds) {
-        return new Steps(request, Stream.concat(ids.stream(), Stream.of(itemIds).map(Step::idText)).toList());
+        return new Steps(request, Stream.concat(ids.stream(), Stream.of(itemIds).map(Step::idText)).toList(), attempt);
     }
 
     /** Labels the request as {@link Claim#label} does. Call it outside a step, so that a retry adds the label too. */
     public void label(String name, Object value) {
         Claim claim = request.get();
-        if (claim != null) {
+        if (claim != null && (attempt == null || !claim.isNested())) {
             claim.label(name, value);
         }
     }
@@ -104,11 +112,12 @@ public final class Steps {
 
     /**
      * Calls the function in a new transaction that also stores its result, and commits that before it returns. An
-     * exception rolls back and leaves nothing behind, so throw a refusal as usual.
+     * exception rolls back, and {@link DeclinedException} is then stored as the step's outcome.
      *
      * <p>With the starter, {@code dataSource.getConnection()} returns the step's connection, on which {@code commit} is
      * refused. For that it wraps the {@code DataSource} beans in proxies, if any bean has a method with steps. Under
      * open-in-view, whose entities a rollback detaches, a deadlock fails the step, and the request's retry runs it.
+     * In a durable function, {@code getConnection()} returns a second connection, whose writes a retry repeats.
      */
     public <T> T transaction(String name, JdbcReceipts receipts, Class<T> type,
             JdbcReceipts.TransactionHandler<T> function) throws SQLException {
@@ -152,8 +161,28 @@ public final class Steps {
         once(name, Void.class, Step.withoutResult(action));
     }
 
+    /** For a read, an id, a time or a call that is harmless to repeat. Its first stored result counts. */
+    public <T, E extends Exception> T retry(String name, Class<T> type, Call<T, E> function) throws E {
+        return this.<T>step(name, type, false).retry(function);
+    }
+
+    /** A retry step with a generic result type. */
+    public <T, E extends Exception> T retry(String name, TypeReference<T> type, Call<T, E> function) throws E {
+        return this.<T>step(name, type.getType(), false).retry(function);
+    }
+
+    /** A retry step without a result. */
+    public <E extends Exception> void retry(String name, Action<E> action) throws E {
+        retry(name, Void.class, Step.withoutResult(action));
+    }
+
+    /** A resend step's key as a UUID, for providers that limit a key's length or form. */
+    public static UUID uuidOf(String idempotencyKey) {
+        return DownstreamUuid.of(idempotencyKey, "");
+    }
+
     <T> Step<T> step(String name, Type type, boolean isOptional) {
-        return new Step<>(requireSteps(request.get()), name, ids, type, isOptional);
+        return new Step<>(requireSteps(request.get()), attempt, name, ids, type, isOptional);
     }
 
     private static Claim requireSteps(Claim claim) {

@@ -1,10 +1,12 @@
 package dev.semel;
 
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.NoEffectException;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.UndeclaredThrowableException;
 import java.util.Collections;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.concurrent.CancellationException;
@@ -29,6 +31,16 @@ final class Throwables {
         return !Thread.currentThread().isInterrupted() && causes(error)
                 .noneMatch(cause -> cause instanceof InterruptedException || cause instanceof CancellationException
                         || cause instanceof TimeoutException);
+    }
+
+    /** For an exception that is thrown again where it cannot be declared. */
+    static RuntimeException unchecked(Throwable error) {
+        return error instanceof RuntimeException unchecked ? unchecked : new CompletionException(error);
+    }
+
+    /** The outcome to store for a {@link DeclinedException}, and empty for any other error. */
+    static Optional<Outcome> refusal(Throwable error) {
+        return Optional.ofNullable(unwrap(error) instanceof DeclinedException found ? Refusals.outcome(found) : null);
     }
 
     static Stream<Throwable> causes(Throwable error) {

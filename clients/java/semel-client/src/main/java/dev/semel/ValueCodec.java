@@ -163,24 +163,36 @@ final class ValueCodec {
         requireReadable(type, readerIndex + 1);
     }
 
+    StateFields fields() {
+        return fields;
+    }
+
     Outcome encode(Object value, JavaType type) {
+        return encodeVerified(value, type).orElseGet(() -> {
+            Log.warn("Completing a key without its result, which would not be the same when read as "
+                    + type.toCanonical() + ". Declare its exact type, and let Jackson see all its fields.");
+            return Outcome.notStored(200);
+        });
+    }
+
+    /** Empty if the value would replay as another. */
+    Optional<Outcome> encodeVerified(Object value, JavaType type) {
         if (value instanceof Outcome outcome) {
-            return outcome;
+            return Optional.of(outcome);
         }
-        // Erasure hides the element type of a container, and with it any polymorphic type ids.
-        ObjectWriter writer = type != null && type.getContentType() != null ? mapper.writerFor(type) : mapper.writer();
-        if (type == null) {
-            return toOutcome(writer, value);
-        }
+        Outcome plain = encodeUnverified(value, type);
         // Other SDKs cannot read a zone's name, so it is written only where the value needs it.
-        return verified(toOutcome(writer, value), value, type)
-                .or(() -> verified(
-                        toOutcome(writer.with(SerializationFeature.WRITE_DATES_WITH_ZONE_ID), value), value, type))
-                .orElseGet(() -> {
-                    Log.warn("Completing a key without its result, which would not be the same when read as "
-                            + type.toCanonical() + ". Declare its exact type, and let Jackson see all its fields.");
-                    return Outcome.notStored(200);
-                });
+        return type == null ? Optional.of(plain) : verified(plain, value, type).or(() -> verified(
+                toOutcome(writerFor(type).with(SerializationFeature.WRITE_DATES_WITH_ZONE_ID), value), value, type));
+    }
+
+    Outcome encodeUnverified(Object value, JavaType type) {
+        return toOutcome(writerFor(type), value);
+    }
+
+    /** Erasure hides the element type of a container, and with it any polymorphic type ids. */
+    private ObjectWriter writerFor(JavaType type) {
+        return type != null && type.getContentType() != null ? mapper.writerFor(type) : mapper.writer();
     }
 
     private static Outcome toOutcome(ObjectWriter writer, Object value) {

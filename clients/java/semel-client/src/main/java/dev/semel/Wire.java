@@ -38,7 +38,7 @@ final class Wire {
             .build();
     private static final int MAX_STATEMENT_BYTES = 1024;
     private static final Pattern UNKNOWN_SETTING = Pattern.compile("\\b(on_failure|resend_for_s|services?"
-            + "|created_at|kept_request|basis|formerly|within|never_retake|steps|step_of): unknown field");
+            + "|created_at|kept_request|basis|formerly|within|never_retake|steps|step_of|durable): unknown field");
     private static final Pattern REFUSED_SETTING =
             Pattern.compile("\\b(on_failure|resend_for_s|steps|upgrade every node)\\b");
 
@@ -136,7 +136,8 @@ final class Wire {
     }
 
     static ConfigurationException unsupported(String feature) {
-        String release = feature.matches("step.*|cancel|key-status") ? "0.4.0" : "0.3.0";
+        String release = feature.startsWith("durable") ? "0.5.0"
+                : feature.matches("step.*|cancel|key-status") ? "0.4.0" : "0.3.0";
         return new ConfigurationException(
                 "The server does not support " + feature + "; upgrade every node to " + release + " first.");
     }

@@ -54,8 +54,8 @@ final class Withdrawal {
                 record = read(sender);
             }
         }
-        // A step cannot be staged, so a repeat whose release is lost would hold it.
-        if (record.isPresent() || !isRecent || claim.has("step_of")) {
+        // A step cannot be staged, so a repeat whose release is lost would hold it. A call would lack its input.
+        if (record.isPresent() || !isRecent || claim.has("step_of") || claim.has("durable")) {
             return record.filter(this::isOwn).map(found -> ((ObjectNode) found).put("lease_ms", 0));
         }
         JsonNode repeat = claim.deepCopy().put("staged", !claim.has("steps"))

@@ -3,6 +3,9 @@ package dev.semel;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.fasterxml.jackson.annotation.JsonView;
+import dev.semel.exception.DeclinedException;
+import dev.semel.exception.PendingException;
 import dev.semel.exception.UnrecordedException;
 import dev.semel.junit.SemelExtension;
 import dev.semel.servlet.IdempotencyFilter;
@@ -44,11 +47,17 @@ import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.boot.web.servlet.ServletContextInitializer;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
+import org.springframework.dao.OptimisticLockingFailureException;
 import org.springframework.http.HttpStatus;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestHeader;
+import org.springframework.web.bind.annotation.ResponseStatus;
 import org.springframework.web.bind.annotation.RestController;
+import org.springframework.web.bind.annotation.RestControllerAdvice;
+import org.springframework.web.context.request.RequestContextHolder;
 import org.springframework.web.server.ResponseStatusException;
 
 /** Steps in a Spring Boot application on H2: the checkout that the README links to, and one that fails on demand. */
@@ -67,7 +76,8 @@ class StepRoutesTest {
 
     @BeforeAll
     static void start(@TempDir Path directory) {
-        context = SpringApplication.run(new Class<?>[] {Checkout.class, Routes.class, Servlets.class}, new String[] {
+        Class<?>[] sources = {Checkout.class, Routes.class, Servlets.class, Moved.class, Waiting.class, Advice.class};
+        context = SpringApplication.run(sources, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m", "--semel.service=shop"});
@@ -209,6 +219,75 @@ class StepRoutesTest {
         assertThat(post("/orders").statusCode()).isEqualTo(201);
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"/orders", "/servlet", "/moved"})
+    void aRefusalIsAnsweredAndRecorded(String path) throws Exception {
+        List.of("in order", "in ship").forEach(point -> FAULTS.put(point, new DeclinedException("sold out")));
+        Caller.assertProblem(post(path), 422, "declined");
+        assertThat(post(path).body()).contains("sold out");
+        assertThat(effects()).containsExactly(0, 0, 0);
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"start", "after charge"})
+    void aDenialSaysWhetherAStepHasActed(String point) throws Exception {
+        FAULTS.put(point, new ResponseStatusException(HttpStatus.FORBIDDEN));
+        assertThat(post("/orders").headers().firstValue("Semel-Effect").isEmpty()).isEqualTo(point.equals("start"));
+    }
+
+    @Test
+    void aRefusalAfterAChargeAndAFailedStepCanBeFound() throws Exception {
+        FAULTS.put("in paid", new OptimisticLockingFailureException("changed"));
+        assertThat(post("/orders").statusCode()).isEqualTo(409);
+        assertThat(client.api().call("find", Wire.object().put("text", "paid")).findValuesAsText("failed_step"))
+                .containsExactly("paid");
+    }
+
+    @Test
+    void adviceForItsCauseDoesNotFailAPendingCall() throws Exception {
+        FAULTS.put("in paid", new OptimisticLockingFailureException("changed"));
+        Caller.assertProblem(post("/moved"), 503, "outcome_indeterminate");
+        FAULTS.put("in paid", new OptimisticLockingFailureException("changed"));
+        assertThat(post("/waiting").body()).isEqualTo("please wait");
+        Fixtures.await(() -> context.getBean(DurableFunctions.class).finishDue() == 1);
+        assertThat(post("/moved").statusCode()).isEqualTo(200);
+        assertThat(effects()).containsExactly(1, 1, 1);
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"/orders /moved", "/old /moved", "/moved /orders", "/moved /old"})
+    void aRouteMovesToADurableFunctionAndNoKeyRunsAgain(String paths) throws Exception {
+        assertThat(post(paths.split(" ")[0]).statusCode()).isEqualTo(200);
+        Caller.assertProblem(post(paths.split(" ")[1]), 422, "key_reused");
+        assertThat(MAILS).hasSize(1);
+    }
+
+    @Test
+    void aCallNeedsAPrincipalAndNoTransaction() throws Exception {
+        Caller.assertProblem(caller.post("/moved", ""), 401, "invalid_argument");
+        assertThatThrownBy(() -> context.getBean(TransactionTemplate.class).execute(
+                status -> context.getBean(Moved.class).place("k", () -> "ann"))).hasMessageContaining("@Transactional");
+        assertThat(effects()).containsExactly(0, 0, 0);
+    }
+
+    @Test
+    void anOpenRequestOfAMovedRouteIsFinishedWithItsRefusal() throws Exception {
+        FAULTS.put("after order", new IllegalStateException());
+        post("/orders");
+        Caller.assertProblem(post("/moved"), 422, "key_reused");
+        FAULTS.put("after order", new ResponseStatusException(HttpStatus.PAYMENT_REQUIRED));
+        assertThat(Steps.finish(client, "POST /Orders/", Duration.ZERO, (left, steps) -> routes.place(steps))).isOne();
+        assertThat(post("/orders").statusCode()).isEqualTo(402);
+    }
+
+    @Test
+    void finishingShowsNoFieldThatTheRouteHides() throws Exception {
+        FAULTS.put("end", new IllegalStateException());
+        post("/viewed");
+        assertThat(Steps.finish(client, "POST /viewed", Duration.ZERO, (left, steps) -> routes.viewed(steps))).isOne();
+        Caller.assertProblem(post("/viewed"), 409, "outcome_not_stored");
+    }
+
     private static void pass(String point) {
         Optional.ofNullable(FAULTS.remove(point)).ifPresent(error -> {
             throw error;
@@ -235,6 +314,10 @@ class StepRoutesTest {
                 pass("in order");
                 return id.toString();
             });
+            return pay(steps, receipts, order);
+        }
+
+        static String pay(Steps steps, JdbcReceipts receipts, String order) throws SQLException {
             pass("after order");
             steps.resend("charge", Duration.ofHours(23), String.class, key -> {
                 CHARGES.add(key);
@@ -242,6 +325,10 @@ class StepRoutesTest {
                 return "ch_1";
             });
             pass("after charge");
+            steps.transaction("paid", receipts, Void.class, db -> {
+                pass("in paid");
+                return null;
+            });
             steps.optional().once("mail", () -> {
                 MAILS.add(order);
                 pass("in mail");
@@ -255,10 +342,64 @@ class StepRoutesTest {
             return place(CurrentClaim.steps());
         }
 
+        @PostMapping("/viewed")
+        @JsonView(Routes.class)
+        @Idempotent(steps = true, keepRequest = true)
+        Sale viewed(Steps steps) throws SQLException {
+            return new Sale(place(steps), "secret");
+        }
+
         @PostMapping("/ship")
         @Idempotent(steps = true, anonymous = true)
         void ship(Steps steps) {
             steps.once("ship", () -> pass("in ship"));
+        }
+    }
+
+    record Sale(@JsonView(Routes.class) String order, String margin) {
+    }
+
+    @RestController
+    static class Moved {
+        private final DurableFunction<Void, String> checkout;
+
+        Moved(DurableFunctions functions, JdbcReceipts receipts, JdbcTemplate sql) {
+            checkout = functions.register("moved", Void.class, String.class, (steps, none) -> {
+                assertThat(RequestContextHolder.getRequestAttributes()).isNull();
+                return Routes.pay(steps, receipts, steps.transaction("order", receipts, String.class, db -> {
+                    UUID id = UUID.randomUUID();
+                    sql.update("INSERT INTO orders (id) VALUES (?)", id);
+                    pass("in order");
+                    return id.toString();
+                }));
+            }, "POST /Orders/");
+        }
+
+        @PostMapping("/moved")
+        String place(@RequestHeader("Idempotency-Key") String key, Principal user) {
+            return checkout.call(null, key, user);
+        }
+    }
+
+    @RestController
+    static class Waiting {
+        @PostMapping("/waiting")
+        String place(@RequestHeader("Idempotency-Key") String key, Principal user) {
+            return context.getBean(Moved.class).place(key, user);
+        }
+
+        @ExceptionHandler(PendingException.class)
+        String pending() {
+            return "please wait";
+        }
+    }
+
+    @RestControllerAdvice
+    static class Advice {
+        @ResponseStatus(HttpStatus.CONFLICT)
+        @ExceptionHandler(OptimisticLockingFailureException.class)
+        String changed() {
+            return "try again";
         }
     }
 

@@ -7,12 +7,16 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.IndeterminateException;
+import dev.semel.exception.NotStoredException;
+import dev.semel.exception.UnavailableException;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
@@ -133,6 +137,57 @@ class StepsTest {
         assertThat(decisions.get(1).cause().orElseThrow()).isInstanceOfSatisfying(
                 IndeterminateException.class, error -> assertThat(error.isHeld()).isFalse());
         assertThat(effects).containsExactly("fails");
+    }
+
+    @Test
+    void aDeclinedMessageIsAcknowledgedAndNotRunAgain() {
+        for (int turn = 0; turn < 2; turn++) {
+            MessageConsumer.Decision decision = MessageConsumer.create(Fixtures.client())
+                    .process(r -> r.operation("orders").key("7").payload(1).steps(true), claim -> {
+                        throw new DeclinedException(effects.add(1));
+                    });
+            assertThat(decision.action()).isEqualTo(MessageConsumer.Action.ACK);
+            assertThat(decision.cause()).containsInstanceOf(DeclinedException.class);
+        }
+        assertThat(effects).hasSize(1);
+    }
+
+    @Test
+    void noFallbackRunsAfterAFailureThatTheStoreDoesNotKnow() {
+        assertThrows(UnavailableException.class, () -> run(steps -> {
+            Fixtures.KIT.storeDown(() -> assertThrows(UnavailableException.class, () -> steps.once("a", () -> { })));
+            return steps.once("b", boolean.class, () -> effects.add("b"));
+        }));
+        assertThat(effects).isEmpty();
+    }
+
+    @Test
+    void aLostResultIsNamedAndMattersOnlyIfItIsUsed() throws Exception {
+        Body<String> large = steps -> steps.once("report", String.class, () -> "x".repeat(4 << 20));
+        assertThrows(ConfigurationException.class, () -> run(large));
+        assertThrows(NotStoredException.class, () -> run(large));
+        String key = Fixtures.client().prepare(request).at("/record/key").asText();
+        assertThat(Fixtures.get("checkout", key).path("reason").asText()).contains("`report`", "Void.class");
+        assertThat(run(steps -> steps.once("report", Void.class, () -> null))).isEqualTo("null");
+    }
+
+    @Test
+    void aPassTriesACallOnceAndTakesNoPrincipalFromItsPayload() {
+        RunRequest kept = Fixtures.request("pay").payload(Map.of("principal", "eve")).steps(true).keepRequest(true)
+                .build();
+        assertThrows(IOException.class, () -> Fixtures.client().runOnce(kept, Void.class, claim -> {
+            Steps.of(claim).once("ship", () -> { });
+            throw new IOException();
+        }));
+        for (Exception error : List.of(new IOException(), new DeclinedException("sold out"), new IOException())) {
+            Steps.finish(Fixtures.client(), "pay", Duration.ZERO, (left, steps) -> {
+                effects.add(left.principal());
+                steps.once("ship", () -> { });
+                throw error;
+            });
+        }
+        assertThat(effects).containsExactly(Optional.empty(), Optional.empty());
+        assertThrows(DeclinedException.class, () -> Fixtures.client().runOnce(kept, Void.class, claim -> null));
     }
 
     @Test

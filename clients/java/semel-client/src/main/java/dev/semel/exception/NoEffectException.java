@@ -9,6 +9,10 @@ import java.time.Duration;
 public final class NoEffectException extends SemelException {
     private static final long serialVersionUID = 1L;
 
+    public NoEffectException() {
+        this("the handler says so");
+    }
+
     public NoEffectException(String evidence) {
         super("no_effect", evidence, Effect.NONE, Duration.ZERO, null);
         if (evidence == null || evidence.isBlank()) {

@@ -27,6 +27,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Stream;
 
 /** Forwards calls to the real node. It moves them into the current test's tenants, and injects its faults. */
 final class Relay {
@@ -59,6 +60,12 @@ final class Relay {
 
         private synchronized boolean isStepOfCrashed(JsonNode command) {
             return command.has("step_of") && command.at("/step_of/fence").asLong() <= crashedFence;
+        }
+
+        /** If a call that carries a step's completion is refused, the client sends that alone, to meet its fault. */
+        private synchronized boolean needsCompletionAlone(JsonNode command) {
+            return command.has("after") && (crash.get() || lostAnswers.contains("complete")
+                    || command.at("/after/fence").asLong() <= crashedFence);
         }
 
         private String tenant(String named) {
@@ -111,7 +118,7 @@ final class Relay {
                     commands.stream().filter(one -> one.getKey().equals("complete")).map(Map.Entry::getValue).toList();
             if (test.outages.get() > 0) {
                 reply(exchange, 503, problem("unavailable", "storeDown()").put("retry_after_ms", DOWN_RETRY_MILLIS));
-            } else if (test.isStepOfCrashed(body)) {
+            } else if (test.isStepOfCrashed(body) || test.needsCompletionAlone(body)) {
                 reply(exchange, 409, problem("stale_fence", "crashAfterEffect()"));
             } else if (!completions.isEmpty() && test.crashes(lastFence(completions))) {
                 crash(exchange, body, completions);
@@ -129,13 +136,11 @@ final class Relay {
     }
 
     private static void moveToTenant(TestState test, String call, JsonNode command) {
-        JsonNode holder = call.matches("list|find|policy/.*") ? command : command.path("record");
+        JsonNode holder = call.matches("due|list|find|policy/.*") ? command : command.path("record");
         if (holder instanceof ObjectNode named) {
             named.put("tenant", test.tenant(named.path("tenant").asText("default")));
         }
-        if (command.has("step_of")) {
-            moveToTenant(test, call, command.get("step_of"));
-        }
+        Stream.of("step_of", "after").filter(command::has).forEach(part -> moveToTenant(test, call, command.get(part)));
     }
 
     /** Leaves the records as a crash does once its lease and effect time are over. A final refusal stops resends. */

@@ -166,4 +166,17 @@ public final class ClaimGate {
         }
         return new StoreAnswer(kind, detail, error.retryAfter().orElse(Duration.ZERO).toMillis(), 0, null);
     }
+
+    /** Sends the {@link ErrorAnswer} for a refusal or a durable function's error. Returns false for any other. */
+    public static boolean answer(Throwable error, HttpServletRequest request, HttpServletResponse response)
+            throws IOException {
+        Reply reply = ErrorAnswer.forAdapter(error).orElse(null);
+        if (reply == null || response.isCommitted()) {
+            return false;
+        }
+        ServletMessages.resetKeepingHeaders(response);
+        ServletMessages.send(request.getHeader("Origin") == null
+                ? reply : reply.withHeader(StoredResponse.EXPOSE_HEADERS, Rules.REPLAY_EXPOSED), response);
+        return true;
+    }
 }

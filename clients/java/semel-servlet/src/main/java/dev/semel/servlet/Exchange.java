@@ -190,7 +190,8 @@ final class Exchange implements AsyncListener {
             markInterrupted();
         }
         // The container's error page keeps these headers, unless it resets the response.
-        if (async || interruption != null || !MiddlewareSupport.isEvidence(error)) {
+        if (async || interruption != null || !MiddlewareSupport.isEvidence(error)
+                || MiddlewareSupport.hasActed(claim)) {
             addInstructions(new StatusRules.Decision(StatusRules.Meaning.FAILED, false));
         } else if (claim.isNested()) {
             markRefused();
@@ -355,7 +356,8 @@ final class Exchange implements AsyncListener {
     }
 
     private void addInstructions(StatusRules.Decision decision) {
-        ServletMessages.setHeaders(rules.instructions(decision, response.headers()), response);
+        boolean hasActed = MiddlewareSupport.hasActed(claim);
+        ServletMessages.setHeaders(rules.instructions(decision, response.headers(), hasActed), response);
     }
 
     /** Shows the proxy that the handler had no effect, whatever its status. */

@@ -93,8 +93,9 @@ public final class IdempotencyFilter implements Filter {
     }
 
     @Override
-    public void doFilter(ServletRequest request, ServletResponse response, FilterChain chain)
+    public void doFilter(ServletRequest request, ServletResponse response, FilterChain next)
             throws IOException, ServletException {
+        FilterChain chain = answeringErrors(next);
         Exchange exchange = (Exchange) request.getAttribute(Engine.EXCHANGE_ATTRIBUTE);
         if (exchange != null && request.getDispatcherType() == DispatcherType.ASYNC) {
             exchange.dispatch(request, response, chain);
@@ -103,6 +104,20 @@ public final class IdempotencyFilter implements Filter {
         } else {
             chain.doFilter(request, response);
         }
+    }
+
+    private static FilterChain answeringErrors(FilterChain chain) {
+        return (request, response) -> {
+            try {
+                chain.doFilter(request, response);
+            } catch (ServletException | RuntimeException e) {
+                Throwable error = e instanceof ServletException && e.getCause() != null ? e.getCause() : e;
+                if (request.isAsyncStarted() || !(request instanceof HttpServletRequest http)
+                        || !ClaimGate.answer(error, http, (HttpServletResponse) response)) {
+                    throw e;
+                }
+            }
+        };
     }
 
     private boolean appliesTo(HttpServletRequest request) {

@@ -14,6 +14,7 @@ final class Problem extends Exception {
 
     private final transient Rules.ProblemText text;
     private final long retryAfterMillis;
+    private boolean needsOperator;
 
     Problem(Rules.ProblemText text) {
         this(text, text.detail(), 0);
@@ -32,6 +33,11 @@ final class Problem extends Exception {
 
     static Problem in(KeySource source, Rules.ProblemText text) {
         return new Problem(text, source + ": " + text.detail(), 0);
+    }
+
+    Problem needingOperator() {
+        needsOperator = true;
+        return this;
     }
 
     String code() {
@@ -63,7 +69,7 @@ final class Problem extends Exception {
 
     /** An SDK's automatic retries come within seconds, which is too soon for a key that waits for an operator. */
     private boolean isRetryable(Rules.ErrorCode code) {
-        return code.retryable() && !text.equals(Rules.PROBLEM_INDETERMINATE);
+        return code.retryable() && !needsOperator && !text.equals(Rules.PROBLEM_INDETERMINATE);
     }
 
     private Map<String, String> headers(Rules.ErrorCode code) {

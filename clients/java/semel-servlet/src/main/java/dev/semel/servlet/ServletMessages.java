@@ -97,6 +97,14 @@ final class ServletMessages {
                 .forEach(name -> current.lines(name).forEach(line -> response.addHeader(name, line)));
     }
 
+    /** Discards a body that the application has begun, and the headers that describe it. */
+    static void resetKeepingHeaders(HttpServletResponse response) {
+        Headers current = headers(response);
+        response.reset();
+        current.names().stream().filter(name -> !CONTENT_HEADERS.contains(name))
+                .forEach(name -> current.lines(name).forEach(line -> response.addHeader(name, line)));
+    }
+
     private static List<Field> names(X509Certificate certificate) throws ServletException {
         try {
             List<Field> names = Stream.ofNullable(certificate.getSubjectAlternativeNames())

@@ -39,7 +39,7 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
     Reply toReply(Settings settings, RequestHead request, Scope scope) {
         try {
             if (completed == null || completed.stale()) {
-                throw problem(scope);
+                throw problem(scope.bindsCredentials());
             }
             Reply replay = confirmWait(settings, request, StoredResponse.replay(request, completed.outcome()));
             return completed.at() == null ? replay : replay.withHeader(Rules.HEADER_COMPLETED_AT, completed.at());
@@ -70,10 +70,10 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
                 : Rules.HELD_STEP.replace("{value}", step);
     }
 
-    private Problem problem(Scope scope) {
+    Problem problem(boolean bindsCredentials) {
         return switch (kind) {
             case "conflict" ->
-                new Problem(scope.bindsCredentials() ? Rules.PROBLEM_REUSED_OR_OTHER_CALLER : Rules.PROBLEM_REUSED);
+                new Problem(bindsCredentials ? Rules.PROBLEM_REUSED_OR_OTHER_CALLER : Rules.PROBLEM_REUSED);
             // Half the age, so that retries back off without overshooting a short request.
             case "in_progress" -> new Problem(Rules.PROBLEM_IN_PROGRESS, Rules.PROBLEM_IN_PROGRESS.detail(),
                     Math.min(Math.min(ageMillis / 2, Rules.LIMIT_RETRY_HINT_MS), retryAfterMillis));

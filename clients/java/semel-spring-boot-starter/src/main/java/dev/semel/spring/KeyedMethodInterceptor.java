@@ -8,6 +8,7 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
 import dev.semel.RunResult;
 import dev.semel.SemelClient;
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.SemelException;
 import java.lang.reflect.Method;
@@ -59,6 +60,10 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
                     Object value = Delivery.NO_WAITING.during(invocation);
                     inMethod.set(false);
                     return value;
+                } catch (DeclinedException e) {
+                    // With steps, this is the method's outcome.
+                    inMethod.set(!MiddlewareSupport.hasSteps(claim));
+                    throw e;
                 } finally {
                     CurrentClaim.swap(outer);
                 }

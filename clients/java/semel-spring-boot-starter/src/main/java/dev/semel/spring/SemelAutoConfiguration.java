@@ -1,5 +1,6 @@
 package dev.semel.spring;
 
+import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
 import dev.semel.MiddlewareSupport;
 import dev.semel.SemelClient;
@@ -71,6 +72,13 @@ public class SemelAutoConfiguration {
     }
 
     @Bean
+    @Lazy
+    @ConditionalOnMissingBean
+    DurableFunctions semelFunctions(SemelClient client) {
+        return DurableFunctions.of(client);
+    }
+
+    @Bean
     @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
     static Advisor semelAdvisor(ObjectProvider<SemelClient> client, ObjectProvider<JdbcReceipts> receipts,
             ConfigurableApplicationContext context) {
@@ -78,6 +86,12 @@ public class SemelAutoConfiguration {
         context.addApplicationListener(event -> {
             if (event instanceof ContextClosedEvent closed && closed.getApplicationContext() == context) {
                 interceptor.onShutdown();
+                // The worker's calls need the application's beans, which may be destroyed before the client.
+                for (String name : context.getBeanNamesForType(SemelClient.class, false, false)) {
+                    if (context.getBeanFactory().getSingleton(name) instanceof SemelClient created) {
+                        MiddlewareSupport.stopWorker(created);
+                    }
+                }
             }
         });
         DefaultPointcutAdvisor advisor = new DefaultPointcutAdvisor(interceptor, interceptor);
@@ -182,12 +196,13 @@ public class SemelAutoConfiguration {
 
         /** Also reaches a client that the application declares itself. */
         @Bean
-        static BeanPostProcessor semelUserIds() {
+        static BeanPostProcessor semelUserIds(ApplicationContext context) {
             return new BeanPostProcessor() {
                 @Override
                 public Object postProcessBeforeInitialization(Object bean, String name) {
                     if (bean instanceof SemelClient client) {
                         MiddlewareSupport.useUserIds(client, Callers::idOf);
+                        MiddlewareSupport.useRouteResponses(client, new FinishedResponses(context));
                     }
                     return bean;
                 }
@@ -235,6 +250,11 @@ public class SemelAutoConfiguration {
             DefaultPointcutAdvisor advisor = new DefaultPointcutAdvisor(retries, retries);
             advisor.setOrder(ADVICE_ORDER);
             return advisor;
+        }
+
+        @Bean
+        DurableErrors semelDurableErrors(ApplicationContext context) {
+            return new DurableErrors(context);
         }
 
         @Bean

@@ -64,6 +64,12 @@ class ContractTest {
     }
 
     @Test
+    void aResponseAfterAStepHasActedNeverSaysThatTheKeyIsFree() throws Exception {
+        assertThat(load("durable")).filteredOn(vector -> vector.get("function").asText().equals("instruction"))
+                .isNotEmpty().allSatisfy(one -> assertThat(run("instruction", one)).isEqualTo(one.get("expect")));
+    }
+
+    @Test
     void everyReasonToHoldAKeyHasItsAdvice() throws Exception {
         ObjectNode held = JSON.readTree(ROOT.resolve("conformance/http/rules.json").toFile()).withObject("/held");
         held.remove("about");
@@ -210,7 +216,8 @@ class ContractTest {
                 case "first_sent" -> createdAt();
                 case "verdict" -> verdict(decide(vector.get("response"), vector.path("attempt")));
                 case "instruction" -> new StatusRules(settings, request).instructions(
-                        decide(vector.get("response"), vector.path("attempt")), headersOf(vector.get("response")));
+                        decide(vector.get("response"), vector.path("attempt")), headersOf(vector.get("response")),
+                        vector.at("/attempt/has_acted").asBoolean());
                 case "outcome" -> outcome(vector.get("response"));
                 default -> answer(vector.get("answer"));
             };

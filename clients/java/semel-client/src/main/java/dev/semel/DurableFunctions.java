@@ -1,0 +1,56 @@
+package dev.semel;
+
+import java.util.List;
+
+/**
+ * A client's durable functions, and the worker that finishes their interrupted calls. Thread-safe.
+ *
+ * <pre>{@code
+ * DurableFunctions functions = DurableFunctions.of(semel);
+ * DurableFunction<Cart, Order> checkout = functions.register("checkout", Cart.class, Order.class, this::checkOut);
+ * functions.startWorker();
+ * Order order = checkout.call(cart, idempotencyKey, user);
+ * }</pre>
+ */
+public final class DurableFunctions {
+    private final SemelClient client;
+    private final DurableWorker worker;
+
+    private DurableFunctions(SemelClient client) {
+        this.client = client;
+        this.worker = (DurableWorker) client.worker(() -> new DurableWorker(client));
+    }
+
+    /** All instances for one client share their functions and their worker. The starter provides one as a bean. */
+    public static DurableFunctions of(SemelClient client) {
+        return new DurableFunctions(client);
+    }
+
+    /**
+     * Registers a function at start-up. Its input and result are stored as JSON; use a record for several values or a
+     * list, and {@code Void.class} for none.
+     *
+     * @param formerly up to 4 earlier names, or operations of a route or run that it replaces, such as
+     *     {@code POST /checkout} with any context path. No key that has run under one of them runs again.
+     */
+    public <I, O> DurableFunction<I, O> register(
+            String name, Class<I> input, Class<O> result, DurableFunction.Body<I, O> body, String... formerly) {
+        DurableNames names = new DurableNames(name, List.of(formerly));
+        DurableFunction<I, O> function = new DurableFunction<>(client, worker, names, input, result, body);
+        worker.add(names.all(), function);
+        return function;
+    }
+
+    /**
+     * Finishes interrupted calls, up to 8 at once, and deletes old receipts, on daemon threads until the client is
+     * closed. The token needs the permission {@code finish}.
+     */
+    public void startWorker() {
+        worker.start();
+    }
+
+    /** Tries each call that is due once, for a scheduled job. Returns how many it has finished. */
+    public int finishDue() {
+        return worker.finishDue();
+    }
+}

@@ -1,0 +1,124 @@
+package dev.semel;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.NotStoredException;
+import java.lang.reflect.Type;
+import java.util.ArrayList;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
+
+/** The declared type of a durable function's input or result, or of a step's result. See FORMAT.md. */
+record DurableType<T>(ValueCodec codec, JavaType type) {
+    private static final int SCHEME = 6;
+    private static final int MAX_INPUT_BYTES = 64 << 10;
+    private static final int MAX_RESULT_BYTES = 1 << 20;
+    private static final int NO_RESULT_STATUS = 204;
+    /** Marks JSON that its declared type does not restore. It is stored, so that a deploy can declare another. */
+    private static final String NEEDS_TYPE = "semel-needs-type";
+    private static final Set<String> ENTITY = Set.of("jakarta.persistence.Entity", "javax.persistence.Entity");
+
+    /** Refuses a type that could never be restored, before any effect. */
+    static <T> DurableType<T> of(ValueCodec codec, Type declared, String what) {
+        try {
+            refuseEntities(codec, Wire.JSON.constructType(declared), new HashSet<>());
+            return new DurableType<>(codec, codec.resultType(declared));
+        } catch (IllegalArgumentException e) {
+            throw new ConfigurationException(what + " cannot be stored. " + e.getMessage());
+        }
+    }
+
+    /** A copy of an entity is detached and may lack columns, so saving it would erase data. */
+    private static void refuseEntities(ValueCodec codec, JavaType type, Set<Class<?>> seen) {
+        Class<?> raw = type.getRawClass();
+        if (Stream.of(raw.getAnnotations()).anyMatch(one -> ENTITY.contains(one.annotationType().getName()))) {
+            throw new IllegalArgumentException(raw.getName() + " is a JPA entity. Use its id, or a record.");
+        }
+        List<JavaType> parts = new ArrayList<>(type.isEnumType() ? List.of() : type.getBindings().getTypeParameters());
+        if (type.isArrayType()) {
+            parts.add(type.getContentType());
+        } else if (!raw.isPrimitive() && !LibraryTypes.includes(raw) && seen.add(raw)) {
+            codec.fields().of(raw).forEach(field -> parts.add(Wire.JSON.constructType(field.getGenericType())));
+            Stream.ofNullable(raw.getPermittedSubclasses()).flatMap(Stream::of)
+                    .forEach(one -> parts.add(Wire.JSON.constructType(one)));
+        }
+        parts.forEach(part -> refuseEntities(codec, part, seen));
+    }
+
+    String keep(T input) {
+        Outcome kept = encode(input, Integer.MAX_VALUE);
+        if (!isUsable(kept) || kept.headers().containsKey(UntypedValues.HEADER)) {
+            throw new ConfigurationException("The input cannot be stored, because JSON does not restore it as "
+                    + type.toCanonical() + ". Pass a record whose fields have exact types, and an entity's id.");
+        }
+        if (kept.body().length > MAX_INPUT_BYTES) {
+            throw DurableNames.invalid("arguments_too_large", "The input takes " + kept.body().length + " bytes as "
+                    + "JSON, and the limit is " + MAX_INPUT_BYTES + ". Store large data first, and pass its id.");
+        }
+        return kept.bodyAsUtf8String();
+    }
+
+    ObjectNode fingerprint(T input) {
+        List<Fingerprint> digests = codec.fingerprints(input);
+        return Wire.object().put("scheme", SCHEME).put("digest", digests.get(digests.size() - 1).hex());
+    }
+
+    /** During a deploy, older code may ignore a new field only if that is empty. */
+    T restore(String kept, Claim call) {
+        Outcome stored = Outcome.of(200, null, kept);
+        T input = codec.decode(stored, type);
+        if (hasMore(Wire.parse(stored.body()), Wire.parse(codec.encodeUnverified(input, type).body()))
+                && !call.hasFingerprint(fingerprint(input).get("digest").asText())) {
+            throw new ConfigurationException("The input has a field that this code lacks. Deploy code that has it.");
+        }
+        return input;
+    }
+
+    private static boolean hasMore(JsonNode stored, JsonNode known) {
+        return known.isMissingNode() || (stored.isArray()
+                ? IntStream.range(0, stored.size()).anyMatch(at -> hasMore(stored.get(at), known.path(at)))
+                : stored.properties().stream().anyMatch(one -> hasMore(one.getValue(), known.path(one.getKey()))));
+    }
+
+    /** An effect may have happened, so this never throws. */
+    Outcome encode(T result) {
+        return encode(result, MAX_RESULT_BYTES);
+    }
+
+    private Outcome encode(T value, int maxBytes) {
+        try {
+            Outcome outcome = codec.encodeVerified(value, type)
+                    .orElseGet(() -> codec.encodeUnverified(value, type).withHeader(NEEDS_TYPE, typeDigest()));
+            return outcome.body().length <= maxBytes ? outcome : Outcome.notStored(NO_RESULT_STATUS);
+        } catch (RuntimeException e) {
+            return Outcome.notStored(NO_RESULT_STATUS);
+        }
+    }
+
+    boolean isUsable(Outcome outcome) {
+        String misfit = outcome.headers().get(NEEDS_TYPE);
+        return outcome.isStored() && (misfit == null || !misfit.equals(typeDigest()));
+    }
+
+    /** What every attempt gets, the first one too. */
+    T decode(Outcome outcome) {
+        Refusals.throwIfRefusal(outcome);
+        if (!isUsable(outcome)) {
+            throw new NotStoredException(outcome.isStored()
+                    ? "JSON does not restore its result as " + type.toCanonical() + ". Declare its exact type"
+                    : "its result was too large or not JSON-serializable. Return an id or a small record", null);
+        }
+        return codec.decodeStep(outcome, type);
+    }
+
+    private String typeDigest() {
+        return Fingerprint.sha256Hex(type.toCanonical().getBytes(UTF_8));
+    }
+}

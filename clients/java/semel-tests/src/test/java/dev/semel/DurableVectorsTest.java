@@ -1,0 +1,91 @@
+package dev.semel;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.DeclinedException;
+import dev.semel.exception.NoEffectException;
+import dev.semel.exception.PendingException;
+import dev.semel.exception.SemelException;
+import dev.semel.servlet.ErrorAnswer;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+
+/** The shared vectors of durable functions (conformance/http/vectors/README.md). */
+class DurableVectorsTest {
+    private static List<JsonNode> vectors(String function) throws IOException {
+        List<JsonNode> found = Wire.parse(Files.readAllBytes(Path.of("../../../conformance/http/vectors/durable.json")))
+                .valueStream().filter(one -> one.get("function").asText().equals(function)).toList();
+        assertThat(found).isNotEmpty();
+        return found;
+    }
+
+    @Test
+    void aCallHasThePublishedNames() throws IOException {
+        for (JsonNode one : vectors("call")) {
+            DurableNames names = new DurableNames(
+                    one.get("operation").asText(), one.get("formerly").valueStream().map(JsonNode::asText).toList());
+            ObjectNode actual;
+            try {
+                actual = names.identify(Wire.JSON.convertValue(one.get("key"), Object.class),
+                        one.get("principal").asText()).payload(1).build().toClaim(null, null, ValueCodec.DEFAULT);
+                actual.retain("record", "formerly").findParents("key").forEach(id -> ((ObjectNode) id).removeNulls());
+            } catch (SemelException e) {
+                actual = Wire.object().put("invalid", e.code());
+            }
+            assertThat(actual).as(one.get("name").asText()).isEqualTo(one.get("expect"));
+        }
+    }
+
+    @Test
+    void anEmptyFieldIsNotFingerprinted() throws IOException {
+        record Input(String user, String currency) {
+        }
+
+        for (JsonNode one : vectors("arguments")) {
+            // A record's only default is null.
+            String currency = one.at("/arguments/currency").asText("EUR");
+            JsonNode digest = DurableType.of(ValueCodec.DEFAULT, Input.class, "It").fingerprint(
+                    new Input(one.at("/arguments/user").asText(), currency.equals("EUR") ? null : currency));
+            assertThat(digest.get("scheme") + ":" + digest.get("digest").asText())
+                    .isEqualTo(one.at("/expect/fingerprint").asText());
+        }
+    }
+
+    @Test
+    void aRefusalHasThePublishedOutcome() throws IOException {
+        for (JsonNode one : vectors("refusal")) {
+            Outcome outcome = Refusals.outcome(new DeclinedException(one.get("data")));
+            assertThat(outcome.toJson().put("body", outcome.bodyAsUtf8String())).isEqualTo(one.get("expect"));
+        }
+        assertThat(new DeclinedException("x".repeat(16 << 10)).json()).isEqualTo("null");
+    }
+
+    @Test
+    void anErrorHasThePublishedAnswers() throws IOException {
+        for (JsonNode one : vectors("failure")) {
+            ErrorAnswer answer = ErrorAnswer.of(error(one.get("error")));
+            JsonNode actual = Wire.JSON.valueToTree(Map.of("status", answer.status(), "headers", answer.headers(),
+                    "json", Wire.parse(answer.body()), "grpc", List.of(answer.grpcCode(), answer.grpcMessage())));
+            assertThat(actual).as(one.get("name").asText()).isEqualTo(one.get("expect"));
+        }
+    }
+
+    private static SemelException error(JsonNode given) {
+        return switch (given.get("kind").asText()) {
+            case "declined" -> new DeclinedException(given.get("data"));
+            case "pending" -> new PendingException("why", given.path("held").textValue(), Wire.retryAfter(given), null);
+            case "invalid" -> DurableNames.invalid(given.get("code").asText(), "secret");
+            case "no_effect" -> new NoEffectException();
+            case "answer" -> assertThrows(SemelException.class,
+                    () -> Replay.fromAnswer(((ObjectNode) given).put("not_stored", true)));
+            default -> Wire.error(given);
+        };
+    }
+}
