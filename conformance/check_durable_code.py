@@ -34,6 +34,19 @@ SDKS = {
             r"\bhttp\.Default[\w.]+ = ": "\thttp.DefaultTransport = own",
         },
     ),
+    "java": Sdk(
+        [
+            "clients/java/*/src/main/java/dev/semel/**/Durable*.java",
+            "clients/java/semel-client/src/main/java/dev/semel/Refusals.java",
+            "clients/java/semel-client/src/main/java/dev/semel/Step*.java",
+            "clients/java/semel-servlet/src/main/java/dev/semel/servlet/ErrorAnswer.java",
+        ],
+        {
+            r"\b(StackWalker|get(All)?StackTraces?|StrictScope|HandledErrors)\b": "StackWalker.getInstance()",
+            r"\b(SerializedLambda|ClassReader|Instrumentation|getResourceAsStream)\b": "new ClassReader(name)",
+            r"\b(ProxyFactory|Advised|newProxyInstance|setAccessible|trySetAccessible)\b": "new ProxyFactory(bean)",
+        },
+    ),
     "python": Sdk(
         [
             "clients/python/src/semel/_durable/*.py",
