@@ -1,6 +1,5 @@
 import { type INestApplication, Module, type OnApplicationShutdown } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import type { NestExpressApplication } from '@nestjs/platform-express';
 import compression from 'compression';
 import { SemelModule } from 'semel/nestjs';
 import { ErrorFilter } from './errors.js';
@@ -16,8 +15,6 @@ class Shop implements OnApplicationShutdown {
 }
 
 export async function createApp(): Promise<INestApplication> {
-  const app = await NestFactory.create<NestExpressApplication>(Shop, { logger: ['error', 'warn'], bodyParser: false });
-  // After a parser, only a JSON body can be kept for `finish`.
-  app.useBodyParser('json');
+  const app = await NestFactory.create(Shop, { logger: ['error', 'warn'] });
   return app.use(compression({ threshold: 0 })).useGlobalFilters(new ErrorFilter());
 }

@@ -1,12 +1,18 @@
-// A checkout in three steps: the order, the charge and the mail.
+// A checkout as a durable function: the order, the charge and the mail.
 import { randomUUID } from 'node:crypto';
 import { appendFile } from 'node:fs/promises';
-import { ConflictException } from '@nestjs/common';
 import type { Knex } from 'knex';
-import { Outcome, type Steps } from 'semel';
+import { DeclinedError } from 'semel';
 import { mailFile, providerUrl, receipts, semel } from './services.js';
 
 const PROVIDER_TIMEOUT_MS = 10_000;
+
+interface Cart {
+  userId: string;
+  item: string;
+  /** The provider's token, never a card number. */
+  card: string;
+}
 
 export interface Order {
   id: string;
@@ -19,36 +25,36 @@ async function placeOrder(trx: Knex.Transaction, userId: string, item: string): 
   const order = { id: randomUUID(), user_id: userId, item };
   await trx('orders').insert(order);
   const taken = await trx('products').where({ item }).where('stock', '>', 0).decrement('stock');
-  if (!taken) throw new ConflictException('Out of stock');
+  if (!taken) throw new DeclinedError('out_of_stock');
   return order;
 }
 
-async function pay(order: Order, key: string): Promise<string> {
+async function cancelOrder(trx: Knex.Transaction, { id, item }: Order): Promise<void> {
+  await trx('orders').where({ id }).delete();
+  await trx('products').where({ item }).increment('stock');
+}
+
+async function pay(order: Order, card: string, key: string): Promise<string> {
   const response = await fetch(`${providerUrl}/charges`, {
     method: 'POST',
     headers: { 'idempotency-key': key },
-    body: JSON.stringify({ order: order.id }),
+    body: JSON.stringify({ order: order.id, card }),
     signal: AbortSignal.timeout(PROVIDER_TIMEOUT_MS),
   });
+  if (response.status === 402) throw new DeclinedError('card_declined');
   if (!response.ok) throw new Error(`The provider answered ${response.status}`);
   return ((await response.json()) as { id: string }).id;
 }
 
-export async function checkOut(userId: string, item: string, steps: Steps): Promise<Order> {
+export const checkOut = semel.durable('checkout', async (steps, { userId, item, card }: Cart): Promise<Order> => {
   const order = await steps.transaction('order', receipts, (trx) => placeOrder(trx, userId, item));
-  const charge = await steps.resend('charge', (key) => pay(order, key), { withinSeconds: 82_800 });
+  let charge: string;
+  try {
+    charge = await steps.resend('charge', (key) => pay(order, card, key), { withinSeconds: 82_800 });
+  } catch (error) {
+    if (error instanceof DeclinedError) await steps.transaction('cancel', receipts, (trx) => cancelOrder(trx, order));
+    throw error;
+  }
   await steps.once('mail', () => appendFile(mailFile, `Thank you for order ${order.id}\n`), { optional: true });
   return { ...order, charge };
-}
-
-/** Finishes the checkouts whose customers have not retried. */
-export function finishAbandoned(olderThanSeconds?: number): Promise<number> {
-  return semel.finish(
-    'POST /orders',
-    async (left, steps) => {
-      const order = await checkOut(String(left.principal), left.json<Order>().item, steps);
-      return Outcome.json(order, { status: 201 });
-    },
-    { olderThanSeconds },
-  );
-}
+});

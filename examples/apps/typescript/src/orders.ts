@@ -1,6 +1,4 @@
 import { Controller, Get, Post, Req, UseGuards } from '@nestjs/common';
-import type { Steps } from 'semel';
-import { CurrentSteps, Idempotent } from 'semel/nestjs';
 import { checkOut, type Order } from './checkout.js';
 import { text } from './errors.js';
 import { LoginGuard, type UserRequest } from './login.js';
@@ -10,9 +8,9 @@ import { db } from './services.js';
 @UseGuards(LoginGuard)
 export class Orders {
   @Post()
-  @Idempotent({ steps: true, keepRequest: true })
-  create(@Req() { user, body }: UserRequest, @CurrentSteps() steps: Steps): Promise<Order> {
-    return checkOut(user.id, text(body, 'item'), steps);
+  create(@Req() { user, body, headers }: UserRequest): Promise<Order> {
+    const cart = { userId: user.id, item: text(body, 'item'), card: text(body, 'card') };
+    return checkOut(cart, { key: headers['idempotency-key'], principal: user.id });
   }
 
   @Get()

@@ -1,7 +1,7 @@
 import { createApp } from './app.js';
-import { finishAbandoned } from './checkout.js';
+import { semel } from './services.js';
 
 const app = await createApp();
 await app.enableShutdownHooks().listen(process.env.PORT ?? 3000, '127.0.0.1');
 console.log(`listening on ${await app.getUrl()}`);
-setInterval(() => finishAbandoned().catch(console.error), 60_000).unref();
+semel.startWorker();

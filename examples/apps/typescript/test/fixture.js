@@ -56,8 +56,8 @@ export class Customer {
     this.token = (await this.send('POST', '/session', this.account)).body.token;
   }
 
-  order(key, item = 'tea') {
-    return this.send('POST', '/orders', { item }, { 'idempotency-key': key });
+  order(key, item = 'tea', card = 'visa') {
+    return this.send('POST', '/orders', { item, card }, { 'idempotency-key': key });
   }
 
   async orderIds() {

@@ -1,10 +1,11 @@
 import assert from 'node:assert/strict';
 import { after, beforeEach, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Customer, cleanUp, kit, sent } from './fixture.js';
 
 // The application reads the fixture's settings when it is imported.
 const { createApp } = await import('../build/app.js');
-const { finishAbandoned } = await import('../build/checkout.js');
+const { db, semel } = await import('../build/services.js');
 const app = await createApp();
 await app.listen(0, '127.0.0.1');
 after(() => app.close().then(cleanUp));
@@ -42,12 +43,18 @@ test('a replay needs a valid login, but not the same one', async () => {
   assert.deepEqual(await customer.order('cart-1'), first);
 });
 
-test('a refusal rolls back, and is replayed as the error filter wrote it', async () => {
-  const refusal = { status: 409, body: { error: 'Out of stock' } };
-  assert.deepEqual(await customer.order('cart-1', 'coffee'), refusal);
-  assert.deepEqual(await customer.order('cart-1', 'coffee'), refusal);
-  assert.deepEqual(await effects(), [[], 0, 0]);
-});
+for (const [item, card, reason] of [
+  ['coffee', 'visa', 'out_of_stock'],
+  ['tea', 'declined', 'card_declined'],
+]) {
+  test(`${reason} leaves no order, and is replayed`, async () => {
+    const stock = await db('products');
+    const refusal = await customer.order('cart-1', item, card);
+    assert.deepEqual([refusal.status, refusal.body.data], [422, reason]);
+    assert.deepEqual(await customer.order('cart-1', item, card), refusal);
+    assert.deepEqual([await effects(), await db('products')], [[[], 0, 0], stock]);
+  });
+}
 
 test('a lost answer from Semel does not reach the customer', async () => {
   kit.loseAnswer();
@@ -67,7 +74,9 @@ test('a checkout that nobody retries is finished', async () => {
   kit.crashAfterEffect();
   await customer.order('cart-1');
   const [id] = await customer.orderIds();
-  assert.equal(await finishAbandoned(0), 1);
+  for (const deadline = Date.now() + 60_000; !(await semel.finishDue()); await sleep(100)) {
+    assert.ok(Date.now() < deadline, 'the checkout was not finished');
+  }
   assert.deepEqual(await effects(), [[id], 1, 1]);
   const { status, body } = await customer.order('cart-1');
   assert.deepEqual([status, body.id], [201, id]);
