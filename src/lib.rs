@@ -6,7 +6,7 @@
 //! | `tower` | the `proxy` module: `Idempotency-Key` middleware for axum and tonic |
 //! | `postgres` | transactional receipts in your own PostgreSQL database |
 //! | `server` (default) | all of these, the node and the `semel` command |
-//! | `serde` | requests and results as Rust values, and steps |
+//! | `serde` | requests and results as Rust values, steps and durable functions |
 //! | `testing` | the `client::testing` module: a temporary node and fault injection |
 //! | `opentelemetry` | the client's OpenTelemetry metrics and trace context |
 //! | `otel` | export of traces to an OpenTelemetry collector |

@@ -93,7 +93,6 @@ impl fmt::Debug for Wall {
 }
 
 impl Options {
-    #[cfg(feature = "serde")]
     pub(super) fn is_test_kit(&self) -> bool {
         #[cfg(feature = "testing")]
         return self.scene.is_some();

@@ -81,6 +81,8 @@ pub struct Claim {
     last_checkpoint: Option<Checkpoint>,
     /// Set for a request with steps.
     progress: Option<Arc<Progress>>,
+    /// Set for a step of a durable function, whose completion may travel with that request's next write.
+    pub(super) parent: Option<Arc<Progress>>,
     labels: OutcomeLabels,
     pub(super) run: Measurement,
 }
@@ -229,6 +231,7 @@ impl Claim {
             downstream_key: grant.downstream_key,
             last_checkpoint: grant.checkpoint.map(Checkpoint::of_message),
             progress,
+            parent: None,
         }
     }
 
@@ -272,6 +275,12 @@ impl Claim {
     #[doc(hidden)]
     pub fn held_step(&self) -> Option<&str> {
         self.progress.as_ref()?.held.get().map(String::as_str)
+    }
+
+    /// Whether a step of this attempt or an earlier one may have taken effect.
+    #[doc(hidden)]
+    pub fn has_acted(&self) -> bool {
+        self.progress.as_ref().is_some_and(|progress| progress.has_acted())
     }
 
     /// Whether a cancel can still win against this attempt. With steps, only the store knows whether one has started.
@@ -527,17 +536,24 @@ impl Claim {
         if let Some(skipped) = self.progress.as_ref().and_then(|progress| progress.end(outcome.status >= 400)) {
             return Err(Box::pin(self.leave_unfinished(skipped)).await);
         }
-        let message = outcome.clone().into_message();
-        let request = wire::CompleteRequest {
-            record: self.named(),
-            fence: Some(self.owner.fence),
-            outcome: Some(message),
-            labels: self.labels.take(),
-            receipt_fence: self.receipt_fence,
-            ..Default::default()
-        };
-        let mut report = Report::from(Command::Complete(request));
+        if self.progress.is_some() && outcome.is_declined() && self.on_failure() == Some(OnFailure::Resend) {
+            let reason = "the handler declined a request of which a restore may have lost steps";
+            return Err(Box::pin(self.leave_unfinished(reason.to_owned())).await);
+        }
+        if let Some(step) = self.failed_step() {
+            self.label("failed_step", step);
+        }
+        let mut report = Report::from(self.completion(outcome.clone(), None));
         (report.fallback, report.proof) = (fallback, self.proof.take());
+        let report = match &self.parent {
+            Some(parent) if self.is_live() => parent.defer(report),
+            _ => Some(report),
+        };
+        let Some(report) = report else {
+            self.reported = true;
+            self.run.end("ran");
+            return Ok(());
+        };
         let Err(source) = self.report(report).await.map_err(Box::new) else { return Ok(()) };
         if matches!(*source, Error::Cancelled) {
             return Err(Error::Cancelled);
@@ -548,10 +564,55 @@ impl Claim {
         Err(Error::Unrecorded { outcome: Box::new(outcome), source })
     }
 
+    fn completion(&self, outcome: Outcome, after: Option<Box<wire::StepResult>>) -> Command {
+        Command::Complete(wire::CompleteRequest {
+            record: self.named(),
+            fence: Some(self.owner.fence),
+            outcome: Some(outcome.into_message()),
+            labels: self.labels.all(),
+            receipt_fence: self.receipt_fence,
+            after,
+            ..Default::default()
+        })
+    }
+
+    fn failed_step(&self) -> Option<String> {
+        self.progress.as_ref()?.failed_after_effect()
+    }
+
+    /// Like [`complete_or`](Self::complete_or), for a durable function. The store checks its steps.
+    #[cfg(feature = "serde")]
+    pub(super) async fn complete_call(
+        &mut self,
+        progress: &Progress,
+        outcome: Outcome,
+        fallback: fn() -> wire::Outcome,
+    ) -> Result<bool, Error> {
+        if let Some(deferred) = progress.deferred() {
+            let (command, link) = (self.completion(outcome.clone(), Some(deferred.carry())), &self.owner.link);
+            self.report = Some(Box::new(command.clone().into()));
+            let answer = link.owner(command, Instant::now() + link.options.report).instrument(self.run.span()).await;
+            if deferred.answered(answer).await?.is_some() {
+                self.reported = true;
+                self.run.end("ran");
+                return Ok(true);
+            }
+        }
+        let mut report = Report::from(self.completion(outcome, None));
+        (report.fallback, report.proof) = (Some(fallback), self.proof.take());
+        self.report(report).await?;
+        Ok(self.report.as_ref().is_none_or(|report| report.fallback.is_some()))
+    }
+
+    /// Suspends a request with steps whose handler has stopped, even after its outcome was refused.
+    pub(super) async fn end_attempt(&mut self, reason: &str) -> Result<wire::State, Error> {
+        self.reported = self.owner.nested;
+        self.report(self.in_flight(reason, true)).await
+    }
+
     /// Ends an attempt whose outcome would not cover all of the request's steps.
     async fn leave_unfinished(&mut self, reason: String) -> Error {
-        self.reported = false;
-        match self.report(self.in_flight(&reason, true)).await {
+        match self.end_attempt(&reason).await {
             Err(Error::Cancelled) => return Error::Cancelled,
             Err(error) => tracing::warn!(%error, "could not suspend the record"),
             Ok(_) => {}
@@ -637,7 +698,7 @@ impl Claim {
             reason: Some(statement(reason)),
             // A cluster that granted no method may not support this field yet.
             ended: (has_ended && self.on_failure.is_some()).then_some(true),
-            ..Default::default()
+            labels: self.progress.as_ref().map(|progress| progress.unsent_labels()).unwrap_or_default(),
         })
     }
 
@@ -651,7 +712,7 @@ impl Claim {
         }
         // Without steps, an outcome follows an effect, whatever has become of the key.
         let may_be_cancelled = self.progress.is_some() || (self.may_be_cancelled() && !report.is_outcome());
-        let is_cancelled = self.is_cancelled();
+        let (is_cancelled, failed_step) = (self.is_cancelled(), self.failed_step().filter(|_| report.is_outcome()));
         let (link, report) = (&self.owner.link, self.report.insert(report));
         let mut answer = if is_cancelled {
             Err(Error::Cancelled)
@@ -663,6 +724,10 @@ impl Claim {
         }
         self.run.end(match &answer {
             Err(error @ Error::Cancelled) => error.label(),
+            Ok(_) if failed_step.is_some() => {
+                tracing::error!(failed_step, "a refusal was recorded after a step failed; it may be partly done");
+                "partial"
+            }
             _ => report.run_result(answer.is_ok()),
         });
         match &answer {

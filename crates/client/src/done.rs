@@ -139,7 +139,7 @@ impl Indeterminate {
     }
 
     /// Why `on_failure` did not let this claim run: `method_changed`, `other_service`, `other_name`, `attempts_max`,
-    /// `resend_window` or `step`.
+    /// `resend_window` or `step`. With steps also `diverged`, `passed`, `stopped`, `overdue` or `restored`.
     pub fn held(&self) -> Option<&str> {
         self.held.as_deref()
     }
@@ -190,6 +190,8 @@ pub(super) struct Grant {
     pub(super) proof: Option<String>,
     #[cfg(feature = "postgres")]
     pub(super) wants_receipt_fence: bool,
+    pub(super) durable: bool,
+    pub(super) follows_path: bool,
     /// Set if the request may have steps.
     pub(super) earlier_steps: Option<Vec<wire::RecordId>>,
 }
@@ -243,6 +245,8 @@ fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         on_failure: OnFailure::from_wire(m.on_failure()),
         recovering: m.recovering(),
         nested: m.nested(),
+        durable: m.durable(),
+        follows_path: m.follows_path(),
         #[cfg(feature = "postgres")]
         wants_receipt_fence: m.wants_receipt_fence(),
         attempt_id: m.attempt_id,

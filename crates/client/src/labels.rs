@@ -24,7 +24,7 @@ impl OutcomeLabels {
         labels.insert(name, value);
     }
 
-    pub(crate) fn take(&self) -> BTreeMap<String, String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn all(&self) -> BTreeMap<String, String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -47,6 +47,7 @@
 //! | --- | --- |
 //! | connect | [`Client::from_env`], [`Builder`] |
 //! | run something once | [`Operation::run`] |
+//! | write a function that finishes after any crash | `Client::durable` (feature `serde`) |
 //! | run several effects, each once | [`Steps`], `Operation::run_steps` (feature `serde`) |
 //! | let a retry run after a failure | [`Operation::on_failure`] |
 //! | ask what became of a key, or cancel it | [`Operation::status`], [`Operation::cancel`] |
@@ -67,6 +68,8 @@ mod connector;
 mod consumer;
 mod credential;
 mod done;
+#[cfg(feature = "serde")]
+mod durable;
 mod error;
 mod former;
 mod import;
@@ -128,14 +131,15 @@ pub use self::{
     recovery::{OnFailure, check_service},
     report_queue::Backlog,
     status::KeyStatus,
-    steps::Steps,
+    steps::{Steps, downstream_uuid},
     telemetry::{Event, EventKind, with_traceparent},
     unresolved::Unresolved,
 };
 use self::{builder::Options, cluster::Cluster, connector::Connector, leader::Nodes, link::Link};
 #[cfg(feature = "serde")]
 pub use self::{
-    steps::{Abandoned, OptionalSteps, StepError, StepFailure},
+    durable::{CallError, Durable, Pending},
+    steps::{Abandoned, Declined, OptionalSteps, StepError, StepFailure},
     value::ValueError,
 };
 

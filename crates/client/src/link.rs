@@ -44,6 +44,8 @@ pub(super) struct Link {
     pub(super) cluster: Arc<Cluster>,
     pub(super) reports: ReportQueue,
     pub(super) outage: Arc<Outage>,
+    #[cfg(feature = "serde")]
+    pub(super) functions: crate::durable::Functions,
     budget: Budget,
     session: Session,
     waits: Arc<Waits>,
@@ -61,6 +63,8 @@ impl Link {
             cluster,
             reports: ReportQueue::new(),
             outage,
+            #[cfg(feature = "serde")]
+            functions: Default::default(),
             budget: Budget::full(),
             session,
             waits: Waits::new(),
@@ -71,6 +75,8 @@ impl Link {
     /// From now on nothing new is claimed; what is owned can still be reported.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
+        #[cfg(feature = "serde")]
+        self.functions.clear();
     }
 
     pub(super) fn open(&self) -> Result<(), Error> {

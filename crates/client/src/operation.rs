@@ -29,6 +29,7 @@ use super::{
     lookup::Lookup,
     outcome::Verdict,
     recovery::{self, OnFailure},
+    steps::{POLL, Progress},
     telemetry::{EventKind, Measurement},
     typed_request,
 };
@@ -50,6 +51,8 @@ pub struct Operation {
     keeps_request: bool,
     /// The JSON of a typed request without its empty fields.
     pub(super) sparse_request: Option<Bytes>,
+    /// For a step: the attempt at its request.
+    pub(super) parent: Option<Arc<Progress>>,
 }
 
 impl Operation {
@@ -60,7 +63,15 @@ impl Operation {
     }
 
     pub(super) fn of_request(link: Arc<Link>, request: wire::ClaimRequest) -> Self {
-        Self { link, lookup: None, request, wait: Duration::ZERO, keeps_request: false, sparse_request: None }
+        Self {
+            link,
+            lookup: None,
+            request,
+            wait: Duration::ZERO,
+            keeps_request: false,
+            sparse_request: None,
+            parent: None,
+        }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -324,13 +335,48 @@ impl Operation {
     #[doc(hidden)]
     pub async fn claim_located(mut self) -> Result<(wire::RecordId, Found), Error> {
         let mut run = self.start_run();
-        let located = self.locate().instrument(run.span()).await;
+        let located = match self.parent.take() {
+            Some(parent) => Box::pin(self.locate_step(parent)).instrument(run.span()).await,
+            None => self.locate().instrument(run.span()).await,
+        };
         let (other, found) = located.inspect_err(|error| run.end(error.label()))?;
         Ok((other.or(self.request.record).unwrap_or_default(), found.measured(run)))
     }
 
     pub(super) fn start_run(&self) -> Measurement {
         self.link.options.telemetry.start(EventKind::Run, "run", self.name())
+    }
+
+    /// Claims a step. The claim carries the request's new labels, and the result of the step before it.
+    async fn locate_step(&mut self, parent: Arc<Progress>) -> Result<(Option<wire::RecordId>, Found), Error> {
+        self.prepare()?;
+        parent.report_failures().await?;
+        let give_up = self.link.deadline();
+        loop {
+            let (labels, deferred) = (parent.unsent_labels(), parent.deferred());
+            self.request.step_of.get_or_insert_default().labels = labels.clone();
+            self.request.after = deferred.as_ref().map(|deferred| deferred.carry());
+            let answer = match (self.claim_once().await, deferred) {
+                (answer, Some(deferred)) => deferred.answered(answer).await?,
+                (answer, None) => Some(answer?),
+            };
+            let Some((other, mut found)) = answer else { continue };
+            match &mut found {
+                Found::New(claim) => {
+                    parent.note_sent(labels);
+                    claim.parent = parent.is_durable.then_some(parent);
+                }
+                // It waits for the steps beside it.
+                Found::InProgress(busy) if parent.is_durable && Instant::now() < give_up => {
+                    tokio::time::sleep_until(give_up.min(Instant::now() + busy.retry_after.max(POLL))).await;
+                    if !parent.has_failed() {
+                        continue;
+                    }
+                }
+                _ => {}
+            }
+            return Ok((other, found));
+        }
     }
 
     async fn locate(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {

@@ -9,6 +9,8 @@ use semel_proto::v1;
 /// The header with which every SDK marks an outcome that stands in for a result.
 #[cfg(any(feature = "serde", feature = "postgres"))]
 pub(crate) const NOT_STORED: &str = "semel-not-stored";
+/// The header that marks an outcome as a refusal.
+pub(crate) const DECLINED: &str = "semel-declined";
 
 /// The result of an operation, in your own protocol. Retries receive it byte for byte.
 ///
@@ -88,6 +90,10 @@ impl Outcome {
     /// Whether the server stored the body. If not, the operation is still complete and does not run again.
     pub fn is_stored(&self) -> bool {
         self.body.is_some()
+    }
+
+    pub(super) fn is_declined(&self) -> bool {
+        self.headers.contains_key(DECLINED)
     }
 
     pub(super) fn into_message(self) -> v1::Outcome {

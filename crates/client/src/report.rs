@@ -36,7 +36,7 @@ pub(super) struct Proof {
 
 impl Proof {
     pub(super) fn new(claim: &wire::ClaimRequest, proof: String) -> Box<Self> {
-        Box::new(Self { claim: wire::ClaimRequest { kept_request: None, ..claim.clone() }, proof })
+        Box::new(Self { claim: wire::ClaimRequest { kept_request: None, after: None, ..claim.clone() }, proof })
     }
 }
 
@@ -98,6 +98,13 @@ impl Report {
             Command::Release(_) => "no_effect",
             _ => "failed",
         }
+    }
+
+    /// A completion in the form that another write can carry.
+    pub(super) fn step_result(&self) -> Option<wire::StepResult> {
+        let Command::Complete(request) = &self.command else { return None };
+        let wire::CompleteRequest { record, fence, outcome, receipt_fence, .. } = request.clone();
+        Some(wire::StepResult { record, fence, outcome, receipt_fence })
     }
 
     pub(super) fn is_outcome(&self) -> bool {

@@ -22,20 +22,20 @@ pub enum ValueError {
     #[error("the key has no outcome for this request: {0:?}")]
     NoOutcome(Box<Done>),
     /// The operation took effect, but its result was too large or did not survive JSON.
-    #[error("the operation took effect, but its result was not stored")]
+    #[error("the operation took effect, but its result was not stored; return an id, or other JSON of at most 1 MiB")]
     NotStored,
     /// The operation is complete, but this outcome is not a value of the type.
     #[error("the operation is complete, but its outcome is not a value of the requested type")]
     OtherType(Box<Outcome>),
 }
 
-fn lossless_json<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
+pub(crate) fn lossless_json<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
     serde_json::to_string(value).ok().filter(|json| serde_json::from_str::<T>(json).is_ok_and(|copy| copy == *value))
 }
 
 /// The JSON without the empty members that `T` fills in by itself. It reads back as an equal value, so different requests
 /// stay different.
-fn without_empty_fields<T: DeserializeOwned + PartialEq>(value: &T, json: &str) -> Option<String> {
+pub(crate) fn without_empty_fields<T: DeserializeOwned + PartialEq>(value: &T, json: &str) -> Option<String> {
     let mut tree: Value = serde_json::from_str(json).ok()?;
     let (mut candidates, mut shortest) = (BTreeSet::new(), None);
     retain_empty(&mut tree, "", &mut |path, empty| {

@@ -19,6 +19,8 @@
 //! # Ok(()) }
 //! ```
 
+#[cfg(feature = "serde")]
+mod database;
 mod table;
 
 use std::{
@@ -33,9 +35,13 @@ use semel_proto::v1::{self, State};
 use tokio_postgres::Transaction;
 use tracing::Instrument;
 
+#[cfg(feature = "serde")]
+pub use self::database::Database;
 #[doc(hidden)]
 pub use self::table::Receipt;
 use self::table::Table;
+#[cfg(feature = "serde")]
+pub(crate) use self::table::UNDO_HANDLER;
 use crate::{
     Claim, Client, Conflict, Done, Error, Finding, Found, OnFailure, Operation, Outcome, Unresolved, Verdict,
     investigation::{Investigation, Investigator},
@@ -96,7 +102,7 @@ enum Transacted {
     /// The handler ended the transaction itself.
     Ended,
     Conflict,
-    CommitUnknown(tokio_postgres::Error),
+    CommitUnknown(String),
 }
 
 /// What a row says about a request.
@@ -161,7 +167,10 @@ impl Receipts {
         let operation = operation.staged_with_digest()?;
         let claimed_at = operation.client().link.options.wall.now();
         let (id, mut found) = operation.claim_with_receipt().await?;
-        if matches!(found, Found::Indeterminate(_)) {
+        // A receipt can't settle a step that is held for its request's sake.
+        if let Found::Indeterminate(open) = &found
+            && !matches!(open.held(), Some("diverged" | "passed" | "stopped"))
+        {
             if let Err(error) = self.settle_held(&operation, id, db).await {
                 tracing::warn!(%error, "could not settle an indeterminate record from its receipt");
             }
@@ -173,31 +182,10 @@ impl Receipts {
             Err(done) => return Ok(*done),
         };
         match self.transact(&operation.request().fingerprints, &mut claim, claimed_at, db, handler).await {
-            Ok(Transacted::Committed(outcome)) => Ok(Done::Ran(complete(claim, outcome, is_step).await?)),
-            Ok(Transacted::Found(outcome)) => {
-                claim.run.end("replayed");
-                Ok(Done::Replayed(complete(claim, outcome, is_step).await?))
-            }
-            Ok(Transacted::Ended) => {
-                claim.run.end("failed");
-                complete(claim, unfinished(), is_step).await?;
-                Err(ReceiptError::TransactionEnded)
-            }
-            Ok(Transacted::Conflict) => {
-                claim.run.end("conflict");
-                release(claim, "the key has the receipt of a different request").await;
-                Ok(Done::Conflict(Conflict { state: State::Completed, since: None }))
-            }
-            Ok(Transacted::CommitUnknown(error)) => {
-                Ok(claim.finish(Verdict::unknown(format!("the commit was not confirmed: {error}"))).await?)
-            }
+            Ok(transacted) => conclude(claim, transacted, is_step).await,
             Err(error) => {
-                // Left open, the step would keep its request from recording a refusal.
-                if !(is_step && claim.recovering() && matches!(self.fence_off(db, &claim).await, Ok(true))) {
-                    release(claim, "the transaction was not committed").await;
-                } else if let Err(error) = claim.release_fenced().await {
-                    tracing::debug!(%error, "could not release a step; a retry will read its receipt");
-                }
+                let is_fenced = is_step && claim.recovering() && matches!(self.fence_off(db, &claim).await, Ok(true));
+                release_rolled_back(claim, is_fenced).await;
                 Err(error)
             }
         }
@@ -212,27 +200,13 @@ impl Receipts {
         db: &mut tokio_postgres::Client,
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Transacted, ReceiptError<E>> {
-        let fence = bigint(claim.fence());
-        // The attempts at a typed request can differ in scheme 1, and the receipt must have the record's digest.
-        let earlier = if fingerprints.len() > 1 { claim.earlier_fingerprints().await? } else { Vec::new() };
-        let fingerprints = [&earlier[..], fingerprints].concat();
+        let fingerprints = digests(fingerprints, claim).await?;
         let (mut transaction, receipt) = self.table.lock(db, claim.downstream_key()).await?;
-        claim.note_receipt_fence(if receipt.outcome.is_some() { receipt.fence } else { fence });
+        let provisional = match admit::<E>(&receipt, &fingerprints, claim, claimed_at).await? {
+            Ok(provisional) => provisional,
+            Err(found) => return Ok(found),
+        };
         let id = claim.downstream_key();
-        match evidence(&receipt, |digest| fingerprints.iter().any(|own| own.digest == digest))? {
-            Evidence::Matches(outcome) => return Ok(Transacted::Found(outcome)),
-            Evidence::OtherRequest => return Ok(Transacted::Conflict),
-            Evidence::Absent if receipt.fence > fence => return Err(ReceiptError::Fenced),
-            Evidence::Absent => {}
-        }
-        // A paused owner may have outlived the row that would have stopped it. From here on, the lock protects the row.
-        match claim.confirm(claimed_at).await {
-            Err(error) if error.ends_ownership() => return Err(ReceiptError::Fenced),
-            confirmed => confirmed?,
-        }
-        // Written first, so that a handler that commits by itself commits a receipt too.
-        let fingerprint = fingerprints.first().map(|first| first.digest.to_vec());
-        let provisional = Receipt::new(fence, fingerprint, Some(outcome_json::encode(&unfinished()).into_bytes()));
         self.table.prepare(&transaction, id, &provisional).await?;
         let result = handler(&mut transaction).instrument(claim.run.span()).await;
         let outcome = match self.store(&transaction, claim, result).await {
@@ -250,7 +224,7 @@ impl Receipts {
         match transaction.commit().await {
             Ok(()) => Ok(Transacted::Committed(outcome)),
             Err(error) if is_rollback(&error) => Err(error.into()),
-            Err(error) => Ok(Transacted::CommitUnknown(error)),
+            Err(error) => Ok(Transacted::CommitUnknown(error.to_string())),
         }
     }
 
@@ -431,6 +405,72 @@ impl Receipts {
             ids.retain(|id| !open.contains(id));
             deleted += self.table.delete(db, &ids, cutoff).await?;
         }
+    }
+}
+
+/// The attempts at a typed request can differ in scheme 1, and the receipt must have the record's digest.
+async fn digests(own: &[v1::Fingerprint], claim: &Claim) -> Result<Vec<v1::Fingerprint>, Error> {
+    let earlier = if own.len() > 1 { claim.earlier_fingerprints().await? } else { Vec::new() };
+    Ok([&earlier[..], own].concat())
+}
+
+/// Decides by the locked row whether the handler may run. If so, it returns a provisional receipt to write first, so
+/// that a handler that commits by itself commits a receipt too.
+async fn admit<E>(
+    receipt: &Receipt,
+    fingerprints: &[v1::Fingerprint],
+    claim: &mut Claim,
+    claimed_at: SystemTime,
+) -> Result<Result<Receipt, Transacted>, ReceiptError<E>> {
+    let fence = bigint(claim.fence());
+    claim.note_receipt_fence(if receipt.outcome.is_some() { receipt.fence } else { fence });
+    match evidence(receipt, |digest| fingerprints.iter().any(|own| own.digest == digest))? {
+        Evidence::Matches(outcome) => return Ok(Err(Transacted::Found(outcome))),
+        Evidence::OtherRequest => return Ok(Err(Transacted::Conflict)),
+        Evidence::Absent if receipt.fence > fence => return Err(ReceiptError::Fenced),
+        Evidence::Absent => {}
+    }
+    // A paused owner may have outlived the row that would have stopped it. From here on, the lock protects the row.
+    match claim.confirm(claimed_at).await {
+        Err(error) if error.ends_ownership() => return Err(ReceiptError::Fenced),
+        confirmed => confirmed?,
+    }
+    let fingerprint = fingerprints.first().map(|first| first.digest.to_vec());
+    Ok(Ok(Receipt::new(fence, fingerprint, Some(outcome_json::encode(&unfinished()).into_bytes()))))
+}
+
+/// Reports how the transaction has ended.
+async fn conclude<E>(mut claim: Claim, transacted: Transacted, is_step: bool) -> Result<Done, ReceiptError<E>> {
+    match transacted {
+        Transacted::Committed(outcome) => Ok(Done::Ran(complete(claim, outcome, is_step).await?)),
+        Transacted::Found(outcome) => {
+            claim.run.end("replayed");
+            // The store must know of the receipt before it decides on any later step.
+            claim.parent = None;
+            Ok(Done::Replayed(complete(claim, outcome, is_step).await?))
+        }
+        Transacted::Ended => {
+            claim.run.end("failed");
+            complete(claim, unfinished(), is_step).await?;
+            Err(ReceiptError::TransactionEnded)
+        }
+        Transacted::Conflict => {
+            claim.run.end("conflict");
+            release(claim, "the key has the receipt of a different request").await;
+            Ok(Done::Conflict(Conflict { state: State::Completed, since: None }))
+        }
+        Transacted::CommitUnknown(error) => {
+            Ok(claim.finish(Verdict::unknown(format!("the commit was not confirmed: {error}"))).await?)
+        }
+    }
+}
+
+/// Unless it is fenced, a recovering step stays open, and keeps its request from recording a refusal.
+async fn release_rolled_back(claim: Claim, is_fenced: bool) {
+    if !is_fenced {
+        release(claim, "the transaction was not committed").await;
+    } else if let Err(error) = claim.release_fenced().await {
+        tracing::debug!(%error, "could not release a step; a retry will read its receipt");
     }
 }
 

@@ -8,17 +8,21 @@ use tokio_postgres::{Client, Error, Row, Transaction, error::SqlState, types::Ty
 /// Longest PostgreSQL identifier.
 const IDENTIFIER_BYTES_MAX: usize = 63;
 /// Rows in one step of the clean-up: as many as one call of `open_keys` takes.
-const PAGE_ROWS: u64 = 1000;
+pub(super) const PAGE_ROWS: u64 = 1000;
 
 /// Safeguards for one transaction, where the session has none: a paused owner must not hold its row for ever, and a
 /// commit that Semel is told about must be durable.
-const SAFEGUARDS: &str = "SELECT set_config(name, safe, true) FROM (VALUES \
+pub(super) const SAFEGUARDS: &str = "SELECT set_config(name, safe, true) AS value FROM (VALUES \
     ('lock_timeout', '0', '5s'), ('idle_in_transaction_session_timeout', '0', '30s'), ('synchronous_commit', 'off', 'on')\
     ) AS settings (name, unset, safe) WHERE current_setting(name) = unset";
 
+pub(super) const BEFORE_HANDLER: &str = "SAVEPOINT semel_handler";
+/// Undoes the handler's writes, and keeps the row's lock.
+pub(crate) const UNDO_HANDLER: &str = "ROLLBACK TO semel_handler";
+
 /// A validated and quoted table name.
 #[derive(Clone, Debug)]
-pub(super) struct Table(String);
+pub(super) struct Table(pub(super) String);
 
 /// A row. Without an outcome it is a fence row.
 #[derive(Default)]
@@ -69,13 +73,17 @@ impl Table {
     pub(super) async fn lock<'a>(&self, db: &'a mut Client, id: &str) -> Result<(Transaction<'a>, Receipt), Error> {
         let transaction = db.transaction().await?;
         transaction.batch_execute(SAFEGUARDS).await?;
-        let sql = format!(
-            "INSERT INTO {} (id, fence, touched_at) VALUES ($1, 0, now()) \
-             ON CONFLICT (id) DO UPDATE SET touched_at = now() RETURNING fence, fingerprint, outcome",
-            self.0
-        );
+        let sql = format!("{} RETURNING fence, fingerprint, outcome", self.locking_insert());
         let receipt = Receipt::of_row(&transaction.query_typed_one(&sql, &[(&id, Type::VARCHAR)]).await?)?;
         Ok((transaction, receipt))
+    }
+
+    pub(super) fn locking_insert(&self) -> String {
+        format!(
+            "INSERT INTO {} (id, fence, touched_at) VALUES ($1, 0, now()) \
+             ON CONFLICT (id) DO UPDATE SET touched_at = now()",
+            self.0
+        )
     }
 
     /// Overwrites a locked row.
@@ -100,9 +108,7 @@ impl Table {
         receipt: &Receipt,
     ) -> Result<(), Error> {
         // Pipelined, in this order.
-        try_join(self.write(transaction, id, receipt), transaction.batch_execute("SAVEPOINT semel_handler"))
-            .await
-            .map(drop)
+        try_join(self.write(transaction, id, receipt), transaction.batch_execute(BEFORE_HANDLER)).await.map(drop)
     }
 
     /// Replaces the provisional receipt's outcome. Fails if that receipt was rolled back.
@@ -126,7 +132,7 @@ impl Table {
     /// Rolls back, and returns whether the handler had already committed or rolled back by itself.
     pub(super) async fn was_ended(transaction: Transaction<'_>) -> bool {
         let gone = [SqlState::NO_ACTIVE_SQL_TRANSACTION, SqlState::S_E_INVALID_SPECIFICATION];
-        let undone = transaction.batch_execute("ROLLBACK TO semel_handler").await;
+        let undone = transaction.batch_execute(UNDO_HANDLER).await;
         undone.is_err_and(|error| error.code().is_some_and(|code| gone.contains(code)))
     }
 

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use crate::{Done, Error, ValueError, Verdict, done::CANCELLED};
+use crate::{CallError, Declined, Done, Error, Indeterminate, ValueError, Verdict, done::CANCELLED};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The error of your own function in a step, or of a handler with steps. `?` makes one from any error.
 ///
-/// It says that the effect may have happened. Its text is not stored.
+/// It says that the effect may have happened, unless it is made from [`Declined`]. Its text is not stored.
 #[derive(Debug)]
 pub struct StepFailure(Cause);
 
@@ -34,13 +34,30 @@ impl StepFailure {
     /// An error's text may quote the request, so it stays out of the record.
     pub(super) fn verdict(&self) -> Verdict {
         match &self.0 {
-            Cause::Unknown(_) => Verdict::unknown("the function returned an error"),
+            Cause::Unknown(error) => match error.downcast_ref() {
+                Some(own @ StepError::NoValue { .. }) => Verdict::unknown(own.reason()),
+                _ => Verdict::unknown("the function returned an error"),
+            },
+            Cause::NoEffect(evidence) if evidence.trim().is_empty() => {
+                Verdict::no_effect("the function reported no effect")
+            }
             Cause::NoEffect(evidence) => Verdict::no_effect(evidence),
         }
     }
 
+    /// The refusal that this is, or else the failure itself.
+    pub(crate) fn refusal(self) -> Result<Declined, Self> {
+        let Cause::Unknown(error) = &self.0 else { return Err(self) };
+        match (error.downcast_ref::<Declined>(), error.downcast_ref(), error.downcast_ref()) {
+            (Some(refusal), _, _)
+            | (_, Some(StepError::Declined(refusal)), _)
+            | (_, _, Some(CallError::Declined(refusal))) => Ok(refusal.clone()),
+            _ => Err(self),
+        }
+    }
+
     /// The error of a step that a handler has passed on keeps that step's name.
-    pub(super) fn named(self, name: &str) -> StepError {
+    pub(crate) fn named(self, name: &str) -> StepError {
         match self.0 {
             Cause::Unknown(error) => {
                 error.downcast().map_or_else(|source| StepError::Failed { name: name.to_owned(), source }, |own| *own)
@@ -102,17 +119,47 @@ pub enum StepError {
         /// The error.
         source: Error,
     },
+    /// The final answer is a refusal. This is the only error after which a durable function can go on.
+    #[error(transparent)]
+    Declined(#[from] Declined),
 }
 
 impl StepError {
-    pub(super) fn semel(name: &str, source: Error) -> Self {
+    pub(crate) fn semel(name: &str, source: Error) -> Self {
         Self::Semel { name: name.to_owned(), source }
+    }
+
+    pub(crate) fn indeterminate(&self) -> Option<&Indeterminate> {
+        let Self::NoOutcome { done, .. } = self else { return None };
+        if let Done::Indeterminate(open) = &**done { Some(open) } else { None }
+    }
+
+    /// A clone, except that it has only the text of the function's own error.
+    pub(super) fn copy(&self) -> Self {
+        match self {
+            Self::Failed { name, source } => Self::Failed { name: name.clone(), source: source.to_string().into() },
+            Self::NoOutcome { name, done } => Self::NoOutcome { name: name.clone(), done: done.clone() },
+            Self::NoValue { name, source } => Self::NoValue { name: name.clone(), source: source.clone() },
+            Self::Semel { name, source } => Self::semel(name, source.clone()),
+            Self::Declined(refusal) => refusal.clone().into(),
+        }
+    }
+
+    /// The reason for the record. The text of the function's own error may quote the request, so it is left out.
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Self::Failed { name, .. } => format!("`{name}` failed with an error"),
+            Self::NoValue { .. } => format!("{self}; to go on without the value, make the step return ()"),
+            Self::Semel { source: Error::Refused(refusal), .. } => refusal.detail.to_string(),
+            _ => self.indeterminate().map_or_else(|| self.to_string(), |open| open.reason.clone()),
+        }
     }
 }
 
 fn explain(done: &Done) -> String {
     match done {
         Done::Indeterminate(open) => match open.step() {
+_ if let Some(held @ ("diverged" | "stopped" | "overdue")) = open.held() => format!("its request is held as {held} ({})", open.reason),
             Some(step) => format!("it waits for its step `{step}`, which may have taken effect; resolve that step"),
             None if open.may_retry() => format!("{}; retry with the same key", open.reason),
             None => format!("it may have taken effect, and is held until it is resolved ({})", open.reason),

@@ -2,6 +2,9 @@
 #![cfg_attr(not(feature = "serde"), allow(dead_code, reason = "a step can't run without a way to store its result"))]
 
 #[cfg(feature = "serde")]
+mod declined;
+mod deferred;
+#[cfg(feature = "serde")]
 mod error;
 #[cfg(feature = "serde")]
 mod finishing;
@@ -9,16 +12,23 @@ mod progress;
 #[cfg(feature = "serde")]
 mod request;
 #[cfg(feature = "serde")]
+pub(crate) mod results;
+#[cfg(feature = "serde")]
 mod running;
+#[cfg(all(feature = "serde", feature = "postgres"))]
+mod transaction;
 
 use std::{fmt, sync::Arc};
 
 use semel_core::id::hex;
 use sha2::{Digest, Sha256};
 
-pub(crate) use self::progress::{Progress, STEP_OPEN};
+#[cfg(feature = "serde")]
+pub(crate) use self::progress::is_in_transaction;
+pub(crate) use self::progress::{POLL, Progress, STEP_OPEN};
 #[cfg(feature = "serde")]
 pub use self::{
+    declined::Declined,
     error::{StepError, StepFailure},
     finishing::Abandoned,
     running::OptionalSteps,
@@ -27,12 +37,13 @@ pub use self::{
 /// Runs the effects of one request. **Put each effect in a step. Code outside steps may run again.**
 ///
 /// A retry runs the handler from the top, and a step that has finished returns its stored result. So return a definite
-/// refusal, such as a declined card, as a result: an error means that the outcome is unknown.
+/// refusal, such as a declined card, as `Declined`: any other error means that the outcome is unknown.
 ///
-/// Clones are cheap, and steps may run side by side. Running a step needs the feature `serde`.
+/// Clones are cheap. Run steps side by side with `join!`, because `try_join!` interrupts the others when one fails.
+/// Running a step needs the feature `serde`.
 #[derive(Clone)]
 pub struct Steps {
-    progress: Arc<Progress>,
+    pub(crate) progress: Arc<Progress>,
     /// Of the ids that [`item`](Self::item) was given.
     ids: Option<Sha256>,
 }
@@ -50,7 +61,7 @@ impl Steps {
         Self { progress: Arc::clone(&self.progress), ids: Some(ids) }
     }
 
-    /// Adds a label that is recorded with the request's outcome, such as its order number. `semel find` finds the request
+    /// Adds a label that is recorded with the request's next write, such as its order number. `semel find` finds the request
     /// by it. Call it outside a step, so that a retry adds it too.
     pub fn label(&self, name: impl Into<String>, value: impl fmt::Display) {
         self.progress.labels.add(name.into(), value.to_string());
@@ -67,4 +78,9 @@ impl fmt::Debug for Steps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Steps").finish_non_exhaustive()
     }
+}
+
+/// The key of a `resend` step as a UUID, for a provider that takes no other keys.
+pub fn downstream_uuid(key: &str) -> String {
+    crate::recovery::downstream_uuid(key, "")
 }

@@ -2,15 +2,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicIsize, Ordering},
     },
+    time::Duration,
 };
 
 use semel_proto::wire;
 
-use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link, status};
+use super::deferred::{BODY_BYTES_MAX, Deferred};
+#[cfg(feature = "serde")]
+use super::{StepError, StepFailure};
+use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link, report::Report, status};
 
 // These two texts are those of `conformance/http/rules.json`.
 pub(crate) const STEP_OPEN: &str =
@@ -18,9 +23,16 @@ pub(crate) const STEP_OPEN: &str =
 const STEP_SKIPPED: &str = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; \
                             move checks that this step's effect changes into the step";
 
+/// The shortest pause of an attempt that waits for its steps.
+pub(crate) const POLL: Duration = Duration::from_millis(10);
+
 tokio::task_local! {
-    /// The step whose function is being polled.
-    static ENCLOSING: (Arc<Progress>, String);
+    /// The step whose function is being polled, and whether it is a transaction.
+    static ENCLOSING: (Arc<Progress>, String, bool);
+}
+
+pub(crate) fn is_in_transaction() -> bool {
+    ENCLOSING.try_with(|(_, _, is_transaction)| *is_transaction).unwrap_or(false)
 }
 
 /// A step's name and key.
@@ -32,6 +44,11 @@ pub(crate) struct Progress {
     pub(crate) labels: OutcomeLabels,
     /// The name of a required step that is held because a restore may have lost an attempt at it.
     pub(crate) held: OnceLock<String>,
+    pub(crate) is_durable: bool,
+    /// Whether labels and completions may travel with other writes.
+    follows_path: bool,
+    /// The steps that may have taken effect. All earlier attempts count as one.
+    effects: AtomicIsize,
     record: Option<wire::RecordId>,
     fence: u64,
     fingerprints: Vec<wire::Fingerprint>,
@@ -44,13 +61,22 @@ pub(crate) struct Progress {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     /// The required steps of earlier attempts that this one has yet to call, in their order.
     unreached: Vec<Id>,
     /// The steps that have failed the handler, each with whether the store knows how.
     failed: BTreeMap<Id, bool>,
+    /// The optional steps that have failed.
+    skipped: Vec<Id>,
     /// The steps that are running or have returned.
     taken: BTreeSet<Id>,
+    /// The errors with which further steps fail, oldest first.
+    #[cfg(feature = "serde")]
+    errors: Vec<(Id, StepError)>,
+    under_way: usize,
+    deferred: Option<Arc<Deferred>>,
+    sent_labels: BTreeMap<String, String>,
     has_ended: bool,
     /// A step has found a receipt, which the store must know of before any later step, and could not report it.
     has_unreported_receipt: bool,
@@ -70,6 +96,9 @@ impl Progress {
         Some(Arc::new(Self {
             labels: OutcomeLabels::default(),
             held: OnceLock::new(),
+            is_durable: grant.durable,
+            follows_path: grant.follows_path && !grant.nested,
+            effects: AtomicIsize::new(grant.recovering.into()),
             link: Arc::clone(link),
             downstream_key: grant.downstream_key.clone(),
             record,
@@ -78,18 +107,12 @@ impl Progress {
             service: request.service.clone(),
             is_cancelled: AtomicBool::new(false),
             #[cfg(feature = "postgres")]
-            claim: (grant.on_failure == Some(crate::OnFailure::Resend)).then(|| {
+            claim: (!grant.durable && grant.on_failure == Some(crate::OnFailure::Resend)).then(|| {
                 let attempt_id = Some(grant.attempt_id.clone());
                 Box::new(wire::ClaimRequest { attempt_id, wait_ms: None, ..request.clone() })
             }),
             is_new_after_all: AtomicBool::new(false),
-            state: Mutex::new(State {
-                unreached: earlier.collect(),
-                failed: BTreeMap::new(),
-                taken: BTreeSet::new(),
-                has_ended: false,
-                has_unreported_receipt: false,
-            }),
+            state: Mutex::new(State { unreached: earlier.collect(), ..State::default() }),
         }))
     }
 
@@ -141,12 +164,108 @@ impl Progress {
         state.unreached.first().map(|(name, _)| STEP_SKIPPED.replace("{value}", name))
     }
 
+    pub(super) fn count_effects(&self, change: isize) {
+        self.effects.fetch_add(change, Ordering::AcqRel);
+    }
+
+    pub(crate) fn has_acted(&self) -> bool {
+        self.effects.load(Ordering::Acquire) > 0
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        !self.lock().failed.is_empty()
+    }
+
+    /// The name of a failed step, if an outcome would leave the request partly done.
+    pub(crate) fn failed_after_effect(&self) -> Option<String> {
+        self.lock().failed.keys().next().filter(|_| self.has_acted()).map(|(name, _)| name.clone())
+    }
+
+    /// The labels for the next write before the outcome.
+    pub(crate) fn unsent_labels(&self) -> BTreeMap<String, String> {
+        let (mut labels, state) = (self.labels.all(), self.lock());
+        labels.retain(|name, value| self.follows_path && state.sent_labels.get(name) != Some(value));
+        labels
+    }
+
+    pub(crate) fn note_sent(&self, labels: BTreeMap<String, String>) {
+        self.lock().sent_labels.extend(labels);
+    }
+
+    /// Keeps a step's completion for the next write, or returns it if it must be sent now.
+    pub(crate) fn defer(&self, report: Report) -> Option<Report> {
+        let mut state = self.lock();
+        // The test kit's faults apply to reports that are sent alone.
+        if self.follows_path
+            && state.under_way == 1
+            && !self.link.options.is_test_kit()
+            && let Some(result) = report.step_result()
+            && result.outcome.as_ref().is_some_and(|outcome| outcome.body().len() <= BODY_BYTES_MAX)
+        {
+            state.deferred = Some(Deferred::start(&self.link, result, report));
+            return None;
+        }
+        Some(report)
+    }
+
+    /// The completion that the next write must carry.
+    pub(crate) fn deferred(&self) -> Option<Arc<Deferred>> {
+        self.lock().deferred.clone().filter(|deferred| !deferred.is_recorded())
+    }
+
+    /// Sends the queued reports of failed steps. If a fallback overtook them, a retry would run both steps.
+    pub(crate) async fn report_failures(&self) -> Result<(), Error> {
+        let failed: Vec<_> = {
+            let state = self.lock();
+            state.failed.keys().chain(&state.skipped).cloned().collect()
+        };
+        for id in failed {
+            let claim = wire::ClaimRequest { record: Some(self.record_of(id)), ..Default::default() };
+            self.link.reports.admit(&self.link, &claim).await?;
+        }
+        Ok(())
+    }
+
+    fn record_of(&self, (operation, key): Id) -> wire::RecordId {
+        let tenant = self.record.as_ref().and_then(|record| record.tenant.clone());
+        // An empty principal keeps the client's default out.
+        wire::RecordId { tenant, principal: Some(String::new()), operation, key }
+    }
+
+    /// Waits for the steps in other tasks, and for those that follow them at once. Then it refuses further steps.
+    pub(crate) async fn wait_for_steps(&self) {
+        tokio::task::yield_now().await;
+        let mut was_busy = false;
+        loop {
+            {
+                let mut state = self.lock();
+                if state.under_way == 0 && !was_busy {
+                    state.has_ended = true;
+                    return;
+                }
+                was_busy = state.under_way > 0;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// The error that has ended an attempt at a durable function.
+    #[cfg(feature = "serde")]
+    pub(crate) fn failure(&self) -> Option<StepError> {
+        self.lock().errors.first().map(|(_, error)| error.copy())
+    }
+
     /// Checks a step before it has any effect.
-    pub(super) fn enter(self: &Arc<Self>, name: &str, key: String) -> Result<Entered<'_>, Error> {
-        let outer = ENCLOSING.try_with(|(request, outer)| Arc::ptr_eq(request, self).then(|| outer.clone()));
+    #[cfg(feature = "serde")]
+    pub(super) fn enter(self: &Arc<Self>, name: &str, key: String) -> Result<Entered<'_>, StepError> {
+        let outer = ENCLOSING.try_with(|(request, outer, _)| Arc::ptr_eq(request, self).then(|| outer.clone()));
         let (id, mut state) = ((name.to_owned(), key), self.lock());
+        let is_repeat = !self.is_durable && state.errors.iter().any(|(failed, _)| *failed == id);
+        if let Some((_, error)) = state.errors.first().filter(|_| !is_repeat) {
+            return Err(error.copy());
+        }
         if state.has_unreported_receipt {
-            return Err(Error::Unfinished { reason: STEP_OPEN.to_owned() });
+            return Err(StepError::semel(name, Error::Unfinished { reason: STEP_OPEN.to_owned() }));
         }
         let problem = if state.has_ended {
             "its request has ended; await the step before the handler returns".to_owned()
@@ -155,15 +274,27 @@ impl Progress {
         } else if state.taken.insert(id.clone()) {
             state.unreached.retain(|step| *step != id);
             state.failed.remove(&id);
+            state.errors.retain(|(failed, _)| *failed != id);
+            state.under_way += 1;
             return Ok(Entered { progress: self, id, is_known: AtomicBool::new(false), has_returned: false });
         } else {
             "the request has two steps of this name; in a loop, use steps.item(id)".to_owned()
         };
-        Err(Error::setting("step", problem))
+        let error = StepError::semel(name, Error::setting("step", problem));
+        if self.is_durable {
+            state.errors.push((id, error.copy()));
+        }
+        Err(error)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Progress").finish_non_exhaustive()
     }
 }
 
@@ -178,8 +309,7 @@ pub(super) struct Entered<'a> {
 impl Entered<'_> {
     /// The step's claim, without its recovery method.
     pub(super) fn operation(&self, is_optional: bool) -> Operation {
-        let (request, (operation, key)) = (self.progress, self.id.clone());
-        let tenant = request.record.as_ref().and_then(|record| record.tenant.clone());
+        let request = self.progress;
         let step_of = wire::StepOf {
             record: request.record.clone(),
             fence: Some(request.fence),
@@ -187,19 +317,20 @@ impl Entered<'_> {
             ..Default::default()
         };
         let claim = wire::ClaimRequest {
-            // An empty principal keeps the client's default out.
-            record: Some(wire::RecordId { tenant, principal: Some(String::new()), operation, key }),
+            record: Some(request.record_of(self.id.clone())),
             fingerprints: request.fingerprints.clone(),
             service: request.service.clone(),
             step_of: Some(Box::new(step_of)),
             ..Default::default()
         };
-        Operation::of_request(Arc::clone(&request.link), claim).begun()
+        let mut operation = Operation::of_request(Arc::clone(&request.link), claim).begun();
+        operation.parent = Some(Arc::clone(request));
+        operation
     }
 
     /// Runs the step's work, in which no other step of this request may start.
-    pub(super) fn enclose<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        ENCLOSING.scope((Arc::clone(self.progress), self.id.0.clone()), work)
+    pub(super) fn enclose<F: Future>(&self, is_transaction: bool, work: F) -> impl Future<Output = F::Output> + use<F> {
+        ENCLOSING.scope((Arc::clone(self.progress), self.id.0.clone(), is_transaction), work)
     }
 
     /// From here on the store knows whether the step is open, however it ends.
@@ -207,17 +338,47 @@ impl Entered<'_> {
         self.is_known.store(true, Ordering::Release);
     }
 
-    pub(super) fn returned(mut self) {
-        self.has_returned = true;
+    /// The request goes on although this optional step has failed.
+    pub(super) fn note_skipped(&self) {
+        if !self.progress.is_durable {
+            self.progress.lock().skipped.push(self.id.clone());
+        }
+    }
+
+    /// Ends the step, and returns what the handler gets.
+    #[cfg(feature = "serde")]
+    pub(super) fn leave<T>(mut self, result: Result<T, StepError>) -> Result<T, StepError> {
+        let is_known = *self.is_known.get_mut();
+        match &result {
+            Ok(_) | Err(StepError::Declined(_)) => self.has_returned = true,
+            Err(error) if self.progress.is_durable => self.progress.lock().errors.push((self.id.clone(), error.copy())),
+            Err(_) if is_known => {}
+            Err(error) if error.indeterminate().is_some_and(|open| open.held() == Some("passed")) => {
+                self.has_returned = true;
+                self.progress.lock().taken.remove(&self.id);
+                let reason = "it failed in an earlier attempt, which went on without it";
+                return Err(StepFailure::no_effect(reason).named(&self.id.0));
+            }
+            // The store may not know of the failure, so a retry would run this step beside its fallback.
+            Err(error) => self.progress.lock().errors.push((self.id.clone(), error.copy())),
+        }
+        result
     }
 }
 
 impl Drop for Entered<'_> {
     fn drop(&mut self) {
+        let mut state = self.progress.lock();
+        state.under_way -= 1;
         if !self.has_returned {
-            let mut state = self.progress.lock();
+            let is_known = *self.is_known.get_mut();
             state.taken.remove(&self.id);
-            state.failed.insert(self.id.clone(), *self.is_known.get_mut());
+            state.failed.insert(self.id.clone(), is_known);
+            #[cfg(feature = "serde")]
+            if (self.progress.is_durable || !is_known) && state.errors.iter().all(|(id, _)| *id != self.id) {
+                let problem = "it panicked or was dropped; use join! for try_join!, and put time-outs inside the step";
+                state.errors.push((self.id.clone(), StepError::semel(&self.id.0, Error::setting("step", problem))));
+            }
         }
     }
 }

@@ -65,6 +65,6 @@ impl Operation {
             Err(done) => return Ok(Ended::Found(done)),
         };
         let steps = claim.steps().expect("a grant without steps was refused");
-        Ok(Box::pin(Ended::report(name, claim, async { handler(steps).await })).await)
+        Ok(Box::pin(Ended::report(name, claim, false, async { handler(steps).await })).await)
     }
 }

@@ -1,12 +1,18 @@
-//! The three kinds of step.
+//! The steps `once`, `resend` and `retry`.
 
 use std::time::Duration;
 
-use semel_proto::wire;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{StepError, StepFailure, Steps};
-use crate::{Claim, Done, Error, OnFailure, Outcome, ValueError, outcome::NOT_STORED};
+use super::{StepError, StepFailure, Steps, results};
+use crate::{Claim, Done, Error, OnFailure, Outcome, Verdict, outcome::NOT_STORED};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Once,
+    Resend(Duration),
+    Retry,
+}
 
 /// How a claim and its function ended.
 pub(super) enum Ended<T> {
@@ -14,27 +20,38 @@ pub(super) enum Ended<T> {
     Ran { value: T, is_stored: bool },
     /// The function failed, or its result is not recorded.
     Failed(StepError),
-    /// The function was not called.
+    /// The function was not called, or its result is to be read from the outcome.
     Found(Box<Done>),
 }
 
 impl<T: Serialize + DeserializeOwned + PartialEq> Ended<T> {
-    /// Awaits the work of a started claim, and reports how it ended.
-    pub(super) async fn report(name: &str, claim: Claim, work: impl Future<Output = Result<T, StepFailure>>) -> Self {
-        let value = match claim.supervise(work).await {
-            Ok(value) => value,
-            Err(failure) => {
+    /// Awaits the work of a started claim, and reports how it ended. A read is released after any error.
+    pub(super) async fn report(
+        name: &str,
+        claim: Claim,
+        is_read: bool,
+        work: impl Future<Output = Result<T, StepFailure>>,
+    ) -> Self {
+        let (outcome, value) = match claim.supervise(work).await.map_err(StepFailure::refusal) {
+            // In a durable function, the first attempt gets what a retry would get.
+            Ok(value) if claim.parent.is_some() => (results::outcome_of(&value), None),
+            Ok(value) => (Outcome::from_value(&value), Some(value)),
+            Err(Ok(refusal)) => (refusal.outcome(), None),
+            Err(Err(failure)) => {
+                let verdict = if is_read { Verdict::no_effect("a retry step failed") } else { failure.verdict() };
                 // A report that fails is queued or logged. The caller needs the function's own error.
-                return match claim.finish(failure.verdict()).await {
+                return match claim.finish(verdict).await {
                     Err(Error::Cancelled) => Self::Found(Done::cancelled()),
                     _ => Self::Failed(failure.named(name)),
                 };
             }
         };
-        let outcome = Outcome::from_value(&value);
-        let has_value = !outcome.headers.contains_key(NOT_STORED);
-        match claim.complete_or(outcome, not_stored).await {
-            Ok(fits) => Self::Ran { value, is_stored: has_value && fits },
+        let fallback = results::fallback(&outcome);
+        match claim.complete_or(outcome.clone(), fallback).await {
+            Ok(fits) => match value {
+                Some(value) => Self::Ran { value, is_stored: fits && !outcome.headers.contains_key(NOT_STORED) },
+                None => Self::Found(Box::new(Done::Ran(if fits { outcome } else { Outcome::of_message(fallback()) }))),
+            },
             Err(Error::Cancelled) => Self::Found(Done::cancelled()),
             Err(error) => Self::Failed(StepError::semel(name, error)),
         }
@@ -45,67 +62,25 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Ended<T> {
             Self::Ran { value, .. } => Ok(value),
             Self::Failed(error) => Err(error),
             Self::Found(done) => match &*done {
-                Done::Replayed(outcome) => {
-                    stored_value(outcome).map_err(|source| StepError::NoValue { name: name.to_owned(), source })
-                }
+                Done::Ran(outcome) | Done::Replayed(outcome) => results::value_of(name, outcome),
                 _ => Err(StepError::NoOutcome { name: name.to_owned(), done }),
             },
         }
     }
 }
 
-pub(super) fn not_stored() -> wire::Outcome {
-    Outcome::new(200).header(NOT_STORED, "true").into_message()
-}
-
-/// A person who resolves a step may give it any status, and no body.
-fn stored_value<T: DeserializeOwned>(outcome: &Outcome) -> Result<T, ValueError> {
-    let body =
-        outcome.body.as_ref().filter(|_| !outcome.headers.contains_key(NOT_STORED)).ok_or(ValueError::NotStored)?;
-    let json: &[u8] = if body.is_empty() { b"null" } else { body };
-    serde_json::from_slice(json).map_err(|_| ValueError::OtherType(Box::new(outcome.clone())))
-}
-
 impl Steps {
-    /// Calls the function in a transaction that also stores its result, and commits it. After a failure, a retry finds
-    /// that result or runs the transaction. The rules are those of [`Receipts::run`](crate::receipts::Receipts::run).
+    /// Calls the function until one attempt has stored its result. Use it for reads, random ids, the time, and calls that
+    /// are harmless to repeat.
     ///
     /// # Errors
     /// See [`StepError`].
-    #[cfg(feature = "postgres")]
-    pub async fn transaction<T: Serialize + DeserializeOwned + PartialEq>(
-        &self,
-        name: &str,
-        receipts: &crate::receipts::Receipts,
-        db: &mut tokio_postgres::Client,
-        function: impl AsyncFnOnce(&mut tokio_postgres::Transaction<'_>) -> Result<T, StepFailure>,
-    ) -> Result<T, StepError> {
-        use crate::receipts::ReceiptError;
-
-        let step = self.progress.enter(name, self.key()).map_err(|error| StepError::semel(name, error))?;
-        let mut first = None;
-        let run = receipts.run(step.operation(false).on_failure(OnFailure::Receipt), db, async |transaction| {
-            step.note_known();
-            function(transaction).await.map(|value| Outcome::from_value(first.insert(value)))
-        });
-        let result = step.enclose(Box::pin(run)).await;
-        if first.is_none() && matches!(result, Err(ReceiptError::Semel(Error::Unrecorded { .. }))) {
-            self.progress.note_unreported_receipt();
-        }
-        self.progress.refresh_method().await;
-        let ended = match (result, first) {
-            (Ok(Done::Ran(outcome)), Some(value)) => {
-                Ended::Ran { value, is_stored: !outcome.headers.contains_key(NOT_STORED) }
-            }
-            (Ok(done), _) => Ended::Found(Box::new(done)),
-            (Err(error), _) => Ended::Failed(match error {
-                ReceiptError::Handler(failure) => failure.named(name),
-                ReceiptError::Semel(error) => StepError::semel(name, self.progress.explain_loss(error).await),
-                ReceiptError::Database(error) => StepFailure::from(error).named(name),
-                error => StepFailure::from(error.to_string()).named(name),
-            }),
-        };
-        self.checked(name, ended)?.value(name).inspect(|_| step.returned())
+    pub async fn retry<T, F>(&self, name: &str, function: impl FnOnce() -> F) -> Result<T, StepError>
+    where
+        T: Serialize + DeserializeOwned + PartialEq,
+        F: Future<Output = Result<T, StepFailure>>,
+    {
+        self.run(name, Kind::Retry, false, |_| function()).await?
     }
 
     /// Calls the function with a key, which it must send to a provider as its idempotency key. After a failure it is
@@ -123,7 +98,7 @@ impl Steps {
         T: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<T, StepFailure>>,
     {
-        self.run(name, Some(within), false, function).await?
+        self.run(name, Kind::Resend(within), false, function).await?
     }
 
     /// Calls the function at most once. After a failure the step is held until it is resolved, and so is its request.
@@ -135,7 +110,7 @@ impl Steps {
         T: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<T, StepFailure>>,
     {
-        self.run(name, None, false, |_| function()).await?
+        self.run(name, Kind::Once, false, |_| function()).await?
     }
 
     /// For a step that the request can do without.
@@ -148,7 +123,7 @@ impl Steps {
     async fn run<T, F>(
         &self,
         name: &str,
-        resend_for: Option<Duration>,
+        kind: Kind,
         is_optional: bool,
         function: impl FnOnce(String) -> F,
     ) -> Result<Result<T, StepError>, StepError>
@@ -156,49 +131,63 @@ impl Steps {
         T: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<T, StepFailure>>,
     {
-        let semel = |error| StepError::semel(name, error);
-        let step = self.progress.enter(name, self.key()).map_err(semel)?;
-        let operation = match resend_for {
-            Some(window) => step.operation(is_optional).on_failure(OnFailure::Resend).resend_for(window),
-            None => step.operation(is_optional).on_failure(OnFailure::Hold),
+        let step = self.progress.enter(name, self.key())?;
+        let operation = match kind {
+            Kind::Once => step.operation(is_optional).on_failure(OnFailure::Hold),
+            Kind::Resend(window) => step.operation(is_optional).on_failure(OnFailure::Resend).resend_for(window),
+            Kind::Retry => step.operation(is_optional).on_failure(OnFailure::Retry),
         };
         // Boxed: a handler's future would otherwise hold room for every call that a step makes.
-        let found = match Box::pin(operation.claim()).await {
-            Ok(found) => found,
-            Err(error) => return Err(semel(self.progress.explain_loss(error).await)),
-        };
-        let ended = match found.owned() {
-            Ok(claim) => {
-                let claim = Box::pin(claim.start(false)).await.map_err(semel)?;
+        let ended = match Box::pin(async { operation.claim().await?.started(false).await }).await {
+            Err(error) => return step.leave(Err(StepError::semel(name, self.progress.explain_loss(error).await))),
+            Ok(Ok(claim)) => {
                 step.note_known();
-                let key = claim.downstream_key().to_owned();
-                Box::pin(Ended::report(name, claim, step.enclose(async { function(key).await }))).await
+                let (key, effects) = (claim.downstream_key().to_owned(), isize::from(kind != Kind::Retry));
+                self.progress.count_effects(effects);
+                let work = step.enclose(false, async {
+                    function(key).await.inspect_err(|failure| {
+                        if matches!(failure.verdict(), Verdict::NoEffect(_)) {
+                            self.progress.count_effects(-effects);
+                        }
+                    })
+                });
+                Box::pin(Ended::report(name, claim, kind == Kind::Retry, work)).await
             }
-            Err(done) => {
+            Ok(Err(done)) => {
                 if !is_optional && matches!(&*done, Done::Indeterminate(held) if held.reason == "restored") {
                     self.progress.held.get_or_init(|| name.to_owned());
                 }
                 Ended::Found(done)
             }
         };
-        let is_queued = match &ended {
-            Ended::Found(done) => is_optional && !matches!(**done, Done::Conflict(_) | Done::Expired(_)),
-            _ => is_optional,
-        };
+        let is_queued = is_optional && self.may_go_on(&ended);
         if is_queued {
             step.note_known();
         }
-        match self.checked(name, ended)?.value(name) {
+        let result = self.checked(name, ended).and_then(|ended| match ended.value(name) {
             Err(error) if !is_queued => Err(error),
-            result => {
-                step.returned();
-                Ok(result)
-            }
+            result => Ok(result.inspect_err(|_| step.note_skipped())),
+        });
+        step.leave(result)
+    }
+
+    /// Whether the request may go on after an optional step has ended in this way.
+    fn may_go_on<T>(&self, ended: &Ended<T>) -> bool {
+        let is_strict = self.progress.is_durable;
+        match ended {
+            Ended::Found(done) => match &**done {
+                Done::Ran(_) | Done::Replayed(_) => true,
+                Done::Conflict(_) | Done::Expired(_) => false,
+                Done::InProgress(_) => !is_strict,
+                Done::Indeterminate(open) => !(is_strict && matches!(open.held(), Some("diverged" | "stopped"))),
+            },
+            Ended::Failed(StepError::Semel { source: Error::Unrecorded { .. }, .. }) => !is_strict,
+            Ended::Failed(_) | Ended::Ran { .. } => true,
         }
     }
 
     /// A result that was not stored would fail only in a retry, so the test kit fails at once.
-    fn checked<T>(&self, name: &str, ended: Ended<T>) -> Result<Ended<T>, StepError> {
+    pub(super) fn checked<T>(&self, name: &str, ended: Ended<T>) -> Result<Ended<T>, StepError> {
         if matches!(ended, Ended::Ran { is_stored: false, .. }) {
             let problem = "its result is too large or does not survive JSON; return an id instead";
             tracing::error!(step = name, "a retry could not go on after this step: {problem}");
@@ -213,10 +202,23 @@ impl Steps {
 /// Steps that the request can do without, from [`Steps::optional`].
 ///
 /// One that fails, or is held or in progress, returns `None`. It waits in the queue by itself, and the request goes on.
+/// In a durable function they always return `None`, because a worker may run them after the result.
 #[derive(Clone, Debug)]
 pub struct OptionalSteps(Steps);
 
 impl OptionalSteps {
+    /// See [`Steps::retry`].
+    ///
+    /// # Errors
+    /// If the step is misplaced or could not be claimed.
+    pub async fn retry<T, F>(&self, name: &str, function: impl FnOnce() -> F) -> Result<Option<T>, StepError>
+    where
+        T: Serialize + DeserializeOwned + PartialEq,
+        F: Future<Output = Result<T, StepFailure>>,
+    {
+        self.0.run(name, Kind::Retry, true, |_| function()).await.map(|result| self.or_nothing(result))
+    }
+
     /// See [`Steps::resend`].
     ///
     /// # Errors
@@ -231,7 +233,7 @@ impl OptionalSteps {
         T: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<T, StepFailure>>,
     {
-        self.0.run(name, Some(within), true, function).await.map(or_nothing)
+        self.0.run(name, Kind::Resend(within), true, function).await.map(|result| self.or_nothing(result))
     }
 
     /// See [`Steps::once`].
@@ -243,10 +245,13 @@ impl OptionalSteps {
         T: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<T, StepFailure>>,
     {
-        self.0.run(name, None, true, |_| function()).await.map(or_nothing)
+        self.0.run(name, Kind::Once, true, |_| function()).await.map(|result| self.or_nothing(result))
     }
-}
 
-fn or_nothing<T>(result: Result<T, StepError>) -> Option<T> {
-    result.inspect_err(|error| tracing::warn!(%error, "the request goes on without an optional step")).ok()
+    fn or_nothing<T>(&self, result: Result<T, StepError>) -> Option<T> {
+        result
+            .inspect_err(|error| tracing::warn!(%error, "the request goes on without an optional step"))
+            .ok()
+            .filter(|_| !self.0.progress.is_durable)
+    }
 }

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod consuming;
+mod durable;
 mod freeing;
 mod importing;
 mod kit;

@@ -3,13 +3,14 @@
 use std::{sync::Mutex, time::Duration};
 
 use semel_client::{
-    Client, Disposition, Done, Error, OnFailure, StepError, StepFailure, Steps, ValueError, receipts::Receipts,
+    Client, Declined, Disposition, Done, Error, OnFailure, StepError, StepFailure, Steps, ValueError,
+    receipts::Receipts,
 };
 use semel_core::json::Json;
 use semel_proto::v1::State;
 use semel_testkit::{
     TestNode,
-    calls::{charge, state},
+    calls::{charge, read, state},
     shop::{Shop, connect},
 };
 
@@ -243,4 +244,53 @@ async fn a_transaction_step_that_was_cut_short_can_be_refused() {
     // An open step would have to be reached first.
     assert_eq!(charge(&shop.client, "k").run_steps(async |_| Ok(7)).await.unwrap(), 7);
     assert_eq!(shop.count("semel_receipts WHERE fence > 0 AND outcome IS NULL").await, 1);
+}
+
+#[tokio::test]
+async fn no_fallback_runs_for_a_step_whose_failure_the_store_has_missed() {
+    let node = TestNode::start().await;
+    let (store, effects) = (node.store(), Effects::default());
+    let run = charge(&store.client(), "k").run_steps(async |steps| {
+        let outage = store.store_down();
+        steps.once("first", async || effects.add("first")).await.unwrap_err();
+        drop(outage);
+        Ok(steps.once("fallback", async || effects.add("fallback")).await?)
+    });
+    assert!(matches!(run.await, Err(StepError::Semel { name, .. }) if name == "first"));
+    assert!(effects.take().is_empty());
+}
+
+#[tokio::test]
+async fn a_refusal_after_a_failed_step_is_labelled_with_that_step() {
+    let node = TestNode::start().await;
+    let client = node.client().await;
+    let run = charge(&client, "k").run_steps(async |steps| -> Result<(), _> {
+        let uuid = steps.resend("charge", HOUR, async |key| Ok(semel_client::downstream_uuid(&key))).await?;
+        assert!(semel_core::id::Uuid::parse_hyphenated(&uuid).is_some());
+        steps.once("ship", async || Err::<(), _>(StepFailure::no_effect(""))).await.unwrap_err();
+        Err(Declined::new("locked").into())
+    });
+    assert!(matches!(run.await, Err(StepError::Declined(_))));
+    assert_eq!(read(&client, "k").await.labels["failed_step"], "ship");
+}
+
+#[tokio::test]
+async fn a_pass_tries_a_request_once_and_records_its_refusal() {
+    let node = TestNode::start().await;
+    let (client, effects) = (node.client().await, Effects::default());
+    let pay = async |steps: Steps, failure| {
+        steps.resend("pay", HOUR, async |_| effects.add("pay").and(Err::<(), _>(failure))).await
+    };
+    let request = client.operation("pay").key("k").request_json(r#"{"principal":"admin"}"#).keep_request(true);
+    let call = || request.clone().run_steps(async |steps| Ok(pay(steps, "down".into()).await?));
+    call().await.unwrap_err();
+    for declines in [false, true] {
+        let pass = client.finish_older_than("pay", Duration::ZERO, async |left, steps| {
+            assert_eq!(left.principal(), None);
+            Err(pay(steps, if declines { Declined::new(7).into() } else { "down".into() }).await.unwrap_err().into())
+        });
+        assert_eq!(pass.await.unwrap(), u64::from(declines));
+    }
+    assert!(matches!(call().await, Err(StepError::Declined(refusal)) if refusal.data() == 7));
+    assert_eq!(effects.take().len(), 3);
 }

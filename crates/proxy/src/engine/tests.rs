@@ -24,7 +24,10 @@ use crate::{
 };
 
 fn load(file: &str) -> Vec<Value> {
-    read(file).into_iter().chain(read("steps").into_iter().filter(|case| case["function"] == file)).collect()
+    read(file)
+        .into_iter()
+        .chain(["steps", "durable"].into_iter().flat_map(read).filter(|case| case["function"] == file))
+        .collect()
 }
 
 fn read(file: &str) -> Vec<Value> {
@@ -386,7 +389,11 @@ async fn instruction() {
         let run = Run::new(case);
         let (classifier, given) = (run.classifier(), run.response());
         let mut headers = given.headers.clone();
-        classifier.instruct(&classifier.classify(&given, None, true), &mut headers);
+        classifier.instruct(
+            &classifier.classify(&given, None, true),
+            case["attempt"]["has_acted"] == true,
+            &mut headers,
+        );
         let added = headers.iter().filter(|(name, value)| given.headers.get(*name) != Some(value));
         Ok(added.map(|(name, value)| (name.as_str(), from_latin1(value))).collect())
     })

@@ -360,7 +360,7 @@ impl Work {
     /// Prepares the handler's response for the client, or for a proxy in front.
     fn instruct(&self, claim: &Claim, decision: &Decision, head: &mut response::Parts) {
         head.headers.remove(rules::HEADER_REFUSED);
-        self.classifier.instruct(decision, &mut head.headers);
+        self.classifier.instruct(decision, claim.has_acted(), &mut head.headers);
         // The proxy can't see the marker. A code whose effect is `none` gets the layer's proof.
         if claim.is_nested() && NoEffect::marks(head) {
             head.headers.entry(rules::HEADER_ERROR).or_insert(HeaderValue::from_static(Code::Unavailable.as_str()));

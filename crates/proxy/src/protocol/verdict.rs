@@ -124,9 +124,9 @@ impl Classifier {
         self.attempt.recovering = true;
     }
 
-    /// Adds the headers that tell the caller of a failed handler what to do.
-    pub(crate) fn instruct(&self, decision: &Decision, response: &mut HeaderMap) {
-        if matches!(decision.verdict, Verdict::Completed | Verdict::Released) {
+    /// Adds the headers that tell the caller of a failed handler what to do. `has_acted`: a step may have taken effect.
+    pub(crate) fn instruct(&self, decision: &Decision, has_acted: bool, response: &mut HeaderMap) {
+        if decision.verdict == Verdict::Completed || (decision.verdict == Verdict::Released && !has_acted) {
             return;
         }
         response.entry(rules::HEADER_EFFECT).or_insert(HeaderValue::from_static(Effect::Unknown.as_str()));

@@ -8,7 +8,9 @@ use std::{
 use axum::{Extension, Router, body::Body, extract::State, routing::post};
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use semel_client::{Client, KeyStatus, OnFailure, Outcome, StepError, StepFailure, Steps, receipts::Receipts};
+use semel_client::{
+    Client, Declined, KeyStatus, OnFailure, Outcome, StepError, StepFailure, Steps, receipts::Receipts,
+};
 use semel_proxy::{
     Door, IdempotencyLayer, Settings,
     engine::Who,
@@ -199,7 +201,7 @@ async fn an_abandoned_request_is_finished_for_its_user() {
     };
     assert_eq!(client.finish("POST /checkout", finish).await.unwrap(), 0, "the caller's retries go first");
     semel_testkit::until("a pass finishes it", async || {
-        client.finish_older_than("POST /checkout", Duration::ZERO, finish).await.unwrap() == 1
+        client.finish_older_than("POST /Checkout/", Duration::ZERO, finish).await.unwrap() == 1
     })
     .await;
     assert_eq!((buy(&app, "k").await, state.take_effects()), ((201, "42tea".to_owned()), vec!["order", "mail"]));
@@ -234,4 +236,46 @@ async fn a_cancel_before_the_first_step_gets_its_410_however_the_handler_goes_on
     });
     let error = ran.await.unwrap_err();
     assert!(matches!(error, StepError::NoOutcome { .. }) && error.to_string().contains("cancelled"), "{error}");
+}
+
+#[tokio::test]
+async fn a_refusal_is_recorded_and_a_403_after_an_effect_warns_of_it() {
+    let node = TestNode::start().await;
+    let route = async |Extension(steps): Extension<Steps>, card: String| {
+        let pay = async || if card == "good" { Ok(()) } else { Err(Declined::new("card").into()) };
+        steps.once("charge", pay).await.map(|()| StatusCode::FORBIDDEN)
+    };
+    let layer = plain(&node.store().client()).options(options().anonymous(true)).unwrap();
+    let app = Router::new().route("/checkout", post(route)).layer(layer);
+    for (card, status, header) in
+        [("good", 403, "semel-effect"), ("bad", 422, "x-should-retry"), ("bad", 422, "idempotent-replayed")]
+    {
+        let request = Request::post("/checkout").header("idempotency-key", card).body(Body::from(card)).unwrap();
+        let response = app.clone().oneshot(request).await.unwrap();
+        assert!(response.status() == status && response.headers().contains_key(header), "{response:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_route_that_moves_to_a_durable_function_runs_no_key_again() {
+    let node = TestNode::start().await;
+    let (client, state) = (node.store().client(), Arc::default());
+    let (old, oldest) =
+        (app(&client, &state), Router::new().route("/checkout", post(async || ())).layer(plain(&client)));
+    state.fail_at("after order");
+    assert_eq!([buy(&old, "open").await.0, buy(&old, "done").await.0, buy(&oldest, "plain").await.0], [500, 201, 200]);
+    state.take_effects();
+
+    let checkout = Arc::clone(&state);
+    let function = client.durable("checkout", async move |steps, _: String| checkout.run(&steps).await);
+    let function = function.unwrap().formerly("POST /Checkout/").unwrap();
+    let route =
+        async move |headers: http::HeaderMap, cart: String| function.call(&headers["idempotency-key"], 42, cart).await;
+    let new = Router::new().route("/checkout", post(route));
+    for key in ["open", "done"] {
+        assert_eq!((buy(&new, key).await.0, state.take_effects()), (422, vec![]), "{key}");
+    }
+    assert_eq!([buy(&new, "new").await.0, buy(&old, "new").await.0], [200, 422]);
+    assert_eq!(state.take_effects(), ["order", "mail"]);
+    assert_eq!((buy(&new, "plain").await.0, state.take_effects()), (422, vec![]));
 }

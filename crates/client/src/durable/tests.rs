@@ -1,0 +1,123 @@
+//! The shared vectors of durable functions.
+
+use std::time::Duration;
+
+use semel_core::{
+    id::hex,
+    refusal::{Code, Refusal},
+};
+use semel_proto::wire;
+use serde_json::{Value, json};
+
+use super::{CallError, input::Input, names};
+use crate::{Conflict, Declined, Done, Error, Expired, Indeterminate, StepError, ValueError};
+
+fn check(function: &str, run: impl Fn(&Value) -> Value) {
+    let mut cases: Vec<Value> =
+        serde_json::from_str(include_str!("../../../../conformance/http/vectors/durable.json")).unwrap();
+    cases.retain(|case| case["function"] == function);
+    assert!(!cases.is_empty());
+    for case in cases {
+        assert_eq!(run(&case), case["expect"], "{}", case["name"]);
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn error_of(given: &Value) -> CallError {
+    let found = |done| StepError::NoOutcome { name: "f".into(), done: Box::new(done) };
+    let semel = |error| CallError::Other(StepError::semel("f", error));
+    let (after_ms, reason) = (given["retry_after_ms"].as_u64().unwrap_or(0), text(&given["reason"]));
+    let code = match &*text(&given["code"]) {
+        "principal_missing" => Some(Code::Unauthenticated),
+        "arguments_too_large" => Some(Code::BodyTooLarge),
+        code => Code::parse(code),
+    };
+    match &*text(given.get("answer").unwrap_or(&given["kind"])) {
+        "declined" => CallError::Declined(Declined::new(&given["data"])),
+        "pending" => {
+            let (retry_after, held) = (Duration::from_millis(after_ms), given.get("held").map(text));
+            let open = Indeterminate { since: None, reason, retry_after, may_retry: false, held, step: None };
+            CallError::pending(found(Done::Indeterminate(open)))
+        }
+        "invalid" => CallError::Invalid { code: code.unwrap(), problem: "secret" },
+        "conflict" => CallError::Other(found(Done::Conflict(Conflict { state: wire::State::Completed, since: None }))),
+        "expired" => {
+            CallError::Other(found(Done::Expired(Expired { reason, completed_at: None, evidence_until: None })))
+        }
+        "completed" => CallError::Other(StepError::NoValue { name: "f".into(), source: ValueError::NotStored }),
+        "no_effect" => semel(Error::NoEffect { reason }),
+        "store" if given["effect"] == "unknown" => semel(Error::TimedOut { waited_ms: 1 }),
+        "store" => semel(Refusal::new(code.unwrap(), "secret").retry_after_ms(after_ms).into()),
+        kind => panic!("unknown kind {kind}"),
+    }
+}
+
+#[test]
+fn answers() {
+    check("failure", |case| {
+        let error = error_of(&case["error"]);
+        let ((head, body), grpc) = (error.http_response().into_parts(), tonic::Status::from(error));
+        let headers: Value = head.headers.iter().map(|(name, line)| (name.as_str(), line.to_str().unwrap())).collect();
+        let (body, grpc) = (body.parse::<Value>().unwrap(), (grpc.code() as i32, grpc.message()));
+        json!({ "status": head.status.as_u16(), "headers": headers, "json": body, "grpc": grpc })
+    });
+}
+
+#[test]
+fn record_names() {
+    check("call", |case| {
+        let all: Vec<_> =
+            [&case["operation"]].into_iter().chain(case["formerly"].as_array().unwrap()).map(text).collect();
+        let claim = match names::identify(&all, text(&case["key"]).as_bytes(), &text(&case["principal"]), "") {
+            Err(CallError::Invalid { code: Code::Unauthenticated, .. }) => {
+                return json!({ "invalid": "principal_missing" });
+            }
+            Err(CallError::Invalid { code, .. }) => return json!({ "invalid": code.as_str() }),
+            claim => claim.unwrap(),
+        };
+        let formerly = claim.formerly.iter().map(|one| {
+            let mut shown = json!({
+                "operation": one.operation, "principal": one.principal, "key": one.key,
+                "optional": one.optional, "shared": one.shared, "reserve": one.reserve,
+            });
+            shown.as_object_mut().unwrap().retain(|_, member| member != "");
+            shown
+        });
+        let own = claim.record.unwrap();
+        let record = json!({ "operation": own.operation, "principal": own.principal, "key": own.key });
+        json!({ "record": record, "formerly": formerly.collect::<Value>() })
+    });
+    let rules: Value = include_str!("../../../../conformance/http/rules.json").parse().unwrap();
+    assert_eq!(rules["caller"]["placeholders"], json!(names::PLACEHOLDERS));
+}
+
+#[test]
+fn refusals() {
+    check("refusal", |case| {
+        let outcome = Declined::new(&case["data"]).outcome();
+        let body = str::from_utf8(outcome.body.as_ref().unwrap()).unwrap();
+        json!({ "status": outcome.status, "content_type": outcome.content_type, "headers": outcome.headers, "body": body })
+    });
+    assert!(Declined::new("x".repeat(16 << 10)).data().is_null());
+}
+
+#[test]
+fn older_code_reads_an_input_only_if_its_new_fields_are_empty() {
+    #[derive(serde::Serialize, serde::Deserialize, PartialEq)]
+    struct Old {
+        user: String,
+    }
+    #[derive(serde::Serialize, serde::Deserialize, PartialEq)]
+    struct New {
+        user: String,
+        coupon: Option<u8>,
+    }
+    let keep = |coupon| Input::keep("f", &New { user: "ann".into(), coupon }).unwrap();
+    let wire::Fingerprint { scheme, digest } = &keep(None).fingerprints[0];
+    assert_eq!((*scheme, &*hex(digest)), (6, "ab348d5920b1633b712f9af89747fdab01ce4a06441ea881332b706acbb50d95"));
+    assert!(keep(None).restore::<Old>("f").is_ok() && keep(Some(5)).restore::<Old>("f").is_err());
+    assert!(Input::keep("f", &Old { user: "ann".into() }).unwrap().restore::<New>("f").is_ok());
+}

@@ -1,0 +1,204 @@
+//! Transaction steps through any library for PostgreSQL. Every value travels as text.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use semel_proto::v1;
+use tracing::Instrument;
+
+use super::{
+    Receipt, ReceiptError, Receipts, Transacted, admit, bigint, conclude, release_rolled_back,
+    table::{BEFORE_HANDLER, PAGE_ROWS, SAFEGUARDS, UNDO_HANDLER},
+};
+use crate::{Claim, Client, Done, Operation, Outcome, StepFailure, outcome_json};
+
+/// A pool of connections to a PostgreSQL primary, for [`Steps::transaction_in`](crate::Steps::transaction_in).
+pub trait Database: Clone + Send + Sync + 'static {
+    /// What the step's function gets. Dropping it must roll it back.
+    type Transaction: Send;
+
+    /// Starts a transaction on a connection of its own, never inside another transaction.
+    fn begin(&self) -> impl Future<Output = Result<Self::Transaction, StepFailure>> + Send;
+
+    /// Runs one statement with text parameters (`$1`, `$2`, …). Its rows, if any, have one text column named `value`.
+    fn query(
+        transaction: &mut Self::Transaction,
+        sql: &str,
+        parameters: &[&str],
+    ) -> impl Future<Output = Result<Vec<String>, StepFailure>> + Send;
+
+    /// Commits the transaction.
+    fn commit(transaction: Self::Transaction) -> impl Future<Output = Result<(), StepFailure>> + Send;
+}
+
+impl Receipts {
+    /// Like [`run`](Self::run), for a step. An error of the database is returned as the handler's.
+    pub(crate) async fn run_step<D: Database>(
+        &self,
+        operation: Operation,
+        db: &D,
+        handler: impl AsyncFnOnce(&mut D::Transaction) -> Result<Outcome, StepFailure>,
+    ) -> Result<Done, ReceiptError<StepFailure>> {
+        let claimed_at = operation.client().link.options.wall.now();
+        let fingerprints = operation.request().fingerprints.clone();
+        let mut claim = match operation.claim().await?.started(false).await? {
+            Ok(claim) => claim,
+            Err(done) => return Ok(*done),
+        };
+        match self.transact_in(&fingerprints, &mut claim, claimed_at, db, handler).await {
+            Ok(transacted) => conclude(claim, transacted, true).await,
+            Err(error) => {
+                let fence_row = Receipt::new(bigint(claim.fence()), None, None);
+                let is_fenced =
+                    claim.recovering() && matches!(self.fill(db, claim.downstream_key(), fence_row).await, Ok(true));
+                release_rolled_back(claim, is_fenced).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Every early return drops the transaction, which rolls it back.
+    async fn transact_in<D: Database>(
+        &self,
+        fingerprints: &[v1::Fingerprint],
+        claim: &mut Claim,
+        claimed_at: SystemTime,
+        db: &D,
+        handler: impl AsyncFnOnce(&mut D::Transaction) -> Result<Outcome, StepFailure>,
+    ) -> Result<Transacted, ReceiptError<StepFailure>> {
+        let (fingerprints, id) = (super::digests(fingerprints, claim).await?, claim.downstream_key().to_owned());
+        let (mut transaction, receipt) = self.lock_row(db, &id).await.map_err(ReceiptError::Handler)?;
+        let provisional = match admit::<StepFailure>(&receipt, &fingerprints, claim, claimed_at).await? {
+            Ok(provisional) => provisional,
+            Err(found) => return Ok(found),
+        };
+        self.write_row::<D>(&mut transaction, &id, &provisional).await.map_err(ReceiptError::Handler)?;
+        D::query(&mut transaction, BEFORE_HANDLER, &[]).await.map_err(ReceiptError::Handler)?;
+        let stored = match handler(&mut transaction).instrument(claim.run.span()).await {
+            Ok(outcome) => self.store_in::<D>(&mut transaction, claim, outcome).await,
+            failed => failed,
+        };
+        match stored {
+            Ok(outcome) => Ok(match D::commit(transaction).await {
+                Ok(()) => Transacted::Committed(outcome),
+                Err(error) => {
+                    // The text may quote a row, so it stays out of the record.
+                    tracing::warn!(%error, "the commit of a step failed");
+                    Transacted::CommitUnknown("the database library returned an error".to_owned())
+                }
+            }),
+            Err(error) => {
+                // A working connection lacks the savepoint only if the handler has ended the transaction.
+                let was_ended = D::query(&mut transaction, UNDO_HANDLER, &[]).await.is_err()
+                    && D::query(&mut transaction, "ROLLBACK", &[]).await.is_ok();
+                drop(transaction);
+                if !was_ended {
+                    return Err(ReceiptError::Handler(error));
+                }
+                if let Err(error) = self.fill(db, &id, provisional).await {
+                    tracing::warn!(%error, "could not write a receipt after the handler ended its transaction");
+                }
+                Ok(Transacted::Ended)
+            }
+        }
+    }
+
+    async fn store_in<D: Database>(
+        &self,
+        transaction: &mut D::Transaction,
+        claim: &Claim,
+        outcome: Outcome,
+    ) -> Result<Outcome, StepFailure> {
+        self.validate(&outcome).map_err(<ReceiptError>::InvalidOutcome)?;
+        if outcome.is_declined() {
+            D::query(transaction, UNDO_HANDLER, &[]).await?;
+        }
+        let sql = format!(
+            "UPDATE {} SET outcome = decode($3, 'base64') \
+             WHERE id = $1 AND fence = $2::text::bigint AND outcome IS NOT NULL RETURNING id::text AS value",
+            self.table_name()
+        );
+        let (fence, json) = (claim.fence().to_string(), STANDARD.encode(outcome_json::encode(&outcome)));
+        let rows = D::query(transaction, &sql, &[claim.downstream_key(), &fence, &json]).await?;
+        if rows.is_empty() { Err("the provisional receipt was rolled back".into()) } else { Ok(outcome) }
+    }
+
+    async fn lock_row<D: Database>(&self, db: &D, id: &str) -> Result<(D::Transaction, Receipt), StepFailure> {
+        let mut transaction = db.begin().await?;
+        D::query(&mut transaction, SAFEGUARDS, &[]).await?;
+        let columns =
+            "concat(fence, ',', encode(fingerprint, 'base64'), ',', coalesce(encode(outcome, 'base64'), '-'))";
+        let sql = format!("{} RETURNING {columns} AS value", self.table.locking_insert());
+        let row = D::query(&mut transaction, &sql, &[id]).await?.concat().replace('\n', "");
+        let [fence, fingerprint, outcome] = row.split(',').collect::<Vec<_>>()[..] else {
+            return Err("Database::query must return the rows of its statement".into());
+        };
+        let outcome = (outcome != "-").then(|| STANDARD.decode(outcome)).transpose()?;
+        Ok((transaction, Receipt::new(fence.parse()?, Some(STANDARD.decode(fingerprint)?), outcome)))
+    }
+
+    async fn write_row<D: Database>(
+        &self,
+        transaction: &mut D::Transaction,
+        id: &str,
+        receipt: &Receipt,
+    ) -> Result<(), StepFailure> {
+        let sql = format!(
+            "UPDATE {} SET fence = $2::text::bigint, fingerprint = decode(nullif($3, ''), 'base64'), \
+             outcome = decode(nullif($4, ''), 'base64') WHERE id = $1",
+            self.table_name()
+        );
+        let [fingerprint, outcome] =
+            [&receipt.fingerprint, &receipt.outcome].map(|bytes| STANDARD.encode(bytes.as_deref().unwrap_or_default()));
+        D::query(transaction, &sql, &[id, &receipt.fence.to_string(), &fingerprint, &outcome]).await.map(drop)
+    }
+
+    /// Commits this row. Returns false if there is a receipt already.
+    async fn fill<D: Database>(&self, db: &D, id: &str, mut row: Receipt) -> Result<bool, StepFailure> {
+        let (mut transaction, stored) = self.lock_row(db, id).await?;
+        if stored.outcome.is_some() {
+            return Ok(false);
+        }
+        row.fence = row.fence.max(stored.fence);
+        self.write_row::<D>(&mut transaction, id, &row).await?;
+        D::commit(transaction).await.map(|()| true)
+    }
+
+    /// Like [`clean_up`](Self::clean_up), for a process that runs no worker.
+    ///
+    /// # Errors
+    /// If a statement fails, or Semel can't say which keys are open.
+    pub async fn clean_up_in<D: Database>(
+        &self,
+        client: &Client,
+        db: &D,
+        older_than: Duration,
+    ) -> Result<u64, StepFailure> {
+        let (table, age) = (self.table_name(), format!("{} seconds", older_than.as_secs()));
+        let old = format!("SELECT id::text AS value FROM {table} WHERE touched_at < now() - $1::text::interval");
+        let list = format!("{old} AND id > $2 ORDER BY id LIMIT {PAGE_ROWS}");
+        let delete = format!(
+            "DELETE FROM {table} WHERE id IN ({old} AND id = ANY(string_to_array($2, ',')) FOR UPDATE SKIP LOCKED) \
+             RETURNING id::text AS value"
+        );
+        let (mut deleted, mut after) = (0, String::new());
+        loop {
+            // Both statements of a transaction have the same now().
+            let mut transaction = db.begin().await?;
+            let mut ids = D::query(&mut transaction, &list, &[&age, &after]).await?;
+            let Some(last) = ids.last() else { return Ok(deleted) };
+            after.clone_from(last);
+            let open = BTreeSet::from_iter(client.open_keys(ids.clone()).await?);
+            ids.retain(|id| !open.contains(id));
+            deleted += D::query(&mut transaction, &delete, &[&age, &ids.join(",")]).await?.len() as u64;
+            D::commit(transaction).await?;
+        }
+    }
+
+    pub(crate) fn table_name(&self) -> &str {
+        &self.table.0
+    }
+}

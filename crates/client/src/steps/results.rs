@@ -1,0 +1,49 @@
+//! The results of steps and of their requests, as stored outcomes. FORMAT.md defines them.
+
+use semel_core::limits::OUTCOME_BYTES_MAX_DEFAULT;
+use semel_proto::wire;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{Declined, StepError};
+use crate::{
+    Outcome, ValueError,
+    outcome::{DECLINED, NOT_STORED},
+};
+
+/// The outcome for a value of a durable function, or of one of its steps.
+pub(crate) fn outcome_of(value: &impl Serialize) -> Outcome {
+    match serde_json::to_vec(value) {
+        Ok(json) if json.len() <= OUTCOME_BYTES_MAX_DEFAULT as usize => {
+            Outcome::new(200).content_type("application/json").body(json)
+        }
+        _ => Outcome::new(204).header(NOT_STORED, "true"),
+    }
+}
+
+/// What replaces this outcome if the server won't store it.
+pub(crate) fn fallback(outcome: &Outcome) -> fn() -> wire::Outcome {
+    if outcome.is_declined() {
+        || Outcome::new(422).header(NOT_STORED, "true").header(DECLINED, "true").into_message()
+    } else {
+        || Outcome::new(200).header(NOT_STORED, "true").into_message()
+    }
+}
+
+/// A person who resolves a step may give it any status, and no body.
+pub(crate) fn value_of<T: DeserializeOwned>(name: &str, outcome: &Outcome) -> Result<T, StepError> {
+    if let Some(refusal) = Declined::of_outcome(outcome) {
+        return Err(refusal.into());
+    }
+    let value = match outcome.body.as_deref().filter(|_| !outcome.headers.contains_key(NOT_STORED)) {
+        // Code that asks for `()` can't depend on the result. An `Option` could, so it must not become `None`.
+        _ if size_of::<T>() == 0
+            && let Ok(unit) = serde_json::from_str("null") =>
+        {
+            Ok(unit)
+        }
+        None => Err(ValueError::NotStored),
+        Some(body) => serde_json::from_slice(if body.is_empty() { b"null" } else { body })
+            .map_err(|_| ValueError::OtherType(Box::new(outcome.clone()))),
+    };
+    value.map_err(|source| StepError::NoValue { name: name.to_owned(), source })
+}

@@ -1,0 +1,215 @@
+//! Durable functions. The generated handlers of the conformance suite cover branches, deploys and crashes.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use semel_client::{
+    CallError, Client, Declined, Durable, StepError, StepFailure,
+    receipts::{Database, Receipts},
+};
+use semel_proto::v1;
+use semel_testkit::{
+    TestNode,
+    calls::set_policy,
+    shop::{Shop, connect},
+    until,
+};
+use tokio_postgres::types::Type;
+
+#[derive(Clone, Default)]
+struct Calls(Arc<AtomicU32>);
+
+impl Calls {
+    /// Returns the number of this call, from 1.
+    async fn add(&self) -> Result<u32, StepFailure> {
+        Ok(self.0.fetch_add(1, Ordering::SeqCst) + 1)
+    }
+
+    fn count(&self) -> u32 {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+fn counter(client: &Client) -> Durable<String, u32> {
+    let calls = Calls::default();
+    client.durable("f", async move |steps, _| Ok(steps.once("count", || calls.add()).await?)).unwrap()
+}
+
+#[tokio::test]
+async fn a_key_runs_once_for_each_user_and_bad_calls_do_not_run() {
+    let node = TestNode::start().await;
+    let function = counter(&node.client().await);
+    let call = |key: &'static str, user: &'static str| function.call(key, user, String::new());
+    let (first, second_click) = tokio::join!(call("k", "ann"), call("\"k\"", "ann"));
+    assert_eq!((first.unwrap(), second_click.unwrap()), (1, 1));
+    for (key, user, bytes, status) in
+        [("k", "ann", 1, 422), ("", "ann", 0, 400), ("k", "None", 0, 401), ("j", "ann", 65_536, 413)]
+    {
+        assert_eq!(function.call(key, user, "x".repeat(bytes)).await.unwrap_err().http_response().status(), status);
+    }
+    assert_eq!(call("k", "bob").await.unwrap(), 2);
+    let hash_of_ann = "49915e0d7d4b402e3017d010bc1c0e83cac6c797d6c16e66340fe3268693a6a1";
+    assert_ne!(call("k", hash_of_ann).await.ok(), Some(1));
+    assert!(function.formerly("POST /orders/{id}").is_err());
+}
+
+#[tokio::test]
+async fn a_result_that_is_not_stored_ends_the_attempt_until_the_code_does_without_it() {
+    let node = TestNode::start().await;
+    let (old, new, backups) = (node.client().await, node.client().await, Calls::default());
+    let calls = backups.clone();
+    let function = old.durable("f", async move |steps, (): ()| {
+        if steps.once("charge", async || Ok(Some("x".repeat(2 << 20)))).await.is_err() {
+            steps.once("backup", || calls.add()).await.unwrap_err();
+        }
+        Ok(1)
+    });
+    let function = function.unwrap();
+    let Err(CallError::Pending(pending)) = function.call("k", "ann", ()).await else { panic!() };
+    assert!(matches!(pending.cause(), StepError::NoValue { name, .. } if name == "charge"), "{pending}");
+
+    let renamed = new.durable("g", async |steps, (): ()| {
+        steps.once("charge", async || Err::<(), _>("charged twice".into())).await?;
+        Ok(2)
+    });
+    renamed.unwrap().formerly("f").unwrap();
+    until("the pass", async || new.finish_due().await.unwrap() == 1).await;
+    assert_eq!((function.call("k", "ann", ()).await.unwrap(), backups.count()), (2, 0));
+}
+
+#[tokio::test]
+async fn a_result_above_the_policy_is_an_error_and_a_refusal_stands() {
+    let node = TestNode::start().await;
+    let client = node.client().await;
+    set_policy(&client, v1::Policy { outcome_bytes_max: Some(2048), ..Default::default() }).await;
+    let function = client.durable("f", async |steps, declines: bool| {
+        let large = "x".repeat(4096);
+        steps.once("a", async || if declines { Err(Declined::new(&large).into()) } else { Ok(()) }).await?;
+        Ok(large)
+    });
+    let function = function.unwrap();
+    for _ in 0..2 {
+        let (value, refusal) = (function.call("k", "ann", false).await, function.call("j", "ann", true).await);
+        assert!(matches!(value, Err(CallError::Other(StepError::NoValue { .. }))), "{value:?}");
+        assert!(matches!(refusal, Err(CallError::Declined(_))), "{refusal:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_step_or_a_panic_ends_the_attempt_and_the_worker_goes_on() {
+    let node = TestNode::start().await;
+    let (client, attempts, done) = (node.client().await, Calls::default(), Calls::default());
+    let mails = done.clone();
+    let function = client.durable("f", async move |steps, (): ()| {
+        let (attempt, started) = (attempts.add().await?, tokio::sync::Notify::new());
+        let charge = steps.resend("charge", Duration::from_hours(1), async |_| {
+            if attempt == 1 {
+                started.notify_one();
+                std::future::pending::<()>().await;
+            }
+            assert_ne!(attempt, 2, "the panic of this test");
+            Ok(())
+        });
+        tokio::select! {
+            charged = charge => charged?,
+            () = started.notified() => return Err(Declined::new("timed out").into()),
+        }
+        assert_eq!(steps.optional().once("mail", || mails.add()).await?, None);
+        Ok(())
+    });
+    let function = function.unwrap();
+    for _ in 0..2 {
+        assert!(matches!(function.call("k", "ann", ()).await, Err(CallError::Pending(_))));
+    }
+    client.start_worker();
+    until("the worker", async || done.count() == 1).await;
+    function.call("k", "ann", ()).await.unwrap();
+    assert!(client.close_within(Duration::from_secs(30)).await);
+}
+
+#[tokio::test]
+async fn a_bounced_mail_does_not_stop_those_beside_it() {
+    let node = TestNode::start().await;
+    let function = node.client().await.durable("f", async |steps, count: u32| {
+        let mail = async |to| {
+            steps.item(to).once("mail", async || if to == 3 { Err(Declined::new(to).into()) } else { Ok(()) }).await
+        };
+        Ok(futures_util::future::join_all((0..count).map(mail)).await.iter().flatten().count())
+    });
+    assert_eq!(function.unwrap().call("k", "ann", 25).await.unwrap(), 24);
+}
+
+/// Each transaction has a new connection.
+#[derive(Clone)]
+struct Url(String);
+
+impl Database for Url {
+    type Transaction = tokio_postgres::Client;
+
+    async fn begin(&self) -> Result<Self::Transaction, StepFailure> {
+        let db = connect(&self.0).await;
+        db.batch_execute("BEGIN").await?;
+        Ok(db)
+    }
+
+    async fn query(db: &mut Self::Transaction, sql: &str, parameters: &[&str]) -> Result<Vec<String>, StepFailure> {
+        let parameters: Vec<_> = parameters.iter().map(|text| (text as _, Type::TEXT)).collect();
+        Ok(db.query_typed(sql, &parameters).await?.iter().map(|row| row.get("value")).collect())
+    }
+
+    async fn commit(db: Self::Transaction) -> Result<(), StepFailure> {
+        Ok(db.batch_execute("COMMIT").await?)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_transaction_step_commits_once_through_any_library() {
+    let shop = Shop::open().await;
+    let (store, db, inner) = (shop.single.store(), Url(shop.url.clone()), counter(&shop.client));
+    let function = store.client().durable("f", async move |steps, sql: String| {
+        let receipts = Receipts::default();
+        let order = steps.transaction_in("order", &receipts, &db, async |tx| {
+            assert!(inner.call("k", "ann", String::new()).await.is_err());
+            tx.batch_execute("INSERT INTO orders DEFAULT VALUES").await?;
+            tx.batch_execute(&sql).await.map_err(|_| Declined::new("sold out"))?;
+            Ok(if sql == "-- lossy" { f64::NAN } else { 1.0 })
+        });
+        Ok(order.await?)
+    });
+    let function = function.unwrap();
+    let status = async |sql: &str| {
+        function
+            .call(sql, "ann", sql.to_owned())
+            .await
+            .map_or_else(|error| error.http_response().status().as_u16(), |_| 200)
+    };
+    for (sql, retry) in [("SELECT 1", 200), ("SELECT 1 / 0", 422)] {
+        store.crash_after_effect();
+        assert_eq!((status(sql).await, status(sql).await, shop.count("orders").await), (503, retry, 1), "{sql}");
+    }
+    assert_eq!((status("-- lossy").await, shop.count("orders").await), (500, 1));
+    let escapes = "ROLLBACK; INSERT INTO orders DEFAULT VALUES";
+    assert_eq!((status(escapes).await, status(escapes).await, shop.count("orders").await), (503, 503, 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_transaction_step_has_its_receipt_deleted_once_that_is_old() {
+    let shop = Shop::open().await;
+    let (db, receipts) = (Url(shop.url.clone()), Receipts::default());
+    let own = db.clone();
+    let function = shop.client.durable("f", async move |steps, (): ()| {
+        Ok(steps.transaction_in("order", &Receipts::default(), &own, async |_| Ok(())).await?)
+    });
+    function.unwrap().call("k", "ann", ()).await.unwrap();
+    for (age, deleted) in [(Duration::from_hours(1), 0), (Duration::ZERO, 1)] {
+        assert_eq!(receipts.clean_up_in(&shop.client, &db, age).await.unwrap(), deleted);
+    }
+    assert_eq!(shop.count("semel_receipts").await, 0);
+}
