@@ -10,21 +10,22 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
-from .audit import ABANDONED, CORRECT
+from . import mails
+from .audit import ABANDONED, CORRECT, DECLINED
 from .processes import Failure, Processes
-from .systems import RedisSystem, SemelSystem, StepsSystem, System
+from .systems import DurableSystem, RedisSystem, SemelSystem, System
 from .timing import DEFAULT, SHORT, Timers
-from .trial import DROPPED, FAULTS, FINISHED, MAILED_TWICE, MAILS_LOST, OPEN_KEYS, Plan, Report, Trial
+from .trial import DROPPED, FINISHED, INVOICED, INVOICED_TWICE, OPEN_KEYS, Plan, Report, Trial
 
 #: Whether the provider of each column has idempotency keys.
-COLUMNS = {"semel-steps": True, "semel-resend": True, "redis-keys": True, "semel-hold": False, "redis-lookup": False}
+COLUMNS = {"semel-durable": True, "semel-resend": True, "redis-keys": True, "semel-hold": False, "redis-lookup": False}
 
 
-def create_system(column: str, timers: Timers, binary: str, directory: Path) -> System:
+def create_system(column: str, timers: Timers, binary: str, nodes: int, directory: Path) -> System:
     arguments = column, Processes(directory / column), COLUMNS[column], timers
-    if column == "semel-steps":
-        return StepsSystem(*arguments, binary)
-    return SemelSystem(*arguments, binary) if column.startswith("semel") else RedisSystem(*arguments)
+    if column == "semel-durable":
+        return DurableSystem(*arguments, binary, nodes)
+    return SemelSystem(*arguments, binary, nodes) if column.startswith("semel") else RedisSystem(*arguments)
 
 
 async def compare(systems: list[System], plan: Plan, postgres_url: str) -> dict[str, Report]:
@@ -43,19 +44,20 @@ def print_tables(reports: dict[str, Report]) -> None:
 
     line("", reports)
     for row in next(iter(reports.values())).counts:
-        line(row, (f"{report.counts[row]:,}" for report in reports.values()))
+        line(row, (f"{report.counts[row]:,}" if row in report.counts else "-" for report in reports.values()))
     print("\nSeconds from fault to answer: p50 / p99 (checkouts)")
     for fault in sorted({fault for report in reports.values() for fault in report.waits}):
         line(fault, (report.waits.get(fault, "-") for report in reports.values()))
 
 
 def verify(system: System, counts: dict[str, int]) -> None:
-    if counts[CORRECT] + counts[ABANDONED] != counts["checkouts"] or any(
-        counts[row] for row in (OPEN_KEYS, MAILED_TWICE, MAILS_LOST)
-    ):
+    damage = (OPEN_KEYS, INVOICED_TWICE, mails.TWICE, mails.LOST, mails.STRAY, mails.HELD_WITHOUT_FAULT)
+    if counts[CORRECT] + counts[DECLINED] + counts[ABANDONED] != counts["checkouts"] or any(map(counts.get, damage)):
         raise Failure(f"{system.name}: not every checkout ended correctly")
     if system.provider_has_keys and (counts[DROPPED] or not counts[FINISHED]):
         raise Failure(f"{system.name}: nothing finished the checkouts of customers who left")
+    if isinstance(system, DurableSystem) and not all(counts[row] for row in (DECLINED, INVOICED, mails.SENT_LATER)):
+        raise Failure(f"{system.name}: the run had no decline, no invoice or no mail after an outage")
 
 
 def first_cause(error: BaseException) -> BaseException:
@@ -67,8 +69,9 @@ def main() -> None:
     parser.add_argument("--short", action="store_true", help="160 checkouts, each fault once, and shortened timers")
     parser.add_argument("--seed", type=int, default=1, help="chooses the provider calls that fail (default: 1)")
     parser.add_argument("--only", action="append", choices=COLUMNS, help="run only this column; can be repeated")
+    parser.add_argument("--nodes", type=int, choices=(1, 3), default=3, help="the size of each cluster (default: 3)")
     options = parser.parse_args()
-    plan = Plan(160, FAULTS, 8, options.seed) if options.short else Plan(10_000, FAULTS * 2, 16, options.seed)
+    plan = Plan(160, 1, 8, options.seed) if options.short else Plan(10_000, 2, 16, options.seed)
     if not (binary := shutil.which(os.environ.get("SEMEL_BIN", ""))):
         parser.error("set SEMEL_BIN to the path of the semel binary")
     if not (postgres_url := os.environ.get("SEMEL_TEST_POSTGRES")):
@@ -79,7 +82,10 @@ def main() -> None:
     directory = Path(tempfile.mkdtemp(prefix="semel-checkout-"))
     try:
         columns = [column for column in COLUMNS if column in (options.only or COLUMNS)]
-        systems = [create_system(column, SHORT if options.short else DEFAULT, binary, directory) for column in columns]
+        systems = [
+            create_system(column, SHORT if options.short else DEFAULT, binary, options.nodes, directory)
+            for column in columns
+        ]
         reports = asyncio.run(compare(systems, plan, postgres_url))
         print_tables(reports)
         for system in systems:

@@ -1,7 +1,7 @@
 """Compares the provider's charges, the shop's orders and what customers were told. It asks neither Semel nor Redis."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import NamedTuple
 
 from .customers import cart_of, never_retries
@@ -9,6 +9,7 @@ from .provider import Charge
 
 CORRECT = "exactly one order and one charge"
 ABANDONED = "customer left; no order, no charge"
+DECLINED = "card declined; no order, no charge"
 CHARGED_TWICE = "charged more than once"
 ORDERED_TWICE = "more than one order"
 NO_ORDER = "charged, but no order"
@@ -23,13 +24,22 @@ class Order(NamedTuple):
     item: str
 
 
-def judge(checkout: int, orders: list[Order], charges: list[Charge], confirmations: set[tuple[int, int]]) -> str:
+def judge(
+    checkout: int,
+    orders: list[Order],
+    charges: list[Charge],
+    confirmations: set[tuple[int, int]],
+    leaves: Callable[[int], bool] = never_retries,
+    declined: Container[int] = (),
+) -> str:
     if len(charges) > 1:
         return CHARGED_TWICE
     if len(orders) > 1:
         return ORDERED_TWICE
+    if checkout in declined:
+        return MISMATCH if charges or orders or confirmations else DECLINED
     if not charges:
-        return ABANDONED if never_retries(checkout) and not orders and not confirmations else MISMATCH
+        return ABANDONED if leaves(checkout) and not orders and not confirmations else MISMATCH
     if not orders:
         return NO_ORDER
     (order,), (charge,) = orders, charges
@@ -47,12 +57,14 @@ def audit(
     orders: Iterable[Order],
     charges: Mapping[int, list[Charge]],
     confirmations: Mapping[int, set[tuple[int, int]]],
+    leaves: Callable[[int], bool] = never_retries,
+    declined: Container[int] = (),
 ) -> dict[str, int]:
     """Counts each checkout under one finding."""
     placed = defaultdict(list)
     for order in orders:
         placed[order.checkout].append(order)
-    findings = dict.fromkeys([CORRECT, ABANDONED, CHARGED_TWICE, ORDERED_TWICE, NO_ORDER, MISMATCH], 0)
+    findings = dict.fromkeys([CORRECT, DECLINED, ABANDONED, CHARGED_TWICE, ORDERED_TWICE, NO_ORDER, MISMATCH], 0)
     for one in range(checkouts):
-        findings[judge(one, placed[one], charges.get(one, []), confirmations.get(one, set()))] += 1
+        findings[judge(one, placed[one], charges.get(one, []), confirmations.get(one, set()), leaves, declined)] += 1
     return findings

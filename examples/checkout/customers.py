@@ -1,9 +1,10 @@
-"""Customers. Most retry with the same idempotency key until they have an order number; some never retry."""
+"""Customers. Some retry with the same idempotency key until they have an answer, and the others never retry."""
 
 import asyncio
 import time
 import uuid
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -32,6 +33,10 @@ def never_retries(checkout: int) -> bool:
     return checkout < len(PROVIDER_FAULTS) or checkout % NEVER_RETRIES == 1
 
 
+def every_other(checkout: int) -> bool:
+    return checkout % 2 == 0
+
+
 async def back_off(started: float) -> None:
     await asyncio.sleep(max(BACKOFF_MIN_S, BACKOFF_SHARE * (time.monotonic() - started)))
 
@@ -49,7 +54,11 @@ def start_purchase() -> Purchase:
 
 
 class Customers:
-    def __init__(self, waits: Waits) -> None:
+    def __init__(self, waits: Waits, leaves: Callable[[int], bool] = never_retries) -> None:
+        #: Whether a checkout's customer never retries.
+        self.leaves = leaves
+        #: The customers who were told that their card was declined.
+        self.declined: set[int] = set()
         self.purchases: defaultdict[int, Purchase] = defaultdict(start_purchase)
         #: The order and charge ids that each customer was given.
         self.confirmations: defaultdict[int, set[tuple[int, int]]] = defaultdict(set)
@@ -66,13 +75,13 @@ class Customers:
             self.sending.add(checkout)
             answers = await asyncio.gather(*(self.attempt(shop, checkout) for _ in range(clicks)))
             self.sending.remove(checkout)
-            if all(answers) or never_retries(checkout):
+            if all(answers) or self.leaves(checkout):
                 break
             await back_off(started)
         self.finished += 1
 
     async def attempt(self, shop: aiohttp.ClientSession, checkout: int) -> bool:
-        """Sends one request, and says whether it got an order number."""
+        """Sends one request, and says whether it got an order number or a decline."""
         key, first_sent, started = self.purchases[checkout]
         self.requests += 1
         headers = {"Idempotency-Key": key, "Idempotency-First-Sent": first_sent, "X-Sent-At": str(time.monotonic())}
@@ -84,6 +93,9 @@ class Customers:
                     if checkout not in self.confirmations:
                         self._waits.answered(checkout, started)
                     self.confirmations[checkout].add((answer["order"], answer["charge"]))
+                    return True
+                if response.status == 422 and (await response.json()).get("data") == "card_declined":
+                    self.declined.add(checkout)
                     return True
                 if response.status < 500 and response.status not in (408, 409, 429):
                     raise Failure(f"checkout {checkout} was refused with {response.status}: {text}")

@@ -86,9 +86,12 @@ class PreforkServer(Process):
         super().__init__(log, port, command, variables | {"PORT": str(port), "WORKER_PID_FILE": str(self._pid_file)})
 
     async def crash(self, seconds: float) -> None:
+        await self.replace_worker(signal.SIGKILL)
+
+    async def replace_worker(self, how: signal.Signals) -> None:
         worker = int(self._pid_file.read_text())
         self._pid_file.unlink()
-        os.kill(worker, signal.SIGKILL)
+        os.kill(worker, how)
         await until("a new worker", self._listens)
 
     async def _listens(self) -> bool:

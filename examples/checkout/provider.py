@@ -4,13 +4,16 @@ import asyncio
 import random
 import time
 from collections import Counter, defaultdict
+from collections.abc import Container
 from typing import TypedDict
 
 from aiohttp import web
 
+from .processes import until
 from .timing import Timers
 from .waits import Waits
 
+PROVIDER, MAIL_SERVER = "provider", "mail server"
 LATENCY_S = 0.02
 ERROR = "provider: charges, answers 502"
 LOST = "provider: loses the request"
@@ -29,11 +32,15 @@ class Charge(TypedDict):
 
 
 class Provider:
-    def __init__(self, has_keys: bool, timers: Timers, seed: int, waits: Waits) -> None:
+    def __init__(self, has_keys: bool, timers: Timers, seed: int, waits: Waits, declines: Container[int] = ()) -> None:
         #: The provider's books, by checkout.
         self.charges: defaultdict[int, list[Charge]] = defaultdict(list)
         self.calls: Counter[int] = Counter()
         self.mails: Counter[int] = Counter()
+        #: The checkouts that the provider and the mail server have turned away during their outages.
+        self.refused: dict[str, set[int]] = {PROVIDER: set(), MAIL_SERVER: set()}
+        self._down: str | None = None
+        self._declines = declines
         #: Set whenever a call arrives.
         self.called = asyncio.Event()
         self.faults = 0
@@ -51,11 +58,31 @@ class Provider:
         self._by_reference: dict[str, Charge] = {}
         self._search_index: dict[str, Charge] = {}
 
+    async def outage(self, service: str) -> None:
+        """Counts from the first refusal, so that it hits a checkout on a slow machine too."""
+        before, self._down = len(self.refused[service]), service
+
+        async def has_refused() -> bool:
+            return len(self.refused[service]) > before
+
+        await until(f"a call to the {service}", has_refused)
+        await asyncio.sleep(self._timers.outage_s)
+        self._down = None
+
+    def _refuse_if_down(self, service: str, checkout: int) -> None:
+        if self._down == service:
+            self.refused[service].add(checkout)
+            self._waits.hit(checkout, f"stop the {service}")
+            raise web.HTTPServiceUnavailable()
+
     async def _charge(self, request: web.Request) -> web.Response:
         body = await request.json()
         checkout, reference = body["checkout"], body["reference"]
         self.called.set()
         self.calls[checkout] += 1
+        self._refuse_if_down(PROVIDER, checkout)
+        if checkout in self._declines:
+            raise web.HTTPPaymentRequired()
         if self._has_keys and reference in self._seen:
             if reference not in self._by_reference:
                 raise web.HTTPConflict(text="this key is in use")
@@ -81,7 +108,9 @@ class Provider:
         raise web.HTTPBadGateway()
 
     async def _mail(self, request: web.Request) -> web.Response:
-        self.mails[(await request.json())["checkout"]] += 1
+        checkout = (await request.json())["checkout"]
+        self._refuse_if_down(MAIL_SERVER, checkout)
+        self.mails[checkout] += 1
         await asyncio.sleep(LATENCY_S)
         return web.json_response(None)
 

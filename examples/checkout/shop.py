@@ -18,6 +18,7 @@ from .provider import Charge
 
 CONNECTIONS_MAX = 8
 ORDERS_TABLE = "CREATE TABLE orders (id serial PRIMARY KEY, checkout int, charge int, cents int, item text)"
+INVOICES_TABLE = "CREATE TABLE invoices (checkout int)"
 
 
 class Cart(TypedDict):
@@ -46,15 +47,14 @@ class Shop:
     async def find_charge(self, reference: str) -> Charge | None:
         return cast(Charge | None, await self._call_provider("GET", params={"reference": reference}))
 
-    async def mail(self, cart: Cart) -> None:
-        await self._call_provider("POST", "/mails", json={"checkout": cart["checkout"]})
-
-    async def _call_provider(self, method: str, path: str = "/charges", **options: Any) -> object:
+    async def _call_provider(self, method: str, **options: Any) -> object:
         try:
-            async with self._provider.request(method, path, **options) as response:
+            async with self._provider.request(method, "/charges", **options) as response:
                 return await response.json()
         except (TimeoutError, aiohttp.ClientError) as error:
-            print(f"{method} {path}: {type(error).__name__} {error}", file=sys.stderr)
+            if isinstance(error, aiohttp.ClientResponseError) and error.status == 402:
+                raise web.HTTPPaymentRequired() from None
+            print(f"{method} /charges: {type(error).__name__} {error}", file=sys.stderr)
             # A plain 500, as in most frameworks. aiohttp would turn a time-out into a 504.
             raise web.HTTPInternalServerError() from None
 
@@ -69,7 +69,7 @@ async def insert_order(
 
 
 def serve(create: Callable[[], Shop]) -> None:
-    """A pre-fork server with one worker, which is replaced at once when it is killed."""
+    """A pre-fork server with one worker, which is replaced at once when it is killed or stopped."""
 
     async def application() -> web.Application:
         shop = create()
@@ -79,6 +79,6 @@ def serve(create: Callable[[], Shop]) -> None:
 
     listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
     while os.fork():
-        if os.waitstatus_to_exitcode(os.wait()[1]) != -signal.SIGKILL:
+        if os.waitstatus_to_exitcode(os.wait()[1]) not in (0, -signal.SIGKILL):
             sys.exit("the worker exited")
     web.run_app(application(), sock=listener, access_log=None)

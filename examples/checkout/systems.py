@@ -3,6 +3,7 @@
 import abc
 import asyncio
 import secrets
+import signal
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -24,7 +25,7 @@ TOKENS = """
 token = "{token}"
 tenant = "default"
 operations = ["*"]
-permissions = ["claim", "reconcile", "read_outcomes", "administer"]
+permissions = ["claim", "finish", "reconcile", "read_outcomes", "administer"]
 """
 
 NODE = """
@@ -78,10 +79,6 @@ class System(abc.ABC):
     async def open_keys(self) -> int:
         """How many checkouts the system has yet to settle."""
 
-    async def held_mails(self) -> int | None:
-        """How many mails wait for a person. None if the shop sends none."""
-        return None
-
     async def _start(self, role: str, port: int, command: list[str], **variables: str) -> str:
         self._roles[role] = await self.processes.start(role, port, command, variables)
         return self._roles[role].url
@@ -108,12 +105,14 @@ class RedisSystem(System):
 
 
 class SemelSystem(System):
-    def __init__(self, name: str, processes: Processes, provider_has_keys: bool, timers: Timers, binary: str) -> None:
+    def __init__(
+        self, name: str, processes: Processes, provider_has_keys: bool, timers: Timers, binary: str, nodes: int
+    ) -> None:
         super().__init__(name, processes, provider_has_keys, timers)
         self._binary = binary
         self._nodes: list[Process] = []
         self._token = secrets.token_hex(24)
-        self._addresses = [f"127.0.0.1:{processes.port()}" for _ in range(3)]
+        self._addresses = [f"127.0.0.1:{processes.port()}" for _ in range(nodes)]
         self._endpoints = ",".join(f"http://{address}" for address in self._addresses)
 
     async def start(self, shop_settings: dict[str, str]) -> str:
@@ -149,7 +148,7 @@ class SemelSystem(System):
             return sum([self._is_unsettled(record) async for record in client.records.list(page_size=1000)])
 
     def _is_unsettled(self, record: Mapping[str, Any]) -> bool:
-        return is_open(record) and (record["record"]["operation"], record["state"]) != ("mail", "indeterminate")
+        return is_open(record)
 
     def _client(self) -> semel.AsyncClient:
         return semel.AsyncClient(self._endpoints, token=self._token, tenant="default", deadline_s=STALL_S)
@@ -176,20 +175,36 @@ class SemelSystem(System):
         return None
 
 
-class StepsSystem(SemelSystem):
-    """No proxy. A second instance of the shop finishes abandoned checkouts, in the place of the reconciler."""
+def is_held_mail(record: Mapping[str, Any]) -> bool:
+    return (record["record"]["operation"], record["state"], record.get("next")) == ("mail", "indeterminate", "resolve")
+
+
+class DurableSystem(SemelSystem):
+    """Two instances of the shop, of which `worker` gets no customers. It needs no proxy and no reconciler."""
 
     async def start(self, shop_settings: dict[str, str]) -> str:
         await self._start_cluster()
-        if self.timers != DEFAULT:
-            async with self._client() as client:
-                await client.records.set_policy({"lease_ms_default": self.lease_s * 1000})
-        settings = shop_settings | {"SEMEL_ENDPOINT": self._endpoints, "SEMEL_TOKEN": self._token}
-        await self._start_module(
-            "reconciler", "steps_shop", settings | {"FINISH_AFTER_S": str(self.timers.finish_after_s)}
-        )
-        return await self._start_module("shop", "steps_shop", settings)
+        self.lease_s = DEFAULT.resend_lease_s  # On a busy machine, a shorter one ends attempts between their steps.
+        self._release = self.processes.file("release", "1")
+        settings = {"SEMEL_ENDPOINT": self._endpoints, "SEMEL_TOKEN": self._token, "RELEASE_FILE": str(self._release)}
+        await self._start_module("worker", "durable_shop", shop_settings | settings)
+        return await self._start_module("shop", "durable_shop", shop_settings | settings)
 
-    async def held_mails(self) -> int:
+    async def deploy(self, role: str) -> None:
+        """Stops one instance gracefully, and starts the second release in its place."""
+        self._release.write_text("2")
+        instance = self._roles[role]
+        assert isinstance(instance, PreforkServer)
+        await instance.replace_worker(signal.SIGTERM)
+
+    async def held_mails(self) -> dict[int, float]:
+        """The checkouts whose mails wait for a person, and when each of those steps began."""
         async with self._client() as client:
-            return len([one async for one in client.records.list(state="indeterminate", operation="mail")])
+            found = [one async for one in client.records.list(state="indeterminate") if is_held_mail(one)]
+        return {
+            int(one["request_labels"]["checkout"]): datetime.fromisoformat(one["may_act_from"]).timestamp()
+            for one in found
+        }
+
+    def _is_unsettled(self, record: Mapping[str, Any]) -> bool:
+        return is_open(record) and not is_held_mail(record)

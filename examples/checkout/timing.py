@@ -12,7 +12,6 @@ class Timers(NamedTuple):
     resend_lease_s: int
     hold_lease_s: int
     effect_max_s: int
-    finish_after_s: int
     #: How long the provider takes for a late charge, and how long until its lookup shows a charge.
     late_s: float
     lookup_lag_s: float
@@ -20,33 +19,35 @@ class Timers(NamedTuple):
     customer_timeout_s: float
     #: How long a paused shop or proxy stays paused beyond the lease.
     overstay_s: float
+    #: How long the provider or the mail server is down.
+    outage_s: float
     #: The provider without keys drops a charge this long after the customer sent it. With shortened timers, a busy
     #: machine could otherwise delay one past `effect_max_s`.
     request_life_s: float
 
 
-#: The first four restate Semel's defaults. They are not passed to it.
+#: The first three restate Semel's defaults. They are not passed to it.
 DEFAULT = Timers(
     resend_lease_s=5,
     hold_lease_s=30,
     effect_max_s=60,
-    finish_after_s=60,
     late_s=10,
     lookup_lag_s=20,
     provider_timeout_s=5,
     customer_timeout_s=15,
     overstay_s=5,
+    outage_s=20,
     request_life_s=math.inf,
 )
 SHORT = Timers(
     resend_lease_s=2,
     hold_lease_s=2,
     effect_max_s=4,
-    finish_after_s=1,
     late_s=1.5,
     lookup_lag_s=1,
     provider_timeout_s=1,
     customer_timeout_s=4,
     overstay_s=1,
+    outage_s=2,
     request_life_s=2.5,
 )

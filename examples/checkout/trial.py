@@ -13,22 +13,25 @@ import psycopg
 from aiohttp import web
 from psycopg.conninfo import make_conninfo
 
+from . import mails
 from .audit import Order, audit
-from .customers import Customers
+from .customers import Customers, every_other, never_retries
 from .processes import Failure, Process
-from .provider import Provider
-from .shop import ORDERS_TABLE
-from .systems import System
+from .provider import MAIL_SERVER, PROVIDER, Provider
+from .shop import INVOICES_TABLE, ORDERS_TABLE
+from .systems import DurableSystem, System
 from .timing import STALL_S
 from .waits import Waits
 
 OPEN_KEYS = "keys left open"
-MAILED_TWICE = "mailed more than once"
-MAILS_LOST = "mails neither sent nor held"
+INVOICED = "invoices, which the deploy adds"
+INVOICED_TWICE = "invoiced more than once"
 FINISHED = "  whose order was placed anyway"
 DROPPED = "  sent to the provider, but no order"
 #: Bounds the customers who are still retrying, so that they can't swamp a slow machine.
 CUSTOMERS_PER_SLOT = 3
+#: In the durable shop, one card in this many is declined.
+DECLINES = 25
 
 
 class Report(NamedTuple):
@@ -40,7 +43,7 @@ class Fault(NamedTuple):
     action: str
     role: str
     #: How long the process is gone. None: until after its leases have ended.
-    seconds: float | None
+    seconds: float | None = 0
 
 
 FAULTS = [
@@ -53,11 +56,24 @@ FAULTS = [
     Fault("pause", "leader", 3),
     Fault("pause", "proxy", None),
 ]
+DURABLE_FAULTS = [
+    Fault("kill", "shop", 0),
+    Fault("stop", PROVIDER),
+    Fault("kill", "worker", 0),
+    Fault("kill", "leader", 2),
+    Fault("pause", "shop", None),
+    Fault("pause", "leader", 3),
+    Fault("pause", "worker", None),
+    Fault("stop", MAIL_SERVER),
+]
+#: It follows the mail server's outage, so that it meets unsent mails. Both releases run side by side for a while.
+DEPLOY = [Fault("deploy", "shop"), Fault("kill", "shop", 0), Fault("deploy", "worker")]
 
 
 class Plan(NamedTuple):
     checkouts: int
-    faults: list[Fault]
+    #: How often each fault happens.
+    rounds: int
     concurrency: int
     seed: int
 
@@ -70,6 +86,7 @@ def temporary_schema(server_url: str) -> Iterator[str]:
         connection.execute(f"CREATE SCHEMA {name}")
         try:
             connection.execute(ORDERS_TABLE)
+            connection.execute(INVOICES_TABLE)
             yield url
         finally:
             connection.execute(f"DROP SCHEMA {name} CASCADE")
@@ -80,9 +97,13 @@ class Trial:
         self._system = system
         self._plan = plan
         self._waits = Waits()
-        self._provider = Provider(system.provider_has_keys, system.timers, plan.seed, self._waits)
-        self._customers = Customers(self._waits)
-        self._faults = 0
+        is_durable = isinstance(system, DurableSystem)
+        self._schedule = DURABLE_FAULTS * plan.rounds + DEPLOY if is_durable else FAULTS * plan.rounds
+        self._declines = set(range(DECLINES - 1, plan.checkouts, DECLINES) if is_durable else ())
+        self._provider = Provider(system.provider_has_keys, system.timers, plan.seed, self._waits, self._declines)
+        self._customers = Customers(self._waits, every_other if is_durable else never_retries)
+        #: For each kill and pause, the period from one lease before it until its end.
+        self._faults: list[tuple[float, float]] = []
 
     async def run(self, postgres_url: str) -> Report:
         async with AsyncExitStack() as stack:
@@ -111,7 +132,7 @@ class Trial:
 
     async def _run_checkouts(self, url: str) -> None:
         """Splits the checkouts evenly among the faults, so that the schedule does not depend on the machine's speed."""
-        total, faults = self._plan.checkouts, self._plan.faults
+        total, faults = self._plan.checkouts, self._schedule
         crowd = asyncio.Semaphore(CUSTOMERS_PER_SLOT * self._plan.concurrency)
         room = asyncio.Semaphore(self._plan.concurrency)
         timeout = aiohttp.ClientTimeout(self._system.timers.customer_timeout_s)
@@ -135,21 +156,31 @@ class Trial:
                 process = await self._system.process(fault.role)
                 self._provider.called.clear()
                 rest = tasks.create_task(admit(range(middle, end)))
-                if process:
+                if fault.action == "stop":
+                    self._announce(fault)
+                    await self._provider.outage(fault.role)
+                elif process:
                     await self._inject(fault, process)
                 await rest
 
     async def _inject(self, fault: Fault, process: Process) -> None:
         """Strikes when the provider receives a call, so that there is always work in flight."""
         await self._provider.called.wait()
-        name = f"{fault.action} the {fault.role}"
-        print(f"{self._system.name}: {name} after {self._customers.finished:,} checkouts", file=sys.stderr)
-        self._faults += 1
+        name, started = self._announce(fault), time.time()
         for checkout in self._customers.sending:
             self._waits.hit(checkout, name)
         process.check()
+        if fault.action == "deploy":
+            assert isinstance(self._system, DurableSystem)
+            return await self._system.deploy(fault.role)
         seconds = self._system.lease_s + self._system.timers.overstay_s if fault.seconds is None else fault.seconds
         await (process.pause(seconds) if fault.action == "pause" else process.crash(seconds))
+        self._faults.append((started - self._system.lease_s, time.time()))
+
+    def _announce(self, fault: Fault) -> str:
+        name = f"{fault.action} the {fault.role}"
+        print(f"{self._system.name}: {name} after {self._customers.finished:,} checkouts", file=sys.stderr)
+        return name
 
     async def _watch(self) -> None:
         finished, since = 0, time.monotonic()
@@ -169,23 +200,24 @@ class Trial:
     async def _report(self, database: str) -> Report:
         with psycopg.connect(database) as connection:
             orders = [Order(*row) for row in connection.execute("SELECT * FROM orders")]
+            invoices = [checkout for (checkout,) in connection.execute("SELECT * FROM invoices")]
         checkouts, confirmations = self._plan.checkouts, self._customers.confirmations
-        left = set(range(checkouts)) - confirmations.keys()
+        left = set(range(checkouts)) - confirmations.keys() - self._customers.declined
         ordered = {order.checkout for order in orders}
-        held, mails = await self._system.held_mails(), self._provider.mails
-        unsent = 0 if held is None else len(ordered - mails.keys())
+        declined = self._customers.declined | (left & self._declines & self._provider.calls.keys())
         counts = {
             "checkouts": checkouts,
             "requests, including retries": self._customers.requests,
             "provider faults": self._provider.faults,
-            "processes killed or paused": self._faults,
+            "processes killed or paused": len(self._faults),
             "customers who left without an answer": len(left),
             FINISHED: len(left & ordered),
-            DROPPED: len((left - ordered) & self._provider.calls.keys()),
-            **audit(checkouts, orders, self._provider.charges, confirmations),
-            MAILED_TWICE: sum(count > 1 for count in mails.values()),
-            "mails held": held or 0,
-            MAILS_LOST: max(0, unsent - (held or 0)),
+            DROPPED: len((left - ordered - declined) & self._provider.calls.keys()),
+            **audit(checkouts, orders, self._provider.charges, confirmations, self._customers.leaves, declined),
             OPEN_KEYS: await self._system.open_keys(),
         }
+        if isinstance(self._system, DurableSystem):
+            held, refused = await self._system.held_mails(), self._provider.refused[MAIL_SERVER]
+            counts |= {INVOICED: len(invoices), INVOICED_TWICE: len(invoices) - len(set(invoices))}
+            counts |= mails.audit(ordered, self._provider.mails, refused, held, self._faults)
         return Report(counts, self._waits.summary())
