@@ -67,5 +67,5 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
     # The only effect that can be held is a mail.
     for name, verdict in report["verdicts"].items():
         if verdict != "once":
-            assert (verdict, name.startswith("kill-")) == ("held", True)
+            assert (verdict, name.startswith(("kill-", "abandon-"))) == ("held", True)
             assert report["scenarios"][name]["detail"].startswith("mail is held")

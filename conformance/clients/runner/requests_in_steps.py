@@ -162,7 +162,7 @@ async def no_outcome_is_recorded_after_a_step_that_could_not_be_claimed(s: Sessi
     await attempt(s, [once("row"), THROW], "threw", "row")
     for plan, result, effects in [
         ([once("row", catch=True)], "indeterminate", ""),
-        ([once("mail", catch=True, optional=True), once("row")], "indeterminate", ""),
+        ([once("mail", catch=True, optional=True), once("row", catch=True)], "indeterminate", ""),
         ([once("mail", catch=True), once("mail"), once("row")], "ran", "mail"),
     ]:
         s.gateway.routes["claim"] = in_turn(s.gateway.forward, always(refusal(403, "forbidden")), s.gateway.forward)
@@ -188,8 +188,15 @@ async def no_substitute_starts_for_a_step_that_may_have_acted(s: Session) -> Non
 @scenarios.add("steps")
 async def no_success_is_recorded_without_a_required_step(s: Session) -> None:
     await s.connect()
-    await attempt(s, [once("row", "no_effect", catch=True), once("mail")], "indeterminate", "row mail")
-    await attempt(s, [once("row"), once("mail")], "ran", "row")
+    await attempt(s, [once("mail"), once("row", "no_effect", catch=True)], "indeterminate", "mail row")
+    await attempt(s, [once("mail"), once("row")], "ran", "row")
+
+
+@scenarios.add("steps")
+async def a_failed_step_does_not_run_after_its_fallback(s: Session) -> None:
+    await s.connect()
+    await attempt(s, [once("ship", "no_effect", catch=True), once("refund")], "indeterminate", "ship refund")
+    await attempt(s, [once("ship", catch=True), once("refund")], "ran", "")
 
 
 @scenarios.add("steps")
