@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -9,7 +10,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/gin-gonic/gin"
@@ -26,6 +26,13 @@ var providerClient = &http.Client{Timeout: 20 * time.Second}
 type Cart struct {
 	Product  string `json:"product" binding:"required,printascii"`
 	Quantity int    `json:"quantity" binding:"min=1"`
+	Card     string `json:"card" binding:"required,printascii" gorm:"-"` // the provider's token, never a card number
+}
+
+// A Checkout is the durable function's input. It has all that a worker needs to finish it.
+type Checkout struct {
+	User string
+	Cart Cart
 }
 
 type Purchase struct {
@@ -34,20 +41,26 @@ type Purchase struct {
 }
 
 // checkOut has each effect in a step, so it can run again after any failure.
-func (s *Shop) checkOut(ctx context.Context, user string, cart Cart) (p Purchase, err error) {
+func (s *Shop) checkOut(ctx context.Context, in Checkout) (p Purchase, err error) {
 	p.Order, err = semelgorm.Transaction(ctx, s.receipts, s.db, "order", func(_ context.Context, tx *gorm.DB) (uint, error) {
-		return placeOrder(tx, Order{Customer: user, Cart: cart})
+		return placeOrder(tx, Order{Customer: in.User, Cart: in.Cart})
 	})
 	if err != nil {
 		return p, err
 	}
 	p.Charge, err = semel.Resend(ctx, "charge", providerMemory, func(ctx context.Context, key string) (string, error) {
-		return charge(ctx, key, p.Order)
+		return charge(ctx, key, p.Order, in.Cart.Card)
 	})
+	if semel.IsDeclined(err) {
+		_, failure := semelgorm.Transaction(ctx, s.receipts, s.db, "cancel", func(_ context.Context, tx *gorm.DB) (any, error) {
+			return nil, cancelOrder(tx, p.Order, in.Cart)
+		})
+		return p, cmp.Or(failure, err)
+	}
 	if err != nil {
 		return p, err
 	}
-	_, err = semel.Once(ctx, "mail", func(context.Context) (any, error) { return nil, mail(user, p.Order) }, semel.Optional())
+	_, err = semel.Once(ctx, "mail", func(context.Context) (any, error) { return nil, mail(in.User, p.Order) }, semel.Optional())
 	return p, err
 }
 
@@ -59,16 +72,28 @@ func placeOrder(tx *gorm.DB, order Order) (id uint, err error) {
 		return 0, taken.Error
 	}
 	if taken.RowsAffected == 0 {
-		return 0, statusError{http.StatusConflict, "out of stock"}
+		return 0, semel.Declined("out_of_stock")
 	}
 	err = tx.Create(&order).Error
 	return order.ID, err
 }
 
+// cancelOrder puts the goods back.
+func cancelOrder(tx *gorm.DB, id uint, cart Cart) error {
+	if err := tx.Model(&Order{ID: id}).Update("cancelled", true).Error; err != nil {
+		return err
+	}
+	return tx.Model(&Product{Name: cart.Product}).Update("stock", gorm.Expr("stock + ?", cart.Quantity)).Error
+}
+
 // charge calls the payment provider, which makes one charge for each key.
-func charge(ctx context.Context, key string, order uint) (id string, err error) {
+func charge(ctx context.Context, key string, order uint, card string) (id string, err error) {
+	body, err := json.Marshal(map[string]any{"order": order, "card": card})
+	if err != nil {
+		return "", err
+	}
 	url := cmp.Or(os.Getenv("PROVIDER_URL"), "http://127.0.0.1:8090") + "/charges"
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, strings.NewReader(fmt.Sprintf(`{"order": %d}`, order)))
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 	if err != nil {
 		return "", err
 	}
@@ -78,6 +103,9 @@ func charge(ctx context.Context, key string, order uint) (id string, err error) 
 		return "", err
 	}
 	defer response.Body.Close()
+	if response.StatusCode == http.StatusPaymentRequired {
+		return "", semel.Declined("card_declined")
+	}
 	if response.StatusCode != http.StatusCreated {
 		return "", fmt.Errorf("the payment provider answered %s", response.Status)
 	}
@@ -90,7 +118,7 @@ func charge(ctx context.Context, key string, order uint) (id string, err error) 
 func mail(user string, order uint) error {
 	file, err := os.OpenFile(cmp.Or(os.Getenv("MAIL_FILE"), "mail.txt"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
-		return err
+		return semel.NoEffect(err) // The worker sends it later.
 	}
 	_, err = fmt.Fprintf(file, "To user %s: thank you for order %d\n", user, order)
 	return errors.Join(err, file.Close())
@@ -99,29 +127,12 @@ func mail(user string, order uint) error {
 func (s *Shop) createOrder(c *gin.Context) error {
 	var cart Cart
 	if c.ShouldBindJSON(&cart) != nil {
-		// NoEffect lets the corrected request use the same key.
-		return semel.NoEffect(statusError{http.StatusBadRequest, "send a product and a quantity of at least 1"})
+		return statusError{http.StatusBadRequest, "send a product, a quantity of at least 1 and a card"}
 	}
-	purchase, err := s.checkOut(c.Request.Context(), principal(c), cart)
+	caller := semel.Caller{Key: c.GetHeader("Idempotency-Key"), Principal: principal(c)}
+	purchase, err := s.checkout.Call(c.Request.Context(), caller, Checkout{User: principal(c), Cart: cart})
 	if err == nil {
 		c.JSON(http.StatusCreated, purchase)
 	}
 	return err
-}
-
-// finishAbandoned completes the checkouts whose customers have stopped retrying.
-func (s *Shop) finishAbandoned(ctx context.Context) (int, error) {
-	return semel.Finish(ctx, s.client, "POST /orders", func(ctx context.Context, left *semel.Abandoned) (none semel.Outcome, err error) {
-		var cart Cart
-		if err := json.Unmarshal(left.Body, &cart); err != nil {
-			return none, err
-		}
-		purchase, err := s.checkOut(ctx, left.Principal, cart)
-		if err != nil {
-			return none, err
-		}
-		response, err := semel.JSONOutcome(purchase)
-		response.Status = http.StatusCreated
-		return response, err
-	})
 }

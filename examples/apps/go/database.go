@@ -31,8 +31,9 @@ type Product struct {
 }
 
 type Order struct {
-	ID       uint
-	Customer string
+	ID        uint
+	Customer  string
+	Cancelled bool
 	Cart
 }
 

@@ -49,7 +49,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Setenv("PROVIDER_URL", startProvider(t))
 	t.Setenv("MAIL_FILE", filepath.Join(t.TempDir(), "mail.txt"))
 	equal(t, shop.migrate(t.Context()), nil)
-	server := httptest.NewServer(must(shop.router()))
+	server := httptest.NewServer(shop.router())
 	t.Cleanup(server.Close)
 	return &fixture{Shop: shop, store: store, url: server.URL, databaseURL: address.String()}
 }
@@ -86,7 +86,7 @@ func (f *fixture) token(name string) string {
 }
 
 func (f *fixture) order(token, key string, quantity int) response {
-	return f.send("POST", "/orders", token, key, fmt.Sprintf(`{"product": "book", "quantity": %d}`, quantity))
+	return f.send("POST", "/orders", token, key, fmt.Sprintf(`{"product": "book", "quantity": %d, "card": "visa"}`, quantity))
 }
 
 func (f *fixture) count(table string) int {

@@ -56,6 +56,7 @@ func TestKilledServer(t *testing.T) {
 	customers.Wait()
 
 	f.start(t)
+	eventually(t, "the worker to charge each order", func() bool { done := f.effects(); return done[0] == done[1] })
 	for key := range orders {
 		eventually(t, "a retry to succeed", func() bool { return f.order(token, fmt.Sprint(key), 1).status == 201 })
 	}

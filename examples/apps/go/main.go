@@ -20,7 +20,6 @@ import (
 const (
 	readTimeout     = 30 * time.Second
 	shutdownTimeout = 30 * time.Second
-	finishInterval  = time.Minute
 )
 
 func main() {
@@ -44,7 +43,7 @@ func run(command func(*Shop, context.Context) error) error {
 	if err != nil {
 		return err
 	}
-	defer client.Close() // sends the outcomes that are still queued
+	defer client.Close() // stops the worker, and sends the outcomes that are still queued
 	shop, err := newShop(client, db)
 	if err != nil {
 		return err
@@ -53,27 +52,18 @@ func run(command func(*Shop, context.Context) error) error {
 }
 
 func (s *Shop) serve(ctx context.Context) error {
-	router, err := s.router()
-	if err != nil {
-		return err
-	}
 	listener, err := net.Listen("tcp", cmp.Or(os.Getenv("LISTEN"), "127.0.0.1:8080"))
 	if err != nil {
 		return err
 	}
 	fmt.Printf("listening on http://%s\n", listener.Addr())
-	server := &http.Server{Handler: router, ReadTimeout: readTimeout}
+	server := &http.Server{Handler: s.router(), ReadTimeout: readTimeout}
 	failed := make(chan error, 1)
 	go func() { failed <- server.Serve(listener) }()
-	for err == nil && ctx.Err() == nil {
-		select {
-		case err = <-failed:
-		case <-ctx.Done():
-		case <-time.After(finishInterval):
-			if _, err := s.finishAbandoned(ctx); err != nil {
-				log.Print("cannot finish abandoned checkouts: ", err)
-			}
-		}
+	s.client.StartWorker() // finishes interrupted checkouts, even if nobody retries
+	select {
+	case err = <-failed:
+	case <-ctx.Done():
 	}
 	deadline, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()

@@ -10,7 +10,6 @@ import (
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/semelgin"
 	"github.com/semel-db/semel/clients/go/semelgorm"
-	"github.com/semel-db/semel/clients/go/semelhttp"
 	"github.com/semel-db/semel/clients/go/semelsql"
 	"gorm.io/gorm"
 )
@@ -21,30 +20,28 @@ type Shop struct {
 	client   *semel.Client
 	db       *gorm.DB
 	receipts *semelsql.Receipts
+	checkout *semel.Durable[Checkout, Purchase]
 }
 
 func newShop(client *semel.Client, db *gorm.DB) (*Shop, error) {
 	receipts, err := semelgorm.New(client, db)
-	return &Shop{client: client, db: db, receipts: receipts}, err
+	if err != nil {
+		return nil, err
+	}
+	shop := &Shop{client: client, db: db, receipts: receipts}
+	shop.checkout, err = semel.NewDurable(client, "checkout", shop.checkOut)
+	return shop, err
 }
 
-func (s *Shop) router() (http.Handler, error) {
-	keeping, err := s.client.WithRecovery(semel.Recovery{KeepRequest: true}) // for finishAbandoned
-	if err != nil {
-		return nil, err
-	}
-	inSteps, err := semelgin.New(keeping, principal, semelhttp.Options{}, semelgin.WithSteps())
-	if err != nil {
-		return nil, err
-	}
+func (s *Shop) router() http.Handler {
 	gin.SetMode(gin.ReleaseMode)
 	router := gin.Default()
-	router.Use(gzip.Gzip(gzip.DefaultCompression), semelgin.Record, renderErrors)
+	router.Use(gzip.Gzip(gzip.DefaultCompression), renderErrors, semelgin.Record) // Record answers Semel's errors first.
 	router.POST("/users", handle(s.register))
 	router.POST("/session", handle(s.logIn))
 	router.DELETE("/session", handle(s.logOut))
-	router.POST("/orders", handle(s.authenticate), inSteps(handle(s.createOrder)))
-	return http.MaxBytesHandler(router, bodyBytesMax), nil
+	router.POST("/orders", handle(s.authenticate), handle(s.createOrder))
+	return http.MaxBytesHandler(router, bodyBytesMax)
 }
 
 func principal(c *gin.Context) string { return fmt.Sprint(c.MustGet("user")) }

@@ -1,6 +1,9 @@
 package main
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestRetryGetsTheFirstOrder(t *testing.T) {
 	f := newFixture(t)
@@ -30,11 +33,28 @@ func TestCorrectedOrderKeepsItsKey(t *testing.T) {
 	equal(t, f.order(token, "k", 1).status, 201)
 }
 
+func isDeclined(t *testing.T, got response, why string) {
+	t.Helper()
+	equal(t, got.status, 422)
+	equal(t, strings.Contains(got.body, `"data":"`+why+`"`), true)
+}
+
+func TestDeclinedCardCancelsTheOrder(t *testing.T) {
+	f := newFixture(t)
+	token := f.token("a")
+	for range 2 {
+		isDeclined(t, f.send("POST", "/orders", token, "k", `{"product": "book", "quantity": 2, "card": "declined"}`), "card_declined")
+	}
+	equal(t, f.effects(), [3]int{1, 0, 0})
+	equal(t, f.count("orders WHERE cancelled"), 1)
+	equal(t, f.count("products WHERE stock = 1000"), 1)
+}
+
 func TestOutOfStock(t *testing.T) {
 	f := newFixture(t)
 	token := f.token("a")
 	for range 2 {
-		equal(t, f.order(token, "k", 1001), response{409, `{"error":"out of stock"}`})
+		isDeclined(t, f.order(token, "k", 1001), "out_of_stock")
 	}
 	equal(t, f.effects(), [3]int{})
 }
@@ -43,7 +63,7 @@ func TestCrashAfterTheCommit(t *testing.T) {
 	f := newFixture(t)
 	token := f.token("a")
 	f.store.CrashAfterEffect()
-	equal(t, f.order(token, "k", 1).status, 500)
+	equal(t, f.order(token, "k", 1).status, 503)
 	equal(t, f.effects(), [3]int{1, 0, 0})
 	equal(t, f.order(token, "k", 1).status, 201)
 	equal(t, f.effects(), [3]int{1, 1, 1})
@@ -63,8 +83,8 @@ func TestAbandonedCheckoutIsFinished(t *testing.T) {
 	f := newFixture(t)
 	token := f.token("a")
 	f.store.CrashAfterEffect()
-	equal(t, f.order(token, "k", 1).status, 500)
-	equal(t, must(f.finishAbandoned(t.Context())), 1)
+	equal(t, f.order(token, "k", 1).status, 503)
+	eventually(t, "a pass to finish it", func() bool { return must(f.client.FinishDue(t.Context())) == 1 })
 	equal(t, f.effects(), [3]int{1, 1, 1})
 	equal(t, f.order(token, "k", 1), response{201, `{"order":1,"charge":"ch_1"}`})
 }
