@@ -1,19 +1,18 @@
 package shop;
 
+import dev.semel.DurableFunction;
+import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
-import dev.semel.SemelClient;
 import dev.semel.Steps;
-import dev.semel.spring.Idempotent;
+import dev.semel.exception.DeclinedException;
 import java.security.Principal;
 import java.sql.SQLException;
 import java.time.Duration;
 import org.springframework.http.HttpStatus;
-import org.springframework.http.ProblemDetail;
-import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.security.access.prepost.PreAuthorize;
-import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
+import org.springframework.web.bind.annotation.RequestHeader;
 import org.springframework.web.bind.annotation.ResponseStatus;
 import org.springframework.web.bind.annotation.RestController;
 
@@ -22,59 +21,57 @@ class OrderController {
     /** Less than the time for which the payment provider remembers a key. */
     private static final Duration PROVIDER_MEMORY = Duration.ofHours(23);
 
-    record Cart(String product) {}
+    record Cart(String product, String card) {}
+
+    record Input(String customer, Cart cart) {}
 
     record Order(long id, String customer, String charge) {}
 
-    static class SoldOutException extends RuntimeException {
-        private static final long serialVersionUID = 1;
-    }
-
-    private final SemelClient semel;
+    private final DurableFunction<Input, Order> checkout;
     private final JdbcReceipts receipts;
     private final Products products;
     private final Purchases purchases;
     private final Providers providers;
 
-    OrderController(
-            SemelClient semel, JdbcReceipts receipts, Products products, Purchases purchases, Providers providers) {
-        this.semel = semel;
+    OrderController(DurableFunctions functions, JdbcReceipts receipts, Products products, Purchases purchases,
+            Providers providers) {
         this.receipts = receipts;
         this.products = products;
         this.purchases = purchases;
         this.providers = providers;
+        this.checkout = functions.register("checkout", Input.class, Order.class, this::checkOut);
     }
 
     @PostMapping("/orders")
     @PreAuthorize("hasRole('BUYER')")
     @ResponseStatus(HttpStatus.CREATED)
-    @Idempotent(steps = true, keepRequest = true)
-    Order place(@RequestBody Cart cart, Principal user, Steps steps) throws SQLException {
-        return checkOut(user.getName(), cart, steps);
+    Order place(@RequestBody Cart cart, Principal user,
+            @RequestHeader(name = "Idempotency-Key", required = false) String key) {
+        return checkout.call(new Input(user.getName(), cart), key, user);
     }
 
-    /** Finishes the checkouts whose customers have stopped retrying. */
-    @Scheduled(fixedDelayString = "1m", initialDelayString = "1m")
-    void finishAbandoned() {
-        Steps.finish(semel, "POST /orders", (left, steps) ->
-                left.response(201, checkOut(left.principal().orElseThrow(), left.body(Cart.class), steps)));
-    }
-
-    /** Each effect is in a step, so this can run again after any failure. */
-    private Order checkOut(String customer, Cart cart, Steps steps) throws SQLException {
+    /** Each effect is in a step, so a retry or the worker can run this again after any failure. */
+    private Order checkOut(Steps steps, Input input) throws SQLException {
+        Cart cart = input.cart();
         long order = steps.transaction("order", receipts, long.class, db -> {
             if (products.takeOne(cart.product()) == 0) {
-                throw new SoldOutException();
+                throw new DeclinedException("sold_out");
             }
-            return purchases.save(new Purchase(customer, cart.product())).id;
+            return purchases.save(new Purchase(input.customer(), cart.product())).id;
         });
-        String charge = steps.resend("charge", PROVIDER_MEMORY, String.class, key -> providers.charge(order, key));
+        steps.label("order", order);
+        String charge;
+        try {
+            charge = steps.resend("charge", PROVIDER_MEMORY, String.class,
+                    key -> providers.charge(order, cart.card(), key));
+        } catch (DeclinedException e) {
+            steps.transaction("cancel", receipts, int.class, db -> {
+                purchases.deleteById(order);
+                return products.putBack(cart.product());
+            });
+            throw e;
+        }
         steps.optional().once("mail", () -> providers.mail(order));
-        return new Order(order, customer, charge);
-    }
-
-    @ExceptionHandler(SoldOutException.class)
-    ProblemDetail soldOut() {
-        return ProblemDetail.forStatusAndDetail(HttpStatus.CONFLICT, "This product is sold out.");
+        return new Order(order, input.customer(), charge);
     }
 }

@@ -9,4 +9,8 @@ interface Products extends JpaRepository<Product, String> {
     @Modifying
     @Query("update Product set stock = stock - 1 where name = :name and stock > 0")
     int takeOne(String name);
+
+    @Modifying
+    @Query("update Product set stock = stock + 1 where name = :name")
+    int putBack(String name);
 }

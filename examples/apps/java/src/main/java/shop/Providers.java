@@ -1,10 +1,12 @@
 package shop;
 
+import dev.semel.exception.DeclinedException;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import org.springframework.beans.factory.annotation.Value;
+import org.springframework.http.HttpStatus;
 import org.springframework.stereotype.Component;
 import org.springframework.web.client.RestClient;
 
@@ -21,9 +23,11 @@ class Providers {
         this.mailFile = Path.of(mailFile);
     }
 
-    String charge(long order, String key) {
-        return payments.post().uri("/charges").header("Idempotency-Key", key).body("order=" + order)
-                .retrieve().body(Charge.class).id();
+    String charge(long order, String card, String key) {
+        return payments.post().uri("/charges").header("Idempotency-Key", key).body(order + " " + card).retrieve()
+                .onStatus(HttpStatus.PAYMENT_REQUIRED::isSameCodeAs, (request, response) -> {
+                    throw new DeclinedException("card_declined");
+                }).body(Charge.class).id();
     }
 
     /** A line in a file stands for a mail. */

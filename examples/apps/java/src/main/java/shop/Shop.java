@@ -1,10 +1,12 @@
 package shop;
 
+import dev.semel.DurableFunctions;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.context.event.ApplicationReadyEvent;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.event.EventListener;
 import org.springframework.http.HttpStatus;
-import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.security.config.annotation.method.configuration.EnableMethodSecurity;
 import org.springframework.security.config.annotation.web.builders.HttpSecurity;
 import org.springframework.security.core.userdetails.User;
@@ -14,12 +16,17 @@ import org.springframework.security.web.SecurityFilterChain;
 import org.springframework.security.web.authentication.HttpStatusEntryPoint;
 
 /** The application and its login. */
-@EnableScheduling
 @EnableMethodSecurity
 @SpringBootApplication
 public class Shop {
     public static void main(String[] args) {
         SpringApplication.run(Shop.class, args);
+    }
+
+    /** Finishes the checkouts that nobody retries. */
+    @EventListener
+    void startWorker(ApplicationReadyEvent ready) {
+        ready.getApplicationContext().getBean(DurableFunctions.class).startWorker();
     }
 
     @Bean

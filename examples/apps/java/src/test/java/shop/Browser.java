@@ -21,7 +21,12 @@ class Browser {
     }
 
     HttpResponse<String> order(String key) {
-        return send(post("/orders", "application/json", "{\"product\":\"tea\"}").header("Idempotency-Key", key));
+        return order(key, "visa");
+    }
+
+    HttpResponse<String> order(String key, String card) {
+        String cart = "{\"product\":\"tea\",\"card\":\"" + card + "\"}";
+        return send(post("/orders", "application/json", cart).header("Idempotency-Key", key));
     }
 
     void logOut() {

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import java.io.File;
 import java.io.IOException;
 import java.net.ServerSocket;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.time.Duration;
@@ -39,9 +40,11 @@ class KillTest extends ShopFixture {
             server.destroyForcibly();
         }
 
+        // Nobody retries until the worker has sent the mail.
+        await().atMost(TIMEOUT).until(() -> Files.size(MAILS) > 0);
         Browser browser = new Browser(port, "a");
         var retry = await().atMost(TIMEOUT).pollInterval(Duration.ofSeconds(1))
-                .until(() -> browser.order("1"), response -> response.statusCode() != 409);
+                .until(() -> browser.order("1"), response -> response.statusCode() != 503);
         assertEquals(201, retry.statusCode());
         assertEffects(1);
     }

@@ -1,9 +1,11 @@
 package shop;
 
+import static org.awaitility.Awaitility.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 
 import java.io.IOException;
+import java.time.Duration;
 import org.junit.jupiter.api.Test;
 
 class OrdersTest extends ShopFixture {
@@ -22,11 +24,18 @@ class OrdersTest extends ShopFixture {
     void aSoldOutOrderRollsBackAndItsRefusalReplays() throws IOException {
         Browser browser = new Browser(port, "a");
         sql.execute("UPDATE product SET stock = 0");
-        assertEquals(409, browser.order("1").statusCode());
+        assertEquals(422, browser.order("1").statusCode());
         sql.execute("UPDATE product SET stock = 1");
-        assertEquals("true", browser.order("1").headers().firstValue("Idempotent-Replayed").orElseThrow());
+        assertEquals(422, browser.order("1").statusCode());
         assertEquals(201, browser.order("2").statusCode());
         assertEffects(1);
+    }
+
+    @Test
+    void aDeclinedCardCancelsItsOrder() throws IOException {
+        assertEquals(422, new Browser(port, "a").order("1", "declined").statusCode());
+        assertEquals(9, sql.queryForObject("SELECT stock FROM product", int.class));
+        assertEffects(0);
     }
 
     @Test
@@ -34,7 +43,7 @@ class OrdersTest extends ShopFixture {
         Browser browser = new Browser(port, "a");
         semel.crashAfterEffect();
         browser.order("1");
-        assertEquals(201, browser.order("1").statusCode());
+        await().atMost(Duration.ofMinutes(2)).until(() -> browser.order("1").statusCode() == 201);
         assertEffects(1);
     }
 
