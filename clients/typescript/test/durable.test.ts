@@ -152,11 +152,13 @@ it('sends a held completion alone if the store refuses its size, and keeps a ref
 });
 
 it('waits for the other mails when one is declined', async () => {
-  const sent: number[] = [];
+  const [sent, returned] = [[] as number[], gate()];
+  async function send(steps: Steps, id: number): Promise<void> {
+    await steps.retry('address', () => (id ? returned.opened : undefined), { id });
+    await steps.once('mail', async () => (id ? sent.push(id) : decline()), { id });
+  }
   const call = define((steps) =>
-    Promise.all(
-      Array.from({ length: 20 }, (_, id) => steps.once('mail', async () => (id ? sent.push(id) : decline()), { id })),
-    ),
+    Promise.all(Array.from({ length: 20 }, (_, id) => send(steps, id))).finally(returned.open),
   );
   for (const _ of [1, 2]) await assert.rejects(call(), DECLINED);
   assert.equal(sent.length, 19);
