@@ -127,7 +127,7 @@ enum Command {
     Resolve(Box<reconcile::Resolve>),
     /// Let a request with steps go on that was stopped, is overdue or has diverged.
     #[command(after_help = steer::CONTINUE_HELP)]
-    Continue(steer::Steer),
+    Continue(steer::Continue),
     /// Hold a call of a durable function, so that no further step starts.
     #[command(after_help = steer::STOP_HELP)]
     Stop(steer::Steer),
@@ -229,7 +229,7 @@ impl Command {
             Command::History(command) => command.run(),
             Command::Investigate(command) => command.run(),
             Command::Resolve(command) => command.run(),
-            Command::Continue(command) => command.go_on(),
+            Command::Continue(command) => command.run(),
             Command::Stop(command) => command.stop(),
             Command::Forget(command) => command.run(),
             Command::Policy(command) => command.run(),

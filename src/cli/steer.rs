@@ -14,9 +14,9 @@ use super::{
 };
 
 pub(super) const CONTINUE_HELP: &str = "Example:
-  semel continue checkout order-7 --principal 42 --reason 'the mail was removed'
+  semel continue checkout order-7 --principal 42 --reason 'the provider is back'
 
-If the request has diverged, the steps that its code no longer reaches are skipped, and their effects stay. A step that \
+If the request has diverged, --skip-steps skips the steps that its code no longer reaches. Their effects stay. A step that \
 was only renamed runs again under its new name: a renamed charge charges a second time. To avoid that, deploy the old \
 name instead.";
 
@@ -36,23 +36,37 @@ pub(super) struct Steer {
     connection: Connection,
 }
 
-impl Steer {
-    pub(super) fn go_on(self) -> Result<(), Failure> {
-        self.send("/v1/continue", |record| match way_out(&show::member(record, "held")) {
+#[derive(Debug, Args)]
+pub(super) struct Continue {
+    /// Go on even if that skips steps that have or may have taken effect.
+    #[arg(long)]
+    skip_steps: bool,
+    #[command(flatten)]
+    decision: Steer,
+}
+
+impl Continue {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        self.decision.send("/v1/continue", self.skip_steps, |record| match way_out(&show::member(record, "held")) {
             Some(advice) => format!("It is still held. {advice}"),
             None => "It goes on with its next attempt.".to_owned(),
         })
     }
+}
 
+impl Steer {
     pub(super) fn stop(self) -> Result<(), Failure> {
-        self.send("/v1/stop", |_| "No further step starts until `semel continue`. Nothing was undone.".to_owned())
+        self.send("/v1/stop", false, |_| {
+            "No further step starts until `semel continue`. Nothing was undone.".to_owned()
+        })
     }
 
     /// Sends the decision, and explains the record that it leaves.
-    fn send(self, path: &str, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
+    fn send(self, path: &str, skip_steps: bool, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
         let (node, name) = (Node::of(&self.connection)?, stored_name::find(&self.connection, self.record)?);
         let mut members = Members::of(&name);
         members.text("reason", &self.reason);
+        members.flag("skip_steps", skip_steps);
         members.text("request_id", &entropy::uuid().hyphenated());
         print(&self.connection, &node.post(path, &members.json(), 0)?);
         if let Ok(record) = node.post("/v1/get", &Members::of(&name).json(), 0) {

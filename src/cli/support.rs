@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use semel_api::service::search::FOUND_MAX;
+use semel_api::service::{functions::settling_order, search::FOUND_MAX};
 use semel_core::json::Json;
 
 use super::{
@@ -106,8 +106,8 @@ struct KeyName {
 }
 
 impl KeyName {
-    /// Sends the call, prints its answer and returns the key's state.
-    fn ask(&self, path: &str, reason: Option<&str>) -> Result<String, Failure> {
+    /// Sends the call, prints its answer and returns it.
+    fn ask(&self, path: &str, reason: Option<&str>) -> Result<Json, Failure> {
         let mut members = Members::of(&self.record);
         members.texts("formerly", &self.formerly);
         members.opt_text("reason", reason);
@@ -115,13 +115,13 @@ impl KeyName {
         let state = show::member(&answer.json, "state");
         if self.connection.json {
             println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
-            return Ok(state);
+            return Ok(answer.json);
         }
         println!("{state}");
         if let Some(record @ Json::Object(_)) = answer.json.member("record").filter(|_| state != "cancelled") {
             print!("\n{}", show::answer(record));
         }
-        Ok(state)
+        Ok(answer.json)
     }
 }
 
@@ -155,13 +155,22 @@ pub(super) struct Cancel {
     key: KeyName,
 }
 
+/// What to do first, if this is a call of a durable function with an indeterminate step.
+fn open_step_advice(record: &Json) -> Option<String> {
+    let Json::Array(steps) = record.member("durable").and(record.member("steps"))? else { return None };
+    let step = steps.iter().find(|step| show::member(step, "state") == "indeterminate")?;
+    Some(settling_order(&show::member(step, "record.operation"), &show::member(step, "record.key")))
+}
+
 impl Cancel {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let why = match self.key.ask("/v1/cancel", self.reason.as_deref())?.as_str() {
+        let answer = self.key.ask("/v1/cancel", self.reason.as_deref())?;
+        let order = answer.member("record").and_then(open_step_advice);
+        let why = match show::member(&answer, "state").as_str() {
             "cancelled" => return Ok(()),
             "completed" => "its request has run",
             "in_progress" => "its request is running; ask again when that has ended",
-            _ => "its request may have taken effect; `semel get` shows what it waits for",
+            _ => order.as_deref().unwrap_or("its request may have taken effect; `semel get` shows what it waits for"),
         };
         Err(anyhow!("the key is not cancelled, because {why}").into())
     }

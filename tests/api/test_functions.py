@@ -145,7 +145,10 @@ def test_a_step_off_the_path_waits_and_is_then_held(api: Api, box: Sandbox) -> N
     renamed.fail()
     assert "runs again under its new name" in box.run("get", "checkout", renamed.key).stderr
     assert "held: diverged" in box.run("list", "--state=indeterminate").stdout
-    box.run("continue", "checkout", renamed.key, "--reason=the charge was refunded")
+    go_on = ["continue", "checkout", renamed.key, "--reason=the charge was refunded"]
+    assert "taken effect: `charge`" in box.run(*go_on, status=1).stderr
+    assert renamed.read()["held"] == "diverged"
+    box.run(*go_on, "--skip-steps")
     renamed.attempt()
     assert "earlier_steps" not in renamed.grant
     assert renamed.finish(renamed.start("pay"))["state"] == "completed"
@@ -174,6 +177,19 @@ def test_an_operator_stops_a_call_and_declines_its_step(api: Api, box: Sandbox) 
     stored = call.read("charge")["outcome"]
     assert (stored["status"], stored["headers"]) == (422, {"semel-declined": "true"})
     assert base64.b64decode(stored["body"]) == b'"expired"'
+
+
+def test_a_stopped_call_is_ended_in_the_order_that_the_errors_name(api: Api, box: Sandbox) -> None:
+    box.file("body", "1")
+    endings = {"--no-effect": ["cancel"], "--completed=body": ["resolve", "--declined=null", "--evidence=refunded"]}
+    for verdict, ending in endings.items():
+        call = Call(api)
+        call.fail_step("charge", may_have_acted=True)
+        call.fail()
+        api("stop", record=call.record, reason="fraud")
+        assert "its step `charge`" in box.run(*ending, "checkout", call.key, status=1).stderr
+        box.run("resolve", *call.name_of("charge").values(), verdict, "--evidence=the dashboard")
+        box.run(*ending, "checkout", call.key)
 
 
 def test_a_held_step_is_found_and_settled_by_the_labels_of_its_request(api: Api, box: Sandbox) -> None:

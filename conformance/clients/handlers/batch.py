@@ -170,7 +170,9 @@ class Batch:
     async def _continue(self, world: World, record: Json) -> None:
         world.faults.clear()
         world.history.continued_at = len(world.history.acts)
-        answer = await self._fixture.api("continue", record=record["record"], reason="the new code is right")
+        answer = await self._fixture.api(
+            "continue", record=record["record"], reason="the new code is right", skip_steps=True
+        )
         world.trace.append(
             f"the operator continues it after {record.get('reason')!r}: {answer.get('detail', 'accepted')}"
         )

@@ -297,7 +297,12 @@ messages! {
         limit: |f| f.opt_u32("limit"),
         before: |f| time(f, "before"),
     }
-    SteerRequest { record: record, reason: |f| text(f, "reason"), request_id: |f| f.opt_string_or_empty("request_id") }
+    SteerRequest {
+        record: record,
+        reason: |f| text(f, "reason"),
+        request_id: |f| f.opt_string_or_empty("request_id"),
+        skip_steps: |f| f.opt_bool("skip_steps"),
+    }
     ForgetRequest { record: record, reason: |f| f.opt_string_or_empty("reason") }
     HistoryRequest {
         record: record,

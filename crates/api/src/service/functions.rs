@@ -6,7 +6,8 @@ use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec,
-        data::{Command, Feature, Resolve, Steering, Verdict},
+        data::{Command, Feature, Resolve, Standing, Started, Steering, Verdict},
+        rules::State,
     },
     refusal::{Code, Refusal},
 };
@@ -18,10 +19,13 @@ use super::{
     answer::OwnerAnswer,
     owner::changed,
     reconcile::{known, reconciler},
-    replica::Replica,
+    replica::{Replica, Target},
     request::{RecordName, Statement},
 };
 use crate::auth::{Caller, Method};
+
+/// The most steps that one error names.
+const NAMED_STEPS_MAX: usize = 5;
 
 /// An operator's decision on a request. The fields are described in `records.proto`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +33,7 @@ pub struct SteerRequest {
     pub(crate) record: RecordName,
     pub(crate) reason: Statement,
     pub(crate) request_id: Option<Uuid>,
+    pub(crate) skip_steps: bool,
 }
 
 /// What a person can do about a request with this `held`. None for a word that this release doesn't know.
@@ -37,7 +42,7 @@ pub fn way_out(held: &str) -> Option<&'static str> {
         "step" => "One of its steps may have taken effect. Find out, and settle that step with `semel resolve`.",
         "diverged" => {
             "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
-             `semel continue`. A step that was only renamed then runs again under its new name."
+             `semel continue --skip-steps`. A step that was only renamed then runs again under its new name."
         }
         "stopped" => "An operator has stopped it. Run `semel continue` to let it go on.",
         "overdue" => "It has not finished within a day. Fix the cause, and then run `semel continue`.",
@@ -52,12 +57,65 @@ pub fn way_out(held: &str) -> Option<&'static str> {
     })
 }
 
+/// How a person ends a call of a durable function whose step with this name and key is open.
+pub fn settling_order(step: &str, key: &str) -> String {
+    format!(
+        "its step `{step}` (key {key}) may have taken effect; first settle that step with `semel resolve`, then `semel \
+         cancel` the call if no step has taken effect, or else give it a result with `semel resolve`"
+    )
+}
+
 /// What a server without durable functions answers.
 pub(super) fn unsupported() -> Refusal {
     Refusal::new(Code::NotFound, "this server has no durable functions")
 }
 
 impl<L: Log> Replica<L> {
+    /// Names the open step for which a verdict on a durable function was refused, if there is one.
+    pub(super) fn explain_open_step(&self, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
+        let state = self.records.read();
+        let is_open = |step: &&Started| {
+            let head = state.load(&step.name.within(&request.record.tenant));
+            !step.is_optional && Standing::of(head.as_deref(), state.globals().time, state.globals()).is_open()
+        };
+        let head = state
+            .load(&request.record)
+            .filter(|head| head.terms.function.is_some() && refusal.code == Code::WrongState);
+        let open = head.and_then(|head| head.terms.started().iter().find(is_open).map(|step| step.name));
+        drop(state);
+        let Some(step) = open.and_then(|name| self.step_id(caller, request, name)) else { return refusal };
+        let order = settling_order(step.operation.as_str(), step.key.as_str());
+        Refusal { detail: format!("the call can't be resolved yet, because {order}").into(), ..refusal }
+    }
+
+    /// Refuses to continue a request if that would skip a step that may have acted.
+    fn check_no_effect_is_skipped(&self, caller: &Caller, request: &Target) -> Result<(), Refusal> {
+        let Some(head) = self.records.read().load(&request.record) else { return Ok(()) };
+        let path = &head.terms.path;
+        // Outside durable functions, the store may only have seen an attempt end before it reached a step.
+        let skips_unreached = head.terms.function.is_none() && path.diverged.is_empty();
+        let is_skipped = |step: &&Started| {
+            path.diverged.contains(&step.name)
+                || (skips_unreached && !step.is_optional && path.unreached.contains(&step.name))
+        };
+        let skipped: Vec<_> = head.terms.started().iter().filter(is_skipped).collect();
+        if skipped.is_empty() {
+            return Ok(());
+        }
+        let shown = skipped.iter().take(NAMED_STEPS_MAX).filter_map(|step| self.step_id(caller, request, step.name));
+        let mut names: Vec<_> = shown.map(|id| format!("`{}`", id.operation.as_str())).collect();
+        if names.len() < skipped.len() {
+            names.push(format!("{} not shown", skipped.len() - names.len()));
+        }
+        let detail = format!(
+            "continuing would skip steps that have or may have taken effect: {}. If one was only renamed, it would take \
+             effect a second time under its new name, so deploy the old name instead. If they were removed on purpose, \
+             pass --skip-steps (skip_steps)",
+            names.join(", ")
+        );
+        Err(Refusal::new(Code::WrongState, detail))
+    }
+
     /// Rejects the named feature until every node supports it.
     pub(super) async fn require_functions(&self, feature: &str) -> Result<(), Refusal> {
         if self.supports(Feature::Functions).await? {
@@ -92,6 +150,11 @@ async fn steer(
     let id = replica.authorize(caller, Method::Resolve, request.record)?;
     replica.require_functions("continue and stop").await?;
     let target = known(replica, caller, id).await?;
+    if steering == Steering::Continue && !request.skip_steps {
+        replica.log.barrier().await?;
+        replica.judge(caller, Some(&target.record.tenant))?;
+        replica.check_no_effect_is_skipped(caller, &target)?;
+    }
     // The history and the audit log show it as a verdict, so the evidence says which decision it was.
     let word = if matches!(steering, Steering::Stop) { "stopped" } else { "continued" };
     let evidence = format!("{word}: {}", request.reason.as_str());

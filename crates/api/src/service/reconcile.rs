@@ -154,6 +154,7 @@ pub(super) async fn resolve(
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };
     changed(replica.propose_by(caller, codec::pack(Command::Resolve(Cow::Owned(resolve), options, labels))).await?)
+        .map_err(|refusal| replica.explain_open_step(caller, &target, refusal))
 }
 
 pub(super) async fn forget(

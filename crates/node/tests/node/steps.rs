@@ -116,7 +116,7 @@ async fn a_durable_function_is_stopped_and_continued_over_grpc() {
         outcome: Some(wire::Outcome { status: Some(200), ..Default::default() }),
         receipt_fence: None,
     };
-    let decision = wire::SteerRequest { record: record.clone(), reason: "test".into(), request_id: None };
+    let decision = wire::SteerRequest { record: record.clone(), reason: "test".into(), ..Default::default() };
     grpc.stop(decision.clone()).await.unwrap();
 
     let item = Some(wire::Item { command: Some(Command::from(step("mail", Some(Box::new(charged))))) });

@@ -200,7 +200,8 @@ pub fn receipts_statement(gap_start: Option<Time>) -> String {
     let since = gap_start.map_or_else(|| "the gap's start".to_owned(), |start| start.text());
     format!(
         "no application database has lost or cleaned up a receipt since {since}, and handlers that begin with a \
-         transaction did so then too and let its error end them"
+         transaction did so then too and let its error end them, and each durable function among them always begins with \
+         the same transaction, whatever it has read"
     )
 }
 

@@ -74,6 +74,7 @@ impl TryFrom<wire::SteerRequest> for SteerRequest {
             record: record(m.record)?,
             reason: Statement::parse("reason", if m.reason.trim().is_empty() { String::new() } else { m.reason })?,
             request_id: uuid("request_id", m.request_id)?,
+            skip_steps: m.skip_steps.unwrap_or(false),
         })
     }
 }
