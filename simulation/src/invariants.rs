@@ -19,6 +19,7 @@ mod r13_windows_kept;
 mod r14_outcomes_deleted;
 mod r15_r29_recovery;
 mod r30_r32_steps;
+mod r44_r51_functions;
 
 use std::collections::BTreeMap;
 
@@ -35,6 +36,7 @@ use semel_core::{
 pub use self::r02_nothing_lost::is_same;
 use self::r15_r29_recovery::is_recovery;
 use crate::{
+    calls,
     history::{Answered, Call, Name, Operation},
     ledger::Effect,
     log::Step,
@@ -50,6 +52,8 @@ pub struct Evidence {
     pub effects: Vec<Effect>,
     /// What happened outside in the recovery workload.
     pub orders: Orders,
+    /// What happened outside in the calls of generated handlers.
+    pub calls: Vec<calls::Call>,
     /// The log, in order.
     pub steps: Vec<Step>,
     /// First positions of restores, with the positions of their backups.
@@ -102,6 +106,7 @@ pub const ALL: &[(&str, Invariant)] = &[
     ("R1", r01_one_effect::check),
     ("R15 to R29", r15_r29_recovery::check),
     ("R30 to R32", r30_r32_steps::check),
+    ("R44 to R51", r44_r51_functions::check),
 ];
 
 /// Checks all of them; the first that is broken.

@@ -11,6 +11,8 @@ use crate::fault::FaultKind;
 const DURATION_MS: (u64, u64) = (20_000, 60_000);
 /// How many operations the clients do in all.
 const OPERATIONS: (u32, u32) = (300, 1_200);
+/// How many generated handlers are called beside the recovery workload.
+const FUNCTIONS: u16 = 6;
 /// The round trips of the one seed in sixteen that spans regions, ms.
 const WAN_MS: [u64; 3] = [280, 140, 70];
 /// The faults that a single node must survive without peers.
@@ -59,6 +61,8 @@ pub struct Options {
     pub cancels: bool,
     /// Whether the shop's people make mistakes, and repeat shipments after a restore.
     pub mistakes: bool,
+    /// How many generated handlers are called.
+    pub functions: u16,
     /// The faults, with their rates.
     pub faults: BTreeMap<FaultKind, u32>,
 }
@@ -103,6 +107,7 @@ impl Options {
             checkouts: true,
             cancels: true,
             mistakes: true,
+            functions: 0,
             faults: BTreeMap::new(),
         };
         // One run in sixteen is calm: what fails there fails without any fault.
@@ -129,6 +134,7 @@ impl Options {
         if !seed.is_multiple_of(4) && !steps_only_clock {
             let (from, to) = FaultKind::HandlerFailure.rates();
             options.faults.insert(FaultKind::HandlerFailure, rng.random_range(from..=to));
+            options.functions = FUNCTIONS;
         }
         options
     }
@@ -145,7 +151,7 @@ impl Options {
 
     /// Whether at most one node's clock is wrong at a time, which the recovery workload assumes.
     pub fn keeps_right_clocks(&self) -> bool {
-        self.has(FaultKind::HandlerFailure)
+        self.has(FaultKind::HandlerFailure) || self.functions > 0
     }
 
     /// The randomness of one purpose of this run.
@@ -160,7 +166,7 @@ impl fmt::Display for Options {
         write!(
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
-             operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} mistakes={} faults={}",
+             operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} mistakes={} functions={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -176,6 +182,7 @@ impl fmt::Display for Options {
             u8::from(self.checkouts),
             u8::from(self.cancels),
             u8::from(self.mistakes),
+            self.functions,
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
         )
     }
@@ -210,6 +217,7 @@ impl FromStr for Options {
                 }
                 "wan_ms" => options.wan_ms = number(value)?,
                 "mistakes" => options.mistakes = number::<u8>(value)? != 0,
+                "functions" => options.functions = number(value)?,
                 "cancels" => options.cancels = number::<u8>(value)? != 0,
                 "checkouts" => options.checkouts = number::<u8>(value)? != 0,
                 "faults" => options.faults = faults(value)?,

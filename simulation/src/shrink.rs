@@ -65,6 +65,7 @@ fn candidates(options: &Options) -> Vec<Options> {
         with(&|smaller| smaller.hot_keys = (smaller.hot_keys / part as u16).max(1));
     }
     with(&|smaller| smaller.nodes = smaller.nodes.min(3));
+    with(&|smaller| smaller.functions = 0);
     with(&|smaller| smaller.tenants = 1);
     with(&|smaller| smaller.reconcilers = 0);
     with(&|smaller| smaller.clients = (smaller.clients - 1).max(1));

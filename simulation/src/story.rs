@@ -2,11 +2,15 @@
 //! what happened outside, in simulated time.
 
 use semel_core::records::{
-    codec::packed::{Answer, ClaimAnswer, Command},
-    data::{OwnerAction, Verdict},
+    codec::{
+        self,
+        packed::{Answer, ClaimAnswer, Command},
+    },
+    data::{self, OwnerAction, Verdict},
 };
 
 use crate::{
+    calls::Run,
     history::{Answered, Call, Micros, Name},
     invariants::{Evidence, Names},
     orders::{Request, old_name},
@@ -34,10 +38,16 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
         lines.push((at, 2, line));
     }
     let names = Names::of(evidence).unwrap_or_default();
+    let call = evidence.calls.iter().find(|call| call.name == *about);
     for (command, applied, step) in evidence.commands() {
         let name = semel_core::records::model::record_of(command).and_then(|record| names.name(record));
-        let Some(name) = name.filter(|name| old_name(name) == old_name(about)) else { continue };
-        let other_name = if name == about { String::new() } else { format!(" ({})", name.operation) };
+        let part = call.zip(name).and_then(|(call, name)| call.steps.get(name));
+        let Some(name) = name.filter(|name| part.is_some() || old_name(name) == old_name(about)) else { continue };
+        let other_name = match part {
+            Some(part) => format!(" ({part:?})"),
+            None if name == about => String::new(),
+            None => format!(" ({})", name.operation),
+        };
         let line = format!(
             "  log @{} cluster time {} ms, n{}: {}{other_name} → {}",
             applied.index.0,
@@ -60,6 +70,12 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
             lines.push((ends * 1_000, 1, format!("    EFFECT under position {position}")));
         }
     }
+    if let Some(call) = call {
+        lines.extend(call.variants.iter().map(|one| (0, 0, format!("{one:?}: {:?}", call.handler[one.version]))));
+        for Run { step, fence, input, outcome, at } in &call.runs {
+            lines.push((at * 1_000, 1, format!("    RUN of {step:?} with {input} under fence {fence}: {outcome:?}")));
+        }
+    }
     lines.sort_by_key(|(at, rank, _)| (*at, *rank));
     let mut told: Vec<String> =
         lines.into_iter().map(|(at, _, line)| format!("{:>10.3} s  {line}", at as f64 / 1e6)).collect();
@@ -71,6 +87,11 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
 }
 
 fn asked(command: &Command) -> String {
+    match codec::unpack(command) {
+        data::Command::Steer(_, steering) => return steering.as_str().to_owned(),
+        data::Command::LateReport(_, report) => return format!("late report fence {}", report.fence),
+        _ => {}
+    }
     match command {
         Command::Claim(claim) => {
             format!("claim attempt {}{}", claim.attempt_id.hyphenated(), if claim.staged { " staged" } else { "" })

@@ -53,7 +53,7 @@ use self::{
     host::{ADMIN_PORT, Shape, Slot},
     net::{GATE, Gated, Links, SimNet},
     plain::Plain,
-    recovery::Shop,
+    recovery::{Functions, Shop},
     restores::Shelf,
     watched::Watched,
 };
@@ -183,6 +183,7 @@ struct Callers {
     /// How many of their hosts are not done.
     running: Rc<Cell<u16>>,
     shop: Rc<Shop>,
+    functions: Rc<Functions>,
     net: SimNet,
     slots: Vec<Rc<Slot>>,
     shelf: Rc<Shelf>,
@@ -228,6 +229,7 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let setting = &callers.setting;
+    let mut functions = None;
     if host == 0 {
         if setting.options.has(FaultKind::KeyRotation) {
             tokio::task::spawn_local(encryption::rotate_keys(Rc::clone(setting), callers.net, callers.slots));
@@ -235,6 +237,10 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
         if setting.options.has(FaultKind::HandlerFailure) {
             callers.shop.prepare().await;
             tokio::task::spawn_local(Rc::clone(&callers.shop).run(Rc::clone(&callers.shelf)));
+        }
+        if callers.functions.is_running() {
+            callers.functions.prepare().await;
+            functions = Some(tokio::task::spawn_local(callers.functions.run()));
         }
         workload::prepare(Rc::clone(setting)).await?;
         callers.shelf.is_prepared.set(true);
@@ -254,6 +260,9 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
     callers.running.set(callers.running.get() - 1);
     for reconciler in reconcilers {
         reconciler.await??;
+    }
+    if let Some(functions) = functions {
+        functions.await?;
     }
     Ok(())
 }
@@ -358,8 +367,10 @@ impl<'a> Run<'a> {
         }
         let setting = Rc::new(setting(options, &fired, watch, &links, &phase));
         let net = SimNet { host: 400, links: Arc::clone(&links) };
+        let shop = || Shop::new(Rc::clone(&setting), net.clone(), slots.clone());
         let callers = Callers {
-            shop: Rc::new(Shop::new(Rc::clone(&setting), net.clone(), slots.clone())),
+            shop: Rc::new(shop()),
+            functions: Rc::new(Functions::new(shop(), Rc::clone(&shelf))),
             net,
             slots: slots.clone(),
             setting,
@@ -405,6 +416,7 @@ impl<'a> Run<'a> {
             operations: setting.history.all(),
             effects: setting.ledger.effects(),
             orders: self.callers.shop.orders(),
+            calls: self.callers.functions.calls(),
             steps: encryption::with_plain_ids(self.log.steps()),
             restores: self.log.restores(),
             diverged: self.log.broken(),
@@ -432,6 +444,18 @@ impl<'a> Run<'a> {
             self.step()?;
         }
         self.phase.set(Phase::Ending);
+        self.await_service()?;
+        // Durable functions have a longer bound of their own.
+        while self.callers.functions.is_running() {
+            self.step()?;
+        }
+        self.await_service()?;
+        self.phase.set(Phase::Over);
+        self.check()
+    }
+
+    /// Goes on until the clients have their answers and the replicas agree.
+    fn await_service(&mut self) -> Result<(), Broken> {
         let until = self.now() + LIVENESS_MS;
         while self.plain.scanned.get() < PLAIN_CLIENTS || self.callers.running.get() > 0 || !self.agree() {
             self.step()?;
@@ -441,8 +465,7 @@ impl<'a> Run<'a> {
                 return Err(("liveness", format!("{}; {waiting}", self.standing())));
             }
         }
-        self.phase.set(Phase::Over);
-        self.check()
+        Ok(())
     }
 
     /// What every replica holds is whole in itself: the indexes, the counters and the chains fit the records.

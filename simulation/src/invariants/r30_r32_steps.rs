@@ -1,11 +1,11 @@
 //! R30 to R32: each step of a request takes effect at most once, under whichever name the request runs, and the request
 //! is not freed after one. The checks of R15 to R29 cover each step by itself, and the witness covers R33 to R35.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::records::{
     codec::{self, packed::Command},
-    data::{self, RecordRef, StateWord},
+    data::{self, OnFailure, RecordRef, StateWord},
 };
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
@@ -27,12 +27,16 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             && let data::Command::Claim(data::Request { options, .. }) = codec::unpack(command)
         {
             if options.has_steps {
-                requests.entry(record.clone()).or_insert_with(Request::default).fence = new.fence.0;
+                let request = requests.entry(record.clone()).or_insert_with(Request::default);
+                (request.fence, request.is_durable) = (new.fence.0, options.runner.is_some());
             } else if let Some(of) = options.step_of
                 && let Some(request) = requests.get_mut(&of.request.within(&record.tenant))
             {
                 if request.fence != of.fence.0 {
                     return broken("R30", "an attempt that was taken over started a step");
+                }
+                if request.is_durable && options.on_failure == Some(OnFailure::Retry) && !of.is_optional {
+                    request.reads.insert(record.clone());
                 }
                 if request.steps.insert(record.clone(), false) == Some(true) {
                     return broken("R32", "a finished step ran again");
@@ -41,11 +45,14 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         }
         let Some(left) = changed(applied).map(|left| left.state) else { continue };
         let is_over = matches!(left, StateWord::Absent | StateWord::Completed);
-        if let Some(request) = requests.get(record).filter(|_| is_over) {
+        if let Some(request) = requests.get_mut(record).filter(|_| is_over) {
             // A repeated release gets the same answer, but frees nothing.
             let is_own = !matches!(command, Command::Owner(owner) if owner.fence.0 != request.fence);
-            if left == StateWord::Absent && is_own && !request.steps.is_empty() {
-                return broken("R31", "a request was freed although a step may have acted");
+            if left == StateWord::Absent && is_own {
+                if request.steps.keys().any(|step| !request.reads.contains(step)) {
+                    return broken("R31", "a request was freed although a step may have acted");
+                }
+                request.steps.clear();
             }
             if left == StateWord::Completed {
                 requests.remove(record);
@@ -61,6 +68,9 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 #[derive(Default)]
 struct Request {
     fence: u64,
+    is_durable: bool,
+    /// R46: the steps that count as no effect, and end with the request.
+    reads: BTreeSet<RecordRef>,
     /// The steps that were granted and not freed, each with whether it has finished.
     steps: BTreeMap<RecordRef, bool>,
 }

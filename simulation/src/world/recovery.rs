@@ -4,11 +4,13 @@
 //! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`]. Beside
 //! them, `users` sends the same keys for several principals, `checkout` sends requests with steps, and `cancels` gives up on some.
 //! `mistakes` makes the mistakes of people, and `shipments` repeats orders with receipts after a restore.
+//! `functions` calls generated handlers.
 
 mod attempt;
 mod caller;
 mod cancels;
 mod checkout;
+mod functions;
 mod mistakes;
 mod resolver;
 mod shipments;
@@ -30,6 +32,7 @@ use rand::{
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
+pub use self::functions::Functions;
 use super::{
     host::{CLIENT_PORT, Slot},
     net::SimNet,
@@ -53,6 +56,8 @@ const SERVICES: [&str; 2] = ["checkout", "payouts"];
 const ORDER_INTERVAL_MS: Range<u64> = 400..2_400;
 /// How often a call is sent before its caller gives up.
 const TRIES_MAX: u32 = 3;
+/// The pause before it is sent again, ms.
+const RETRY_PAUSE_MS: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Operation {
@@ -103,12 +108,22 @@ pub struct Shop {
     /// The node that answered last.
     node: Cell<Option<u64>>,
     orders: RefCell<Orders>,
+    /// While this is set, calls go on after the other clients have ended.
+    stays_open: Cell<bool>,
 }
 
 impl Shop {
     pub fn new(setting: Rc<Setting>, net: SimNet, slots: Vec<Rc<Slot>>) -> Self {
         let rng = RefCell::new(setting.options.rng("recovery"));
-        Self { setting, net, slots, rng, node: Cell::default(), orders: RefCell::default() }
+        Self {
+            setting,
+            net,
+            slots,
+            rng,
+            node: Cell::default(),
+            orders: RefCell::default(),
+            stays_open: Cell::default(),
+        }
     }
 
     pub fn orders(&self) -> Orders {
@@ -206,10 +221,15 @@ impl Shop {
 
     /// None if the call was refused or got no answer.
     async fn post(&self, method: &str, body: Value) -> Option<Value> {
+        self.ask_validly(method, body).await.filter(|answer| answer["code"].is_null())
+    }
+
+    /// Like [`Self::ask`], for a call that must not be rejected as invalid.
+    async fn ask_validly(&self, method: &str, body: Value) -> Option<Value> {
         let may_lack_settings = [FaultKind::Upgrade, FaultKind::Restore].map(|kind| self.setting.options.has(kind));
         let answer = self.ask(method, body.clone()).await?;
         assert!(answer["code"] != "invalid_argument" || may_lack_settings.contains(&true), "{body} got {answer}");
-        answer["code"].is_null().then_some(answer)
+        Some(answer)
     }
 
     /// The answer or the error. None if the call got neither.
@@ -225,7 +245,7 @@ impl Shop {
                 self.node.set(Some(node));
                 return serde_json::from_str(&answer.body).ok();
             }
-            pause(300).await;
+            pause(RETRY_PAUSE_MS).await;
         }
         None
     }
@@ -250,7 +270,7 @@ impl Shop {
     }
 
     fn goes_on(&self) -> bool {
-        (self.setting.goes_on)()
+        (self.setting.goes_on)() || self.stays_open.get()
     }
 
     fn now(&self) -> u64 {

@@ -1,0 +1,65 @@
+//! The books of the calls of generated handlers: what their steps did outside the cluster, and what callers were told.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    handlers::{Kind, Outcome, Statement, Step, Variant},
+    history::Name,
+};
+
+/// A step's function has reached its provider, whether or not it got the answer.
+#[derive(Clone, Copy, Debug)]
+pub struct Run {
+    pub step: Step,
+    pub fence: u64,
+    pub input: u64,
+    pub outcome: Outcome,
+    /// Simulated ms.
+    pub at: u64,
+}
+
+/// Everything that happened outside the cluster under one request's key.
+#[derive(Clone, Debug, Default)]
+pub struct Call {
+    pub name: Name,
+    /// Before and after a deploy.
+    pub handler: [Vec<Statement>; 2],
+    /// Otherwise it is a plain request with steps.
+    pub is_durable: bool,
+    pub catches_errors: bool,
+    /// Those that its attempts have run.
+    pub variants: BTreeSet<Variant>,
+    /// The records of the steps that were claimed.
+    pub steps: BTreeMap<Name, Step>,
+    pub runs: Vec<Run>,
+    /// The results and refusals that the store has confirmed or shown, each with its log position.
+    pub answers: Vec<(u64, Outcome)>,
+    /// The store says that it has its result, and that no optional step is left.
+    pub is_finished: bool,
+    /// Its last known state, unless it has ended or is held for a true reason.
+    pub unsettled: Option<String>,
+}
+
+impl Call {
+    /// The run that a provider's key or a receipt remembers.
+    pub fn first_run(&self, step: Step) -> Option<Run> {
+        self.runs.iter().find(|run| run.step == step).copied()
+    }
+
+    /// The runs that have changed the world. Only `once` steps are not deduplicated.
+    pub fn effects(&self) -> Vec<Run> {
+        let mut seen = BTreeSet::new();
+        let acts = |run: &&Run| run.step.kind != Kind::Retry && matches!(run.outcome, Outcome::Value(_));
+        self.runs
+            .iter()
+            .filter(acts)
+            .filter(|run| seen.insert(run.step) || run.step.kind == Kind::Once)
+            .copied()
+            .collect()
+    }
+
+    /// Whether its attempts have differed in their code, or in what they read outside steps.
+    pub fn has_changed(&self) -> bool {
+        self.variants.len() > 1
+    }
+}

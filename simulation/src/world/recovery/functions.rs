@@ -1,0 +1,263 @@
+//! Calls of generated handlers, most of them durable functions (R44 to R51).
+//!
+//! This file has the callers and the worker. `attempt` interprets a handler, `step` runs one step, and `on_call` is the
+//! operator. Unlike the rest of the shop, they go on after the faults until every call has ended or is held.
+
+mod attempt;
+mod on_call;
+mod step;
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::task::spawn_local;
+
+use self::attempt::Attempt;
+use super::{Operation, PAY, Shop, fingerprints, id, number, pause};
+use crate::{
+    calls::Call,
+    fault::FaultKind,
+    handlers::{self, Outcome, Variant},
+    orders::{NEW_SCHEME, TENANT},
+    world::restores::Shelf,
+};
+
+const FUNCTION: Operation = Operation { name: "function", lease_ms: 3_000, ..PAY };
+/// The operation of every step. Their keys tell them apart.
+const STEP: Operation = Operation { name: "function-step", lease_ms: 1_500, ..PAY };
+/// So few that a provider's outage would use them up.
+const STEP_ATTEMPTS_MAX: u32 = 2;
+/// How often a caller that retries sends its request.
+const CLAIMS_MAX: usize = 6;
+/// For how long after its start a call meets failing providers and dying processes, ms.
+const TROUBLE_MS: u64 = 6_000;
+/// Within this time after the faults, every call has ended or is held, ms. A worker's backoff takes up to a third of it.
+const SETTLE_MS: u64 = 180_000;
+
+/// What the tasks of this workload share.
+pub struct Functions {
+    shop: Shop,
+    shelf: Rc<Shelf>,
+    cases: RefCell<Vec<Rc<Case>>>,
+}
+
+/// A call, and the circumstances that were drawn for it.
+struct Case {
+    /// Its place among the cases, which is also the function's argument.
+    argument: usize,
+    call: RefCell<Call>,
+    started_at: u64,
+    /// The providers fail every step from this number on, while the call is in trouble.
+    outage_from: u32,
+    /// While it is in trouble, attempts may run the other version of the handler, and read another value.
+    changes: bool,
+    /// What they run otherwise.
+    variant: Variant,
+    has_caller: Cell<bool>,
+    /// Once it is held, the operator leaves it so.
+    is_neglected: bool,
+    was_stopped: Cell<bool>,
+    was_continued: Cell<bool>,
+    /// The keys of the steps that the last attempt after its result has claimed.
+    reached_after_result: RefCell<Option<Vec<Value>>>,
+    /// How many losses there had been when the operator saw that it has ended.
+    ended_after: Cell<Option<u64>>,
+}
+
+impl Functions {
+    pub fn new(shop: Shop, shelf: Rc<Shelf>) -> Self {
+        shop.rng.replace(shop.setting.options.rng("functions"));
+        shop.stays_open.set(shop.setting.options.functions > 0);
+        Self { shop, shelf, cases: RefCell::default() }
+    }
+
+    pub fn calls(&self) -> Vec<Call> {
+        self.cases.borrow().iter().map(|case| case.call.borrow().clone()).collect()
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.shop.stays_open.get()
+    }
+
+    /// Sets the policy that every backup must hold.
+    pub async fn prepare(&self) {
+        let mut policy = json!({"effect_ms_max": STEP.effect_ms_max});
+        if self.shop.starts_upgraded() {
+            policy["attempts_max"] = STEP_ATTEMPTS_MAX.into();
+        }
+        self.shop.set_policy(Some(STEP.name), policy).await;
+    }
+
+    /// Returns when every call is settled, or the time for that is up.
+    pub async fn run(self: Rc<Self>) {
+        let shop = &self.shop;
+        spawn_local(Rc::clone(&self).place_calls());
+        spawn_local(Rc::clone(&self).work());
+        let mut deadline = u64::MAX;
+        while shop.now() < deadline {
+            pause(shop.draw(1_000..3_000)).await;
+            let is_healed = !(shop.setting.is_faulty)();
+            if is_healed {
+                deadline = deadline.min(shop.now() + SETTLE_MS);
+            }
+            on_call::trust_receipts(&self).await;
+            let cases = self.cases.borrow().clone();
+            join_all(cases.iter().map(|case| on_call::attend(&self, case))).await;
+            if is_healed && cases.iter().all(|case| case.call.borrow().unsettled.is_none()) {
+                break;
+            }
+        }
+        shop.stays_open.set(false);
+    }
+
+    /// Starts the calls early enough that most are over when the faults end.
+    async fn place_calls(self: Rc<Self>) {
+        let (shop, options) = (&self.shop, &self.shop.setting.options);
+        for argument in 0..usize::from(options.functions) {
+            pause(shop.draw(0..1 + options.duration_ms * 5 / 4 / u64::from(options.functions))).await;
+            if !(shop.setting.is_faulty)() {
+                return;
+            }
+            let case = Rc::new(self.draw_case(argument));
+            self.cases.borrow_mut().push(Rc::clone(&case));
+            spawn_local(Rc::clone(&self).call(case));
+        }
+    }
+
+    fn draw_case(&self, argument: usize) -> Case {
+        let shop = &self.shop;
+        let handler = handlers::generate(&mut shop.rng.borrow_mut(), self.may_trust_receipts());
+        let is_durable = !shop.one_in(4);
+        // A restore or a `continue` makes the store forget an error. Only an SDK ends the attempt then.
+        let is_careless = is_durable && !shop.setting.options.has(FaultKind::Restore) && shop.one_in(3);
+        let name = FUNCTION.record(format!("call-{argument}"));
+        let catches_errors = is_careless || !is_durable;
+        Case {
+            argument,
+            call: RefCell::new(Call { name, handler, is_durable, catches_errors, ..Call::default() }),
+            started_at: shop.now(),
+            outage_from: if shop.one_in(4) { shop.choose(&[1, 1, 2, 3]) } else { u32::MAX },
+            changes: shop.one_in(if is_durable { 2 } else { 4 }),
+            variant: self.draw_variant(),
+            has_caller: Cell::new(true),
+            is_neglected: is_careless || shop.one_in(8),
+            was_stopped: Cell::default(),
+            was_continued: Cell::default(),
+            reached_after_result: RefCell::default(),
+            ended_after: Cell::default(),
+        }
+    }
+
+    /// Whether the operator may state that receipts are complete, which includes that all of a call's paths begin alike.
+    fn may_trust_receipts(&self) -> bool {
+        let options = &self.shop.setting.options;
+        options.has(FaultKind::Restore) && (options.has(FaultKind::HandlerFailure) || options.seed.is_multiple_of(2))
+    }
+
+    fn draw_variant(&self) -> Variant {
+        Variant { version: self.shop.choose(&[0, 1]), outside: self.shop.choose(&[0, 1]) }
+    }
+
+    /// The variant of a new attempt. In a call that changes, the first one runs the version that does not stay.
+    fn variant_for(&self, case: &Case) -> Variant {
+        let differs =
+            case.changes && self.is_in_trouble(case) && (case.call.borrow().variants.is_empty() || self.shop.one_in(4));
+        if differs { Variant { version: 1 - case.variant.version, ..self.draw_variant() } } else { case.variant }
+    }
+
+    fn is_in_trouble(&self, case: &Case) -> bool {
+        (self.shop.setting.is_faulty)() && self.shop.now() < case.started_at + TROUBLE_MS
+    }
+
+    /// Half of the callers of durable functions never retry. The others also repeat their request after a restore.
+    async fn call(self: Rc<Self>, case: Rc<Case>) {
+        let (shop, losses) = (&self.shop, self.shelf.losses.get());
+        let retries = !case.call.borrow().is_durable || shop.one_in(2);
+        if case.call.borrow().is_durable && shop.one_in(5) {
+            spawn_local(on_call::stop(Rc::clone(&self), Rc::clone(&case)));
+        }
+        self.send(&case, retries).await;
+        while retries && (shop.setting.is_faulty)() {
+            pause(1_000).await;
+            if self.shelf.losses.get() != losses && !self.shelf.is_waiting.get() {
+                return self.send(&case, retries).await;
+            }
+        }
+    }
+
+    async fn send(self: &Rc<Self>, case: &Rc<Case>, retries: bool) {
+        case.has_caller.set(true);
+        for _ in 0..CLAIMS_MAX {
+            let mut claim = self.claim_of(case);
+            claim["kept_request"] = case.argument.to_string().into();
+            if Attempt::run(Rc::clone(self), Rc::clone(case), claim).await
+                || !retries
+                || !(self.shop.setting.is_faulty)()
+            {
+                break;
+            }
+            pause(self.shop.choose(&[50, 600, 2_500])).await;
+        }
+        case.has_caller.set(false);
+    }
+
+    /// Takes what is due. Sometimes a second worker has got the same call, and claims it a little later.
+    async fn work(self: Rc<Self>) {
+        let shop = &self.shop;
+        while self.is_running() {
+            pause(1_000).await;
+            let due = shop.post("due", json!({"tenant": TENANT, "operations": [FUNCTION.name], "limit": 32})).await;
+            for record in due.unwrap_or_default()["records"].as_array().into_iter().flatten() {
+                let case = Rc::clone(&self.cases.borrow()[number(&record["kept_request"]) as usize]);
+                assert_eq!(record["record"]["key"], case.call.borrow().name.key, "R48: a call has another's arguments");
+                for delay_ms in [0].into_iter().chain(shop.one_in(6).then(|| shop.draw(0..1_500))) {
+                    let (functions, case, mut claim) = (Rc::clone(&self), Rc::clone(&case), self.claim_of(&case));
+                    (claim["resumes"], claim["fingerprints"]) = (true.into(), record["fingerprints"].clone());
+                    spawn_local(async move {
+                        pause(delay_ms).await;
+                        Attempt::run(functions, case, claim).await
+                    });
+                }
+            }
+        }
+    }
+
+    fn claim_of(&self, case: &Case) -> Value {
+        let call = case.call.borrow();
+        json!({
+            "record": id(&call.name),
+            "fingerprints": fingerprints(case.argument as u64, NEW_SCHEME),
+            "attempt_id": self.shop.attempt_id(),
+            "lease_ms": FUNCTION.lease_ms,
+            "steps": true,
+            "durable": call.is_durable.then_some(true),
+        })
+    }
+}
+
+impl Case {
+    /// Books an outcome that this answer of the store has confirmed or shown.
+    fn note_answer(&self, answer: &Value, outcome: &Value) {
+        self.call.borrow_mut().answers.push((number(&answer["index"]), decode(outcome)));
+    }
+}
+
+/// None for an error, which is not recorded.
+fn encode(outcome: Outcome) -> Option<Value> {
+    Some(match outcome {
+        Outcome::Value(value) => json!({"status": 200, "headers": {"value": value.to_string()}}),
+        Outcome::Declined(data) => {
+            json!({"status": 422, "headers": {"value": data.to_string(), "semel-declined": "true"}})
+        }
+        Outcome::Failed => return None,
+    })
+}
+
+fn decode(outcome: &Value) -> Outcome {
+    let value = number(&outcome["headers"]["value"]);
+    if outcome["headers"]["semel-declined"].is_null() { Outcome::Value(value) } else { Outcome::Declined(value) }
+}

@@ -1,0 +1,134 @@
+//! The operator. It helps a call only if the store holds it for a true reason, so any other that is stuck stays unsettled.
+
+use std::rc::Rc;
+
+use serde_json::{Value, json};
+
+use super::{Case, Functions, encode};
+use crate::{
+    fault::FaultKind,
+    handlers::{Kind, Step},
+    history::Name,
+    world::{
+        host::ADMIN_PORT,
+        operator,
+        recovery::{Shop, id, pause, record_in},
+    },
+};
+
+/// Stops a call soon after its start.
+pub async fn stop(functions: Rc<Functions>, case: Rc<Case>) {
+    pause(functions.shop.draw(50..600)).await;
+    case.was_stopped.set(true);
+    functions.shop.post("stop", decision(&functions.shop, &case)).await;
+}
+
+fn decision(shop: &Shop, case: &Case) -> Value {
+    json!({"record": id(&case.call.borrow().name), "reason": "decided on call", "request_id": shop.attempt_id()})
+}
+
+/// Continues a call. If the store warns that this skips effects, the operator insists.
+async fn let_go_on(shop: &Shop, case: &Case) {
+    let mut decision = decision(shop, case);
+    case.was_continued.set(true);
+    let answer = shop.ask_validly("continue", decision.clone()).await.unwrap_or_default();
+    let is_warned = answer["detail"].as_str().is_some_and(|detail| detail.contains("skip_steps"));
+    if is_warned {
+        decision["skip_steps"] = true.into();
+        shop.post("continue", decision).await;
+    }
+}
+
+/// States after a restore that no receipt is missing. If the rest of the shop runs, its shipments decide that.
+pub async fn trust_receipts(functions: &Functions) {
+    let Functions { shop, shelf, .. } = functions;
+    let is_wanted = shelf.losses.get() > 0 && !shop.setting.options.has(FaultKind::HandlerFailure) && shop.one_in(3);
+    if let Some(node) = shop.node.get().filter(|_| is_wanted && functions.may_trust_receipts()) {
+        drop(operator::ask(&shop.net, &format!("n{node}:{ADMIN_PORT}"), "POST /v1/admin/trust_receipts", "{}").await);
+    }
+}
+
+/// Reads a call's record, books whether it is settled, and helps it if it is held.
+pub async fn attend(functions: &Functions, case: &Case) {
+    let (shop, losses, had_caller) = (&functions.shop, functions.shelf.losses.get(), case.has_caller.get());
+    if case.ended_after.get() == Some(losses) {
+        return;
+    }
+    let ask = json!({"record": id(&case.call.borrow().name), "with_outcome": true});
+    let record = shop.ask("get", ask).await.unwrap_or_default();
+    if record["state"] == "completed" {
+        case.note_answer(&record, &record["outcome"]);
+    }
+    let is_over = !had_caller && !case.has_caller.get() && has_ended(case, &record, losses > 0);
+    let held_steps = held_steps(case, &record, losses > 0);
+    let is_held = match record["held"].as_str() {
+        Some("step") => !held_steps.is_empty(),
+        Some("diverged") => case.call.borrow().has_changed(),
+        Some("stopped") => case.was_stopped.get(),
+        Some("restored") => losses > 0,
+        _ => false,
+    };
+    let is_left = (is_held && case.is_neglected && record["held"] != "step") || becomes_overdue(case, &record);
+    case.ended_after.set(is_over.then_some(losses));
+    case.call.borrow_mut().is_finished = record["state"] == "completed" && record["durable"] != true;
+    case.call.borrow_mut().unsettled = (!is_over && !is_left).then(|| record.to_string());
+    if is_held && record["held"] == "step" {
+        for (name, step) in held_steps {
+            settle(shop, case, &name, step).await;
+        }
+    } else if is_held && !is_left {
+        let_go_on(shop, case).await;
+    }
+}
+
+/// Whether nothing is left that the store must get done without a caller.
+fn has_ended(case: &Case, record: &Value, is_restored: bool) -> bool {
+    let call = case.call.borrow();
+    if record["code"] == "not_found" {
+        return call.effects().is_empty() || is_restored;
+    }
+    // A step's late report brings a lost request back without its arguments.
+    let needs_caller = record["state"].is_string() && (!call.is_durable || is_restored);
+    record["durable"] != true && (record["state"] == "completed" || needs_caller)
+}
+
+/// Whether changed code reaches none of the optional steps that could run. The store holds such a call only after a day.
+fn becomes_overdue(case: &Case, record: &Value) -> bool {
+    let Some(reached) = &*case.reached_after_result.borrow() else { return false };
+    let steps = record["steps"].as_array().into_iter().flatten();
+    let mut ready = steps.filter(|step| step["next"] == "retry").peekable();
+    record["state"] == "completed"
+        && case.call.borrow().has_changed()
+        && ready.peek().is_some()
+        && ready.all(|step| !reached.contains(&step["record"]["key"]))
+}
+
+/// The steps that wait for a verdict, and have a reason to.
+fn held_steps(case: &Case, record: &Value, is_restored: bool) -> Vec<(Name, Step)> {
+    let call = case.call.borrow();
+    let may_be_skipped = case.was_continued.get() && call.has_changed();
+    let listed = record["steps"].as_array().into_iter().flatten();
+    let names = listed
+        .filter(|step| step["state"] == "indeterminate" && (step["next"] != "retry" || may_be_skipped))
+        .filter_map(record_in);
+    let has_reason = |step: &Step| step.kind == Kind::Once || is_restored || may_be_skipped || !call.is_durable;
+    names.filter_map(|name| call.steps.get(&name).copied().filter(has_reason).map(|step| (name, step))).collect()
+}
+
+/// Gives the verdict that the provider's books support.
+async fn settle(shop: &Shop, case: &Case, name: &Name, step: Step) -> Option<Value> {
+    let record = shop.post("investigate", json!({"record": id(name), "actor": "on call"})).await?;
+    let outcome = case.call.borrow().first_run(step).and_then(|run| encode(run.outcome));
+    if outcome.is_none() && record["owner_may_act_ms"] != 0 {
+        return None;
+    }
+    let verdict = json!({
+        "record": id(name),
+        "version": record["version"],
+        "verdict": if outcome.is_some() { "completed" } else { "no_effect" },
+        "outcome": outcome,
+        "actor": "on call",
+        "evidence": "books",
+    });
+    shop.post("resolve", verdict).await
+}
