@@ -124,4 +124,6 @@ pub struct Path {
     pub waits_since: Option<Time>,
     /// Whether this attempt has started a new step while a required one was unreached.
     pub has_strayed: bool,
+    /// Whether a required step has been freed since this attempt began.
+    pub has_freed: bool,
 }

@@ -90,6 +90,7 @@ impl Terms {
         let started_before = self.function.is_none().then_some(steps.started.len());
         if keeps_failed && !is_optional && !path.waived.contains(&name) {
             path.failed.push(Failed { name, started_before });
+            path.has_freed = true;
         }
         path.waived.retain(|one| *one != name);
         if self.function.is_none() {
@@ -121,6 +122,7 @@ static NO_TERMS: Terms = Terms {
         diverged: Vec::new(),
         waits_since: None,
         has_strayed: false,
+        has_freed: false,
     },
 };
 

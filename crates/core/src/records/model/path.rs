@@ -20,6 +20,7 @@ pub(super) struct Path {
     pub missed: BTreeSet<RecordRef>,
     pub waits_until: Option<u64>,
     pub has_strayed: bool,
+    pub has_freed: bool,
 }
 
 impl Steps {
@@ -44,7 +45,7 @@ impl Steps {
     pub(super) fn restart(&mut self) {
         let failed = self.path.failed.keys().filter(|_| self.call.is_some());
         self.path.owed = self.all().chain(failed).filter(|step| !self.path.excused.contains(step)).cloned().collect();
-        (self.path.waits_until, self.path.has_strayed) = (None, false);
+        (self.path.waits_until, self.path.has_strayed, self.path.has_freed) = (None, false, false);
     }
 
     /// A listed step has had no effect.
@@ -54,6 +55,7 @@ impl Steps {
         path.failed.values_mut().flatten().for_each(|substitutes| substitutes.retain(|one| one != step));
         if !path.excused.remove(step) && self.started.contains(&(step.clone(), false)) {
             path.failed.insert(step.clone(), self.call.is_none().then(BTreeSet::new));
+            path.has_freed = true;
         }
         path.owed.retain(|one| one != step || self.call.is_some());
     }
@@ -112,12 +114,14 @@ impl Model {
 
     /// Whether a required step has failed in this attempt.
     pub(super) fn has_error(&self, steps: &Steps) -> bool {
-        steps.all().chain(steps.path.failed.keys()).any(|step| {
-            !steps.started.contains(&(step.clone(), true))
-                && !steps.path.owed.contains(step)
-                && !steps.path.excused.contains(step)
-                && matches!(self.read(step), None | Some((Word::Doubtful(_), _)))
-        })
+        steps.all().chain(steps.path.failed.keys().filter(|_| steps.call.is_some() || steps.path.has_freed)).any(
+            |step| {
+                !steps.started.contains(&(step.clone(), true))
+                    && !steps.path.owed.contains(step)
+                    && !steps.path.excused.contains(step)
+                    && matches!(self.read(step), None | Some((Word::Doubtful(_), _)))
+            },
+        )
     }
 
     /// A step is about to run or to be listed.

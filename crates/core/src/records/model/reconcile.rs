@@ -148,6 +148,16 @@ impl Model {
         if self.is_optional(of, &record.grant) && !runs_it {
             return refused;
         }
+        let never_ran = record.cleared >= self.loss.floor
+            && method
+                .is_some_and(|it| it.failures == 0 && it.ending == Ending::Released && it.others_sent_until.is_none());
+        if never_ran
+            && !resolver.services.is_empty()
+            && self.is_of_call(of, &record.grant)
+            && self.is_optional(of, &record.grant)
+        {
+            return refused;
+        }
         if goes_by_key && self.may_have_run_elsewhere(of, false) {
             return refused;
         }

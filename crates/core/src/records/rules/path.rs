@@ -70,7 +70,7 @@ pub(super) fn restarted(request: &Terms) -> Path {
         unreached.extend(before.failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
     }
     unreached.retain(|name| !before.waived.contains(name));
-    Path { unreached, waits_since: None, has_strayed: false, ..before.clone() }
+    Path { unreached, waits_since: None, has_strayed: false, has_freed: false, ..before.clone() }
 }
 
 fn is_known(request: &Terms, step: Name) -> bool {
@@ -166,7 +166,9 @@ pub(super) fn check_start(state: &impl State, request: &Terms, step: &RecordRef,
 fn has_failed(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> bool {
     let Path { unreached, waived, failed, .. } = &request.path;
     let required = request.started().iter().filter(|one| !one.is_optional).map(|one| one.name);
-    let freed = failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name));
+    // Outside durable functions, an attempt need not reach the steps that were freed before it.
+    let counts_freed = request.function.is_some() || request.path.has_freed;
+    let freed = failed.iter().map(|one| one.name).filter(|name| counts_freed && !request.has_step(*name));
     let mut reached = required.chain(freed).chain(request.reads().iter().copied());
     reached.any(|name| {
         let (word, _) = state_of(state, &name.within(tenant), Fence(0), now);

@@ -171,6 +171,16 @@ fn store_verdict(
                 Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
             Head { cleared: at, ..completion.store(state)? }
         }
+        Verdict::NoEffect(())
+            if stays_queued
+                && steps::awaits_first_run(state, &command.record, &found.stored, now)
+                && options.is_automatic() =>
+        {
+            return Err(Refusal::new(
+                Code::WrongState,
+                "this step is known to have had no effect, and a worker will run it",
+            ));
+        }
         // R48: the step stays in sight until a worker has run it.
         Verdict::NoEffect(()) if stays_queued => {
             check_no_effect(state, &command.record, &found.stored, options, now)?;
