@@ -70,8 +70,9 @@ func NewDurable[In, Out any](
 
 // Call runs the function once for a caller's key, and returns its result or its [Declined] to every retry.
 //
-// An error with [CodePending] means that the call may have taken effect and has not finished: retry with the same key, or
-// leave it to a worker. That is also the error if ctx ends, which stops the wait and not the function. The caller gets
+// An error with [CodePending] means that the call may have taken effect and has not finished: a worker goes on if the
+// store has the call, and only a retry with the same key makes sure.
+// That is also the error if ctx ends, which stops the wait and not the function. The caller gets
 // the error of the body or of a step only if nothing has taken effect, and the key is then free.
 func (d *Durable[In, Out]) Call(ctx context.Context, caller Caller, input In) (none Out, err error) {
 	defer func() {
@@ -136,7 +137,7 @@ func (f *function) call(ctx context.Context, request claimRequest) (result Resul
 	}
 	switch {
 	case err != nil && (isOpen || details(err).MayHaveApplied):
-		return result, pending(request.Record, "the store has not answered", err)
+		return result, pending(request.Record, "the store has not answered, and may not have the call", err)
 	case err != nil:
 		return result, err
 	case answer.Answer == "new":

@@ -54,6 +54,8 @@ func problemOf(err error) *contract.Problem {
 	switch after := e.RetryAfter.Milliseconds(); {
 	case e.problem != nil:
 		return e.problem
+	case e.Code == "": // It may also come from code after the call, so the answer does not rule out an effect.
+		return &contract.Problem{ProblemText: contract.ProblemCallFailed, NeedsOperator: true}
 	case e.Code == CodeNotStored:
 		return contract.ProblemNotStored.New()
 	case e.MayHaveApplied, e.StillOpen, slices.Contains([]Code{CodePending, CodeIndeterminate, CodeUnrecorded}, e.Code):

@@ -36,13 +36,16 @@ func pending(id RecordID, reason string, cause error) error {
 	e := &Error{Code: CodePending, Message: "the call is pending (" + reason + ")", Reason: reason, Err: cause, record: id}
 	if found := details(cause); found.held != "" {
 		e.held, e.step, e.RetryAfter = found.held, found.step, found.RetryAfter
+	} else {
+		e.Message += "; a worker goes on if the store has the call, and only a retry with the same key makes sure"
 	}
 	return e
 }
 
 type durableAttempt struct {
-	claim *Claim // If it is nested, the call has its result, and only optional steps are left.
-	held  atomic.Pointer[heldCompletion]
+	claim     *Claim // If it is nested, the call has its result, and only optional steps are left.
+	held      atomic.Pointer[heldCompletion]
+	succeeded atomic.Bool // the function has returned a value
 
 	mu         sync.Mutex
 	underWay   int
@@ -67,7 +70,11 @@ func (f *function) attempt(
 	steps.durable = a
 	if !claim.nested {
 		if err := claim.begin(ctx, request, claimedAt); err != nil {
-			return outcome, a.fail(err)
+			if claim.lostToCancel(err) {
+				return outcome, claim.cancelledError()
+			}
+			// A report would free the key. Without one, a worker takes over when the lease ends.
+			return outcome, pending(claim.grant.Record, "it could not start", err)
 		}
 		ctx = claim.labelling(ctx)
 	}
@@ -75,7 +82,9 @@ func (f *function) attempt(
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, call.StepsKey{}, steps))
 	defer cancel()
 	err = call.Contain(f.client.logger, func() (err error) {
+		defer call.EnterFunction(steps.Refuse)()
 		outcome, err = f.body(ctx, claim, kept)
+		a.succeeded.Store(err == nil)
 		return err
 	})
 	if IsDeclined(err) {
@@ -95,6 +104,9 @@ func (a *durableAttempt) step(name string, run func() error) (err error) {
 	a.mu.Lock()
 	if a.failure != nil || a.ended {
 		defer a.mu.Unlock()
+		if a.failure == nil {
+			a.logUnawaited(name, "does not run")
+		}
 		return cmp.Or(a.failure, misconfigured("the step %q comes after its function has ended; wait for it there", name))
 	}
 	a.underWay++
@@ -106,8 +118,18 @@ func (a *durableAttempt) step(name string, run func() error) (err error) {
 			a.failure, a.failedStep = err, name
 		}
 	}()
-	err = call.ErrPanicked // unless run returns
-	return run()
+	defer call.Recover(a.claim.client.logger) // The step may be in a goroutine of its own.
+	err = call.ErrPanicked                    // unless run returns
+	if err = run(); IsDeclined(err) && a.succeeded.Load() {
+		a.logUnawaited(name, "was declined")
+	}
+	return err
+}
+
+// logUnawaited reports a step whose error probably reaches nobody.
+func (a *durableAttempt) logUnawaited(step, fate string) {
+	a.claim.client.logger.Error("semel: a step "+fate+" after its durable function has returned; wait for its goroutine there",
+		"operation", a.claim.ID.Operation, "downstream_key", a.claim.DownstreamKey, "step", step)
 }
 
 // awaitSteps waits for the steps that are under way and for those that follow at once. It returns the first failure.

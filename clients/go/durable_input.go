@@ -4,6 +4,7 @@ package semel
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -28,21 +29,42 @@ func keepInput[In any](input In) (kept string, digest fingerprint.Fingerprint, e
 	if err == nil {
 		input, digest, err = restoreInput[In](text)
 	}
-	if err == nil && !encodesAs(&input, text) {
-		err = errors.New(`it changes on its way through JSON, as a large integer in an "any" does`)
+	if err == nil {
+		err = checkEncodesAs(&input, text)
 	}
 	if err != nil {
+		problem := &contract.Problem{ProblemText: contract.ProblemCallFailed, NeedsOperator: true}
+		if errors.Is(err, jsonvalue.ErrNotUTF8) {
+			problem = contract.CallProblem("invalid_argument", "", 0)
+		}
 		message := "cannot store the input; pass ids and plain data: " + err.Error()
-		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, problem: contract.CallProblem("invalid_argument", "", 0)}
+		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, problem: problem}
 	}
 	return string(text), digest, nil
 }
 
-func encodesAs(value any, text []byte) bool {
+func checkEncodesAs(value any, text []byte) error {
 	again, err := jsonvalue.Marshal(value)
-	before, beforeErr := fingerprint.JSON(text)
-	after, afterErr := fingerprint.JSON(again)
-	return cmp.Or(err, beforeErr, afterErr) == nil && before == after
+	if err != nil || isSameJSON(text, again) {
+		return err
+	}
+	what := "it"
+	var before, after map[string]json.RawMessage
+	if json.Unmarshal(text, &before) == nil && json.Unmarshal(again, &after) == nil {
+		for name, member := range before {
+			if !isSameJSON(member, after[name]) {
+				what = fmt.Sprintf("its member %q", name)
+				break
+			}
+		}
+	}
+	return fmt.Errorf(`%s changes on its way through JSON, as a large integer in an "any" does`, what)
+}
+
+func isSameJSON(a, b []byte) bool {
+	first, firstErr := fingerprint.JSON(a)
+	second, secondErr := fingerprint.JSON(b)
+	return cmp.Or(firstErr, secondErr) == nil && first == second
 }
 
 // restoreInput also fingerprints what it has decoded, so the digest shows whether the type has dropped a value.

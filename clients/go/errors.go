@@ -52,7 +52,7 @@ const (
 	// CodeDeclined is the code of [Declined].
 	CodeDeclined Code = "declined"
 	// CodePending means that a call of a durable function may have taken effect, and has not finished. A retry with the
-	// same key or a worker finishes it, unless [Error.Held] says that it needs a person.
+	// same key finishes it, as does a worker if the store has the call, unless [Error.Held] says that it needs a person.
 	CodePending Code = "pending"
 
 	codeOwnerMayAct Code = "owner_may_act"
@@ -91,7 +91,7 @@ type Error struct {
 	record, step RecordID
 	held         string
 	data         string            // of a refusal, as JSON
-	problem      *contract.Problem // if the caller of a durable function is at fault
+	problem      *contract.Problem // if a call of a durable function is refused before its claim
 }
 
 // A sign is what a failed attempt shows about the store. The zero value is nothing, as after a redirect or a cancellation.

@@ -115,6 +115,11 @@ func (a *stepAttempt) Transaction(ctx context.Context, name string, options []St
 }
 
 func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption, method Recovery, do stepCall) error {
+	if a.durable != nil && ctx.Err() == nil { // Otherwise a sibling's failure in an errgroup would leave this step in doubt.
+		var cancel context.CancelFunc
+		ctx, cancel = call.KeepDeadline(ctx)
+		defer cancel()
+	}
 	return a.guard(name, func() error { return a.runChecked(ctx, name, options, method, do) })
 }
 

@@ -386,6 +386,30 @@ def test_an_outage_after_a_step_loses_no_result(semel_store):
     assert effects == ["charge", "ship"]
 
 
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_pending_call_that_never_started_is_left_to_a_worker(client, monkeypatch, is_answered):
+    client.records.set_policy({"lease_ms_default": 1000})
+    order = client.durable("order")(lambda steps: 1)
+    await_answer, reports = type(client.records)._await_answer, []
+
+    async def lose_answer(records, body, wait_ms, tries):
+        await await_answer(records, body, wait_ms, tries)
+        tries.in_doubt = True
+        raise semel.SemelError("the answer is lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(client._reports, "add", reports.append)
+        if is_answered:
+            patch.setattr(semel.Claim, "check", raising(semel.SemelError("the grant came too late")))
+        else:
+            patch.setattr(type(client.records), "_await_answer", lose_answer)
+        error = fails(Pending, order)
+    assert not reports
+    assert client.status("order", **ANN).state in ("in_progress", "indeterminate")
+    assert "only a retry with the same key" in str(error)
+    until("a worker has finished it", client.finish_due)
+
+
 def test_the_test_kit_crashes_a_step(semel_store):
     keys = []
     pay = semel_store.client.durable("pay")(lambda steps: steps.resend("charge", keys.append, within=3600))

@@ -164,6 +164,53 @@ it('waits for the other mails when one is declined', async () => {
   assert.equal(sent.length, 19);
 });
 
+it('survives a step without await, and records no success after its error', async () => {
+  for (const effect of [decline, timeOut]) {
+    for (const use of [() => {}, (step: Promise<unknown>) => void step.then(() => {})]) {
+      const call = define((steps) => steps.once('order', () => 1).then(() => use(steps.once('charge', effect))));
+      await assert.rejects(call(), { code: 'pending', message: effect === decline ? /"charge".*Await/ : /`charge`/ });
+    }
+  }
+});
+
+it('lets the function await a refusal later', async () => {
+  const declined = gate();
+  const call = define(async (steps) => {
+    const charge = steps.once('charge', () => decline().finally(declined.open));
+    await steps.once('order', () => declined.opened);
+    await steps.once('mail', () => 1);
+    try {
+      return await charge;
+    } catch {
+      return 'unpaid';
+    }
+  });
+  assert.equal(await call(), 'unpaid');
+});
+
+it('leaves an unanswered claim to a worker', async () => {
+  await node.policy('unanswered', 'lease_ms_default=1000');
+  const methods = new Set<string>();
+  const fetch = intercept(async (method, send) => {
+    methods.add(method);
+    const response = await send();
+    return method === 'claim' ? timeOut() : response;
+  });
+  const [client, worker] = [node.client({ fetch, timeoutMs: 2000 }), node.client()];
+  const error = await client.durable('unanswered', mustNotRun)(null, ann()).catch(String);
+  await client.flush();
+  assert.deepEqual([...methods], ['claim']);
+  assert.match(error, /Only a retry with the same key/);
+  worker.durable('unanswered', () => 1);
+  await until(async () => (await worker.finishDue()) === 1);
+});
+
+it('names the cause when JSON has changed or lost a result', async () => {
+  const use = (value: unknown) => define(async (steps) => [...Object(await steps.once('read', () => value))])();
+  await assert.rejects(use(new Map([[1, 2]])), /"read".*a Map/);
+  await assert.rejects(use({ total: Number.NaN }), /"read".*it holds NaN/);
+});
+
 it('shares its keys with the route that it replaces', async () => {
   let runs = 0;
   const protect = idempotency(semel, { steps: true, principal: () => 'ann', storeTimeoutMs: 60_000 });

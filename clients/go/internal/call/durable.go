@@ -2,7 +2,9 @@ package call
 
 import (
 	"context"
+	"log/slog"
 	"reflect"
+	"sync"
 )
 
 // A stored refusal has this status and this header.
@@ -34,3 +36,26 @@ func InTransaction(ctx context.Context) bool {
 
 // HoldsNothing reports whether T is a type such as struct{}, which needs no stored result.
 func HoldsNothing[T any]() bool { return reflect.TypeFor[T]().Size() == 0 }
+
+// A refuser ends an attempt with a step's error.
+type refuser = func(step string, err error) error
+
+// functions has the refuser of each goroutine that runs the body of a durable function.
+var functions sync.Map
+
+// EnterFunction lets [RefuseStray] find the attempt that runs on this goroutine.
+func EnterFunction(refuse refuser) (leave func()) {
+	id := GoroutineID()
+	functions.Store(id, refuse)
+	return func() { functions.Delete(id) }
+}
+
+// RefuseStray fails a step whose context has no [StepsKey]. Its caller may ignore the error, so it ends the attempt on
+// this goroutine, or else logs the error.
+func RefuseStray(step string, err error) error {
+	if refuse, ok := functions.Load(GoroutineID()); ok {
+		return refuse.(refuser)(step, err)
+	}
+	slog.Error("semel: a step does not run", "step", step, "error", err)
+	return err
+}

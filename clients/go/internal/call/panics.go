@@ -13,13 +13,16 @@ func Contain(logger *slog.Logger, task func() error) error {
 	ended := make(chan error)
 	go func() {
 		var err error = ErrPanicked
-		defer func() {
-			if cause := recover(); cause != nil {
-				logger.Error("semel: a durable function panicked", "panic", cause, "stack", string(debug.Stack()))
-			}
-			ended <- err
-		}()
+		defer func() { ended <- err }()
+		defer Recover(logger)
 		err = task()
 	}()
 	return <-ended
+}
+
+// Recover stops a panic and logs it. It must be deferred directly.
+func Recover(logger *slog.Logger) {
+	if cause := recover(); cause != nil {
+		logger.Error("semel: a durable function panicked", "panic", cause, "stack", string(debug.Stack()))
+	}
 }

@@ -12,8 +12,8 @@ import (
 const goroutineHeaderBytes = 32
 
 // NoSteps is the format of the error for a step whose context has no [StepsKey].
-const NoSteps = "the step %q is outside a request with steps; give it the handler's context, " +
-	"and use RunSteps, ConsumeSteps, or a route with WithSteps and a method in Options.Methods"
+const NoSteps = "the step %q is outside a request with steps or a durable function; give it the context of that handler or function, " +
+	"and use NewDurable, RunSteps, ConsumeSteps, or a route with WithSteps and a method in Options.Methods"
 
 type (
 	// StepsKey is the context key of the request whose steps a handler runs.

@@ -10,6 +10,9 @@ import (
 	"unicode/utf8"
 )
 
+// ErrNotUTF8 is the one loss that comes from the data and not from its type.
+var ErrNotUTF8 = errors.New("a string is not UTF-8; use []byte")
+
 // CheckWhole reports what encoding/json silently leaves out of a value that it has encoded without an error.
 func CheckWhole(value any) error { return loss(reflect.ValueOf(value)) }
 
@@ -26,7 +29,7 @@ func loss(v reflect.Value) error {
 	switch v.Kind() {
 	case reflect.String:
 		if !utf8.ValidString(v.String()) {
-			return errors.New("a string is not UTF-8; use []byte")
+			return ErrNotUTF8
 		}
 	case reflect.Slice, reflect.Array:
 		for i := 0; i < v.Len() && v.Type().Elem().Kind() != reflect.Uint8; i++ {

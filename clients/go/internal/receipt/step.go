@@ -24,7 +24,7 @@ func Step[T any](
 ) (value T, err error) {
 	steps, ok := call.Value(ctx, call.StepsKey{}).(request)
 	if !ok {
-		return value, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)}
+		return value, call.RefuseStray(name, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)})
 	}
 	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
 		return value, steps.Refuse(name, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)})

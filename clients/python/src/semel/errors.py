@@ -283,7 +283,7 @@ class Declined(SemelError):
 class Pending(SemelError):
     """A call of a durable function has not finished, and may have had effects. Never report it as a failure.
 
-    A worker, or a retry with the same key, goes on with it. `__cause__` is what has interrupted it."""
+    Retry with the same key, or a worker goes on if the store has it. `__cause__` is what has interrupted it."""
 
     code = "pending"
     retryable = True
@@ -292,7 +292,8 @@ class Pending(SemelError):
         #: Why the call needs a person, if the store has said so: `step`, `diverged`, `stopped` or `overdue`, for example.
         self.held = held
         self.retry_after_ms = retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS
-        advice = f"it is held ({held}), see `semel get`" if held else "a worker or a retry with the same key goes on"
+        usual = "a worker goes on if the store has the call, and only a retry with the same key makes sure"
+        advice = f"it is held ({held}), see `semel get`" if held else usual
         super().__init__(f"the call has not finished ({reason}); {advice}")
 
 

@@ -203,7 +203,9 @@ class Commands(Generic[R]):
             answer = await self._await_answer(body, wait_ms, tries)
             return Granted(answer, body) if "proof" in answer or answer.get("durable") else answer
         except BaseException:
-            if withdraws and tries.in_doubt:
+            # The caller of a durable function gets `Pending`, so its claim stays for a worker.
+            is_call = body.get("durable") and not body.get("resumes")
+            if withdraws and tries.in_doubt and not is_call:
                 client._reports.add(Withdrawal(name_of(body["record"]), "release", body, client._telemetry.trace()))
             raise
 

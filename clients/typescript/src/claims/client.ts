@@ -21,6 +21,7 @@ import {
   DeclinedError,
   ExpiredError,
   needsServerUpgrade,
+  PendingError,
   SemelError,
   unsupported,
 } from '../values/errors.js';
@@ -333,7 +334,7 @@ export class Semel {
     return { outcome, completedAt: new Date(answer.completed_at), stale: answer.stale };
   }
 
-  /** @internal Sends a claim. If it throws, a grant that nobody will use is released in the background. */
+  /** @internal Sends a claim. Unless it throws `PendingError`, a grant that nobody will use is released in the background. */
   async acquire(command: ClaimCommand, { signal, timeoutMs, waitMs, trace }: Call): Promise<Claim | NoGrant> {
     signal?.throwIfAborted();
     const { reports } = this.transport;
@@ -364,6 +365,11 @@ export class Semel {
       const grant = answer?.answer === 'new' ? answer : undefined;
       if (grant && !command.step_of && (await lostToCancel(this.transport, grant.record ?? command.record, error))) {
         throw new ExpiredError('cancelled');
+      }
+      if (command.durable && !command.resumes && (grant ? grant.durable && !grant.nested : isLost)) {
+        // The claim stays, so that a worker takes over when its lease ends.
+        const reason = grant ? 'it could not start' : 'the store has not answered, and may not have the call';
+        throw new PendingError(reason, { cause: error });
       }
       if (grant || isLost) withdraw(this.transport, command, grant, trace);
       throw error;

@@ -1,5 +1,6 @@
 // One attempt at a call of a durable function, by its caller or by a worker.
 import { setImmediate } from 'node:timers/promises';
+import { types } from 'node:util';
 import { failureReason } from '../transport/failures.js';
 import { isTemporary } from '../transport/reports.js';
 import { sleep } from '../transport/retry.js';
@@ -13,12 +14,14 @@ import {
   messageOf,
   PendingError,
   UnrecordedError,
+  UnusableResultError,
 } from '../values/errors.js';
 import { refuseHiddenFields } from '../values/hidden-fields.js';
-import { fromValue, type Outcome } from '../values/outcome.js';
+import { fromValue, isDeclined, type Outcome } from '../values/outcome.js';
 import type { NoGrant } from '../values/wire.js';
 import { Claim, provesNoEffect } from './claim.js';
 import { HeldCompletion, type Write } from './durable-held.js';
+import { StepPromise } from './durable-promises.js';
 
 const HELD_BODY_BYTES_MAX = 16 << 10;
 const POLL_MS = 10;
@@ -28,6 +31,9 @@ export class Attempt {
   #hasEnded = false;
   #failure: { error: unknown; step?: string } | undefined;
   #held: HeldCompletion | undefined;
+  readonly #rejections: { step: string; error: unknown; promise: { isAwaited: boolean } }[] = [];
+  /** What JSON has done to the results of this attempt's steps. */
+  readonly #changes = new Set<string>();
 
   constructor(
     private readonly transport: Transport,
@@ -41,12 +47,16 @@ export class Attempt {
     request.detach();
     let outcome: Outcome | undefined;
     try {
-      outcome = outcomeOf(await refuseHiddenFields(request.record.operation, await body(), 'function'));
+      const { operation } = request.record;
+      outcome = outcomeOf(await refuseHiddenFields(operation, await body(), 'function'), (why) =>
+        this.transport.logger.warn(`semel: the result of ${operation} is not stored: ${JSON.stringify(why)}`),
+      );
     } catch (error) {
       if (error instanceof DeclinedError) outcome = fromValue(error);
       else this.fail(error);
     }
     await this.#waitForSteps();
+    if (outcome && !isDeclined(outcome)) this.#failIfErrorIsIgnored();
     if (!outcome || this.#failure) return this.#suspend();
     try {
       await request.complete(outcome);
@@ -64,7 +74,36 @@ export class Attempt {
     this.#failure ??= { error, step };
   }
 
-  async step<T>(name: string, work: () => Promise<T>): Promise<T> {
+  /** Encodes a step's result, and notes what would explain an error in the code that uses it. */
+  outcomeOf(step: string, value: unknown, visit?: (object: object) => void): Outcome {
+    const note = (what: string) => this.#changes.add(`The result of "${step}" ${what}.`);
+    return outcomeOf(
+      value,
+      (why) => note(`is not stored (${why})`),
+      (object) => {
+        if (types.isMap(object)) note('has a Map, which JSON turns into a plain object');
+        if (types.isSet(object)) note('has a Set, which JSON turns into an array');
+        visit?.(object);
+      },
+    );
+  }
+
+  step<T>(step: string, work: () => Promise<T>): Promise<T> {
+    return new StepPromise(this.#step(step, work), (error, promise) => {
+      if (promise.isAwaited) return;
+      if (!this.#hasEnded) this.#rejections.push({ step, error, promise });
+      else this.transport.logger.warn(`semel: nothing awaits the step "${step}": ${JSON.stringify(messageOf(error))}`);
+    });
+  }
+
+  #failIfErrorIsIgnored(): void {
+    const ignored = this.#rejections.find(({ promise }) => !promise.isAwaited);
+    if (!ignored) return;
+    const message = `The function has ignored a refusal or an error of the step "${ignored.step}". Await that step.`;
+    this.fail(new ConfigurationError(message, { cause: ignored.error }));
+  }
+
+  async #step<T>(name: string, work: () => Promise<T>): Promise<T> {
     if (this.#failure) throw this.#failure.error;
     if (this.#hasEnded)
       throw new ConfigurationError(`The step "${name}" comes after its function has ended. Await it.`);
@@ -116,11 +155,11 @@ export class Attempt {
     await this.#held?.flush();
     if ((await this.request.reportFailure(reason, true)) === 'absent') throw error;
     await this.request.throwIfCancelled();
+    const changes = error instanceof TypeError || error instanceof UnusableResultError ? [...this.#changes] : [];
+    const detail = JSON.stringify([messageOf(error), ...changes].join('; '));
     // An adapter answers the error, so the framework will not log its cause.
-    this.transport.logger.warn(
-      `semel: a call of ${this.request.record.operation} is pending (${reason}): ${JSON.stringify(messageOf(error))}`,
-    );
-    throw new PendingError(reason, {
+    this.transport.logger.warn(`semel: a call of ${this.request.record.operation} is pending (${reason}): ${detail}`);
+    throw new PendingError([reason, ...changes].join('; '), {
       cause: error,
       held: error instanceof IndeterminateError ? error.held : undefined,
     });

@@ -84,6 +84,7 @@ export class DurableFunction {
       found = await this.claim(command);
       if (!(found instanceof Claim) && found.answer === 'in_progress') found = await this.claim(command, WAIT_MS);
     } catch (cause) {
+      if (cause instanceof PendingError) throw cause;
       if (!found && cause instanceof SemelError && cause.effect === 'none') throw cause;
       throw new PendingError('the store has not answered', { cause });
     }

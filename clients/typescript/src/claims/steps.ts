@@ -1,6 +1,5 @@
 // Runs each effect of a request as a record of its own. The store decides what may run; see conformance/steps.md.
 import type { CallOptions } from '../transport/options.js';
-import { outcomeOf } from '../values/durable-values.js';
 import {
   ConfigurationError,
   DeclinedError,
@@ -113,7 +112,7 @@ export class Steps {
   }
 
   /** Calls `work` in a transaction of its own that also stores its result, and commits it. */
-  async transaction<Tx, T>(
+  transaction<Tx, T>(
     name: string,
     receipts: Transactions<Tx>,
     work: Effect<[tx: Tx], T>,
@@ -167,7 +166,7 @@ export class Steps {
   #beforeCommit<Tx>(name: string, receipts: Transactions<Tx>, value: unknown): unknown {
     if (!this.attempt) return value;
     let hasEntity = false;
-    const outcome = outcomeOf(value, (object) => {
+    const outcome = this.attempt.outcomeOf(name, value, (object) => {
       hasEntity ||= receipts.isEntity?.(object) === true;
     });
     if (!hasEntity) return outcome;
@@ -178,7 +177,7 @@ export class Steps {
    * Calls `send`, which must give `key` to a provider as its idempotency key. After a failure it gets the same key. If the
    * provider takes only UUIDs, give it `downstreamUuid(key)`.
    */
-  async resend<T, Optional extends boolean = false>(
+  resend<T, Optional extends boolean = false>(
     name: string,
     send: Effect<[key: string], T>,
     options: ResendOptions<Optional>,
@@ -197,7 +196,7 @@ export class Steps {
   }
 
   /** Calls `effect` at most once. After a failure the step is held until it is resolved. */
-  async once<T, Optional extends boolean = false>(
+  once<T, Optional extends boolean = false>(
     name: string,
     effect: Effect<[], T>,
     options: OnceOptions<Optional> = {},
@@ -208,7 +207,7 @@ export class Steps {
   }
 
   /** For reads, ids, times and calls that are harmless to repeat. The first result that is stored counts. */
-  async retry<T, Optional extends boolean = false>(
+  retry<T, Optional extends boolean = false>(
     name: string,
     read: Effect<[], T>,
     options: OnceOptions<Optional> = {},
@@ -223,8 +222,9 @@ export class Steps {
     this.#request.label(name, value);
   }
 
+  /** Its callers must not be `async`, because the attempt has to see whether this very promise is awaited. */
   #inAttempt<T>(name: string, work: () => Promise<unknown>): Promise<T> {
-    return (this.attempt ? this.attempt.step(name, work) : work()) as Promise<T>;
+    return (this.attempt ? this.attempt.step(name, work) : (async () => work())()) as Promise<T>;
   }
 
   /** Returns the step's value. `work` calls `granted` before the step's function. */
@@ -319,7 +319,12 @@ export class Steps {
     if (claim.onFailure !== 'retry') this.progress.effects.push(claim);
     try {
       const checked = refuseHiddenFields(name, await effect(claim));
-      return await (this.attempt ? checked.then(outcomeOf, () => notStored(NO_RESULT_STATUS)) : checked);
+      const { attempt } = this;
+      if (!attempt) return await checked;
+      return await checked.then(
+        (value) => attempt.outcomeOf(name, value),
+        () => notStored(NO_RESULT_STATUS),
+      );
     } catch (error) {
       if (error instanceof DeclinedError) return fromValue(error);
       if (claim.onFailure === 'retry') {

@@ -56,16 +56,18 @@ function assumedPrivacy(value: object): 'none' | 'private' | 'exposed' {
   return members.some(({ get }) => get) ? 'exposed' : members.length > 0 ? 'private' : 'none';
 }
 
-/** Never throws, because an effect may have happened. `visit` sees each object. */
-export function outcomeOf(value: unknown, visit?: (object: object) => void): Outcome {
+/** Never throws, because an effect may have happened. `onLoss` learns why nothing is stored, and `visit` sees each object. */
+export function outcomeOf(value: unknown, onLoss: (why: string) => void, visit?: (object: object) => void): Outcome {
   try {
     const text = stringify(value, 'result', (object) => {
       visit?.(object);
       return lostFromResult(object, assumedPrivacy);
     });
     const fits = Buffer.byteLength(text) <= OUTCOME_BYTES_DEFAULT;
-    return fits ? new Outcome(text, { contentType: 'application/json' }) : notStored(NO_RESULT_STATUS);
-  } catch {
-    return notStored(NO_RESULT_STATUS);
+    if (fits) return new Outcome(text, { contentType: 'application/json' });
+    onLoss(`It takes more than ${OUTCOME_BYTES_DEFAULT} bytes`);
+  } catch (error) {
+    onLoss(messageOf(error));
   }
+  return notStored(NO_RESULT_STATUS);
 }

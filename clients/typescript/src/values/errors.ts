@@ -227,7 +227,9 @@ export class PendingError extends SemelError {
     reason: string,
     { held, retryAfterMs, ...options }: ErrorOptions & { held?: string; retryAfterMs?: number } = {},
   ) {
-    const advice = held ? `It is held (${held}); see \`semel get\`.` : 'A worker or a retry with the same key goes on.';
+    const advice = held
+      ? `It is held (${held}); see \`semel get\`.`
+      : 'A worker goes on if the store has the call. Only a retry with the same key makes sure.';
     const details = { ...options, retryable: !held, retryAfterMs: retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS };
     super('pending', `The call has not finished (${reason}). ${advice}`, details);
     this.held = held;

@@ -237,7 +237,9 @@ class Owner:
             self._count(code_of(error))
             if self._is_cancelled:
                 raise
-            if self._may_have_acted:
+            if self._sent_claim.get("durable"):
+                self._stop_renewing()  # The call is pending, and a worker takes over when the lease ends.
+            elif self._may_have_acted:
                 await self._suspend(self._describe(error))
             else:
                 await self._try_free("the handler was never started")

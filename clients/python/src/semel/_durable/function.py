@@ -102,7 +102,7 @@ class Function:
         except SemelError as error:
             if error.effect == NONE and not is_known:
                 raise
-            raise Pending("the store has not answered") from error
+            raise Pending("the store has not answered, and may not have the call") from error
         if answer["answer"] == "new":
             request = host.own(record, answer, sent_at)
             if answer.get("durable"):

@@ -1,0 +1,99 @@
+package semel_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/test"
+)
+
+func TestDurableStepThatPanicsInAGoroutineEndsOnlyItsAttempt(t *testing.T) {
+	f, _ := deploy(t, func(ctx context.Context, _ int) (int, error) {
+		ended := make(chan struct{})
+		go func() {
+			_, _ = semel.Once(ctx, "ship", func(context.Context) (int, error) { panic("a bug") })
+			close(ended)
+		}()
+		<-ended
+		return 0, nil
+	})
+	_, err := f.Call(t.Context(), ann, 0)
+	test.HasCode(t, err, semel.CodePending)
+	test.Mentions(t, err, "`ship` failed: it panicked")
+}
+
+func TestDurableStepWithAnotherContextEndsTheAttempt(t *testing.T) {
+	f, _ := deploy(t, func(context.Context, int) (int, error) {
+		_, _ = semel.Once(context.Background(), "ship", new(tally).act)
+		return 0, nil
+	})
+	_, err := f.Call(t.Context(), ann, 0)
+	test.Mentions(t, err, "durable function")
+}
+
+func TestDurableStepAfterTheEndIsLogged(t *testing.T) {
+	var log strings.Builder
+	var kept context.Context
+	client := test.Client(t, semel.Config{Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))})
+	f := test.Must(semel.NewDurable(client, "checkout", func(ctx context.Context, _ int) (int, error) { kept = ctx; return 0, nil }))
+	test.Must(f.Call(t.Context(), ann, 0))
+	_, _ = semel.Once(kept, "mail", new(tally).act)
+	test.Mentions(t, errors.New(log.String()), "step=mail")
+}
+
+func TestDurableStepKeepsItsDeadlineButIsNotCanceled(t *testing.T) {
+	f, _ := deploy(t, func(ctx context.Context, _ int) (bool, error) {
+		ctx, cancel := context.WithTimeout(ctx, time.Hour)
+		defer cancel()
+		return semel.Once(ctx, "ship", func(ctx context.Context) (bool, error) {
+			cancel()
+			_, hasDeadline := ctx.Deadline()
+			return hasDeadline, ctx.Err()
+		})
+	})
+	hasDeadline, err := f.Call(t.Context(), ann, 0)
+	test.NoError(t, err)
+	test.Equal(t, hasDeadline, true)
+}
+
+func TestDurableMistakeIsAnInternalError(t *testing.T) {
+	type cart struct {
+		Total any
+		cents int
+	}
+	f, _ := deploy(t, func(context.Context, cart) (int, error) { return 0, io.EOF })
+	for cause, input := range map[string]cart{"cents": {cents: 5}, "Total": {Total: 1<<60 + 1}, "EOF": {}} {
+		t.Run(cause, func(t *testing.T) {
+			_, err := f.Call(t.Context(), ann, input)
+			status, headers, _ := semel.HTTPAnswer(err)
+			test.Equal(t, []any{status, headers["semel-error"]}, []any{500, "internal"})
+			test.Mentions(t, err, cause)
+		})
+	}
+	_, err := f.Call(t.Context(), ann, cart{Total: "\xff"}) // Any caller can put this into a form.
+	status, _, _ := semel.HTTPAnswer(err)
+	test.Equal(t, status, 400)
+}
+
+func TestDurableCallWhoseGrantComesLateIsLeftToAWorker(t *testing.T) {
+	t.Parallel()
+	body := func(context.Context, int) (int, error) { return 0, nil }
+	_, worker := deploy(t, body)
+	test.Store(t).SetPolicy("checkout", test.Object{"lease_ms_default": 1000})
+	late := test.Intercept("claim", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		defer time.Sleep(400 * time.Millisecond) // After a third of its lease, a grant must be renewed.
+		return next.RoundTrip(r)
+	})
+	wrap := func(next http.RoundTripper) http.RoundTripper { return late(test.Drop("renew")(next)) }
+	client := test.Client(t, semel.Config{WrapTransport: wrap, Timeout: 3 * time.Second})
+	_, err := test.Must(semel.NewDurable(client, "checkout", body)).Call(t.Context(), ann, 0)
+	test.Mentions(t, err, "only a retry with the same key")
+	finishOneDue(t, worker)
+}
