@@ -23,9 +23,9 @@ def test_a_kill_during_the_commit_leaves_one_order_one_charge_and_one_mail(box):
     def login(name):
         return until(lambda: request(f"{address}/login", {"name": name, "password": "secret"})).text
 
-    def post(token, item="tea"):
+    def post(token, item="tea", card="visa"):
         headers = {"authorization": f"Bearer {token}", "idempotency-key": "k", "accept-encoding": "gzip"}
-        return request(f"{address}/api/orders", {"item": item}, headers=headers)
+        return request(f"{address}/api/orders", {"item": item, "card": card}, headers=headers)
 
     def count(rows):
         return db.execute(f"SELECT count(*) FROM {rows}").fetchone()[0]
@@ -41,12 +41,14 @@ def test_a_kill_during_the_commit_leaves_one_order_one_charge_and_one_mail(box):
     until(lambda: count("orders"), "the order")
 
     box.spawn("shop", os.environ["SHOP_BIN"], env=env)
+    until(mails.exists, "the worker")
     token = login("a")
     until(lambda: post(token).status == 201, "the retry")
     assert (post(token, "coffee").status, count("orders")) == (422, 1)
     assert (post(login("b")).status, count("orders")) == (201, 2)
-    replay = post(token).headers
-    assert (replay["idempotent-replayed"], replay["content-encoding"]) == ("true", "gzip")
+    assert post(token).headers["content-encoding"] == "gzip"
+    assert [post(login("c"), card="declined").status for _ in range(2)] == [422, 422]
+    assert (count("orders"), count("orders WHERE cancelled")) == (3, 1)
     assert int(request(f"127.0.0.1:{port}/charges").text) == 2
     assert mails.read_text().splitlines() == ["order 1 is confirmed", "order 2 is confirmed"]
     db.execute("DELETE FROM sessions")

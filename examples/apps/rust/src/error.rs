@@ -10,12 +10,6 @@ pub struct Failure(pub StatusCode, pub &'static str);
 
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self::retry(error)
-    }
-}
-
-impl Failure {
-    pub fn retry(error: impl std::fmt::Display) -> Self {
         tracing::error!(%error, "a request failed");
         Self(StatusCode::INTERNAL_SERVER_ERROR, "retry with the same Idempotency-Key")
     }
