@@ -427,7 +427,10 @@ impl Claim {
         };
         if let Err(error) = ready {
             self.run.end(error.label());
-            if !matches!(error, Error::Cancelled) {
+            if self.progress.as_ref().is_some_and(|progress| progress.is_durable) {
+                // Its lease ends, and a worker takes it.
+                self.reported = true;
+            } else if !matches!(error, Error::Cancelled) {
                 self.release_unstarted("the handler was never started").await;
             }
             return Err(error);

@@ -634,7 +634,8 @@ struct Unanswered<'a> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if let Some(request) = self.request.take() {
+        // The caller of a durable function is told that it is pending, so a worker must find it.
+        if let Some(request) = self.request.take().filter(|request| request.durable != Some(true)) {
             self.link.reports.push(self.link, wire::item::Command::Claim(request).into());
         }
     }

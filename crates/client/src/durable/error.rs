@@ -36,7 +36,7 @@ pub enum CallError {
     Other(StepError),
 }
 
-/// A call that has not ended. A worker, or a retry with the same key, goes on with it.
+/// A call that has not ended. A worker goes on if the store has it, and only a retry with the same key makes sure.
 #[derive(Debug, thiserror::Error)]
 #[error("the call has not finished: {cause}")]
 pub struct Pending {

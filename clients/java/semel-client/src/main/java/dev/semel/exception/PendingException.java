@@ -20,7 +20,8 @@ public final class PendingException extends SemelException {
     /** {@code held} is null unless the call needs a person. */
     public PendingException(String reason, String held, Duration retryAfter, Throwable cause) {
         super("pending", "The call has not finished (" + reason + "). " + (held == null
-                ? "A worker or a retry with the same key goes on." : "It is held (" + held + "); see `semel get`."),
+                ? "A worker goes on if the store has the call, and only a retry with the same key makes sure."
+                : "It is held (" + held + "); see `semel get`."),
                 Effect.UNKNOWN, retryAfter, cause);
         this.reason = reason;
         this.held = held;
