@@ -72,9 +72,9 @@ enum Failure {
     /// It knows that it had no effect.
     NoEffect,
     /// Its request is lost.
-    BeforeEffect,
+    RequestLost,
     /// The provider's answer is lost.
-    AfterEffect,
+    AnswerLost,
 }
 
 struct Granted<'a> {
@@ -92,7 +92,7 @@ impl Granted<'_> {
         let (shop, case) = (&attempt.functions.shop, &attempt.case);
         let was_sent_once = shop.now() < self.sent_at + RETRY_PAUSE_MS;
         let failure = if self.has_lease().await { self.draw_failure() } else { Some(Failure::NoEffect) };
-        let outcome = matches!(failure, None | Some(Failure::AfterEffect)).then(|| self.act(input));
+        let outcome = matches!(failure, None | Some(Failure::AnswerLost)).then(|| self.act(input));
         pause(shop.choose(&[5, 20, 80, 400])).await;
         attempt.risk_process(24).await;
         if attempt.is_dead.get() {
@@ -128,11 +128,11 @@ impl Granted<'_> {
     }
 
     fn draw_failure(&self) -> Option<Failure> {
-        use Failure::{AfterEffect, BeforeEffect, NoEffect};
+        use Failure::{AnswerLost, NoEffect, RequestLost};
         let Attempt { functions, case, .. } = self.attempt;
         let fails = self.step.number >= case.outage_from || functions.shop.one_in(if self.is_caught { 2 } else { 5 });
         (fails && functions.is_in_trouble(case))
-            .then(|| functions.shop.choose(&[NoEffect, NoEffect, NoEffect, BeforeEffect, AfterEffect]))
+            .then(|| functions.shop.choose(&[NoEffect, NoEffect, NoEffect, RequestLost, AnswerLost]))
     }
 
     /// The provider's answer. A key or a receipt gives the first one again, and a read gives a new one each time.
