@@ -36,7 +36,7 @@ pub(super) fn change(
             );
         }
         if old.terms.steps.is_some()
-            && let Some(until) = steps_needed_until(old, &new, now)
+            && let Some(until) = steps_needed_until(state, old, &new, now)
         {
             old.terms.all_steps().for_each(|step| limit_windows(state, &step.within(&record.tenant), until, now));
             let moment = Moment { position: new.version, at: now };
@@ -78,11 +78,17 @@ pub(super) fn amend(state: &mut impl State, record: &RecordRef, now: Time, edit:
 
 /// R32: once a request can't run again, its steps are kept only as long as its outcome. None if this change to the
 /// request leaves them as they are.
-fn steps_needed_until(old: &Head, new: &Head, now: Time) -> Option<Time> {
+fn steps_needed_until(state: &impl State, old: &Head, new: &Head, now: Time) -> Option<Time> {
     match (&old.stored, &new.stored) {
         // A later change, such as a row of history, must not shorten the windows of a step that ended after its request.
         (Stored::Completed(_, was), Stored::Completed(_, done))
             if (was.forgotten, was.replay_until) == (done.forgotten, done.replay_until) =>
+        {
+            None
+        }
+        // Nor must a forget after the replay window, when the sweep may or may not have dropped the list.
+        (Stored::Completed(_, was), Stored::Completed(..))
+            if now >= was.replay_until && Feature::Functions.is_on(state.globals()) =>
         {
             None
         }

@@ -181,7 +181,7 @@ fn fuzz_extensions() {
         [story_of_level_6(), story_of_level_7()].iter().flat_map(|world| world.state.heads_after(None, usize::MAX))
     {
         let slot = head.grant().map_or(Some(&head.id), |grant| grant.labels.as_ref());
-        good.extend(slot.map(|field| field.bytes.0.to_vec()));
+        good.extend(slot.filter(|slot| slot.key_id == field.key_id).map(|slot| slot.bytes.0.to_vec()));
     }
     semel_fuzz::Target { name: "extensions", good, words: &[], cases: 4000 }.run(
         |_| {},
