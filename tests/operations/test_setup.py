@@ -158,12 +158,12 @@ def handed_out(box):
 
 
 def as_release_0_3(box):
-    """That release kept no history and gave tokens no names."""
+    """That release kept no history, gave tokens no names, and had no `finish` permission."""
     root = box.dir / "semel-cluster"
     for path in root.rglob("history"):
         path.unlink()
     for path in root.rglob("tokens.toml"):
-        path.write_text(re.sub(r"(?m)^name = .*\n", "", path.read_text()))
+        path.write_text(re.sub(r'(?m)^name = .*\n|, "finish"', "", path.read_text()))
     for path in root.glob("secrets/admin.yaml"):
         table = base64.b64encode((root / "tokens.toml").read_bytes()).decode()
         path.write_text(re.sub(r"tokens.toml: .*", f'tokens.toml: "{table}"', path.read_text()))
@@ -209,7 +209,7 @@ def test_an_edited_copy_is_kept_and_named(box, is_old):
     box.run("setup", "--renew")
 
 
-@pytest.mark.parametrize("name, old, new", [("tokens.toml", '"claim"]', '"clam"]'), ("seal.keys", "id = 1", "id = 0")])
+@pytest.mark.parametrize("name, old, new", [("tokens.toml", '["claim"', '["clam"'), ("seal.keys", "id = 1", "id = 0")])
 def test_a_broken_original_reaches_no_node(box, name, old, new):
     box.run("setup", *HOSTS, "--no-backup")
     edit(box, name, old, new)
