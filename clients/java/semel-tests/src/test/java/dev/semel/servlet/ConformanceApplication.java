@@ -105,7 +105,7 @@ public final class ConformanceApplication {
     }
 
     @RestController
-    @EnableAutoConfiguration
+    @EnableAutoConfiguration(excludeName = "org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration")
     static class Routes {
         @Bean
         IdempotencyFilterCustomizer principal() {
