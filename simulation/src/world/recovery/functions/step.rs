@@ -9,8 +9,8 @@ use crate::{
     world::recovery::{RETRY_PAUSE_MS, id, number, pause, text},
 };
 
-/// The provider remembers its keys for longer than any run. The shop's other orders test that window.
-const RESEND_FOR_S: u32 = 3_600;
+/// The provider remembers its keys for longer than any run or clock error. The shop's other orders test that window.
+const RESEND_FOR_S: u32 = 90 * 24 * 3_600;
 /// How often a claim is sent while the step is in progress or waits for others.
 const CLAIMS_MAX: u32 = 5;
 
