@@ -118,7 +118,7 @@ func (a *durableAttempt) step(name string, run func() error) (err error) {
 			a.failure, a.failedStep = err, name
 		}
 	}()
-	defer call.Recover(a.claim.client.logger) // The step may be in a goroutine of its own.
+	defer call.Recover(a.claim.client.logger) // The step may run in another goroutine.
 	err = call.ErrPanicked                    // unless run returns
 	if err = run(); IsDeclined(err) && a.succeeded.Load() {
 		a.logUnawaited(name, "was declined")

@@ -54,7 +54,7 @@ func TransactionIn[S Session, T any](
 
 const errAutocommit call.Reason = "set autocommit=0 on the connections to MySQL, or statements after a deadlock would commit by themselves"
 
-// sessions is a pool that runs each of its own statements in a transaction.
+// sessions is a pool that runs each statement in a transaction.
 type sessions struct {
 	begin   func(context.Context) (Session, error)
 	dialect atomic.Pointer[receipt.Dialect]

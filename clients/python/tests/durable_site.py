@@ -1,4 +1,4 @@
-"""Durable functions under Django and across a fork. test_durable.py runs this in a process of its own."""
+"""Durable functions under Django and across a fork. test_durable.py runs this in a subprocess."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Step functions that note their effects, and a client with a tenant of its own."""
+"""Step functions that note their effects, and a client with a separate tenant."""
 
 import uuid
 

@@ -36,7 +36,7 @@ class Host:
         return Claim(self.blocking, record, grant, sent_at)
 
     def spawn(self, job: Coroutine[Any, Any, None]) -> None:
-        """Like a request, a job has database connections of its own, which end with it."""
+        """Like a request, a job closes its database connections when it ends."""
         if self.runner:
             self.runner._spawn(_in_task(job))
         else:

@@ -59,7 +59,7 @@ final class ReceiptOwner {
         return new RunResult<>(value, written.earlier());
     }
 
-    /** Runs the handler in a transaction of its own. Reports a failure, and leaves the completion to the caller. */
+    /** Runs the handler in a separate transaction. Reports a failure, and leaves the completion to the caller. */
     <T> Written<T> commitAlone(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
         Written<T> written = null;
