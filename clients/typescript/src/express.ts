@@ -2,10 +2,10 @@ import type { Request, RequestHandler, Response } from 'express';
 import type { Claim } from './claims/claim.js';
 import type { Semel } from './claims/client.js';
 import { HEADER_CLAIM } from './contract/rules.js';
+import { hasLostBody } from './introspection/disconnect.js';
+import { watchErrors } from './introspection/express-errors.js';
+import { consumedBody, headOf } from './introspection/express-request.js';
 import { BodyBudget } from './middleware/body-budget.js';
-import { hasLostBody } from './middleware/disconnect.js';
-import { watchErrors } from './middleware/express-errors.js';
-import { consumedBody, headOf } from './middleware/express-request.js';
 import { type Guard, mountedTwice } from './middleware/guard.js';
 import { record, send, whenDone } from './middleware/node-response.js';
 import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
@@ -15,7 +15,7 @@ import { peekBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { NoEffectError } from './values/errors.js';
 
-export { answerErrors } from './middleware/express-errors.js';
+export { answerErrors } from './introspection/express-errors.js';
 
 declare global {
   namespace Express {

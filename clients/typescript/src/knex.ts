@@ -3,7 +3,7 @@ import type { Knex } from 'knex';
 import type { Claim } from './claims/claim.js';
 import { type RunResult, runResult, type Semel } from './claims/client.js';
 import { RequestCommits } from './claims/request-commits.js';
-import { KnexDatabase, rejectSilentRollback } from './receipts/knex-database.js';
+import { KnexDatabase, rejectSilentRollback } from './introspection/knex-database.js';
 import {
   type ReceiptsOptions as BaseOptions,
   BaseReceipts,

@@ -1,9 +1,9 @@
 // Transactional receipts for node-postgres.
 import type { Pool, PoolClient } from 'pg';
 import type { Semel } from './claims/client.js';
+import { type PgClient, rejectQuery, statementOf, watchOtherConnections } from './introspection/pg-watch.js';
 import { type Database, numbered, postgresSettings } from './receipts/database.js';
 import { CommitUnknown, commitError, endedByHandler, rolledBack } from './receipts/errors.js';
-import { type PgClient, rejectQuery, statementOf, watchOtherConnections } from './receipts/pg-watch.js';
 import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
 import { handlerHasEnded, type Scope } from './receipts/scope.js';
 import { beginsOrEnds } from './receipts/statements.js';

@@ -1,6 +1,6 @@
 // Transactional receipts for Prisma.
 import type { Semel } from './claims/client.js';
-import { PrismaDatabase } from './receipts/prisma-database.js';
+import { PrismaDatabase } from './introspection/prisma-database.js';
 import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
 
 export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';

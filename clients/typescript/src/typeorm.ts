@@ -1,7 +1,7 @@
 // Transactional receipts for TypeORM.
 import type { Semel } from './claims/client.js';
+import { TypeOrmDatabase } from './introspection/typeorm-database.js';
 import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
-import { TypeOrmDatabase } from './receipts/typeorm-database.js';
 
 export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
 

@@ -4,8 +4,8 @@ import { EventEmitter } from 'node:events';
 import type { OutgoingHttpHeaders, ServerResponse } from 'node:http';
 import { HeaderLines, type HttpResponse } from '../contract/message.js';
 import { isStream, mergeHeader } from '../contract/outcomes.js';
-import { hasLeft } from './awareness.js';
-import { watchDisconnect } from './disconnect.js';
+import { hasLeft } from '../introspection/awareness.js';
+import { watchDisconnect } from '../introspection/disconnect.js';
 import { allowsBody, isCorsHeader, type Recorder } from './recorder.js';
 
 export function send(res: ServerResponse, { status, headers, body }: HttpResponse): void {

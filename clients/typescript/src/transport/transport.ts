@@ -1,4 +1,5 @@
 import { setMaxListeners } from 'node:events';
+import { defaultDispatcher } from '../introspection/default-dispatcher.js';
 import {
   ApiError,
   ClusterChangedError,
@@ -11,7 +12,6 @@ import { checkRange, TIMER_MS_MAX } from '../values/limits.js';
 import type { RecordId, Refusal } from '../values/wire.js';
 import { ClusterPin } from './cluster-pin.js';
 import { Tls, Token } from './credentials.js';
-import { defaultDispatcher } from './default-dispatcher.js';
 import { Endpoints } from './endpoints.js';
 import { Cancellation, type Post, viaDispatcher, viaFetch } from './http.js';
 import { type CallOptions, env, flag, type Logger, type SemelOptions } from './options.js';

@@ -1,7 +1,7 @@
 import { isUtf8 } from 'node:buffer';
 import { createHash } from 'node:crypto';
+import { declaredDefaults } from '../introspection/class-source.js';
 import { canonical } from './canonical.js';
-import { declaredDefaults } from './defaults.js';
 import { InvalidInputError } from './errors.js';
 import { parseExact } from './json-parser.js';
 import type { WireFingerprint } from './wire.js';

@@ -1,5 +1,5 @@
 // After some errors MySQL rolls the whole transaction back, and then commits each further statement by itself.
-import { errorNumber, isConflict, isStatementError, rolledBack } from './errors.js';
+import { errorNumber, isConflict, isStatementError, rolledBack } from '../receipts/errors.js';
 
 const ER_LOCK_WAIT_TIMEOUT = 1205;
 

@@ -1,7 +1,7 @@
 // Sees a handler's writes on other node-postgres connections, whichever pool or ORM they belong to.
 // node-postgres has no hook for that, so this wraps two methods of its classes, as tracing libraries do.
-import { Scope } from './scope.js';
-import { writes } from './statements.js';
+import { Scope } from '../receipts/scope.js';
+import { writes } from '../receipts/statements.js';
 
 type Method = (this: PgClient, ...args: unknown[]) => unknown;
 

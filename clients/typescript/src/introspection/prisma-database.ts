@@ -1,9 +1,9 @@
+import { type Database, numbered, postgresSettings, type Timeouts } from '../receipts/database.js';
+import { commitError } from '../receipts/errors.js';
+import type { Scope } from '../receipts/scope.js';
+import type { Dialect, Query } from '../receipts/table.js';
 import { ConfigurationError } from '../values/errors.js';
-import { type Database, numbered, postgresSettings, type Timeouts } from './database.js';
-import { commitError } from './errors.js';
 import { OWN_SQL, PrismaRouter, type RequestHandler } from './prisma-router.js';
-import type { Scope } from './scope.js';
-import type { Dialect, Query } from './table.js';
 
 const DIALECTS: Record<string, Dialect> = { postgresql: 'postgres', postgres: 'postgres', mysql: 'mysql' };
 

@@ -1,11 +1,11 @@
+import { type Database, numbered, postgresSettings, type Timeouts } from '../receipts/database.js';
+import { CommitUnknown, commitError } from '../receipts/errors.js';
+import { Scope } from '../receipts/scope.js';
+import { writes } from '../receipts/statements.js';
+import type { Dialect, Query } from '../receipts/table.js';
 import { ConfigurationError } from '../values/errors.js';
-import { type Database, numbered, postgresSettings, type Timeouts } from './database.js';
-import { CommitUnknown, commitError } from './errors.js';
 import { guardConnection, type MysqlConnection } from './mysql-guard.js';
 import { type PgClient, watchOtherConnections } from './pg-watch.js';
-import { Scope } from './scope.js';
-import { writes } from './statements.js';
-import type { Dialect, Query } from './table.js';
 import { type QueryRunner, SharedTransaction } from './typeorm-transaction.js';
 
 const DIALECTS: Record<string, Dialect> = { postgres: 'postgres', mysql: 'mysql', mariadb: 'mysql' };

@@ -1,12 +1,12 @@
 import type { Knex } from 'knex';
+import { type Database, postgresSettings, type Timeouts } from '../receipts/database.js';
+import { commitError, endedByHandler, rolledBack } from '../receipts/errors.js';
+import { Scope } from '../receipts/scope.js';
+import { beginsOrEnds, writes } from '../receipts/statements.js';
+import type { Dialect, Query } from '../receipts/table.js';
 import { ConfigurationError } from '../values/errors.js';
-import { type Database, postgresSettings, type Timeouts } from './database.js';
-import { commitError, endedByHandler, rolledBack } from './errors.js';
 import { guardConnection } from './mysql-guard.js';
 import { watchOtherConnections } from './pg-watch.js';
-import { Scope } from './scope.js';
-import { beginsOrEnds, writes } from './statements.js';
-import type { Dialect, Query } from './table.js';
 
 const DIALECTS: Record<string, Dialect> = { postgresql: 'postgres', mysql: 'mysql' };
 

@@ -2,12 +2,12 @@
 // A client extension would see only the queries of the client that it returns. So this wraps Prisma's internal request
 // handler, which a client shares with all its extensions, and checks before each handler that the wrapping works.
 import { randomUUID } from 'node:crypto';
+import { endedByHandler } from '../receipts/errors.js';
+import { handlerHasEnded, Scope } from '../receipts/scope.js';
+import { beginsOrEnds, writes } from '../receipts/statements.js';
+import type { Dialect } from '../receipts/table.js';
 import { ConfigurationError } from '../values/errors.js';
-import { endedByHandler } from './errors.js';
 import { RollbackGuard } from './mysql-guard.js';
-import { handlerHasEnded, Scope } from './scope.js';
-import { beginsOrEnds, writes } from './statements.js';
-import type { Dialect } from './table.js';
 
 /** Starts the statements of the receipt protocol, which must never join a handler's transaction or wait behind it. */
 export const OWN_SQL = '/* semel */ ';

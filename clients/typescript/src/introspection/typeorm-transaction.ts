@@ -1,9 +1,10 @@
 // Lets every TypeORM query runner that a handler creates work in the receipt's transaction.
+
+import { endedByHandler } from '../receipts/errors.js';
+import { handlerHasEnded, type Scope } from '../receipts/scope.js';
+import { beginsOrEnds, writes } from '../receipts/statements.js';
+import type { Dialect } from '../receipts/table.js';
 import { ConfigurationError } from '../values/errors.js';
-import { endedByHandler } from './errors.js';
-import { handlerHasEnded, type Scope } from './scope.js';
-import { beginsOrEnds, writes } from './statements.js';
-import type { Dialect } from './table.js';
 
 /** The part of TypeORM's `QueryRunner` that is used. */
 export interface QueryRunner {

@@ -1,9 +1,9 @@
 // Sends and records the replies of Fastify, for its plugin and for NestJS.
 import type { FastifyReply, FastifyRequest } from 'fastify';
+import { record } from '../middleware/node-response.js';
+import type { Recorder } from '../middleware/recorder.js';
+import type { Head } from '../middleware/request.js';
 import { hasLeft } from './awareness.js';
-import { record } from './node-response.js';
-import type { Recorder } from './recorder.js';
-import type { Head } from './request.js';
 
 /** Recorded replies that their handler has neither sent nor awaited. */
 const untouched = new WeakSet<FastifyReply>();
