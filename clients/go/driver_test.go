@@ -10,6 +10,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -39,6 +40,10 @@ type command struct {
 
 	Plan       []planItem
 	Afterwards *planItem
+
+	// The members of import.
+	Rows    int
+	PauseAt []int `json:"pause_at"`
 
 	// The members of connect.
 	Env            map[string]string
@@ -94,7 +99,7 @@ func drive(deadlineMS string) {
 		log.Fatal(err)
 	}
 	emit(event{"event": "ready", "cancel": true, "connect": true, "knows_unsent": true, "report_bytes_max": true, "fails_fast": true,
-		"steps": true})
+		"steps": true, "imports": true, "imports_by_row": true})
 	for input := json.NewDecoder(os.Stdin); ; {
 		var c command
 		if err := input.Decode(&c); err == io.EOF {
@@ -108,7 +113,7 @@ func drive(deadlineMS string) {
 
 func (d *driver) dispatch(c command) {
 	switch c.Op {
-	case "run", "try", "close", "steps", "finish", "status", "cancel_key":
+	case "run", "try", "close", "steps", "finish", "import", "status", "cancel_key":
 		ctx, cancel := context.WithCancel(context.Background())
 		s := started{cancel, make(chan command, 1), make(chan struct{})}
 		d.started[c.ID] = s
@@ -212,6 +217,27 @@ func askAboutKey(ctx context.Context, client *semel.Client, c command) (_ event,
 	return done, err
 }
 
+func runImport(ctx context.Context, client *semel.Client, c command, ending <-chan command) event {
+	started, done := []int{}, event{"result": "imported"}
+	stats, err := semel.Import(ctx, client, firstRows(c.Rows), semel.ImportParams[int]{
+		Params: func(row int) semel.Params {
+			return semel.Params{Operation: c.Operation, Key: strconv.Itoa(row), Request: row, Lease: ms(c.LeaseMS)}
+		},
+		Apply: func(_ context.Context, _ *semel.Claim, row int) error {
+			if started = append(started, row); slices.Contains(c.PauseAt, row) {
+				if emit(event{"event": "handler", "id": c.ID}); (<-ending).Op != "return" {
+					return errors.New("the provider timed out")
+				}
+			}
+			return nil
+		},
+	})
+	if done["value"] = started; err != nil && stats.Applied+stats.Skipped+stats.Indeterminate+stats.Failed < c.Rows {
+		done["result"], done["detail"] = "error", err.Error()
+	}
+	return done
+}
+
 func perform(ctx context.Context, client *semel.Client, c command, ending <-chan command) (event, error) {
 	switch c.Op {
 	case "close":
@@ -250,6 +276,9 @@ func perform(ctx context.Context, client *semel.Client, c command, ending <-chan
 		Request:   c.Request,
 		Lease:     ms(c.LeaseMS),
 		Wait:      ms(c.WaitMS),
+	}
+	if c.Op == "import" {
+		return runImport(ctx, client, c, ending), nil
 	}
 	if c.Op != "run" {
 		return followPlan(ctx, client, c, params), nil

@@ -45,11 +45,12 @@ type ImportStats struct {
 	Failed int
 }
 
-// Import applies each row at most once, with one call to the store for each. To resume, run it again on the same
-// rows. It returns nil only if every row is applied or skipped.
+// Import applies each row at most once. To resume, run it again on the same rows. It returns nil only if every row is
+// applied or skipped. Each row needs a call to the store, except under [OnFailureResend] and [OnFailureRetry]: there,
+// about a second's worth of rows share one, and the next run repeats them after a kill.
 //
-// Canceling ctx frees the rows that have not started. Killing the process leaves up to Concurrency rows
-// indeterminate. Unless [OnFailure] lets the next run repeat them, resolve them with semel reconcile first. A row that
+// Canceling ctx frees the rows that have not started. Under other methods, killing the process leaves up to
+// Concurrency rows indeterminate: resolve them with semel reconcile before the next run. A row that
 // another attempt holds, such as a killed run, is put off to the end of its batch and awaited for one lease, or for
 // [Params.Wait] if that is longer.
 func Import[T any](

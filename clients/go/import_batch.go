@@ -2,11 +2,16 @@ package semel
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
-// lapseMargin is added to a wait for another attempt's lease to run out.
-const lapseMargin = 2 * time.Second
+const (
+	// lapseMargin is added to a wait for another attempt's lease to run out.
+	lapseMargin = 2 * time.Second
+	// beginAhead limits the rows that begin together to as many as run in this time.
+	beginAhead = time.Second
+)
 
 type importRow[T any] struct {
 	ctx     context.Context // for telemetry
@@ -20,13 +25,20 @@ type importRow[T any] struct {
 	waitUntil time.Time
 }
 
-// An importBatch takes up to maxBatchSize rows through claim, begin, apply and complete. Its rows are staged
-// until their turn, so a kill leaves only one in doubt.
+// mayBeginAhead reports whether a rerun repeats the row. A recovering one waits, because begin checks its resend window.
+func (r *importRow[T]) mayBeginAhead() bool {
+	return (r.claim.OnFailure == OnFailureResend || r.claim.OnFailure == OnFailureRetry) && !r.claim.Recovering
+}
+
+// An importBatch takes up to maxBatchSize rows through claim, begin, apply and complete. Rows that must not run
+// again are staged until their turn, so a kill leaves only one of them in doubt.
 type importBatch[T any] struct {
 	*importer[T]
 	busy      []*importRow[T] // to be claimed one by one, mostly because another attempt or a duplicate holds them
-	applied   *importRow[T]   // not yet recorded
+	applied   []*importRow[T] // not yet recorded
 	unstarted []*importRow[T] // to be freed
+	begun     []*importRow[T] // by the last call
+	begunAt   time.Time
 }
 
 func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
@@ -38,8 +50,8 @@ func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
 		b.client.reports.track(row.claim)
 		defer b.client.reports.untrack(row.claim)
 	}
-	for _, row := range rows {
-		b.start(ctx, row)
+	for left := b.separateRepeats(rows); len(left) > 0; left = left[1:] {
+		b.start(ctx, left)
 	}
 	b.completeAnd(ctx)
 	b.release(ctx)
@@ -94,17 +106,37 @@ func (b *importBatch[T]) claim(ctx context.Context, rows []*importRow[T]) (claim
 	return claimed
 }
 
-func (b *importBatch[T]) start(ctx context.Context, row *importRow[T]) {
+// separateRepeats frees the rows, to be claimed one by one, if several of them have failed before. A kill uses up an
+// attempt of each such row that is claimed, so a row that always kills the process would get the rows after it held.
+func (b *importBatch[T]) separateRepeats(rows []*importRow[T]) (together []*importRow[T]) {
+	repeats := 0
+	for _, row := range rows {
+		if row.claim.Recovering && row.claim.Attempt > 1 {
+			repeats++
+		}
+	}
+	if repeats <= 1 {
+		return rows
+	}
+	for _, row := range rows {
+		row.waitUntil = time.Now().Add(max(row.params.Wait, lapseMargin))
+		b.abandon(row)
+	}
+	b.busy = slices.Concat(rows, b.busy)
+	return nil
+}
+
+// start applies the first of the rows that are left.
+func (b *importBatch[T]) start(ctx context.Context, left []*importRow[T]) {
+	row := left[0]
 	if b.running.Err() != nil {
 		b.abandon(row)
 		return
 	}
-	sentAt := time.Now()
-	if err := b.completeAnd(ctx, batchCall{"begin": row.claim.beginRequest()})[0].err; err != nil {
+	if err := b.begin(ctx, left); err != nil {
 		b.finish(row, false, row.claim.giveUp(err, func() { b.abandon(row) }))
 		return
 	}
-	row.claim.extend(sentAt, row.claim.lease)
 	if err := row.claim.Check(); err != nil {
 		b.stop(err)
 	}
@@ -113,27 +145,56 @@ func (b *importBatch[T]) start(ctx context.Context, row *importRow[T]) {
 	} else if err := row.claim.invoke(ctx, func(ctx context.Context) error { return b.apply(ctx, row.claim, row) }); err != nil {
 		b.finish(row, false, err)
 	} else {
-		b.applied = row
+		b.applied = append(b.applied, row)
 	}
 }
 
-// completeAnd records the row that was applied last in the same request as the other calls, and returns their results.
+// begin makes sure that the first row has just begun. Its call also begins the rows that may follow without one.
+func (b *importBatch[T]) begin(ctx context.Context, left []*importRow[T]) error {
+	elapsed := time.Since(b.begunAt)
+	if elapsed < beginAhead && slices.Contains(b.begun, left[0]) {
+		return nil
+	}
+	size := int(time.Duration(len(b.applied)) * beginAhead / max(elapsed, time.Millisecond))
+	calls := []batchCall{{"begin": left[0].claim.beginRequest()}}
+	for len(calls) < min(size, len(left)) && left[0].mayBeginAhead() && left[len(calls)].mayBeginAhead() {
+		calls = append(calls, batchCall{"begin": left[len(calls)].claim.beginRequest()})
+	}
+	sentAt := time.Now()
+	results := b.completeAnd(ctx, calls...)
+	b.begun, b.begunAt = nil, time.Now()
+	for i, result := range results {
+		if row := left[i]; result.err == nil {
+			row.claim.extend(sentAt, row.claim.lease)
+			b.begun = append(b.begun, row)
+		}
+	}
+	return results[0].err
+}
+
+// completeAnd records the applied rows in the same request as the other calls, and returns the results of those.
 func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) []batchResult {
-	row, ctx := b.applied, context.WithoutCancel(ctx)
-	if b.applied = nil; row == nil {
+	rows, ctx := b.applied, context.WithoutCancel(ctx)
+	if b.applied = nil; len(rows) == 0 {
 		return b.client.transport.batch(ctx, b.client.timeout, others)
 	}
-	request := row.claim.grant
-	request.Outcome, request.Labels = &nullOutcome, row.claim.outcomeLabels()
-	results := b.client.transport.batch(ctx, b.client.recordTimeout, append([]batchCall{{"complete": request}}, others...))
-	row.claim.end(nil)
-	if err := results[0].err; row.claim.needsProof(err) || request.mayBeRefusedForLabels(err) {
-		b.finish(row, false, row.claim.complete(nullOutcome, false))
-	} else {
-		b.client.reports.followUp(row.claim.completeReport(nullOutcome), err)
-		b.finish(row, false, row.claim.unrecorded(err))
+	requests, calls := make([]ownerRequest, len(rows)), make([]batchCall, len(rows))
+	for i, row := range rows {
+		requests[i] = row.claim.grant
+		requests[i].Outcome, requests[i].Labels = &nullOutcome, row.claim.outcomeLabels()
+		calls[i] = batchCall{"complete": requests[i]}
 	}
-	return results[1:]
+	results := b.client.transport.batch(ctx, b.client.recordTimeout, append(calls, others...))
+	for i, row := range rows {
+		row.claim.end(nil)
+		if err := results[i].err; row.claim.needsProof(err) || requests[i].mayBeRefusedForLabels(err) {
+			b.finish(row, false, row.claim.complete(nullOutcome, false))
+		} else {
+			b.client.reports.followUp(row.claim.completeReport(nullOutcome), err)
+			b.finish(row, false, row.claim.unrecorded(err))
+		}
+	}
+	return results[len(rows):]
 }
 
 // abandon is the batched form of Claim.abandon.

@@ -22,6 +22,7 @@ import semel
 from plans import Plan
 from semel._transport import thread_sharing
 from semel._transport.bridge import run_blocking
+from semel.imports import import_rows
 
 Command = dict[str, Any]
 
@@ -100,6 +101,21 @@ def ask(client: Any, command: Command) -> Any:
     return call(command["operation"], command["key"], **options)
 
 
+def run_import(client: semel.Client, run: Command, inbox: queue.Queue[Command]) -> None:
+    started = []
+
+    def handler(row: int, _: str) -> None:
+        started.append(row)
+        if row in run["pause_at"]:
+            emit("handler", id=run["id"])
+            obey(inbox.get())
+
+    options = {name: run[name] for name in ("on_failure", "resend_for_s") if name in run}
+    options["lease_s"] = run["lease_ms"] / 1000
+    import_rows(client, run["operation"], range(run["rows"]), handler, key=str, **options)
+    emit("done", id=run["id"], result="imported", value=started)
+
+
 def report_status(command: Command, status: semel.KeyStatus) -> None:
     emit("done", id=command["id"], result=status.state, value=status.outcome and status.outcome.value())
 
@@ -137,6 +153,8 @@ def serve(client: semel.Client) -> None:
                 return emit("done", id=run["id"], result="closed")
             if run["op"] in KEY_CALLS:
                 return report_status(run, ask(client, run))
+            if run["op"] == "import":
+                return run_import(client, run, inboxes[run["id"]])
             if "plan" in run:
                 return run_blocking(Plan(run, emit, obey).run(client))
             if run["op"] == "try":
@@ -173,7 +191,7 @@ def serve(client: semel.Client) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close", "steps", "finish", *KEY_CALLS):
+        if command["op"] in ("run", "try", "close", "steps", "finish", "import", *KEY_CALLS):
             inboxes[command["id"]] = queue.Queue()
             threads[command["id"]] = threading.Thread(target=call, args=(command,), daemon=True)
             threads[command["id"]].start()
@@ -189,7 +207,8 @@ def serve(client: semel.Client) -> None:
         else:
             inboxes[command["id"]].put(command)
 
-    emit("ready", cancel=False, connect=True, report_bytes_max=True, fails_fast=True, steps=True, threads=True)
+    capabilities = ("connect", "report_bytes_max", "fails_fast", "steps", "threads", "imports", "imports_by_row")
+    emit("ready", **dict.fromkeys(capabilities, True))
     for command in map(json.loads, sys.stdin.buffer):
         dispatch(command)
 

@@ -38,6 +38,8 @@ log = logging.getLogger("semel")
 BATCH_ROWS_MAX = 256
 #: A batch ends early at this size of kept requests, so that its claims fit into one call.
 BATCH_KEPT_BYTES_MAX = 1 << 20
+#: Rows that may run again are begun ahead, as many as run in this time.
+BEGIN_AHEAD_S = 1.0
 LEASE_S = 10.0
 PROBLEMS_KEPT_MAX = 1000
 POLL_S = 0.25
@@ -100,6 +102,15 @@ class Item:
         #: Set for an indeterminate row that this import cannot settle.
         self.is_held = False
 
+    @property
+    def may_begin_ahead(self) -> bool:
+        """Whether a rerun repeats the row. A recovering one waits, because `begin` checks its resend window."""
+        return self.grant.get("on_failure") in ("resend", "retry") and not self.grant.get("recovering")
+
+    @property
+    def is_repeat(self) -> bool:
+        return bool(self.grant.get("recovering") and self.grant["attempt"] > 1)
+
     def complete(self, status: str, outcome: Outcome | None = None) -> None:
         self.status, self.report = status, ("complete", {"outcome": outcome.to_wire() if outcome else _IMPORTED_WIRE})
 
@@ -144,6 +155,9 @@ class Batch:
         self.items = items
         self._client, self._lease, self._watch = client, lease, watch
         self._reported = self._has_failed = False
+        #: The rows that the last call began, and when. The wall clock also counts a suspension of the machine.
+        self._begun: set[Item] = set()
+        self._begun_at = 0.0
         self._trace = client._telemetry.trace()
         client._reports.running[self] = threading.get_ident()
         self._schedule()
@@ -154,16 +168,22 @@ class Batch:
         return time.monotonic() < self._lease.last_start_at
 
     def begin(self, item: Item) -> bool:
-        """Whether the row may start. The same call reports the rows before it, so only this one is ever in doubt."""
+        """Whether the row may start. One call reports the rows before it, and begins it and those that may follow."""
         if not self.is_live:
             return False
+        elapsed_s = abs(time.time() - self._begun_at)
+        if item in self._begun and elapsed_s < BEGIN_AHEAD_S:
+            return True
         at = self.items.index(item)
         ended, self.items, self._has_failed = self.items[:at], self.items[at:], True
-        [answer] = self._report(ended, item.command("begin", {}))
-        self._has_failed = False
-        if "refused" in answer and not isinstance(error := refused(answer["refused"]), OwnershipLost):
+        size = int(len(ended) * BEGIN_AHEAD_S / max(elapsed_s, 0.001))
+        group = list(itertools.takewhile(lambda row: row.may_begin_ahead, self.items[:size])) or [item]
+        answers = self._report(ended, *(row.command("begin", {}) for row in group))
+        self._has_failed, self._begun_at = False, time.time()
+        self._begun = {row for row, answer in zip(group, answers) if "refused" not in answer}
+        if item not in self._begun and not isinstance(error := refused(answers[0]["refused"]), OwnershipLost):
             raise error
-        return "refused" not in answer and self.is_live
+        return item in self._begun and self.is_live
 
     def confirm(self) -> None:
         """Renews the leases if they may have expired, and raises if that fails."""
@@ -389,10 +409,16 @@ class Importer:
                     item.detail = str(Indeterminate(claim))
         if owned:
             batch = Batch(self.client, owned, Lease(sent_at, min(leases_ms)), watch)
+            # A kill uses up an attempt of every recovering row that is claimed. So these are released and claimed
+            # singly, or a row that always kills the process would get the rows after it held.
+            singly = self.on_failure != "receipt" and sum(item.is_repeat for item in owned) > 1
             try:
-                apply(batch)
+                if not singly:
+                    apply(batch)
             finally:
                 batch.report()
+            for item in owned if singly else ():
+                self._round([item], apply)
         # Under a rate limit each round gets some rows through; stop only when one gets none.
         if failure is not None and not (owned and failure.code == "rate_limited"):
             raise failure

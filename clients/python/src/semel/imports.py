@@ -32,7 +32,8 @@ def import_rows(
 
     If the handler raises `NoEffect`, the row is reported as failed, its key stays free and the import goes on. Any
     other exception makes that row indeterminate, frees the rows not yet started, and propagates. A killed process
-    leaves only the row that it was at indeterminate. `on_failure` says whether the next run repeats such a row.
+    leaves only the row that it was at indeterminate. If `on_failure` is `resend` or `retry`, about a second's worth of
+    rows share a call to the store, and after a kill the next run repeats them.
 
     Options: `request(row)` is what to fingerprint (the row). `progress(report)` is called after each batch.
     `created_at(row)` is when the row came to exist, not when it was exported, which lets new rows run after a restore.
