@@ -35,7 +35,8 @@ def execute(url, sql):
 
 
 @functools.cache
-def database_on(variable):
+def database_on(variable, purpose=None):
+    """The URL of one database for each server and purpose."""
     server, name = os.environ.get(variable) or missing(variable), f"py_{uuid.uuid4().hex}"
     execute(server, f"CREATE DATABASE {name}")
     atexit.register(execute, server, f"DROP DATABASE {name}" + " WITH (FORCE)" * server.startswith("postgres"))

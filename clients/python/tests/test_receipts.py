@@ -1,4 +1,4 @@
-"""Receipts in every adapter, against a real node and real databases."""
+"""What the shared suite in test_receipt_suite.py does not cover."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import decimal
 import functools
+import itertools
 import json
 import os
 import signal
@@ -54,9 +55,21 @@ class Cases(WithShop):
         self.assertRaises(semel.NotStored, self.order)
         self.assertEqual(self.orders(), 1)
 
-    def test_a_handler_that_rolls_back_is_not_recorded_as_done(self):
-        self.assertRaises(semel.ConfigurationError, self.order, sql="ROLLBACK")
-        self.assertEqual((self.orders(), self.state()), (0, "absent"))
+
+class PostgresCases(Cases):
+    server = "SEMEL_TEST_POSTGRES"
+
+    def test_an_owner_paused_inside_its_transaction_cannot_commit(self):
+        owner = self.owner("before-commit", "SIGSTOP")
+        self.assertTrue(os.WIFSTOPPED(os.waitpid(owner.pid, os.WUNTRACED)[1]))
+        self.assertEqual(self.order(wait_s=30).value, "retry")
+        owner.send_signal(signal.SIGCONT)
+        owner.wait(LONG_S)
+        self.assertEqual((self.order().value, self.orders()), ("retry", 1))
+
+
+class Psycopg(PostgresCases, ClientTest):
+    kind = shops.PsycopgShop
 
     def test_killed_before_the_commit(self):
         self.assertEqual(self.owner("before-commit", "SIGKILL").wait(LONG_S), -signal.SIGKILL)
@@ -79,44 +92,6 @@ class Cases(WithShop):
         self.resolve_no_effect()
         self.assertRaises(semel.Conflict, self.order, request=2)
         self.assertEqual((self.order().value, self.orders(), self.state()), ("late", 1, "completed"))
-
-    def test_clean_up_keeps_recent_receipts_and_those_of_open_records(self):
-        self.sql("DELETE FROM semel_receipts")
-        self.abandoned()()
-        self.order(key="old")
-        self.sql("UPDATE semel_receipts SET touched_at = '2001-01-01 00:00:00'")
-        self.order(key="recent")
-        self.assertEqual(self.shop.call("clean_up", 3600), 1)
-        self.assertEqual((self.order().value, self.sql("SELECT count(*) FROM semel_receipts")), ("late", [(2,)]))
-
-    def test_a_missing_receipt_frees_no_key_that_did_not_promise_one(self):
-        self.set_policy(effect_ms_max=0)
-        commit = self.abandoned(on_failure=None)
-        self.assertRaises(semel.Indeterminate, self.order)
-        self.assertEqual((self.verdict().verdict, self.orders()), ("unknown", 0))
-        commit()
-        self.assertEqual((self.order().value, self.orders()), ("late", 1))
-
-
-class PostgresCases(Cases):
-    server = "SEMEL_TEST_POSTGRES"
-
-    def test_an_owner_paused_inside_its_transaction_cannot_commit(self):
-        owner = self.owner("before-commit", "SIGSTOP")
-        self.assertTrue(os.WIFSTOPPED(os.waitpid(owner.pid, os.WUNTRACED)[1]))
-        self.assertEqual(self.order(wait_s=30).value, "retry")
-        owner.send_signal(signal.SIGCONT)
-        owner.wait(LONG_S)
-        self.assertEqual((self.order().value, self.orders()), ("retry", 1))
-
-    def test_a_serialization_failure_is_retried(self):
-        self.sql("DROP SEQUENCE IF EXISTS tries; CREATE SEQUENCE tries")
-        self.order(sql="DO $$ BEGIN IF nextval('tries') < 3 THEN RAISE serialization_failure; END IF; END $$")
-        self.assertEqual((self.orders(), self.sql("SELECT last_value FROM tries")), (1, [(3,)]))
-
-
-class Psycopg(PostgresCases, ClientTest):
-    kind = shops.PsycopgShop
 
     def test_concurrent_retries_settle_once(self):
         self.abandoned()
@@ -363,6 +338,22 @@ class TypedRequests(WithShop, ClientTest):
         with mock.patch.object(self.client.records, "get", wraps=self.client.records.get) as get:
             self.client.run(self.operation, "k", checkout, **options)
         self.assertEqual(([call.args[0]["operation"] for call in get.mock_calls], self.orders()), (["order"], 1))
+
+    def test_a_retry_may_spell_its_arguments_in_another_way(self):
+        def checkout(item, count=2, *, steps):
+            steps.transaction("order", self.shop.receipts, lambda tx: self.shop.insert(tx, self.operation))
+
+        calls = [(["tea"], {}), ([], {"item": "tea"}), (["tea", 2], {})]
+        for (first, retry), is_old in itertools.product(itertools.permutations(calls, 2), [False, True]):
+            self.operation += "x"
+            call = self.client.idempotent(self.operation, key=lambda *_, **__: "k", steps=True, wait_s=30)(checkout)
+            with mock.patch.object(receipts.Receipts, "_complete", side_effect=KeyError):
+                self.assertRaises(KeyError, call, *first[0], **first[1])
+            if is_old:  # As release 0.4.0 wrote it.
+                digest = semel.Fingerprint.json({"args": first[0], "kwargs": first[1]}).hex
+                self.sql(f"UPDATE semel_receipts SET fingerprint = X'{digest}'")
+            call(*retry[0], **retry[1])
+            self.assertEqual(self.orders(), 1)
 
     def test_a_paused_retry_does_not_take_the_fingerprints_of_the_next_request(self):
         get = self.client.records.get

@@ -11,7 +11,6 @@ import pytest
 import semel
 from django.db import DatabaseError, connections, transaction
 from semel import receipts
-from semel._claims.writes import is_write
 from semel._transport.bridge import run_blocking
 from semel.consumer import consume
 from semel.imports import import_rows
@@ -36,22 +35,6 @@ def undone(block):
     with contextlib.suppress(Undo), block as value:
         yield value
         raise Undo
-
-
-@pytest.mark.parametrize(
-    ("sql", "expected"),
-    [
-        ("/* a\n */ -- b\n insert into t values (1)", True),
-        ("WITH a AS (DELETE FROM t RETURNING id) SELECT * FROM a", True),
-        ("with a as (select 1)\nupdate t set n = 1", True),
-        ("WITH a AS (SELECT ') update ' FROM t FOR UPDATE) SELECT * FROM a /* (delete it) */", False),
-        ("-- update\nSELECT 1", False),
-        ("/* update", False),
-        ("", False),
-    ],
-)
-def test_which_statements_are_writes(sql, expected):
-    assert is_write(sql) == expected
 
 
 class Joining(WithShop):

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import traceback
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ._contract import rules
 from ._contract.problems import Problem
+from ._introspection.error_handlers import observed
+from ._introspection.frames import is_created_by_starlette, precedes_route
 from ._middleware.answering import call_asgi
 from ._middleware.channel import Channel, draining, starting_with
 from ._middleware.engine import Engine
-from ._middleware.exceptions import observed, precedes_route
 from ._middleware.gateway import Message, Receive, Response, Send, asgi_body
 from ._middleware.incoming import FromScope
 from ._middleware.openapi import describe_application
 from ._middleware.options import Options
 from ._middleware.recorder import Recorder
+from ._middleware.starlette_errors import instruct_error_page
 from .aio import AsyncClient
 from .client import Client
 from .errors import ConfigurationError
@@ -50,7 +51,7 @@ class IdempotencyMiddleware:
             self._engine = Engine(client, self._options, is_async=True, in_thread=asyncio.to_thread)
             describe_application(app, self._options)
         except Exception as error:
-            if not _is_created_by_starlette():
+            if not is_created_by_starlette():
                 raise
             self._setup_error = error
 
@@ -95,6 +96,7 @@ class IdempotencyMiddleware:
                 await call_asgi(self.app, scope, starting_with(body, channel.receive), channel.send)
         except BaseException as error:
             await recorder.raised(error)
+            instruct_error_page(scope, recorder.instructions)
             raise
         await channel.close()
 
@@ -105,11 +107,3 @@ def _may_filter(app: Any, scope: Message) -> bool:
         return False
     route = next((one for one in app.routes if one.matches(dict(scope))[0].name == "FULL"), None)
     return getattr(route, "response_model", object) not in (None, Any, dict, dict[str, Any])
-
-
-def _is_created_by_starlette() -> bool:
-    """Starlette creates middleware during the lifespan call, where servers take an exception for "not supported".
-
-    A running event loop would not tell, because uvicorn also imports the application in one.
-    """
-    return any(frame.name == "build_middleware_stack" for frame in traceback.extract_stack())

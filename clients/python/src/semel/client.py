@@ -5,7 +5,6 @@ Everything here may be used by many threads at once. After a fork the child open
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import os
 import ssl
@@ -29,7 +28,7 @@ from ._durable.worker import Worker
 from ._results import NOT_STORED, Done
 from ._telemetry import Event, Telemetry, code_of
 from ._transport.blocking import Transport
-from ._transport.bridge import resolved, run_blocking
+from ._transport.bridge import resolved, run_blocking, running_loop
 from ._transport.cluster import Cluster
 from ._transport.nodes import Nodes
 from ._transport.outage import Outage
@@ -228,7 +227,7 @@ class Client:
 
         Raises `Conflict`, `InProgress`, `Indeterminate` or `Expired` where the key isn't free.
         """
-        if wait_s > 0 and asyncio._get_running_loop() is not None:
+        if wait_s > 0 and running_loop() is not None:
             warnings.warn("wait_s blocks the running event loop; use semel.AsyncClient", RuntimeWarning, stacklevel=2)
         fingerprints, kept_request = identify(request, fingerprint, ignore, keep_request)
         earlier = uncommitted((self, name_of(self.named(record_id(operation, key, principal, tenant)))))

@@ -14,12 +14,15 @@ from django.conf import settings
 from django.http import HttpResponse
 from django.utils.module_loading import import_string
 
+from ._claims import writes
 from ._contract import rules
 from ._contract.identity import Resolved
 from ._contract.problems import Problem
-from ._middleware import exceptions, legacy, rest
+from ._introspection import error_handlers, private
+from ._introspection.bytecode import runs_checks
+from ._middleware import legacy, rest
 from ._middleware.answering import response_to
-from ._middleware.django_body import is_consumed, read_body
+from ._middleware.django_body import read_body
 from ._middleware.django_session import Handover
 from ._middleware.engine import Engine, async_client
 from ._middleware.gateway import Response, wsgi_headers
@@ -67,6 +70,7 @@ class IdempotencyMiddleware:
         self._client = async_client(_configured({})[0])
         self._engine_for = functools.cache(self._new_engine)
         self._ignored_methods = {"GET", "HEAD", "OPTIONS"}.difference(self._engine_for(None)[0].settings.methods)
+        writes.hook()
         if self._is_for_rest_only:
             rest.hook()
 
@@ -116,7 +120,7 @@ class IdempotencyMiddleware:
         try:
             if not engine.applies(incoming):
                 return await resolved(self._get_response(native))
-            work = self._protect(engine, incoming, plan, claims_in_view=view is not None and rest.runs_checks(view.cls))
+            work = self._protect(engine, incoming, plan, claims_in_view=view is not None and runs_checks(view.cls))
             return await (_outlive_disconnect(asyncio.ensure_future(work)) if self._is_async else work)
         except Problem as problem:
             return _to_django(engine.refuse(incoming.sent, problem))
@@ -128,10 +132,10 @@ class IdempotencyMiddleware:
             except Problem as problem:
                 return engine.refuse(incoming.sent, problem)
 
-        native, was_parsed = incoming.native, is_consumed(incoming.native)
+        native, was_parsed = incoming.native, private.is_consumed(incoming.native)
         async with engine.buffered(incoming, read_body(incoming)) as body:
             if not was_parsed:
-                native._body, native._stream = body, io.BytesIO(body)
+                private.restore_body(native, body)
                 if "wsgi.input" in native.META:
                     native.META.update({"wsgi.input": io.BytesIO(body), "CONTENT_LENGTH": str(len(body))})
             handover = Handover(engine.settings, incoming, body) if engine.settings.duplicate_window else None
@@ -144,7 +148,7 @@ class IdempotencyMiddleware:
                 plan.admitted = await admit()
             try:
                 if not isinstance(plan.admitted, Response):
-                    with exceptions.observed(plan.caught), incoming.commits.watching():
+                    with error_handlers.observed(plan.caught), incoming.commits.watching():
                         response = await resolved(self._get_response(native))
                 if isinstance(plan.admitted, Recorder):
                     if handover:
@@ -174,9 +178,7 @@ class IdempotencyMiddleware:
             await recorder.finish()
             return
         # After a disconnect Django closes the view's generator, which would look like the end of the body.
-        resources = contextlib.ExitStack()
-        while response._resource_closers:
-            resources.callback(response._resource_closers.pop())
+        resources = private.take_closers(response)
         if self._is_async:
             chunks = response.streaming_content if response.is_async else _in_thread(response.streaming_content)
             relay = AsyncRelay(recorder, chunks)

@@ -12,9 +12,11 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from . import django
+from ._introspection import patches
 from ._middleware import rest
 from ._middleware.openapi import add_key_header
 from ._middleware.options import WRITE_METHODS, Options
+from ._values.signatures import signature_of
 from .errors import ConfigurationError
 
 __all__ = ["IdempotencyMiddleware", "idempotent"]
@@ -58,7 +60,7 @@ def idempotent(**options: Any) -> Callable[[V], V]:
     def decorate(view: Any) -> Any:
         if rest.is_view_class(kind := getattr(view, "cls", view)):
             kind._semel_options = rest.ViewOptions(options)
-        elif inspect.isfunction(view) and "self" in inspect.signature(view).parameters:
+        elif inspect.isfunction(view) and "self" in signature_of(view).parameters:
             vars(view)["_semel_options"] = rest.ViewOptions({"methods": WRITE_METHODS, **options})
         else:
             raise ConfigurationError("put @idempotent(...) on an APIView, on one of its actions, or above @api_view")
@@ -76,17 +78,12 @@ def _options(overrides: Mapping[str, Any] | None) -> Options:
 def _hook_schemas() -> None:
     """Lists the key header in the framework's own OpenAPI schema, and in that of drf-spectacular."""
     for module in ["rest_framework.schemas", *(["drf_spectacular"] if apps.is_installed("drf_spectacular") else ())]:
-        schema = import_string(f"{module}.openapi.AutoSchema")
-        schema.get_operation = _with_key_header(schema.get_operation)
+        patches.rest_schema(module, _with_key_header)
 
 
-def _with_key_header(get_operation: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(get_operation)
-    def call(schema: Any, *args: Any, **kwargs: Any) -> Any:
-        if operation := get_operation(schema, *args, **kwargs):
-            given = inspect.signature(get_operation).bind(schema, *args, **kwargs).arguments
-            own = rest.options_of(type(schema.view), getattr(schema.view, "action_map", None), given["method"])
-            add_key_header(operation, _options(own.given if own else None), given["method"], given["path"])
-        return operation
-
-    return call
+def _with_key_header(get_operation: Callable[..., Any], schema: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if operation := get_operation(schema, *args, **kwargs):
+        given = signature_of(get_operation).bind(schema, *args, **kwargs).arguments
+        own = rest.options_of(type(schema.view), getattr(schema.view, "action_map", None), given["method"])
+        add_key_header(operation, _options(own.given if own else None), given["method"], given["path"])
+    return operation

@@ -13,6 +13,7 @@ import sys
 from typing import Any, Mapping, Optional
 
 from ._contract import rules
+from ._introspection.frames import is_called_by_celery
 from .outcome import Outcome
 
 __all__ = [
@@ -75,8 +76,7 @@ class SemelError(Exception):
 
         A process that reads a Celery result must import this module to get the same class.
         """
-        reader = str(sys._getframe(1).f_globals.get("__name__"))
-        return self._args_for_copy() if reader.startswith("celery.") else super().args
+        return self._args_for_copy() if is_called_by_celery() else super().args
 
     @args.setter
     def args(self, args: tuple[Any, ...]) -> None:

@@ -19,19 +19,19 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, TypeVar, cast
 
-from fastapi import Depends, FastAPI, Request, Response, params, routing
+from fastapi import Depends, FastAPI, Request, Response, params
 from fastapi.concurrency import run_in_threadpool
-from fastapi.openapi import utils as openapi
 from fastapi.routing import APIRoute
 
 from ._claims.decorator import refuse_generator
 from ._claims.steps import AsyncSteps, Steps
 from ._contract.failures import http_answer
 from ._contract.problems import Problem
+from ._introspection import patches
 from ._middleware.answering import call_asgi
 from ._middleware.channel import draining
 from ._middleware.engine import Engine, async_client
@@ -41,6 +41,7 @@ from ._middleware.incoming import FromScope
 from ._middleware.openapi import add_key_header
 from ._middleware.options import WRITE_METHODS, Options
 from ._results import Done
+from ._values.signatures import signature_of
 from ._values.users import is_id, starlette_id
 from .aio import AsyncClient
 from .client import Client
@@ -112,7 +113,7 @@ def idempotent(**options: Any) -> Callable[[F], F]:
                 kwargs["steps"] = (AsyncSteps if is_async else Steps).of(scope)
             return await (function(*args, **kwargs) if is_async else run_in_threadpool(function, *args, **kwargs))
 
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         added = [
             inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default)
             for name, default in (("semel_request", Depends(_request)), ("semel_user", user))
@@ -155,9 +156,11 @@ async def _user_id(request: Request) -> object:
     return found
 
 
-async def _handle(self: APIRoute, scope: Message, receive: Receive, send: Send) -> None:
+async def _handle(
+    original: Callable[..., Awaitable[None]], self: APIRoute, scope: Message, receive: Receive, send: Send
+) -> None:
     if not hasattr(self.endpoint, "_semel_options") or scope["method"] not in (self.methods or ()):
-        return await _handle_unprotected(self, scope, receive, send)
+        return await original(self, scope, receive, send)
     if self.endpoint._semel_options is None:
         raise ConfigurationError(f"{self.path}: put @idempotent(...) below the route's decorator, not above it")
     if "semel.engine_for" not in scope:
@@ -167,11 +170,11 @@ async def _handle(self: APIRoute, scope: Message, receive: Receive, send: Send) 
     token = _is_blocking.set(getattr(self.endpoint, "_semel_blocks", False))
     try:
         if not engine.applies(incoming):
-            return await _handle_unprotected(self, scope, receive, send)
+            return await original(self, scope, receive, send)
         async with engine.buffered(incoming, asgi_body(receive)) as body:
             await engine.before_authentication(incoming)
             scope["semel.exchange"] = Exchange(engine, incoming, body, receive, send)
-            await scope["semel.exchange"].serve(functools.partial(_handle_unprotected, self), scope)
+            await scope["semel.exchange"].serve(functools.partial(original, self), scope)
     except Problem as problem:
         await engine.refuse(incoming.sent, problem).to_asgi(send)
     finally:
@@ -179,14 +182,14 @@ async def _handle(self: APIRoute, scope: Message, receive: Receive, send: Send) 
         _is_blocking.reset(token)
 
 
-async def _serialize(**arguments: Any) -> Any:
+async def _serialize(original: Any, /, **arguments: Any) -> Any:
     """FastAPI validates a blocking function's result in a thread, where an ORM may load it. It takes ours for async."""
-    return await _serialize_unprotected(**{**arguments, "is_coroutine": False} if _is_blocking.get() else arguments)
+    return await original(**{**arguments, "is_coroutine": False} if _is_blocking.get() else arguments)
 
 
-def _describe(**arguments: Any) -> Any:
+def _describe(original: Any, /, **arguments: Any) -> Any:
     """A declared parameter would not do, because FastAPI would then check the header itself."""
-    described, route = _describe_unprotected(**arguments), arguments["route"]
+    described, route = original(**arguments), arguments["route"]
     if options := getattr(route.endpoint, "_semel_options", None):
         for method, operation in described[0].items():
             add_key_header(operation, options, method, route.path_format)
@@ -195,9 +198,4 @@ def _describe(**arguments: Any) -> Any:
 
 # Only here is the route known, the body unread and the response past the exception handlers. Unlike a `route_class`,
 # the wrapper needs no change to each router, and works with the application's own route classes.
-_handle_unprotected = APIRoute.handle
-APIRoute.handle = _handle  # type: ignore[method-assign]
-_serialize_unprotected = routing.serialize_response
-routing.serialize_response = _serialize
-_describe_unprotected = openapi.get_openapi_path
-openapi.get_openapi_path = _describe
+patches.fastapi_routes(_handle, _serialize, _describe)

@@ -40,6 +40,7 @@ from aws_lambda_powertools.utilities.idempotency.persistence.base import BasePer
 from aws_lambda_powertools.utilities.idempotency.persistence.datarecord import STATUS_CONSTANTS, DataRecord
 
 from ._claims.owner import proves_no_effect
+from ._introspection.frames import powertools_catcher
 from ._results import NOT_STORED, not_stored
 from ._transport.bridge import run_blocking
 from ._transport.retry import Backoff
@@ -243,10 +244,10 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         exception: Optional[Exception] = getattr(self._raised, "exception", None)
         if exception is None:
             run_blocking(claim._suspend("deleted"))
-        elif _caught_in(exception) in ("_serialize_response", "save_success"):
+        elif powertools_catcher(exception) in ("_serialize_response", "save_success"):
             # The handler returned, so its effect happened, whatever the type of the exception.
             claim.complete(not_stored())
-        elif _caught_in(exception) in ("_get_function_response", None) and proves_no_effect(
+        elif powertools_catcher(exception) in ("_get_function_response", None) and proves_no_effect(
             exception, claim._claimed_at, self.no_effect
         ):
             run_blocking(claim._free(claim._describe(exception)))
@@ -321,14 +322,6 @@ def _is_message(event: Any) -> bool:
     if isinstance(event, list):  # From EventBridge Pipes.
         return any(map(_is_message, event[:1]))
     return isinstance(event, Mapping) and any(name in event for name in ("Records", "eventSource", "EventSource", "detail-type"))
-
-
-def _caught_in(exception: Exception) -> Optional[str]:
-    """The Powertools function that caught the exception; None if other code did."""
-    frame = exception.__traceback__.tb_frame if exception.__traceback__ else None
-    if frame is None or not frame.f_globals.get("__name__", "").startswith("aws_lambda_powertools."):
-        return None
-    return frame.f_code.co_name
 
 
 class _Hash(str):

@@ -41,10 +41,10 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from ._contract.problems import Problem
+from ._introspection.error_handlers import observed
 from ._middleware import legacy
 from ._middleware.answering import call_wsgi, register_with_flask
 from ._middleware.engine import Engine
-from ._middleware.exceptions import observed
 from ._middleware.gateway import Headers, Response, wsgi_body, wsgi_headers
 from ._middleware.incoming import FromEnviron
 from ._middleware.options import Options

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from .._transport.asynchronous import AsyncTransport
+from .._transport.bridge import running_loop
 from ..errors import SemelError, Unrecorded
 from ..outcome import Outcome
 from ..records import Commands
@@ -25,7 +26,7 @@ class Completions:
 
     @property
     def is_in_own_loop(self) -> bool:
-        return asyncio._get_running_loop() is self._loop
+        return running_loop() is self._loop
 
     def start(self, step: Owner, outcome: Outcome, complete: Callable[[Outcome], Awaitable[None]]) -> None:
         """Sends the completion in the next turn of the event loop."""

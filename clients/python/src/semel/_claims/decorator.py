@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, cast
 
+from .._introspection.bytecode import reads_flask_request
 from .._results import Done, unwrap
 from .._values.arguments import Parameters
 from .._values.codec import register_result_of
@@ -57,7 +58,7 @@ def decorator(
         if given_name == "steps" and not parameters.takes_claim:
             raise ConfigurationError("with steps=True, the function needs a parameter called `steps`")
         name = getattr(function, "__qualname__", operation)
-        if request is None and (parameters.is_empty or _reads_flask_request(function)):
+        if request is None and (parameters.is_empty or reads_flask_request(function)):
             warnings.warn(_NO_REQUEST.format(name), stacklevel=2)
         if not register_result_of(function):
             warnings.warn(f"{name} returns a type that cannot be stored: retries will raise NotStored", stacklevel=2)
@@ -106,10 +107,3 @@ def _apply(
             with contextlib.suppress(TypeError, LookupError):
                 return function(**bound.arguments)
         raise
-
-
-def _reads_flask_request(function: Callable[..., Any]) -> bool:
-    function = inspect.unwrap(function)
-    if not inspect.isfunction(function) or "request" not in function.__code__.co_names:
-        return False
-    return "flask" in function.__code__.co_names or type(function.__globals__.get("request")).__name__ == "LocalProxy"

@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, NoReturn
 
 from .._contract import rules
+from .._introspection import bytecode
 from .._results import UNSTORABLE, Done, not_stored, result_of
 from .._telemetry import code_of, continuing
 from .._transport.bridge import resolved, run_blocking
@@ -35,7 +36,7 @@ from ..errors import (
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import Answer, Commands, statement
-from . import ambient, pauses, status
+from . import ambient, status
 from .lease import Lease, SuspendWatch
 from .progress import Progress
 from .refusals import outcome_of_refusal
@@ -380,16 +381,16 @@ class Owner:
             await self._suspend(reason, ended=True)
             outlook = {"next": "retry", "retry_after_ms": 0} if self._may_run_again else {"retry_after_ms": 60_000}
             raise Indeterminate({"reason": reason, **outlook})
-        elif not pauses.is_pause(error) or self._progress:
+        elif not bytecode.is_pause(error) or self._progress:
             await self._suspend(self._describe(error), ended=has_ended(error))
             if has_ended(error) and not isinstance(error, Expired):
                 self._refuse_if_cancelled()
-        elif pauses.precedes_any_effect(error):
+        elif bytecode.precedes_any_effect(error):
             await self._try_free("the handler called interrupt() before anything else")
         else:
             if not self._may_run_again:
-                log.error("%r is held: %s", self.record["operation"], pauses.UNSAFE_PAUSE)
-            await self._suspend(pauses.UNSAFE_PAUSE, ended=True)
+                log.error("%r is held: %s", self.record["operation"], bytecode.UNSAFE_PAUSE)
+            await self._suspend(bytecode.UNSAFE_PAUSE, ended=True)
 
     async def _close(self) -> None:
         if self._reported:

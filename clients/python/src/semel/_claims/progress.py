@@ -31,6 +31,8 @@ class Progress:
         self.held: str | None = None
         #: Whether a step of this attempt or an earlier one may have taken effect.
         self.has_acted = grant.get("recovering") is True
+        #: The ORM rows in the results of replayed transactions, by their database.
+        self.replayed_rows: dict[object, list[Any]] = {}
 
     def failed_after_effect(self) -> str | None:
         """The name of a failed step, if an outcome would leave the request partly done."""
@@ -57,7 +59,8 @@ class Progress:
         `is_queued` tells whether the step's report still waits for the store.
         """
         if (enclosing := _enclosing.get()) and enclosing[0] is self:
-            raise ConfigurationError(f"the step {name!r} is inside the step {enclosing[1]!r}; call one after the other")
+            where = f"inside the step {enclosing[1]!r}, or in one of its after-commit hooks"
+            raise ConfigurationError(f"the step {name!r} is {where}; call one after the other")
         with self._lock:
             if (name, key) in self._taken:
                 raise ConfigurationError(f"the request has two steps {name!r}; in a loop, give each item its own id=")

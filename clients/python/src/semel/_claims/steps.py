@@ -238,8 +238,9 @@ class _Steps:
 
         with self._step(name, item, function) as (key, options, start):
             await self._before_claim(options)
+            own = {"session": session, "_replayed_rows": self._claim._progress and self._claim._progress.replayed_rows}
             try:
-                done = await receipts._step(self._client, name, key, call, {**options, "session": session})
+                done = await receipts._step(self._client, name, key, call, {**options, **own})
             except OwnershipLost as error:
                 await self._claim._explain_loss(self._client.records, error)
                 raise
@@ -293,7 +294,8 @@ class Steps(_Steps):
     ) -> T:
         """Calls `function(connection)` in a transaction that also stores its result, and commits it.
 
-        Given a SQLAlchemy `session`, it uses and commits that one.
+        Given a SQLAlchemy `session`, it uses and commits that one. The session's earlier changes are part of the
+        step, so a replay discards them. An error of an after-commit hook propagates, and a retry skips the hooks.
         """
         result: T = run_blocking(self._transaction(name, id, receipts, function, session))
         return result

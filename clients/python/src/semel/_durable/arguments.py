@@ -10,9 +10,10 @@ from typing import Any
 
 from .._contract import rules
 from .._values.arguments import fingerprint_of
-from .._values.declared import annotation_of, dumps, from_json, survives
+from .._values.declared import dumps, from_json, survives
 from .._values.exports import converter_of
 from .._values.models import defaults_of, fields_of, generated_fields, is_model
+from .._values.signatures import annotation_of, signature_of
 from ..errors import ConfigurationError, _InvalidCall
 from ..fingerprint import Fingerprint
 
@@ -22,7 +23,7 @@ SCHEME = 6
 class Arguments:
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
-        declared = list(inspect.signature(function).parameters.values())
+        declared = list(signature_of(function).parameters.values())
         if not declared or declared[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD or declared[0].name == "self":
             raise ConfigurationError("the first parameter of a durable function must take its steps")
         for one in declared[1:]:

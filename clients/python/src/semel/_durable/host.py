@@ -8,6 +8,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
+from .._claims.ambient import django_connections
 from .._claims.asynchronous import AsyncClaim, AsyncRunner
 from .._claims.owner import Owner
 from .._claims.session import ClaimSession
@@ -43,21 +44,16 @@ class Host:
             start_detached(threading.Thread(target=_in_thread, args=[job], name="semel-call", daemon=True))
 
 
-def _django_connections() -> Any:
-    connections = getattr(sys.modules.get("django.db"), "connections", None)
-    return connections if connections and sys.modules["django.conf"].settings.configured else None
-
-
 def _in_thread(job: Coroutine[Any, Any, None]) -> None:
     try:
         run_blocking(job)
     finally:
-        if connections := _django_connections():
+        if connections := django_connections():
             connections.close_all()
 
 
 async def _in_task(job: Coroutine[Any, Any, None]) -> None:
-    if not (connections := _django_connections()):
+    if not (connections := django_connections()):
         return await job
     asgiref = sys.modules["asgiref.sync"]
     async with asgiref.ThreadSensitiveContext():

@@ -11,7 +11,8 @@ from .._claims.refusals import body_of, raise_if_declined
 from .._contract import rules
 from .._results import NO_RESULT_STATUS, NOT_STORED, not_stored
 from .._values.codec import contains
-from .._values.declared import annotation_of, dumps, from_json, survives
+from .._values.declared import dumps, from_json, survives
+from .._values.signatures import annotation_of
 from .._values.unusable import Unusable
 from ..outcome import Outcome
 
@@ -52,7 +53,7 @@ def value_of(name: str, outcome: Outcome, function: object) -> Any:
     if NOT_STORED in outcome.headers:
         return Unusable(name)
     declared: Any = Any
-    with contextlib.suppress(Exception):  # The type may be imported only for type checking.
+    with contextlib.suppress(Exception):  # The annotation may be no type.
         declared = annotation_of(function, "return")
     if declared is Any and NEEDS_TYPE in outcome.headers:
         return Unusable(name, "is no JSON value; give its function a return annotation that is importable at run time")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from .._claims import writes
+from .._claims.ambient import open_connections
 from .._claims.steps import AsyncSteps, Steps, _Steps
 from .._results import Done
 from .._values.declared import EntityError
@@ -33,13 +33,17 @@ class _Durable(_Steps):
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool, **method: Any
     ) -> Any:
         with self._attempt.step(name):
+            if method["on_failure"] != "retry" and open_connections():
+                raise ConfigurationError(
+                    f"a rollback would not undo the step {name!r}; call it outside any transaction"
+                )
             value = await super()._run(name, item, function, is_optional, **method)
         return None if is_optional else value
 
     async def _transaction(
         self, name: str, item: StepId, receipts: Any, function: Callable[[Any], Any], session: Any
     ) -> Any:
-        with self._attempt.step(name), writes.without_patching():
+        with self._attempt.step(name):
             if hasattr(receipts, "_table") and len(known := self._attempt.host.receipts) < TABLES_MAX:
                 known[receipts._database._source, receipts._table.name] = receipts
             return await super()._transaction(name, item, receipts, function, session)

@@ -14,7 +14,7 @@ from typing import Any
 
 from .._claims.owner import Owner
 from .._telemetry import start_detached
-from .._transport.bridge import resolved, run_blocking
+from .._transport.bridge import resolved, run_blocking, running_loop
 from .._transport.reports import name_of
 from ..errors import ConfigurationError, SemelError
 from ..fingerprint import Fingerprint
@@ -64,7 +64,7 @@ class Worker:
 
     def start(self, delay_s: float = 0.0) -> None:
         self._host.blocking.check_open()
-        if self._host.runner and asyncio._get_running_loop() is None:
+        if self._host.runner and running_loop() is None:
             raise ConfigurationError("call start_worker() in the running event loop, such as in the lifespan function")
         if self._turn and not (self._task and (self._task.done() or self._task.get_loop().is_closed())):
             return
@@ -79,7 +79,7 @@ class Worker:
     def stop(self) -> None:
         self._turn = None
         _threaded.discard(self)
-        if self._task and self._task.get_loop() is asyncio._get_running_loop():
+        if self._task and self._task.get_loop() is running_loop():
             self._task.cancel()
 
     async def drain(self, give_up: float = float("inf")) -> None:

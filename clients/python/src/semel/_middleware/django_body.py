@@ -11,13 +11,10 @@ from django.core.exceptions import RequestDataTooBig
 
 from .._contract import rules
 from .._contract.problems import Problem
+from .._introspection.private import is_consumed, is_unread
 from ..errors import ConfigurationError
 from .gateway import content_length, stream_body
 from .incoming import FromEnviron
-
-
-def is_consumed(request: Any) -> bool:
-    return bool(request._read_started) and not hasattr(request, "_body")
 
 
 async def read_body(incoming: FromEnviron) -> AsyncIterator[bytes]:
@@ -34,7 +31,7 @@ async def read_body(incoming: FromEnviron) -> AsyncIterator[bytes]:
             yield chunk
         return
     try:
-        streams = [native if is_upload and not native._read_started else io.BytesIO(native.body)]
+        streams = [native if is_upload and is_unread(native) else io.BytesIO(native.body)]
         if length is None and native.META.get("wsgi.input_terminated"):
             streams.append(native.META["wsgi.input"])  # Under WSGI, Django takes every chunked body for an empty one.
         for stream in streams:

@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import Any
 
 from django.conf import settings
+from django.contrib.auth import SESSION_KEY
 from django.contrib.sessions.backends import signed_cookies
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.cache import caches
@@ -23,6 +24,7 @@ from .._contract.credentials import credentials
 from .._contract.encoding import read_body
 from .._contract.scheme2 import fingerprinter
 from .._contract.settings import Settings
+from .._introspection.patches import save_only_changes
 from .incoming import Incoming
 
 log = logging.getLogger("semel")
@@ -31,7 +33,6 @@ log = logging.getLogger("semel")
 HANDOVER_S_MAX = 10
 
 _NOTE = "semel_handover"
-_USER = "_auth_user_id"
 _ORIGIN = ("HTTP_HOST", "REMOTE_ADDR", "HTTP_X_FORWARDED_FOR", "HTTP_USER_AGENT")
 
 
@@ -89,9 +90,8 @@ class Handover:
         session, has_middleware = _store(note[0]), hasattr(request, "session")
         if not is_in_cookie:
             # The middleware saves a session whose cookie it sends, which could undo the first request's last changes.
-            loaded, save = dict(session.items()), session.save
-            session.save = lambda **options: dict(session.items()) != loaded and save(**options)
-        if session.get(_USER) != _store(self._cookie).get(_USER):
+            save_only_changes(session)
+        if session.get(SESSION_KEY) != _store(self._cookie).get(SESSION_KEY):
             rotate_token(request)
         # A session that has ended since then is empty, and its cookie is deleted.
         request.session, session.modified = session, True

@@ -13,13 +13,16 @@ import fastapi
 from .._claims import writes
 from .._contract import rules
 from .._contract.problems import Problem
+from .._introspection.error_handlers import observed
+from .._introspection.frames import is_from_background
+from .._introspection.private import has_exit_code
 from ..outcome import Outcome
 from .channel import Channel, starting_with
 from .engine import Engine, Identified
-from .exceptions import frames_of, module_of, observed
 from .gateway import Message, Receive, Response, Send, to_asgi_lines
 from .incoming import FromScope
 from .recorder import Recorder
+from .starlette_errors import instruct_error_page
 
 #: How often a request that holds its dependencies checks whether its claim has stalled.
 POLL_S = 0.05
@@ -82,7 +85,7 @@ class Exchange:
         if isinstance(admitted, Recorder):
             scope = self._incoming.native.scope
             # A dependency with `yield` ends after the response was sent, and that may be when it commits.
-            holds_end = self._has_exit_code("fastapi_inner_astack")
+            holds_end = has_exit_code(scope, "inner")
             self._channel = Channel(self._engine, admitted, scope, self._receive, self._send, holds_end=holds_end)
             self._receive, self._send = self._channel.receive, self._channel.send
             if holds_end:
@@ -104,10 +107,11 @@ class Exchange:
             with observed(self._caught), self._incoming.commits.watching(), writes.observing(self._note_write):
                 await route(scope, starting_with(self._body, lambda: self._receive()), send_and_look)
         except BaseException as error:
-            if self._channel and self._is_settled and _is_from_background(error):
+            if self._channel and self._is_settled and is_from_background(error):
                 await self._channel.close()  # Without Semel, the caller would have the response by now.
             elif self._channel:
                 await self._channel.recorder.raised(error)
+                instruct_error_page(scope, self._channel.recorder.instructions)
             raise
         if self._channel:
             await self._channel.close()
@@ -124,9 +128,6 @@ class Exchange:
         if hasattr(connection, "get_transaction") and (transaction := connection.get_transaction()):
             self._transactions.add(transaction)
 
-    def _has_exit_code(self, *stacks: str) -> bool:
-        return any(getattr(self._incoming.native.scope.get(name), "_exit_callbacks", False) for name in stacks)
-
     async def _claim(self, identified: Identified) -> Admitted:
         if self._pending:
             if identified.scope != self._pending.identified.scope:  # The login has changed meanwhile.
@@ -134,7 +135,7 @@ class Exchange:
             answer, self._pending = self._pending.answer, None
             self._incoming.commits.has_written = False
             return answer.result()
-        if not self._has_exit_code("fastapi_inner_astack", "fastapi_function_astack"):
+        if not has_exit_code(self._incoming.native.scope, "inner", "function"):
             return await self._engine.claim(self._incoming, identified)
         sent_at, answer = time.monotonic(), asyncio.ensure_future(self._engine.claim(self._incoming, identified))
         try:
@@ -150,12 +151,6 @@ class Exchange:
         finally:
             _stalled.discard(self)
         return answer.result()
-
-
-def _is_from_background(error: BaseException) -> bool:
-    # Starlette wraps an exception that it has a handler for, but can no longer answer.
-    frames = [*frames_of(error), *frames_of(error.__cause__)]
-    return isinstance(error, Exception) and any(module_of(frame) == "starlette.background" for frame in frames)
 
 
 def _awaits_commit(value: Any) -> bool:

@@ -14,11 +14,11 @@ from .._contract import answers, claims, outcomes, rules, verdicts
 from .._contract.message import Headers, Request
 from .._contract.problems import Problem
 from .._contract.settings import Settings
+from .._introspection.error_handlers import is_deliberate, may_miss_errors
 from .._transport.bridge import run_blocking
 from .._transport.reports import is_final
 from ..aio import AsyncClaim
 from ..errors import Expired, Indeterminate, Unrecorded
-from .exceptions import is_deliberate
 from .promise import ReceiptPromise
 
 log = logging.getLogger("semel")
@@ -37,11 +37,13 @@ class Recorder:
         request: Request,
         commits: Commits,
         promise: ReceiptPromise | None = None,
+        *,
+        is_guest: bool = False,
     ) -> None:
         self.claim, self.commits, self._promise = claim, commits, promise
         self.is_event_stream = False
         self.passes_through = claim._is_nested
-        self._settings, self.request = settings, request
+        self._settings, self.request, self._is_guest = settings, request, is_guest
         self._status, self._headers = 500, Headers()
         self._verdict: verdicts.Verdict = "in_flight"
         self._no_effect: BaseException | None = None
@@ -89,7 +91,13 @@ class Recorder:
         self.passes_through &= not self._is_false_success
         self.is_event_stream = outcomes.is_stream(status, self._headers)
         has_acted = bool(self.claim._progress and self.claim._progress.has_acted)
-        attempt = verdicts.Attempt(self.claim.on_failure, self.claim.recovering, self._has_raised, has_acted)
+        attempt = verdicts.Attempt(
+            self.claim.on_failure,
+            self.claim.recovering,
+            self._has_raised or may_miss_errors(),
+            has_acted,
+            self._is_guest,
+        )
         self._verdict = verdicts.decide(self._settings, self.request, status, self._headers, attempt).verdict
         if self._had_no_effect:
             self._verdict = "released"
@@ -187,6 +195,14 @@ class Recorder:
             raise Problem(rules.PROBLEM_CANCELLED) from error
         if has_ended(error) and not self._has_started:
             self._refuse_if_held()
+
+    def instructions(self, status: int, headers: Headers) -> list[tuple[str, str]]:
+        """The header lines for a response that is made further out, after `raised`."""
+        has_acted = bool(self.claim._progress and self.claim._progress.has_acted)
+        if self.claim._is_nested or status < 500 or (self._had_no_effect and not has_acted):
+            return []
+        attempt = verdicts.Attempt(self.claim.on_failure, raised=True, has_acted=True)
+        return verdicts.instructions(self._settings, self.request, status, headers, attempt)
 
     async def fail(self, reason: str, *, ended: bool) -> None:
         if not (self.claim._reported or self.claim._is_nested or self.claim._is_cancelled):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import inspect
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -15,9 +14,9 @@ from django.http import Http404, HttpResponse
 from django.urls import Resolver404, resolve
 
 from .._contract import rules
+from .._introspection import frames, patches
 from .._values.users import django_id
 from ..errors import ConfigurationError
-from .exceptions import frames_of, module_of
 from .gateway import Response
 from .recorder import Recorder
 
@@ -67,16 +66,6 @@ def view_of(request: Any) -> Any:
     return None
 
 
-def runs_checks(kind: type) -> bool:
-    """False if the view replaces `dispatch` with code that cannot reach `initial`, where the claim would be made."""
-    methods = (inspect.unwrap(vars(base)["dispatch"]) for base in kind.__mro__ if "dispatch" in vars(base))
-    for method in methods:
-        names = getattr(getattr(method, "__code__", None), "co_names", ())
-        if "initial" in names or not any("dispatch" in name for name in names):
-            return "initial" in names
-    return False
-
-
 def options_of(kind: type, actions: Mapping[str, str] | None, method: str) -> ViewOptions | None:
     names = (method.lower(), (actions or _GENERIC_ACTIONS).get(method.lower(), ""))
     places: list[Any] = [*(getattr(kind, name, None) for name in names), kind]
@@ -89,54 +78,40 @@ def user_id(request: Any) -> object:
 
 @functools.cache
 def hook() -> None:
-    from rest_framework.views import APIView
-
-    for name in ("dispatch", "initialize_request"):  # A subclass may replace either without calling it.
-        setattr(APIView, name, _following_plan(getattr(APIView, name)))
+    patches.rest_views(_follow_plan)
 
 
-def _following_plan(original: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(original)
-    def call(view: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-        if plan := vars(request).pop("_semel_plan", None):
-            options = options_of(type(view), getattr(view, "action_map", None), request.method)
-            if plan.is_skipped or options is not plan.options:
-                raise ConfigurationError(UNEXPECTED_VIEW)
-            if plan.admit:
-                _claim_after_checks(view, plan, plan.admit)
-        return original(view, request, *args, **kwargs)
-
-    return call
+def _follow_plan(original: Callable[..., Any], view: Any, /, request: Any, *args: Any, **kwargs: Any) -> Any:
+    if plan := vars(request).pop("_semel_plan", None):
+        options = options_of(type(view), getattr(view, "action_map", None), request.method)
+        if plan.is_skipped or options is not plan.options:
+            raise ConfigurationError(UNEXPECTED_VIEW)
+        if plan.admit:
+            _claim_after_checks(view, plan)
+    return original(view, request, *args, **kwargs)
 
 
-def _claim_after_checks(view: Any, plan: Plan, admit: Callable[[], Recorder | Response | None]) -> None:
-    """Wraps the instance, which serves one request, so that the checks of a subclass come first too."""
-    checks = view.initial
-
-    def initial(*args: Any, **kwargs: Any) -> None:
-        view.initial = checks
+def _claim_after_checks(view: Any, plan: Plan) -> None:
+    def initial(checks: Callable[..., Any], /, *args: Any, **kwargs: Any) -> None:
+        admit, plan.admit = plan.admit, None
         checks(*args, **kwargs)
-        admitted = admit()
-        if isinstance(admitted, Response) and rules.HEADER_REPLAYED in dict(admitted.headers):
-            _check_object(view)
-        plan.admitted = admitted
-        if isinstance(admitted, Response):
+        if admit:
+            admitted = admit()
+            if isinstance(admitted, Response) and rules.HEADER_REPLAYED in dict(admitted.headers):
+                _check_object(view)
+            plan.admitted = admitted
+            if isinstance(admitted, Response):
+                raise _Answered
+
+    def handle_exception(handle: Callable[[Exception], Any], error: Exception) -> Any:
+        if isinstance(plan.admitted, Response):
             # The middleware replaces this. Code in between must neither change a replay nor take it for a new success.
-            view.handle_exception = lambda _: HttpResponse(status=409)
-            raise _Answered
-        if isinstance(admitted, Recorder):
-            view.handle_exception = functools.partial(_handle_exception, view.handle_exception, admitted)
+            return HttpResponse(status=409)
+        if isinstance(plan.admitted, Recorder) and frames.is_rejected_body(error):
+            plan.admitted.caught(error, before_handler=True)
+        return handle(error)
 
-    view.initial = initial
-
-
-def _handle_exception(handle: Callable[[Exception], Any], recorder: Recorder, error: Exception) -> Any:
-    """Frees the key if a generic view has rejected the body, with none of the application's code around that."""
-    frames = frames_of(error)
-    is_generic = all(module_of(frame).startswith("rest_framework.") for frame in frames)
-    if frames and is_generic and frames[-1].f_code.co_name in ("is_valid", "parse", "_parse"):
-        recorder.caught(error, before_handler=True)
-    return handle(error)
+    patches.rest_view(view, initial, handle_exception)
 
 
 def _check_object(view: Any) -> None:

@@ -6,6 +6,7 @@ never suspends, and `run_blocking` runs it to its end on the calling thread with
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections.abc import Awaitable, Coroutine
@@ -33,6 +34,13 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
             coroutine.throw(ConfigurationError("an async function was passed to a blocking API; use the async API"))
     except StopIteration as finished:
         return cast(T, finished.value)
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 def sleep(seconds: float) -> None:

@@ -12,10 +12,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Any
 
+from .._introspection.bytecode import has_own_parameter
 from ..errors import ConfigurationError
 from ..fingerprint import DEPTH_MAX, SCHEME, Fingerprint, FingerprintError, canonical
 from .codec import SCALARS, contains, has_repeated_keys, multi_values
 from .models import defaults_of, fields_of, generated_fields, hidden_inputs, is_named_tuple
+from .signatures import signature_of
 
 #: A request that was not given: None is the request `null`.
 MISSING: Any = object()
@@ -186,13 +188,12 @@ class Parameters:
 
     def __init__(self, function: Callable[..., Any], given: str = "claim") -> None:
         """`given` names the parameter that gets the claim or the steps."""
-        code, self._given = getattr(function, "__code__", None), given
-        self.takes_claim = code is not None and given in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        self._given, self.takes_claim = given, has_own_parameter(function, given)
         try:
-            self._actual = inspect.signature(function, follow_wrapped=False)
-            declared = inspect.signature(function)
+            self._actual = signature_of(function, follow_wrapped=False)
+            declared = signature_of(function)
         except ValueError:  # Some built-in functions have no signature.
-            self._actual = declared = inspect.signature(lambda *args, **kwargs: None)
+            self._actual = declared = signature_of(lambda *args, **kwargs: None)
         visible = [one for one in declared.parameters.values() if not (self.takes_claim and one.name == given)]
         self.signature = declared.replace(parameters=visible)
         self._receiver = visible[0].name if visible and visible[0].name in ("self", "cls") else None

@@ -27,6 +27,7 @@ from zoneinfo import ZoneInfo
 from . import rows
 from .exports import converter_of
 from .models import field_names, fields_of, hidden_state, is_model, is_named_tuple, unset_fields
+from .signatures import annotation_of
 
 
 def _base64(data: bytes) -> str:
@@ -103,7 +104,7 @@ def register(annotation: Any) -> bool:
 def register_result_of(function: Callable[..., Any]) -> bool:
     """`register` for the type that a function says it returns."""
     try:
-        return register(typing.get_type_hints(function).get("return"))
+        return register(annotation_of(function, "return"))
     except Exception:  # An annotation may name something that is not defined yet.
         return True
 
@@ -308,7 +309,7 @@ def decode(plain: Any, shape: Any) -> Any:
     if rows.is_row_class(kind):
         rows.instrument(instance)
         if len(shape) > 5:
-            rows.detach(instance, {name: decode(*pair) for name, pair in shape[5].items()})
+            rows.detach(instance, {name: decode(*pair) for name, pair in shape[5].items()}, {*shape[4]} - {*content})
     return instance
 
 

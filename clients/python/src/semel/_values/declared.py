@@ -6,7 +6,6 @@ import contextlib
 import dataclasses
 import enum
 import functools
-import inspect
 import json
 import types
 import typing
@@ -16,6 +15,7 @@ from typing import Any
 from .codec import SCALARS, has_repeated_keys
 from .exports import converter_of
 from .models import fields_of, hidden_inputs, is_model, is_named_tuple
+from .rows import state_of
 
 _JSON_SCALARS = (type(None), bool, int, float, str)
 _ARRAYS: dict[Any, Any] = {
@@ -26,15 +26,6 @@ _ARRAYS: dict[Any, Any] = {
 
 class EntityError(TypeError):
     """A copy of an ORM entity could overwrite newer data."""
-
-
-def annotation_of(function: Any, name: str) -> Any:
-    """The declared type of one parameter, or of `return`. The other annotations need not be resolvable."""
-    while isinstance(function, functools.partial):
-        function = function.func
-    function = inspect.unwrap(function)
-    one = types.SimpleNamespace(__annotations__={name: getattr(function, "__annotations__", {}).get(name, Any)})
-    return typing.get_type_hints(one, getattr(function, "__globals__", {}))[name]
 
 
 def dumps(value: Any, *, exclude_unset: bool = False) -> bytes:
@@ -48,7 +39,7 @@ def _to_json(value: Any, exclude_unset: bool) -> Any:
         return convert(value.value)
     if isinstance(value, _JSON_SCALARS):
         return value
-    if hasattr(value, "_sa_instance_state") or (hasattr(value, "_meta") and hasattr(value, "save")):
+    if state_of(kind) is not None or (hasattr(value, "_meta") and hasattr(value, "save")):
         raise EntityError(f"{kind.__name__} is an ORM entity; use its id")
     if is_model(kind):
         return value.model_dump(mode="json", by_alias=True, round_trip=True, exclude_unset=exclude_unset)

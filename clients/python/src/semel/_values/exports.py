@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from .._introspection.private import TWILIO_CLIENT
+
 
 class Converter(NamedTuple):
     export: Callable[[Any], Any]
@@ -38,7 +40,7 @@ def converter_of(kind: Any) -> Converter | None:
 
 def _attributes(value: Any) -> dict[str, Any]:
     """Without Twilio's client. Its `_solution` has the ids that `repr` shows."""
-    return {name: item for name, item in vars(value).items() if name not in ("_version", "_context")}
+    return {name: item for name, item in vars(value).items() if name not in TWILIO_CLIENT}
 
 
 def _with_attributes(kind: Any, attributes: dict[str, Any]) -> Any:

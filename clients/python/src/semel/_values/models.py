@@ -12,6 +12,9 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
+from .._introspection.private import SQLALCHEMY_PREFIX
+from .signatures import signature_of
+
 
 def is_model(kind: type) -> bool:
     return any(base.__name__ == "BaseModel" and base.__module__.startswith("pydantic.") for base in kind.__mro__)
@@ -49,7 +52,7 @@ def hidden_state(value: Any) -> dict[str, Any]:
         name: item
         for name, item in getattr(value, "__dict__", {}).items()
         if name not in fields
-        and not name.startswith(("_sa_", "__"))
+        and not name.startswith((SQLALCHEMY_PREFIX, "__"))
         and not hasattr(inspect.getattr_static(kind, name, None), "__get__")
     }
 
@@ -64,7 +67,7 @@ def hidden_inputs(value: Any) -> dict[str, Any]:
             for name, item in state.items()
             if name not in declared or not (declared[name].default_factory or declared[name].default == item)
         }
-    return state if state and inspect.signature(kind).parameters.keys() - set(field_names(kind) or ()) else {}
+    return state if state and signature_of(kind).parameters.keys() - set(field_names(kind) or ()) else {}
 
 
 def unset_fields(value: Any) -> list[str]:

@@ -1,6 +1,9 @@
-"""The errors with which a database says that it has rolled a whole transaction back."""
+"""What an error says about its transaction."""
 
 from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 #: Serialization failure and deadlock.
 _SQLSTATES = ("40001", "40P01")
@@ -8,6 +11,21 @@ _SQLSTATES = ("40001", "40P01")
 _MYSQL_CONFLICTS = (1213, 1020)
 _MYSQL_NO_SAVEPOINT = 1305
 _CHAIN_MAX = 16
+
+
+@contextmanager
+def marking_hook_errors() -> Iterator[Callable[[], None]]:
+    """Yields what to register as the first after-commit hook. Any later error comes from the application's hooks."""
+    commits: list[None] = []
+    try:
+        yield lambda: commits.append(None)
+    except Exception as error:
+        vars(error)["_semel_from_hook"] = bool(commits)
+        raise
+
+
+def is_from_hook(error: BaseException) -> bool:
+    return vars(error).get("_semel_from_hook") is True
 
 
 def _mysql_code(error: BaseException) -> object:
@@ -22,6 +40,8 @@ def is_lost_savepoint(error: BaseException) -> bool:
 
 def is_conflict(error: BaseException) -> bool:
     """Whether the database asks for the transaction to be run again."""
+    if is_from_hook(error):
+        return False
     errors = [error]
     # Inside a savepoint, the failure to roll back to it hides the conflict.
     while is_lost_savepoint(error) and len(errors) < _CHAIN_MAX and (earlier := errors[-1].__context__):

@@ -14,7 +14,6 @@ from contextlib import (
     asynccontextmanager,
     closing,
     contextmanager,
-    nullcontext,
 )
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -47,8 +46,8 @@ class Joined(abc.ABC, Generic[Tx]):
     async def after_end(self, settle: Settle) -> None:
         """Arranges for `settle` to run once the outermost transaction has ended, in whatever way."""
 
-    def committing(self) -> AbstractAsyncContextManager[None]:
-        """Ends the application's transaction with the block."""
+    def committing(self, has_run: Callable[[], bool], replayed: list[Any]) -> AbstractAsyncContextManager[None]:
+        """Ends the application's transaction with a step. `replayed` has the rows that earlier steps have replayed."""
         raise ConfigurationError(
             "a transaction step must commit by itself; call it outside the open transaction (in Django, outside "
             "atomic(), and mark the view non_atomic_requests)"
@@ -98,10 +97,15 @@ class Database(abc.ABC, Generic[Tx]):
         """What the connections come from."""
         return self
 
-    @asynccontextmanager
-    async def _watching_others(self, tx: Tx) -> AsyncIterator[object]:
-        """Yields the transaction's connection. Meanwhile an ORM passes its statements to `check_other_write`."""
-        yield tx
+    async def _connection_of(self, tx: Tx) -> object:
+        """As `writes` reports it."""
+        return tx
+
+    def _is_source_of(self, connection: Any) -> bool:
+        return False
+
+    async def _refresh(self, tx: Tx, replayed: list[Any]) -> None:
+        """Brings the rows that earlier steps have replayed up to date, because this step may change them."""
 
     async def _result_of(self, tx: Tx, value: Any) -> Done:
         """Encodes what the handler returned, while its transaction is open."""
@@ -109,40 +113,36 @@ class Database(abc.ABC, Generic[Tx]):
 
 
 @contextmanager
-def only_writer(source: object, connection: object, *, strict: bool = False) -> Iterator[None]:
-    """Within the block, no other connection of this source may write. If `strict`, no other connection of an ORM."""
+def only_writer(
+    tx: object, connection: Any, is_refused: Callable[[Any], bool], *, strict: bool = False
+) -> Iterator[None]:
+    """Within the block, a write of an ORM on another connection raises if it `is_refused`, or always if `strict`."""
 
-    def refuse_another(other: object) -> None:
-        if current and _writer.get() is current and other is not connection:
+    def check(other: Any) -> None:
+        if not current or _writer.get() is not current:
+            return
+        if other is connection:
+            # Some errors end SQLite's transaction. If the handler catches one, this write must not commit by itself.
+            driver = getattr(other.connection, "dbapi_connection", other.connection)
+            if getattr(driver, "in_transaction", None) is False and hasattr(driver, "executescript"):
+                driver.execute("BEGIN IMMEDIATE")
+        elif strict or is_refused(other):
             raise other_write()
 
-    previous, current = _writer.get(), [source, connection, strict]
+    previous, current = _writer.get(), [tx, connection, strict]
     _writer.set(current)
     try:
-        if strict:
-            writes.hook()
-        with writes.observing(refuse_another) if strict else nullcontext():
+        with writes.observing(check):
             yield
     finally:
         current.clear()  # Tasks that the handler started have a copy of the context.
         _writer.set(previous)
 
 
-def check_other_write(source: object, connection: object, sql: object) -> None:
+def strict_writer() -> Sequence[object]:
+    """The transaction and connection of the handler that is running, if it is strict."""
     allowed = tuple(_writer.get())
-    if allowed and allowed[0] is source and allowed[1] is not connection and writes.is_write(str(sql)):
-        raise other_write()
-
-
-def is_writer(connection: object) -> bool:
-    """Whether a handler is running in this connection's transaction."""
-    return any(one is connection for one in _writer.get()[1:2])
-
-
-def strict_writer() -> object:
-    """The connection of the handler that is running, if it is strict."""
-    allowed = tuple(_writer.get())
-    return allowed[1] if allowed and allowed[2] else None
+    return allowed[:2] if allowed and allowed[2] else ()
 
 
 def other_write() -> ConfigurationError:
@@ -150,12 +150,6 @@ def other_write() -> ConfigurationError:
         "the handler writes outside the receipt's transaction, so a retry would repeat that write; "
         "use the session or database that it was given, or pass allow_other_writes=True to Receipts"
     )
-
-
-def reopen_sqlite(driver: Any) -> None:
-    """Some errors end SQLite's transaction. If the handler catches one, its next write must not commit by itself."""
-    if not driver.in_transaction:
-        driver.execute("BEGIN IMMEDIATE")
 
 
 def refuse_nested(in_transaction: object) -> None:

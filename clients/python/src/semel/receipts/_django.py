@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
-from .._claims import ambient, writes
+from .._claims import ambient
+from .._introspection import atomic
 from .._transport.bridge import run_blocking
-from ._databases import Database, Joined, Rows, Settle, check_other_write, refuse_nested, reopen_sqlite
+from ._conflicts import marking_hook_errors
+from ._databases import Database, Joined, Rows, Settle, refuse_nested
 
 T = TypeVar("T")
 
@@ -35,8 +37,10 @@ class Django(Database[Any]):
         from django.db import transaction
 
         self._connection.ensure_connection()
-        refuse_nested(ambient.is_in_transaction(self._connection))
-        with transaction.atomic(self._using):
+        refuse_nested(atomic.is_in_transaction(self._connection))
+        with marking_hook_errors() as note_commit, transaction.atomic(self._using):
+            if not self._connection.savepoint_ids:  # Under `TestCase` no hook runs, and tests count them.
+                transaction.on_commit(note_commit, self._using)
             yield self._connection
 
     async def execute(self, tx: Any, sql: str, parameters: Sequence[Any] = ()) -> Rows:
@@ -46,25 +50,13 @@ class Django(Database[Any]):
 
     def _join(self, session: Any) -> Joined[Any] | None:
         super()._join(session)
-        if not ambient.is_in_transaction(self._connection):
+        if not atomic.is_in_transaction(self._connection):
             return None
-        refuse_nested(ambient.is_manual(self._connection))
+        refuse_nested(atomic.is_manual(self._connection))
         return _Atomic(self._connection)
 
-    @asynccontextmanager
-    async def _watching_others(self, tx: Any) -> AsyncIterator[object]:
-        from django.db import connections
-
-        def check(execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: Any) -> Any:
-            check_other_write(self, context["connection"], sql)
-            if context["connection"] is tx and tx.vendor == "sqlite" and writes.is_write(sql):
-                reopen_sqlite(tx.connection)
-            return execute(sql, parameters, many, context)
-
-        with ExitStack() as stack:
-            for connection in connections.all():
-                stack.enter_context(connection.execute_wrapper(check))
-            yield tx
+    def _is_source_of(self, connection: Any) -> bool:
+        return hasattr(connection, "vendor")
 
 
 class _Atomic(Joined[Any]):

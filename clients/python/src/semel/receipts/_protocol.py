@@ -20,9 +20,10 @@ from .._claims.decorator import refuse_generator
 from .._claims.lease import SuspendWatch
 from .._claims.owner import Owner, has_ended, proves_no_effect
 from .._claims.refusals import outcome_of_refusal, outcome_without_body
-from .._results import DECLINED, NO_RESULT_STATUS, NOT_STORED, UNSTORABLE, Done, not_stored
+from .._results import DECLINED, NO_RESULT_STATUS, NOT_STORED, TYPES, UNSTORABLE, Done, not_stored
 from .._transport.bridge import resolved, run_blocking, sleep
-from .._values.arguments import before_added_fields
+from .._values.arguments import FILLED_CALL_SCHEME, before_added_fields
+from .._values.codec import saved_rows
 from .._values.former import located
 from .._values.kept import identify
 from ..aio import AsyncClient
@@ -31,6 +32,7 @@ from ..errors import ConfigurationError, Conflict, Declined, Indeterminate, NotS
 from ..outcome import Outcome
 from ..records import Answer, record_id
 from ..resolver import Question, Verdict
+from ._conflicts import is_conflict, is_from_hook
 from ._databases import Database, Joined, Tx
 from ._requests import attempt_of
 from ._table import Attempt, Table
@@ -87,7 +89,8 @@ class ReceiptProtocol(Generic[Tx]):
         """`client` may be None behind the proxy, where only `commit` and `resolve` are needed.
 
         On PostgreSQL, `lock_timeout_s` bounds the wait for a lock, and `idle_timeout_s` the time for which a paused
-        owner holds one. A result over `outcome_bytes_max`, which should equal the policy's, rolls back.
+        owner holds one. Their defaults apply only where the connection has no such limit.
+        A result over `outcome_bytes_max`, which should equal the policy's, rolls back.
 
         `adopt` vouches that attempts which declared no `on_failure`, such as those of SDK 0.2.0, wrote their receipts
         to this table too. Without it, a missing receipt does not free their keys.
@@ -104,7 +107,7 @@ class ReceiptProtocol(Generic[Tx]):
             raise ConfigurationError("adopt: expected True or False")
         self._adopt = adopt
         self._optional_client = client
-        self._table = Table(database, table, lock_timeout_s, idle_timeout_s, allow_other_writes is True)
+        self._table = Table(database, table, (lock_timeout_s, idle_timeout_s), allow_other_writes is True)
         self._database = database
         self._outcome_bytes_max = outcome_bytes_max
         self._sleep: Callable[[float], Any] = asyncio.sleep if self._is_async else sleep
@@ -129,7 +132,7 @@ class ReceiptProtocol(Generic[Tx]):
         self._check_handler(handler)
         note_receipt()
         declare_receipt(options)
-        joined = self._database._join(options.pop("session", None))
+        joined = options.pop("_joined", None) or self._database._join(options.pop("session", None))
         request = {name: options.pop(name) for name in ("request", "fingerprint", "ignore") if name in options}
         fingerprints, kept = identify(**request, keep_request=options.get("keep_request", False))
         options["fingerprint"] = fingerprints
@@ -143,7 +146,9 @@ class ReceiptProtocol(Generic[Tx]):
         claim._watch, claim._waits_for_commit = watch, False
         # A request can't finish before the store has its steps.
         claim._receipt_decides = "_step_of" not in options
-        attempt = Attempt(claim.downstream_key, int(claim.fence), fingerprints)
+        # A receipt gets the first digest. Release 0.4.0 wrote that of a call as it was spelled, which its record has.
+        by_name = [one for one in fingerprints if one.scheme == FILLED_CALL_SCHEME]
+        attempt = Attempt(claim.downstream_key, int(claim.fence), [*by_name, *fingerprints])
         entered = returned = False
 
         async def work(tx: Tx) -> Any:
@@ -154,10 +159,15 @@ class ReceiptProtocol(Generic[Tx]):
             return value
 
         await claim._start()
-        if claim.recovering and before_added_fields(fingerprints):
+        if claim.recovering and (by_name or before_added_fields(fingerprints)):
             attempt = await self._with_record(claim, attempt)
         if joined is not None:
-            return _stored(await self._run_joined(joined, claim, attempt, work, strict))
+            try:
+                return _stored(await self._run_joined(joined, claim, attempt, work, strict))
+            except Exception as error:
+                if not (entered or is_conflict(error)):
+                    _refuse_if_unread(claim, error)
+                raise
         try:
             try:
                 done = await self._commit(attempt, work, claim, strict=strict)
@@ -165,12 +175,10 @@ class ReceiptProtocol(Generic[Tx]):
                 proves_no_effect(error, claim._claimed_at)  # Used up here, so that it cannot free an outer key.
                 if not entered:
                     await claim._try_free(f"the handler was never started: {claim._describe(error)}")
-                    if claim.recovering and not isinstance(error, SemelError):
-                        reason = f"could not read the receipt: {claim._describe(error)}"
-                        raise Indeterminate({"reason": reason, "next": "retry", "retry_after_ms": 1000}) from error
+                    _refuse_if_unread(claim, error)
                     raise
                 outcome = await self._recover(claim, attempt, claim._describe(error))
-                if outcome is None or not returned or NOT_STORED in outcome.headers:
+                if outcome is None or not returned or NOT_STORED in outcome.headers or is_from_hook(error):
                     raise
                 log.warning("a transaction committed in spite of this error", exc_info=error)
                 return Done(outcome, False)
@@ -201,11 +209,14 @@ class ReceiptProtocol(Generic[Tx]):
         """A transaction step. It commits before it returns, because later steps rely on its result."""
         bound = copy.copy(self)
         bound._optional_client = client
-        joined = self._database._join(options["session"])
-        has_failed = False
+        joined = options["_joined"] = self._database._join(options.pop("session"))
+        replayed = options.pop("_replayed_rows").setdefault(self._database._source, [])
+        has_failed = has_run = False
 
         async def work(tx: Tx) -> Any:
-            nonlocal has_failed
+            nonlocal has_failed, has_run
+            has_run = True
+            await self._database._refresh(tx, replayed)
             try:
                 return await handler(tx)
             except Declined as refusal:
@@ -217,7 +228,7 @@ class ReceiptProtocol(Generic[Tx]):
         def call(tx: Tx, _: object) -> Any:
             return work(tx) if self._is_async else run_blocking(work(tx))
 
-        async with joined.committing() if joined else contextlib.AsyncExitStack():
+        async with joined.committing(lambda: has_run, replayed) if joined else contextlib.AsyncExitStack():
             try:
                 done = await bound._run(name, key, call, options, strict=True)
             except NotStored as error:
@@ -226,6 +237,9 @@ class ReceiptProtocol(Generic[Tx]):
                     raise
         if bound._unrecorded:
             raise bound._unrecorded
+        if done.replayed and TYPES in done.outcome.headers:
+            done = Done(done.outcome, True, done.value)
+            replayed += saved_rows(done.value)
         return done
 
     async def _run_joined(
@@ -330,6 +344,8 @@ class ReceiptProtocol(Generic[Tx]):
         joined = self._database._join(session)
         attempt, claim = attempt_of(request)
         note_receipt()
+        if claim and claim._is_nested and claim.recovering:  # The proxy may have matched an earlier release's digest.
+            attempt = await self._with_record(claim, attempt)
 
         def note_commit() -> None:
             if claim and claim.on_failure == "receipt":
@@ -456,6 +472,13 @@ def declare_receipt(options: dict[str, Any]) -> None:
     if options.pop("on_lapse", None) not in (None, "hold") or options.get("on_failure") not in (None, "receipt"):
         raise ConfigurationError('receipts set on_failure="receipt" themselves; remove on_failure and on_lapse')
     options["on_failure"] = "receipt"
+
+
+def _refuse_if_unread(claim: Owner, error: Exception) -> None:
+    """The database's own error would say "rolled back", but an earlier attempt may have committed."""
+    if claim.recovering and not isinstance(error, SemelError):
+        reason = f"could not read the receipt: {claim._describe(error)}"
+        raise Indeterminate({"reason": reason, "next": "retry", "retry_after_ms": 1000}) from error
 
 
 def _last_attempt(question: Question) -> Attempt:

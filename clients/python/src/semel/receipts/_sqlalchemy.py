@@ -4,38 +4,30 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+import weakref
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from .._claims import writes
+from .._introspection import patches, private
 from .._results import TYPES, Done, result_of
 from .._transport.bridge import resolved, run_blocking
 from .._values import rows
 from .._values.codec import saved_rows
 from ..errors import ConfigurationError
-from ._conflicts import is_lost_savepoint
-from ._databases import (
-    Database,
-    Joined,
-    Rows,
-    Settle,
-    Tx,
-    check_other_write,
-    is_writer,
-    numbered,
-    other_write,
-    reopen_sqlite,
-    strict_writer,
-)
+from ._conflicts import is_lost_savepoint, marking_hook_errors
+from ._databases import Database, Joined, Rows, Settle, Tx, numbered, other_write, strict_writer
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
     from sqlalchemy.orm import Session
 
-_SESSION: dict[str, Any] = {"join_transaction_mode": "rollback_only", "expire_on_commit": False}
+_SESSION: dict[str, Any] = {"join_transaction_mode": "control_fully", "expire_on_commit": False}
+#: The transactions that have written.
+_written: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 class _Sessions(Database[Tx]):
@@ -47,8 +39,8 @@ class _Sessions(Database[Tx]):
             raise ConfigurationError("use SQLAlchemy with an Engine, and AsyncSQLAlchemy with an AsyncEngine")
         self._engine = engine
         self._blocking_engine = engine.sync_engine if self.is_async else engine
-        if not event.contains(self._blocking_engine, "before_cursor_execute", _check_write):
-            event.listen(self._blocking_engine, "before_cursor_execute", _check_write)
+        if not event.contains(self._blocking_engine, "before_cursor_execute", _note_write):
+            event.listen(self._blocking_engine, "before_cursor_execute", _note_write)
         if not event.contains(Session, "before_attach", _check_attach):
             event.listen(Session, "before_attach", _check_attach)
 
@@ -80,16 +72,22 @@ class _Sessions(Database[Tx]):
             raise ConfigurationError("session: expected a session of the engine that the receipts adapter was given")
         return _JoinedSession(session)
 
-    @asynccontextmanager
-    async def _watching_others(self, tx: Any) -> AsyncIterator[object]:
-        yield (await tx.connection()).sync_connection if self.is_async else tx.connection()
+    async def _connection_of(self, tx: Any) -> object:
+        return await _in_session(tx, lambda session: session.connection())
+
+    def _is_source_of(self, connection: Any) -> bool:
+        return hasattr(connection, "engine") and connection.engine.pool is self._source
+
+    async def _refresh(self, tx: Any, replayed: list[Any]) -> None:
+        for row in replayed:
+            await _in_session(tx, rows.refresh, row)
 
     async def _result_of(self, tx: Any, value: Any) -> Done:
         def flushed(session: Session) -> Done:
             session.flush()  # A row that was only added has no id yet.
             return result_of(value)
 
-        done: Done = await tx.run_sync(flushed) if self.is_async else flushed(tx)
+        done: Done = await _in_session(tx, flushed)
         return done
 
 
@@ -103,9 +101,9 @@ class SQLAlchemy(_Sessions["Session"]):
     async def transaction(self) -> AsyncIterator[Session]:
         with self._engine.begin() as connection:
             _begin(connection)
-            with _session_class(False, "sqlmodel" in sys.modules)(connection, **_SESSION) as session:
+            session = _session_class(False, "sqlmodel" in sys.modules)(connection, **_SESSION)
+            async with _finishing(session):
                 yield session
-                session.commit()
 
 
 class AsyncSQLAlchemy(_Sessions["AsyncSession"]):
@@ -122,21 +120,51 @@ class AsyncSQLAlchemy(_Sessions["AsyncSession"]):
     async def transaction(self) -> AsyncIterator[AsyncSession]:
         async with self._engine.begin() as connection:
             await connection.run_sync(_begin)
-            async with _session_class(True, "sqlmodel" in sys.modules)(connection, **_SESSION) as session:
+            session = _session_class(True, "sqlmodel" in sys.modules)(connection, **_SESSION)
+            async with _finishing(session):
                 yield session
-                await session.commit()
+
+
+@asynccontextmanager
+async def _finishing(session: Any) -> AsyncIterator[None]:
+    from sqlalchemy.orm import Session
+
+    try:
+        yield
+        with marking_hook_errors() as session.info["semel.note_commit"]:
+            await _in_session(session, Session.commit)
+    finally:
+        await _in_session(session, Session.close)
+
+
+async def _in_session(session: Any, function: Callable[..., Any], *args: Any) -> Any:
+    return await session.run_sync(function, *args) if hasattr(session, "run_sync") else function(session, *args)
 
 
 @functools.cache
 def _session_class(is_async: bool, has_sqlmodel: bool) -> Any:
     """With SQLModel, its session, but without the deprecation warnings that it adds to SQLAlchemy's methods."""
+    from sqlalchemy import event
+
     name = "AsyncSession" if is_async else "Session"
-    plain = getattr(import_module("sqlalchemy.ext.asyncio" if is_async else "sqlalchemy.orm"), name)
-    if not has_sqlmodel:
-        return plain
-    base = getattr(import_module("sqlmodel.ext.asyncio.session" if is_async else "sqlmodel"), name)
-    own = {"sync_session_class": _session_class(False, True)} if is_async else {"query": plain.query}
-    return type(name, (base,), {"execute": plain.execute, **own})
+    base = plain = getattr(import_module("sqlalchemy.ext.asyncio" if is_async else "sqlalchemy.orm"), name)
+    if has_sqlmodel:
+        base = getattr(import_module("sqlmodel.ext.asyncio.session" if is_async else "sqlmodel"), name)
+    if is_async:
+        return type(
+            name, (base,), {"execute": plain.execute, "sync_session_class": _session_class(False, has_sqlmodel)}
+        )
+
+    class Session(base):  # type: ignore[misc, valid-type]
+        """Only `_finishing` commits, so that `after_commit` listeners run once, after the database has committed."""
+
+        execute, query, commit, close = plain.execute, plain.query, plain.flush, plain.expunge_all
+
+        def begin(self, nested: bool = False) -> Any:
+            return super().begin(nested=True)
+
+    event.listen(Session, "after_commit", lambda one: one.info.get("semel.note_commit", lambda: None)(), insert=True)
+    return Session
 
 
 def _begin(connection: Connection) -> None:
@@ -148,53 +176,60 @@ def _begin(connection: Connection) -> None:
         connection.exec_driver_sql("BEGIN IMMEDIATE")
 
 
-def _check_write(connection: Connection, _cursor: object, sql: str, *_: object) -> None:
-    check_other_write(connection.engine.pool, connection, sql)
-    if connection.dialect.name == "sqlite" and is_writer(connection) and writes.is_write(sql):
-        reopen_sqlite(connection.connection.dbapi_connection)
+def _note_write(connection: Connection, _cursor: object, sql: object, *_: object) -> None:
+    if (transaction := connection.get_transaction()) and transaction not in _written:
+        if writes.is_write(str(sql), connection.dialect.name):
+            _written.add(transaction)
 
 
-def _check_attach(session: Session, _row: object) -> None:
+def _check_attach(session: Session, row: object) -> None:
     """A row that a strict handler adds to another session would be written later, where no check sees it."""
-    if (connection := strict_writer()) is not None and session.bind is not connection:
-        transaction = session.get_transaction()
-        if transaction is None or connection not in transaction._connections:
+    if allowed := strict_writer():
+        is_own = session is getattr(allowed[0], "sync_session", allowed[0])
+        if not is_own and session.get_bind(rows.state_of(row).mapper) is not allowed[1]:
             raise other_write()
 
 
 class _JoinedSession(Joined[Any]):
     def __init__(self, session: Any) -> None:
         self._session, self._blocking = session, getattr(session, "sync_session", session)
-        self._wants_commit = False
+        self._wants_commit = self._is_step = False
 
     @asynccontextmanager
     async def savepoint(self) -> AsyncIterator[Any]:
-        with self._postponing_commit():
-            if self._session is self._blocking:
-                _begin(self._session.connection())
-                with self._ending_lost_transaction(), self._session.begin_nested():
-                    yield self._session
-            else:
-                await (await self._session.connection()).run_sync(_begin)
-                async with self._session.begin_nested():
-                    yield self._session
-        if self._wants_commit:
+        def commit() -> None:
+            self._blocking.flush()
+            self._wants_commit = True  # It waits for the final receipt.
+
+        await _in_session(self._session, lambda session: _begin(session.connection()))
+        with patches.session_commit(self._blocking, commit), self._ending_lost_transaction(), ExitStack() as release:
+            async with AsyncExitStack() as stack:
+                enter: Any = stack.enter_context if self._session is self._blocking else stack.enter_async_context
+                await resolved(enter(self._session.begin_nested()))
+                yield self._session
+                release.enter_context(patches.without_commit_events(self._blocking))
+        if self._wants_commit and not self._is_step:
             await resolved(self._session.commit())
 
     @asynccontextmanager
-    async def committing(self) -> AsyncIterator[None]:
+    async def committing(self, has_run: Callable[[], bool], replayed: list[Any]) -> AsyncIterator[None]:
         session = self._blocking
-        if session._trans_context_manager or session.in_nested_transaction() or not _owns_transaction(session):
+        if private.is_in_begin_block(session) or session.in_nested_transaction() or not _owns_transaction(session):
             raise ConfigurationError(
                 "a transaction step commits its session; call it outside `with session.begin()`, or pass no session"
             )
+        self._is_step, had_changes = True, await _in_session(self._session, _has_changes)
         try:
             yield
-            if session.info.get("semel.receipts"):
+            for row in replayed:
+                await _in_session(self._session, rows.commit_changes, row, has_run())
+            if had_changes and not has_run():
+                await _in_session(self._session, _discard_changes)
+            elif session.info.get("semel.receipts"):
                 await resolved(self._session.commit())
         finally:
             if session.info.get("semel.receipts"):
-                await resolved(self._session.rollback())
+                await _in_session(self._session, _abandon)
 
     def replay(self, done: Done) -> Done:
         if self._session is not self._blocking or TYPES not in done.outcome.headers:
@@ -214,22 +249,6 @@ class _JoinedSession(Joined[Any]):
                 self._session.rollback()
             raise
 
-    @contextmanager
-    def _postponing_commit(self) -> Iterator[None]:
-        """A commit in the handler waits for the final receipt."""
-
-        def commit() -> None:
-            self._blocking.flush()
-            self._wants_commit = True
-
-        enclosing, self._blocking.commit = vars(self._blocking).get("commit"), commit
-        try:
-            yield
-        finally:
-            del self._blocking.commit
-            if enclosing:
-                self._blocking.commit = enclosing
-
     async def after_end(self, settle: Settle) -> None:
         from sqlalchemy import event
         from sqlalchemy.util import await_only
@@ -240,6 +259,28 @@ class _JoinedSession(Joined[Any]):
             event.listen(self._blocking, "after_transaction_end", _transaction_ended)
         run = run_blocking if self._session is self._blocking else await_only
         self._blocking.info.setdefault("semel.receipts", []).append((run, settle))
+
+
+def _has_changes(session: Session) -> bool:
+    is_pending = session.new or session.deleted or any(map(session.is_modified, session.dirty))
+    return bool(is_pending or (session.in_transaction() and session.connection().get_transaction() in _written))
+
+
+def _discard_changes(session: Session) -> None:
+    """The attempt that ran the step has committed them, so the next commit would apply them a second time."""
+    session.rollback()
+    if not session.expire_on_commit:
+        for row in list(session):
+            session.refresh(row)
+
+
+def _abandon(session: Session) -> None:
+    from sqlalchemy.exc import InvalidRequestError
+
+    try:
+        session.rollback()
+    except InvalidRequestError:  # It has committed, and a listener has raised.
+        session.close()
 
 
 def _owns_transaction(session: Any) -> bool:

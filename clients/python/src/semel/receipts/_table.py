@@ -8,6 +8,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from .._claims import writes
 from .._results import not_stored
 from ..errors import ConfigurationError, OwnershipLost
 from ..fingerprint import Fingerprint
@@ -22,8 +23,10 @@ T = TypeVar("T")
 TRANSACTION_ATTEMPTS_MAX = 5
 CLEAN_UP_ROWS_MAX = 500
 
-_SETTINGS = """SELECT set_config('lock_timeout', ?, true), set_config('idle_in_transaction_session_timeout', ?, true),
-    CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END"""
+#: A time-out of the application's stays, unless `Receipts` was given another than its default.
+_SETTINGS = """SELECT set_config(name, value, true) FROM (VALUES ('lock_timeout', CAST(? AS text), '5000'),
+    ('idle_in_transaction_session_timeout', CAST(? AS text), '30000'), ('synchronous_commit', 'on', 'on')
+) AS settings (name, value, usual) WHERE current_setting(name) IN ('0', 'off') OR value <> usual"""
 
 
 class Attempt(NamedTuple):
@@ -69,11 +72,11 @@ def _repeat(sql: str, items: Sequence[object]) -> str:
 
 class Table(Generic[Tx]):
     def __init__(
-        self, database: Database[Tx], name: str, lock_timeout_s: float, idle_timeout_s: float, allow_other_writes: bool
+        self, database: Database[Tx], name: str, timeouts_s: tuple[float, float], allow_other_writes: bool
     ) -> None:
         if not re.fullmatch(r"([A-Za-z_]\w*\.)?[A-Za-z_]\w*", name, re.ASCII):
             raise ConfigurationError(f"table: {name!r} is not a plain SQL name such as billing.semel_receipts")
-        if not min(lock_timeout_s, idle_timeout_s) >= 0.001:
+        if not min(timeouts_s) >= 0.001:
             raise ConfigurationError("lock_timeout_s and idle_timeout_s must be at least 0.001")
         if database.dialect not in DIALECTS:
             raise ConfigurationError(f"receipts support PostgreSQL, MySQL and SQLite, not {database.dialect}")
@@ -84,7 +87,8 @@ class Table(Generic[Tx]):
         self._mysql = self._must_check_engine = database.dialect == "mysql"
         self._sql = DIALECTS[database.dialect]
         self._allow_other_writes = allow_other_writes
-        self._timeouts_ms = [str(int(seconds * 1000)) for seconds in (lock_timeout_s, idle_timeout_s)]
+        self._timeouts_ms = [str(int(seconds * 1000)) for seconds in timeouts_s]
+        writes.hook()
 
     async def create(self) -> None:
         async def create(tx: Tx) -> None:
@@ -121,10 +125,11 @@ class Table(Generic[Tx]):
                 f"VALUES {_repeat(f'(?, ?, ?, ?, {self._sql.now})', allowed)} {self._sql.upsert} {', '.join(columns)}",
                 [value for one in allowed for value in (one.id, one.fence, one.fingerprints[0].digest, _PROVISIONAL)],
             )
-            source = None if self._allow_other_writes else self._database._source
-            async with self._database._watching_others(tx) as connection:
-                with only_writer(source, connection, strict=strict and source is not None):
-                    outcome = await work(tx, allowed)
+            writes.hook()
+            connection, is_guarded = await self._database._connection_of(tx), not self._allow_other_writes
+            is_refused = self._database._is_source_of if is_guarded else lambda _: False
+            with only_writer(tx, connection, is_refused, strict=strict and is_guarded):
+                outcome = await work(tx, allowed)
             # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
             written = await self._change(
                 tx,
@@ -229,7 +234,7 @@ class Table(Generic[Tx]):
                 async with self._database.transaction() as tx:
                     if self._postgres:
                         await self._execute(tx, _SETTINGS, self._timeouts_ms)
-                    with only_writer(None, None):  # Within another handler, this has a receipt of its own.
+                    with only_writer(None, None, lambda _: False):  # Within another handler, this has its own receipt.
                         return await body(tx)
                 raise _rolled_back()  # psycopg's transaction block swallows psycopg.Rollback.
             except Exception as error:

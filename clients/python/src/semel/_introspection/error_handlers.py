@@ -8,15 +8,12 @@ trackers do. The wrapper changes no argument or result.
 from __future__ import annotations
 
 import functools
-import json
 import logging
 import sys
 import threading
-import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from types import FrameType
 from typing import Any
 
 log = logging.getLogger("semel")
@@ -42,6 +39,8 @@ _pending = [
     ("rest_framework.views", "APIView", "handle_exception"),
     ("starlette._exception_handler", None, "_lookup_exception_handler"),
 ]
+#: The functions that a framework has turned out to lack.
+_missing: list[str] = []
 _lock = threading.Lock()
 _observer: ContextVar[Callable[[BaseException], None] | None] = ContextVar("semel.observer", default=None)
 
@@ -51,23 +50,9 @@ def is_deliberate(error: BaseException) -> bool:
     return any(f"{kind.__module__}.{kind.__name__}" in _DELIBERATE for kind in type(error).__mro__)
 
 
-def frames_of(error: BaseException | None) -> list[FrameType]:
-    """From where it was caught to where it was raised."""
-    return [frame for frame, _ in traceback.walk_tb(getattr(error, "__traceback__", None))]
-
-
-def module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))
-
-
-def precedes_route(error: BaseException, claim: object) -> bool:
-    """Whether FastAPI has rejected this claim's request before it called the route or any dependency."""
-    if type(error).__name__ != "RequestValidationError" or not (frames := frames_of(error)):
-        return False
-    seen = frames[-1].f_locals if module_of(frames[-1]) == "fastapi.routing" else {}
-    is_own = getattr(seen.get("request"), "scope", {}).get("semel.claim") is claim
-    has_dependencies = getattr(seen.get("dependant"), "dependencies", True)
-    return is_own and (not has_dependencies or isinstance(error.__cause__, json.JSONDecodeError))
+def may_miss_errors() -> bool:
+    """Whether a framework lacks a function that is wrapped here, so that any status may hide an exception."""
+    return bool(_missing) or ("starlette.routing" in sys.modules and "starlette._exception_handler" not in sys.modules)
 
 
 @contextmanager
@@ -100,7 +85,8 @@ def _wrap_imported() -> None:
             if hasattr(owner, name):
                 setattr(owner, name, _wrapped(getattr(owner, name)))
             else:
-                log.warning("%s has no %s, so an error handler's status can free a key; upgrade semel", module, name)
+                _missing.append(name)
+                log.error("%s has no %s, so no status frees a key; upgrade semel", module, name)
 
 
 def _wrapped(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,0 +1,36 @@
+"""The signature of a function whose annotations may name types that are imported only for type checking."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import sys
+import types
+import typing
+from typing import Any
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    signature_of = functools.partial(inspect.signature, annotation_format=Format.FORWARDREF)
+else:
+    signature_of = inspect.signature
+
+
+def annotation_of(function: Any, name: str) -> Any:
+    """The declared type of one parameter, or of `return`. It is `Any` if it is not defined at run time."""
+    while isinstance(function, functools.partial):
+        function = function.func
+    function = inspect.unwrap(function)
+    try:
+        declared = getattr(function, "__annotations__", {}).get(name, Any)
+    except NameError:
+        signature = signature_of(function)
+        declared = signature.return_annotation if name == "return" else signature.parameters[name].annotation
+    if declared is not inspect.Signature.empty:
+        with contextlib.suppress(NameError):
+            return typing.get_type_hints(types.SimpleNamespace(__annotations__={name: declared}, __wrapped__=function))[
+                name
+            ]
+    return Any

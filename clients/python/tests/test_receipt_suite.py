@@ -1,0 +1,262 @@
+"""Runs the shared receipt suite. See conformance/receipts/README.md."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import json
+import uuid
+
+import psycopg
+import pymysql
+import pytest
+import semel
+from semel._claims.writes import is_write
+from semel._transport.bridge import resolved
+from semel._values.arguments import fingerprints_of
+from semel.receipts._conflicts import is_conflict
+from semel.resolver import Question
+
+from . import layers
+from .commit_relay import commit_relay
+from .databases import connect, database_on
+from .node import until
+from .support import PACKAGE, ClientTest
+
+SERVERS = {"postgresql": "SEMEL_TEST_POSTGRES", "mysql": "SEMEL_TEST_MYSQL"}
+DATABASES = {"postgresql": "PostgreSQL", "mysql": "MySQL", "sqlite": "SQLite"}
+
+
+def load(name):
+    return json.loads((PACKAGE.parents[1] / f"conformance/receipts/{name}.json").read_text())
+
+
+class Failure(Exception):
+    pass
+
+
+def types_of(error):
+    return [type(error), *types_of(error.__cause__)] if error else []
+
+
+class Suite:
+    def setUp(self):
+        super().setUp()
+        server, self.schema = SERVERS.get(self.database), load("schema")[self.database]
+        self.url = database_on(server, "suite") if server else str(self.directory() / "suite.db")
+        self.observer = connect(self.url)
+        self.addCleanup(self.observer.close)
+        if not server or self.url not in created:
+            created.add(self.url)
+            for statement in self.schema["create"]:
+                self.sql(statement)
+
+    def connect(self, url, isolation=None):
+        layer = self.kind(self.client, url, isolation)
+        self.addCleanup(layer.close)
+        return layer
+
+    def cases(self, name):
+        found = [case for case in load(name) if self.database in case.get("databases", DATABASES)]
+        return [case for case in found if case.get("needs") in (None, *self.kind.has)]
+
+    def sql(self, statement):
+        cursor = self.observer.cursor()
+        cursor.execute(statement)
+        return [str(row[0]) for row in cursor.fetchall()] if cursor.description else []
+
+    def rows(self):
+        return self.sql("SELECT name FROM items ORDER BY name")
+
+    def reset(self):
+        self.operation, self.events, self.durable = f"op-{uuid.uuid4().hex}", [], None
+        for statement in self.schema["reset"]:
+            self.sql(statement)
+
+    async def perform(self, tx, actions):
+        layer = self.layer
+        for action, argument in ((*one, None)[:2] for one in actions):
+            if action == "insert":
+                await layer.insert(tx, argument)
+            elif action == "sql":
+                await layer.execute(tx, argument)
+            elif action == "read":
+                self.events.append(str(await layer.execute(tx, argument)))
+            elif action == "beside":
+                await layer.beside(argument)
+            elif action == "outside":
+                self.sql(argument)
+            elif action == "peek":
+                self.events += self.sql("SELECT count(*) FROM items")
+            elif action == "fail":
+                raise Failure
+            elif action == "try":
+                try:
+                    await self.perform(tx, argument)
+                except Exception:
+                    self.events.append("caught")
+            elif action == "savepoint":
+                async with layers.entered(layer.savepoint(tx)):
+                    await self.perform(tx, argument)
+            elif action == "after_commit":
+                layer.after_commit(tx, functools.partial(self.perform, tx, argument))
+            else:
+                pytest.fail(f"unknown action {action}")
+
+    def call(self, mode, actions, value, request=1):
+        layer, self.plan = self.layer, (actions, value)
+
+        async def function(tx, _=None):
+            await self.perform(tx, self.plan[0])
+            return self.plan[1]
+
+        async def in_step(steps):
+            async with layer.options() as options:
+                return await resolved(steps.transaction("write", layer.receipts, layer.native(function), **options))
+
+        async def call():
+            if mode == "bare":
+                async with layer.transaction() as tx:
+                    return await function(tx)
+            if mode == "durable":
+                self.durable = self.durable or layer.client.durable(self.operation)(layer.native(in_step))
+                return await resolved(self.durable(key="k", principal="ann"))
+            if mode == "step":
+                done = layer.client.run(self.operation, "k", layer.native(in_step), request=request, steps=True)
+                return (await resolved(done)).value
+            async with layer.options() as options:
+                done = layer.receipts.run(self.operation, "k", layer.native(function), request=request, **options)
+                return (await resolved(done)).value
+
+        def unless_too_early():
+            with contextlib.suppress(semel.InProgress):
+                return layer.wait(call())
+
+        return until("the store allows another attempt", unless_too_early)
+
+    def test_transactions(self):
+        layer_with = functools.cache(functools.partial(self.connect, self.url))
+        for case in self.cases("transactions"):
+            self.layer = layer_with(case.get("isolation"))
+            for mode in case.get("modes", ["bare", "receipt", "step", "durable"]):
+                with self.subTest(case["name"], mode=mode):
+                    self.check_transaction(case, mode)
+
+    def check_transaction(self, case, mode):
+        self.reset()
+        changes, value, error = case.get("with_semel", {}), None, None
+        # Semel does not repeat a transaction that the application has opened.
+        is_as_bare = mode == "bare" or (self.layer.joins and changes.get("error") == "none")
+        expected = {**case["expect"], **({} if is_as_bare else changes)}
+        try:
+            value = self.call(mode, case["do"], "first")
+        except Exception as caught:
+            error = caught
+        if mode == "bare":
+            self.bare_error = error
+        assert (self.rows(), self.events) == (expected["rows"], expected["events"]), repr(error)
+        holds = {"none": value == "first", "any": error, "same": type(self.bare_error) in types_of(error)}
+        holds["as_bare"] = holds["same" if self.bare_error else "none"]
+        assert holds[expected["error"]], f"{error!r}, and without Semel {self.bare_error!r}"
+        if mode != "bare":
+            assert self.call(mode, [["insert", "retry"]], "retry") == ("first" if expected["rows"] else "retry")
+            assert (self.rows(), self.events) == (expected["rows"] or ["retry"], expected["events"])
+
+    def test_protocol(self):
+        direct = self.connect(self.url)
+        for case in self.cases("protocol"):
+            with self.subTest(case["name"]), contextlib.ExitStack() as self.relays:
+                self.reset()
+                self.layer = direct
+                for step in case["steps"]:
+                    given = getattr(self, f"do_{step['do']}")(step)
+                    assert given == step.get("gives", given), step
+                assert self.rows() == case["rows"]
+
+    def do_run(self, step):
+        actions = [["insert", step["name"]], *step.get("then", ())]
+        try:
+            return self.call("receipt", actions, step["name"], step.get("request", 1))
+        except Exception as error:
+            return {semel.Conflict: "conflict", semel.Indeterminate: "indeterminate"}.get(type(error), "error")
+
+    def do_crash(self, step):
+        grant = self.client.records.claim(self.record(), request=1, on_failure=step["on_failure"])
+        self.client.records.suspend(self.record(), grant["fence"], "crashed")
+        self.grant = {"id": grant["downstream_key"], "fence": grant["fence"]}
+
+    def do_receipt(self, step):
+        outcome = step["outcome"].encode().hex()
+        self.sql(self.schema["receipt"].format(**self.grant, fingerprint=step["fingerprint"], outcome=outcome))
+
+    def do_sql(self, step):
+        return "".join(self.sql(step["sql"].format(**self.grant)))
+
+    def do_resolve(self, _):
+        question = Question.of_wire(self.client.records.get(self.record()))
+        return self.layer.wait(resolved(self.layer.receipts.resolve(question))).verdict
+
+    def do_state(self, _):
+        return self.state()
+
+    def do_lose_commit_answer(self, _):
+        url, arm = self.relays.enter_context(commit_relay(self.url))
+        self.layer = self.connect(url)
+        arm()
+
+    def do_clean_up(self, _):
+        self.layer.wait(resolved(self.layer.receipts.clean_up(86400)))
+
+
+created = set()
+QUICK = ("DjangoOnPostgreSQL", "OwnSessionOnSQLite", "SQLAlchemyOnMySQL")
+for kinds, databases in [
+    (["Django", "SQLAlchemy", "OwnSession"], DATABASES),
+    (["Psycopg", "AsyncPsycopg", "Asyncpg", "AsyncSQLAlchemy", "OwnAsyncSession"], ["postgresql"]),
+    (["Sqlite3"], ["sqlite"]),
+]:
+    for kind in kinds:
+        for database in databases:
+            name = f"{kind}On{DATABASES[database]}"
+            marks = [] if name in QUICK else [pytest.mark.slow]
+            members = {"kind": getattr(layers, kind), "database": database, "pytestmark": marks}
+            globals()[name] = type(name, (Suite, ClientTest), members)
+
+
+def test_which_statements_write():
+    for vector in load("statements"):
+        for database in vector.get("databases", DATABASES):
+            assert is_write(vector["sql"], database) == vector["writes"], (vector, database)
+
+
+def test_which_commit_errors_are_retried():
+    """None counts as definite, because the receipt is read after every error."""
+    for vector in load("commit-errors"):
+        error, number = Exception(), vector.get("number")
+        error.__cause__ = pymysql.OperationalError(number) if number else psycopg.errors.lookup(vector["sqlstate"])()
+        assert is_conflict(error) == vector["retry"], vector
+
+
+@dataclasses.dataclass
+class Address:
+    city: str = ""
+    floor: int = 0
+
+
+@dataclasses.dataclass
+class Order:
+    item: str = ""
+    count: int = 0
+    gift: bool = False
+    note: str | None = None
+    tags: list[str] = dataclasses.field(default_factory=list)
+    extra: dict[str, int] = dataclasses.field(default_factory=dict)
+    address: Address | None = None
+
+
+def test_scheme_4():
+    for vector in load("scheme4"):
+        order = Order(**vector["set"])
+        order.address = order.address and Address(**order.address)
+        assert fingerprints_of(order)[0] == semel.Fingerprint(4, bytes.fromhex(vector["digest"])), vector
