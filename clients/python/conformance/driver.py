@@ -110,7 +110,7 @@ def run_import(client: semel.Client, run: Command, inbox: queue.Queue[Command]) 
             emit("handler", id=run["id"])
             obey(inbox.get())
 
-    options = {name: run[name] for name in ("on_failure", "resend_for_s") if name in run}
+    options: Command = {name: run[name] for name in ("on_failure", "resend_for_s") if name in run}
     options["lease_s"] = run["lease_ms"] / 1000
     import_rows(client, run["operation"], range(run["rows"]), handler, key=str, **options)
     emit("done", id=run["id"], result="imported", value=started)

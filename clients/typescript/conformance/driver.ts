@@ -9,6 +9,7 @@ import {
   type ClaimParams,
   Fingerprint,
   IndeterminateError,
+  importRows,
   NoEffectError,
   type OnFailure,
   Semel,
@@ -47,6 +48,7 @@ type Command =
   | KeyCommand
   | Try
   | RunCommand
+  | ImportCommand
   | PlanCommand
   | { op: 'return' | 'throw' | 'no_effect' | 'cancel' | 'close'; id: string; value: unknown; evidence: string }
   | { op: 'together'; id: string; commands: Command[] }
@@ -74,6 +76,13 @@ interface RunCommand {
   reserve_former?: boolean;
   wait_ms: number;
   staged?: boolean;
+}
+
+interface ImportCommand extends Pick<RunCommand, 'id' | 'operation' | 'lease_ms' | 'resend_for_s'> {
+  op: 'import';
+  on_failure?: Exclude<OnFailure, 'receipt'>;
+  rows: number;
+  pause_at: number[];
 }
 
 interface Run {
@@ -156,6 +165,21 @@ async function run(command: RunCommand, state: Run): Promise<object> {
   return { result: replayed ? 'replayed' : 'ran', value };
 }
 
+async function runImport(command: ImportCommand, state: Run): Promise<object> {
+  const { id, operation, lease_ms: leaseMs, on_failure: onFailure, resend_for_s: resendForSeconds } = command;
+  const rows = Array(command.rows).keys();
+  const started: number[] = [];
+  await importRows(semel, { operation, rows, key: String, leaseMs, onFailure, resendForSeconds }, async (items) => {
+    for (const { row } of items) {
+      started.push(row);
+      if (!command.pause_at.includes(row)) continue;
+      emit({ event: 'handler', id });
+      await new Promise((resolve, reject) => Object.assign(state, { resolve, reject }));
+    }
+  });
+  return { result: 'imported', value: started };
+}
+
 async function attempt({ verb, body, timeout_ms, traceparent }: Try, { controller }: Run): Promise<object> {
   const options = { onceMs: timeout_ms, signal: controller.signal, trace: { traceparent, tracestate: 'a=b' } };
   return { result: 'answered', answer: await internals().transport.call(verb, body, options) };
@@ -216,6 +240,7 @@ function dispatch(command: Command): void {
   if (command.op === 'run') void start(command, (own) => run(command, own));
   if (command.op === 'steps' || command.op === 'finish') void start(command, () => followPlan(semel, command, emit));
   if (command.op === 'status' || command.op === 'cancel_key') void start(command, () => ask(command));
+  if (command.op === 'import') void start(command, (own) => runImport(command, own));
   if (command.op === 'try') void start(command, (own) => attempt(command, own));
   if (command.op === 'connect') void start(command, () => connect(command));
   if (command.op === 'close') void start(command, () => semel.close().then(() => ({ result: 'closed' })));
@@ -232,7 +257,8 @@ function dispatch(command: Command): void {
   }
 }
 
-emit({ event: 'ready', cancel: true, connect: true, report_bytes_max: true, fails_fast: true, steps: true });
+const capabilities = ['cancel', 'connect', 'report_bytes_max', 'fails_fast', 'steps', 'imports'];
+emit({ event: 'ready', ...Object.fromEntries(capabilities.map((name) => [name, true])) });
 for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);
   if (command.op === 'together') await together(command.commands);

@@ -14,12 +14,18 @@ import java.util.stream.Stream;
 
 /** Claims that are renewed, begun and reported together through the batch call. */
 final class ClaimBatch implements AutoCloseable {
+    /** Rows that may run again are begun ahead, as many as run in this time. */
+    private static final long BEGIN_AHEAD_MILLIS = 1000;
+
     private final SemelClient client;
     /** Those whose reports have not been sent. */
     private final List<Claim> claims;
     private final Outcome done;
     private final long renewalMillis;
     private final Map<Claim, Pending> reports = new LinkedHashMap<>();
+    /** The claims that the last call began, and when. The wall clock also counts a suspension of the machine. */
+    private List<Claim> begun = List.of();
+    private long begunAtMillis;
     private boolean hasFailed;
     private volatile boolean closed;
     private volatile Future<?> renewal;
@@ -42,20 +48,35 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     /**
-     * Begins these claims. The same call reports the earlier ones, so that only these are ever in doubt.
-     * It skips those that are cancelled.
+     * Makes sure that these claims have just begun, unless they are cancelled. Its call also reports the earlier
+     * ones, and begins those that may follow without a call.
      */
     void begin(List<Claim> next) {
-        long sentAt = System.nanoTime();
-        hasFailed = true;
-        List<JsonNode> answers = sendReports(items("begin", next));
-        hasFailed = false;
-        extended(next, sentAt, "begin", answers);
-        List<Claim> begun = next.stream().filter(claim -> !claim.isCancelled()).toList();
-        if (!begun.stream().allMatch(Claim::isLive)) {
-            renew(begun);
+        long elapsedMillis = Math.abs(System.currentTimeMillis() - begunAtMillis);
+        if (elapsedMillis >= BEGIN_AHEAD_MILLIS || !begun.containsAll(next)) {
+            Stream<Claim> ahead = claims.stream()
+                    .filter(claim -> !reports.containsKey(claim))
+                    .limit(reports.size() * BEGIN_AHEAD_MILLIS / Math.max(elapsedMillis, 1))
+                    .takeWhile(ClaimBatch::mayBeginAhead);
+            begun = Stream.concat(next.stream(), ahead).distinct().toList();
+            long sentAt = System.nanoTime();
+            hasFailed = true;
+            List<JsonNode> answers = sendReports(items("begin", begun));
+            hasFailed = false;
+            begunAtMillis = System.currentTimeMillis();
+            extended(begun, sentAt, "begin", answers);
         }
-        begun.forEach(Claim::ensureLive);
+        List<Claim> starting = next.stream().filter(claim -> !claim.isCancelled()).toList();
+        if (!starting.stream().allMatch(Claim::isLive)) {
+            renew(starting);
+        }
+        starting.forEach(Claim::ensureLive);
+    }
+
+    /** Whether a rerun repeats the row. A recovering one waits, because {@code begin} checks its resend window. */
+    private static boolean mayBeginAhead(Claim claim) {
+        OnFailure method = claim.onFailure().orElse(OnFailure.HOLD);
+        return (method == OnFailure.RESEND || method == OnFailure.RETRY) && !claim.isRecovering();
     }
 
     void complete(Claim claim) {

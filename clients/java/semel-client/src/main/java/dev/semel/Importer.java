@@ -19,6 +19,8 @@ import java.util.function.Consumer;
 /**
  * Imports each row at most once, with one call for each write. To resume, run it again on the same input.
  * A crash leaves only the rows of the current write indeterminate. Only one batch is held in memory.
+ * Under {@link OnFailure#RESEND} and {@link OnFailure#RETRY}, about a second's worth of writes share a call, and the
+ * next run repeats them after a crash.
  */
 public final class Importer<R> {
     private static final int MAX_BATCH_SIZE = 256;
@@ -66,7 +68,15 @@ public final class Importer<R> {
     private record Pending<R>(R value, ObjectNode claim) {
     }
 
-    private record Owned<R>(R value, Claim claim) {
+    private record Owned<R>(R value, ObjectNode command, Claim claim) {
+        boolean isRepeat() {
+            return claim.isRecovering() && claim.attempt() > 1;
+        }
+
+        Pending<R> nextAttempt() {
+            return new Pending<>(value, command.deepCopy().put("attempt_id", UUID.randomUUID().toString()));
+        }
+
         Row<R> row() {
             return new Row<>(value, claim.downstreamKey(), claim.fence());
         }
@@ -163,13 +173,20 @@ public final class Importer<R> {
                 JsonNode item = SemelClient.askAgain(row.claim(), first.path("claim"),
                         () -> ClaimBatch.item("claim", client.api().call("claim", row.claim()))).orElse(first);
                 switch (item.path("claim").path("answer").asText()) {
-                    case "new" ->
-                        owned.add(new Owned<>(row.value(), client.granted(row.claim(), item.get("claim"), sentAt)));
+                    case "new" -> owned.add(new Owned<>(
+                            row.value(), row.claim(), client.granted(row.claim(), item.get("claim"), sentAt)));
                     case "in_progress" -> busy.add(row);
                     default -> results.add(skipped(row.value(), item));
                 }
             }
-            if (!owned.isEmpty()) {
+            if (rowsPerWrite == 1 && owned.stream().filter(Owned::isRepeat).count() > 1) {
+                // A kill uses up an attempt of every recovering row that is claimed. So these are released and claimed
+                // singly, or a row that always kills the process would get the rows after it held.
+                new ClaimBatch(client, owned.stream().map(Owned::claim).toList()).close();
+                for (Owned<R> row : owned) {
+                    busy.addAll(claimAndWrite(List.of(row.nextAttempt())));
+                }
+            } else if (!owned.isEmpty()) {
                 try (ClaimBatch batch = new ClaimBatch(client, owned.stream().map(Owned::claim).toList())) {
                     for (int at = 0; at < owned.size(); at += rowsPerWrite) {
                         write(batch, owned.subList(at, Math.min(owned.size(), at + rowsPerWrite)));

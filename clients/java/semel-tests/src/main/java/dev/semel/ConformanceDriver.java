@@ -36,6 +36,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
+import java.util.stream.IntStream;
 
 /** Exposes the client to the conformance suite. The protocol is in conformance/clients/README.md. */
 public final class ConformanceDriver {
@@ -74,7 +75,7 @@ public final class ConformanceDriver {
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         OUT.println(JSON.createObjectNode().put("event", "ready").put("cancel", true).put("connect", true)
                 .put("fails_fast", true).put("steps", true).put("threads", true)
-                .put("knows_unsent", true));
+                .put("knows_unsent", true).put("imports", true).put("imports_by_row", true));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             driver.dispatch(JSON.readTree(line));
         }
@@ -83,7 +84,7 @@ public final class ConformanceDriver {
     private void dispatch(JsonNode command) throws Exception {
         String id = command.get("id").asText();
         switch (command.get("op").asText()) {
-            case "run", "try", "close", "connect", "steps", "finish", "status", "cancel_key" -> {
+            case "run", "try", "close", "connect", "steps", "finish", "import", "status", "cancel_key" -> {
                 CompletableFuture<JsonNode> instruction = new CompletableFuture<>();
                 runs.put(id, new Run(start(() -> finish(command, instruction)), instruction));
             }
@@ -159,6 +160,7 @@ public final class ConformanceDriver {
                 }
                 case "steps", "finish" -> new StepPlan(command, OUT).run(client, done);
                 case "status", "cancel_key" -> askAboutKey(command, done);
+                case "import" -> runImport(command, instruction, done);
                 case "try" -> done.put("result", "answered").set("answer", attempt(command));
                 case "connect" -> {
                     client = connect(command);
@@ -188,6 +190,21 @@ public final class ConformanceDriver {
         }
         OUT.println(done);
         return null;
+    }
+
+    private void runImport(JsonNode command, Future<JsonNode> instruction, ObjectNode done) throws Exception {
+        var started = done.put("result", "imported").putArray("value");
+        Importer<Integer> importer = Importer.<Integer>builder(client)
+                .request((row, request) -> configure(request, command).key(row.toString()).payload(row)).build();
+        importer.run(IntStream.range(0, command.get("rows").asInt()).boxed().toList(), row -> {
+            started.add(row.value());
+            if (command.get("pause_at").valueStream().anyMatch(at -> at.asInt() == row.value())) {
+                OUT.println(event("handler", command));
+                if (!instruction.get().get("op").asText().equals("return")) {
+                    throw new IOException("the handler failed");
+                }
+            }
+        });
     }
 
     private void askAboutKey(JsonNode command, ObjectNode done) throws IOException {
@@ -263,10 +280,12 @@ public final class ConformanceDriver {
     }
 
     static RunRequest request(JsonNode command) {
-        RunRequest.Builder request = RunRequest.builder()
-                .operation(command.get("operation").asText())
-                .key(command.get("key").asText())
-                .payload(command.get("request"))
+        return configure(RunRequest.builder(), command)
+                .key(command.get("key").asText()).payload(command.get("request")).build();
+    }
+
+    private static RunRequest.Builder configure(RunRequest.Builder request, JsonNode command) {
+        request.operation(command.get("operation").asText())
                 .service(command.path("service").textValue())
                 .keepRequest(command.path("keep_request").asBoolean())
                 .steps(command.has("plan"))
@@ -283,7 +302,7 @@ public final class ConformanceDriver {
         if (command.hasNonNull("formerly")) {
             request.formerly(JSON.convertValue(command.get("formerly"), String[].class));
         }
-        return request.reserveFormer(command.path("reserve_former").asBoolean(true)).build();
+        return request.reserveFormer(command.path("reserve_former").asBoolean(true));
     }
 
     /** Only an explicit claim, which is what JdbcReceipts uses, may promise a receipt. */
