@@ -71,7 +71,8 @@ impl Client {
     {
         let body: Body = Arc::new(move |name, steps, input| {
             let running = function.clone()(steps, input.restore(name)?);
-            Ok(async move { running.await.map(|value| results::outcome_of(&value)) }.boxed())
+            Ok(async move { running.await.map(|value| results::outcome_of(serde_json::to_string(&value).ok())) }
+                .boxed())
         });
         self.link.functions.add(name, &body)?;
         Ok(Durable { client: self.clone(), names: [name.to_owned()].into(), body, types: PhantomData })

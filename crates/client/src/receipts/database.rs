@@ -10,7 +10,7 @@ use semel_proto::v1;
 use tracing::Instrument;
 
 use super::{
-    Receipt, ReceiptError, Receipts, Transacted, admit, bigint, conclude, release_rolled_back,
+    Receipt, ReceiptError, Receipts, Transacted, admit, conclude, fence_row, release_rolled_back,
     table::{BEFORE_HANDLER, PAGE_ROWS, SAFEGUARDS, UNDO_HANDLER},
 };
 use crate::{Claim, Client, Done, Operation, Outcome, StepFailure, outcome_json};
@@ -51,9 +51,8 @@ impl Receipts {
         match self.transact_in(&fingerprints, &mut claim, claimed_at, db, handler).await {
             Ok(transacted) => conclude(claim, transacted, true).await,
             Err(error) => {
-                let fence_row = Receipt::new(bigint(claim.fence()), None, None);
-                let is_fenced =
-                    claim.recovering() && matches!(self.fill(db, claim.downstream_key(), fence_row).await, Ok(true));
+                let is_fenced = claim.recovering()
+                    && matches!(self.fill(db, claim.downstream_key(), fence_row(&claim)).await, Ok(true));
                 release_rolled_back(claim, is_fenced).await;
                 Err(error)
             }
@@ -84,10 +83,14 @@ impl Receipts {
         match stored {
             Ok(outcome) => Ok(match D::commit(transaction).await {
                 Ok(()) => Transacted::Committed(outcome),
+                // Only the table tells what a library's error means. The row's lock waits for a commit in flight.
+                Err(error) if matches!(self.fill(db, &id, fence_row(claim)).await, Ok(true)) => {
+                    return Err(ReceiptError::Handler(error));
+                }
                 Err(error) => {
                     // The text may quote a row, so it stays out of the record.
                     tracing::warn!(%error, "the commit of a step failed");
-                    Transacted::CommitUnknown("the database library returned an error".to_owned())
+                    Transacted::Unknown("the commit was not confirmed".to_owned())
                 }
             }),
             Err(error) => {

@@ -102,7 +102,8 @@ enum Transacted {
     /// The handler ended the transaction itself.
     Ended,
     Conflict,
-    CommitUnknown(String),
+    /// This attempt or an earlier one may have committed.
+    Unknown(String),
 }
 
 /// What a row says about a request.
@@ -184,7 +185,9 @@ impl Receipts {
         match self.transact(&operation.request().fingerprints, &mut claim, claimed_at, db, handler).await {
             Ok(transacted) => conclude(claim, transacted, is_step).await,
             Err(error) => {
-                let is_fenced = is_step && claim.recovering() && matches!(self.fence_off(db, &claim).await, Ok(true));
+                let is_fenced = is_step
+                    && claim.recovering()
+                    && matches!(self.table.fill(db, claim.downstream_key(), fence_row(&claim)).await, Ok(true));
                 release_rolled_back(claim, is_fenced).await;
                 Err(error)
             }
@@ -201,7 +204,13 @@ impl Receipts {
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Transacted, ReceiptError<E>> {
         let fingerprints = digests(fingerprints, claim).await?;
-        let (mut transaction, receipt) = self.table.lock(db, claim.downstream_key()).await?;
+        let (mut transaction, receipt) = match self.table.lock(db, claim.downstream_key()).await {
+            Err(error) if claim.recovering() => {
+                let cause = error.as_db_error().map_or_else(|| error.to_string(), |error| error.message().to_owned());
+                return Ok(Transacted::Unknown(format!("an earlier attempt's receipt could not be read: {cause}")));
+            }
+            locked => locked?,
+        };
         let provisional = match admit::<E>(&receipt, &fingerprints, claim, claimed_at).await? {
             Ok(provisional) => provisional,
             Err(found) => return Ok(found),
@@ -215,7 +224,7 @@ impl Receipts {
                 if !Table::was_ended(transaction).await {
                     return Err(error);
                 }
-                if let Err(error) = self.write_if_absent(db, id, &provisional).await {
+                if let Err(error) = self.table.fill(db, id, provisional).await {
                     tracing::warn!(%error, "could not write a receipt after the handler ended its transaction");
                 }
                 return Ok(Transacted::Ended);
@@ -224,7 +233,7 @@ impl Receipts {
         match transaction.commit().await {
             Ok(()) => Ok(Transacted::Committed(outcome)),
             Err(error) if is_rollback(&error) => Err(error.into()),
-            Err(error) => Ok(Transacted::CommitUnknown(error.to_string())),
+            Err(error) => Ok(Transacted::Unknown(format!("the commit was not confirmed: {error}"))),
         }
     }
 
@@ -239,30 +248,6 @@ impl Receipts {
         let json = outcome_json::encode(&outcome);
         self.table.finish(transaction, claim.downstream_key(), bigint(claim.fence()), json.as_bytes()).await?;
         Ok(outcome)
-    }
-
-    /// Commits a fence row against the earlier attempts. Returns false if one of them has a receipt.
-    async fn fence_off(&self, db: &mut tokio_postgres::Client, claim: &Claim) -> Result<bool, tokio_postgres::Error> {
-        let (transaction, mut receipt) = self.table.lock(db, claim.downstream_key()).await?;
-        if receipt.outcome.is_some() {
-            return Ok(false);
-        }
-        receipt.fence = receipt.fence.max(bigint(claim.fence()));
-        self.table.write(&transaction, claim.downstream_key(), &receipt).await?;
-        transaction.commit().await.map(|()| true)
-    }
-
-    async fn write_if_absent(
-        &self,
-        db: &mut tokio_postgres::Client,
-        id: &str,
-        receipt: &Receipt,
-    ) -> Result<(), tokio_postgres::Error> {
-        let (transaction, stored) = self.table.lock(db, id).await?;
-        if stored.outcome.is_none() {
-            self.table.write(&transaction, id, receipt).await?;
-        }
-        transaction.commit().await
     }
 
     /// Applies the server's rules before the commit: afterwards a refused outcome could never be recorded.
@@ -459,9 +444,7 @@ async fn conclude<E>(mut claim: Claim, transacted: Transacted, is_step: bool) ->
             release(claim, "the key has the receipt of a different request").await;
             Ok(Done::Conflict(Conflict { state: State::Completed, since: None }))
         }
-        Transacted::CommitUnknown(error) => {
-            Ok(claim.finish(Verdict::unknown(format!("the commit was not confirmed: {error}"))).await?)
-        }
+        Transacted::Unknown(reason) => Ok(claim.finish(Verdict::unknown(reason)).await?),
     }
 }
 
@@ -472,6 +455,11 @@ async fn release_rolled_back(claim: Claim, is_fenced: bool) {
     } else if let Err(error) = claim.release_fenced().await {
         tracing::debug!(%error, "could not release a step; a retry will read its receipt");
     }
+}
+
+/// A row that stops the earlier attempts.
+fn fence_row(claim: &Claim) -> Receipt {
+    Receipt::new(bigint(claim.fence()), None, None)
 }
 
 /// The outcome in a provisional receipt.
@@ -493,9 +481,11 @@ fn evidence<E>(receipt: &Receipt, matches: impl Fn(&[u8]) -> bool) -> Result<Evi
     }
 }
 
-/// Whether a failed `COMMIT` certainly rolled back: a deferred constraint, a serialization failure or a deadlock.
+/// Whether a failed `COMMIT` certainly rolled back: a deferred constraint or trigger, a serialization failure or a deadlock.
 fn is_rollback(error: &tokio_postgres::Error) -> bool {
-    error.code().is_some_and(|state| state.code().starts_with("23") || matches!(state.code(), "40001" | "40P01"))
+    error
+        .code()
+        .is_some_and(|state| state.code().starts_with("23") || matches!(state.code(), "40001" | "40P01" | "P0001"))
 }
 
 /// The outcome is durable in the receipt, so the caller gets it even if Semel can't be told now. But a request can't

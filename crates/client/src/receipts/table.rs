@@ -100,6 +100,16 @@ impl Table {
             .map(drop)
     }
 
+    /// Commits this row. Returns false if there is a receipt already.
+    pub(super) async fn fill(&self, db: &mut Client, id: &str, row: Receipt) -> Result<bool, Error> {
+        let (transaction, stored) = self.lock(db, id).await?;
+        if stored.outcome.is_some() {
+            return Ok(false);
+        }
+        self.write(&transaction, id, &Receipt { fence: row.fence.max(stored.fence), ..row }).await?;
+        transaction.commit().await.map(|()| true)
+    }
+
     /// Writes the provisional receipt, and sets the savepoint that [`was_ended`](Self::was_ended) looks for.
     pub(super) async fn prepare(
         &self,

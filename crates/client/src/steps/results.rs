@@ -2,7 +2,7 @@
 
 use semel_core::limits::OUTCOME_BYTES_MAX_DEFAULT;
 use semel_proto::wire;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 
 use super::{Declined, StepError};
 use crate::{
@@ -10,10 +10,11 @@ use crate::{
     outcome::{DECLINED, NOT_STORED},
 };
 
-/// The outcome for a value of a durable function, or of one of its steps.
-pub(crate) fn outcome_of(value: &impl Serialize) -> Outcome {
-    match serde_json::to_vec(value) {
-        Ok(json) if json.len() <= OUTCOME_BYTES_MAX_DEFAULT as usize => {
+/// The outcome for the JSON of a durable function's value or a step's. A later step may save the latter, so that must
+/// be lossless.
+pub(crate) fn outcome_of(json: Option<String>) -> Outcome {
+    match json {
+        Some(json) if json.len() <= OUTCOME_BYTES_MAX_DEFAULT as usize => {
             Outcome::new(200).content_type("application/json").body(json)
         }
         _ => Outcome::new(204).header(NOT_STORED, "true"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{StepError, StepFailure, Steps, results};
-use crate::{Claim, Done, Error, OnFailure, Outcome, Verdict, outcome::NOT_STORED};
+use crate::{Claim, Done, Error, OnFailure, Outcome, Verdict, outcome::NOT_STORED, value::lossless_json};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
@@ -34,7 +34,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Ended<T> {
     ) -> Self {
         let (outcome, value) = match claim.supervise(work).await.map_err(StepFailure::refusal) {
             // In a durable function, the first attempt gets what a retry would get.
-            Ok(value) if claim.parent.is_some() => (results::outcome_of(&value), None),
+            Ok(value) if claim.parent.is_some() => (results::outcome_of(lossless_json(&value)), None),
             Ok(value) => (Outcome::from_value(&value), Some(value)),
             Err(Ok(refusal)) => (refusal.outcome(), None),
             Err(Err(failure)) => {

@@ -74,8 +74,8 @@ impl Steps {
         if !self.progress.is_durable {
             return Ok(Outcome::from_value(first.insert(value)));
         }
-        let outcome = results::outcome_of(&value);
-        if outcome.headers.contains_key(NOT_STORED) || lossless_json(&value).is_none() {
+        let outcome = results::outcome_of(lossless_json(&value));
+        if outcome.headers.contains_key(NOT_STORED) {
             let problem = "it is rolled back, because its result is too large or does not survive JSON; return an id";
             return Err(StepError::semel(name, Error::setting("step", problem)).into());
         }

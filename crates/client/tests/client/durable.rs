@@ -144,9 +144,33 @@ async fn a_bounced_mail_does_not_stop_those_beside_it() {
     assert_eq!(function.unwrap().call("k", "ann", 25).await.unwrap(), 24);
 }
 
+#[tokio::test]
+async fn no_step_gets_a_row_whose_skipped_column_was_lost() {
+    #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
+    struct Row {
+        #[serde(skip)]
+        hidden: u32,
+    }
+    let node = TestNode::start().await;
+    let function = node.client().await.durable("f", async |steps, (kind, hidden): (u8, u32)| {
+        let row = match kind {
+            0 => steps.retry("load", async || Ok(Row { hidden })).await?,
+            1 => steps.once("load", async || Ok(Row { hidden })).await?,
+            _ => steps.resend("load", Duration::from_hours(1), async |_| Ok(Row { hidden })).await?,
+        };
+        Ok(steps.once("save", async || Ok(row.hidden)).await?)
+    });
+    let function = function.unwrap();
+    for kind in 0..3 {
+        for (hidden, saved) in [(0, Some(0)), (7, None)] {
+            assert_eq!(function.call(&format!("{kind}-{hidden}"), "ann", (kind, hidden)).await.ok(), saved);
+        }
+    }
+}
+
 /// Each transaction has a new connection.
 #[derive(Clone)]
-struct Url(String);
+pub(crate) struct Url(pub(crate) String);
 
 impl Database for Url {
     type Transaction = tokio_postgres::Client;

@@ -9,6 +9,7 @@ mod importing;
 mod kit;
 mod outage;
 mod owning;
+mod receipt_suite;
 mod receipts;
 mod reconciling;
 mod recovering;

@@ -42,14 +42,12 @@ async fn concurrent_requests_commit_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/with-postgres"]
-async fn a_rollback_frees_the_key_and_an_unconfirmed_commit_does_not() {
+async fn an_invalid_outcome_frees_the_key_and_an_unconfirmed_commit_does_not() {
     let shop = Shop::open().await;
     let attempt = async |sql, outcome| {
         shop.run(charge(&shop.client, "k"), async |tx| tx.batch_execute(sql).await.map(|()| outcome)).await
     };
     let (one, created) = ("INSERT INTO orders VALUES (1)", || Outcome::new(201));
-    assert!(matches!(attempt("SELECT 1/0", created()).await, Err(ReceiptError::Handler(_))));
-    assert!(matches!(attempt("INSERT INTO orders VALUES (1), (1)", created()).await, Err(ReceiptError::Database(_))));
     for outcome in
         [created().body(vec![0; 2 << 20]), created().header("Content-Type", "a/b"), created().header("a", "\n")]
     {
@@ -64,20 +62,6 @@ async fn a_rollback_frees_the_key_and_an_unconfirmed_commit_does_not() {
     assert!(matches!(attempt(dies_at_commit, created()).await, Ok(Done::Indeterminate(_))));
     assert!(matches!(shop.order("k").await, Ok(Done::Ran(_))), "the retry settles it");
     assert_eq!(shop.count("orders").await, 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/with-postgres"]
-async fn a_receipt_answers_where_semel_does_not_know() {
-    let shop = Shop::open().await;
-    shop.commit_unrecorded("forgotten").await;
-    let other = charge(&shop.client, "forgotten").request_json("{}");
-    assert!(matches!(shop.run(other, insert).await, Ok(Done::Conflict(_))));
-    assert_replayed(shop.order("forgotten").await);
-    shop.commit_unrecorded("crashed").await;
-    time_out(&shop.client, "crashed").await;
-    assert_replayed(shop.order("crashed").await);
-    assert_eq!(shop.count("orders").await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
