@@ -22,6 +22,7 @@ from semel._contract import (
     redirects,
     verdicts,
 )
+from semel._contract.form_tokens import without_tokens
 from semel._contract.message import Headers, Request
 from semel._contract.problems import Problem
 
@@ -90,10 +91,13 @@ class Run:
         return identity.identify(self.settings, self.request, self.body, "k", self.resolved).fingerprint.hex
 
     def identity(self):
-        return described(self.identify())
+        return described(self.identify(self.body))
 
     def caller(self):
-        found = callers.bind(self.settings, self.request, self.resolved, self.identify())
+        def bound(body):
+            return callers.bind(self.settings, self.request, self.resolved, self.identify(body))
+
+        found = without_tokens(self.request.headers, self.body, bound)[0]
         return {**described(found), "bound": found.bound and found.bound.hex}
 
     def redirect(self):
@@ -109,13 +113,13 @@ class Run:
         attempt = verdicts.Attempt(**self.case.get("attempt", {}))
         return dict(verdicts.instructions(self.settings, self.request, *self.head(), attempt))
 
-    def identify(self):
+    def identify(self, body):
         legacy = []
         for old in self.case.get("legacy", ()):
             name = identity.Name(old["operation"], old.get("principal"), old["key"])
             fingerprints = [Fingerprint(int(text[0]), bytes.fromhex(text[2:])) for text in old["fingerprints"]]
             legacy.append(identity.Legacy(name, fingerprints, old["covers"]))
-        return identity.identify(self.settings, self.request, self.body, self.key(), self.resolved, legacy)
+        return identity.identify(self.settings, self.request, body, self.key(), self.resolved, legacy)
 
     def claim(self):
         found = {
@@ -149,7 +153,11 @@ class Run:
             wire = {**stored, "body": base64.b64encode(body_of(stored))}
             answer["outcome"] = Outcome.of_wire(wire, stored.get("stale", False), stored.get("completed_at"))
         status, headers, body = answers.respond(self.settings, self.request, self.resolved, answers.Answer(**answer))
-        content = {"json": json.loads(body)} if "semel-error" in headers else body_member(body)
+        content = (
+            {"json": json.loads(body)}
+            if "semel-error" in headers and "json" in headers["content-type"]
+            else body_member(body)
+        )
         return {"status": status, "headers": headers, **content}
 
 

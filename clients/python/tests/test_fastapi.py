@@ -266,3 +266,23 @@ def test_a_failed_background_task_changes_the_response_only_if_it_undoes_a_write
 
     shop.http = TestClient(app, raise_server_exceptions=False)
     assert (shop.post(), shop.post(), shop.orders()) == ((1, 1, 1) if write == "committed" else (500, 409, 0))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_applications_own_500_says_whether_to_retry(semel_store, is_async):
+    page, seen = Response("sorry", 500), []
+
+    def handle(request, error):
+        seen.append(error)
+        return page
+
+    async def handle_later(request, error):
+        return handle(request, error)
+
+    app = FastAPI(exception_handlers={Exception: handle_later if is_async else handle})
+    app.add_middleware(IdempotencyMiddleware, on_failure="retry")
+    app.post("/orders")(lambda: 1 / 0)
+    http = TestClient(app, raise_server_exceptions=False)
+    answers = [http.post("/orders", headers=headers) for headers in ({"idempotency-key": "k"}, {})]
+    assert [(one.text, one.headers.get("x-should-retry")) for one in answers] == [("sorry", "true"), ("sorry", None)]
+    assert len(seen) == 2

@@ -12,6 +12,7 @@ import { bind } from '../src/contract/callers.js';
 import { keptRequest, labels, waitMs, within } from '../src/contract/claims.js';
 import { decodeBody } from '../src/contract/encoding.js';
 import { firstSent } from '../src/contract/first-sent.js';
+import { withoutTokens } from '../src/contract/form-tokens.js';
 import { type Identity, identify, operationName } from '../src/contract/identity.js';
 import { canonicalJson } from '../src/contract/json.js';
 import { findKey, needsBody } from '../src/contract/keys.js';
@@ -66,10 +67,10 @@ function functions(vector: Json): Record<string, () => unknown> {
   const body = decodeBody(request.headers, bodyOf(vector.request), settings.maxBodyBytes);
   const head = [vector.response?.status, new HeaderLines(vector.response?.headers)] as const;
   const key = () => findKey(settings, request, needsBody(settings, request) ? body : undefined);
-  function identity() {
+  function identity(counted = body) {
     const parse = (text: string) => ({ scheme: Number(text[0]), digest: text.slice(2) });
     const legacy = vector.legacy?.map((old: Json) => ({ ...old, fingerprints: old.fingerprints.map(parse) }));
-    return identify(settings, request, body, String(key()), resolved, legacy);
+    return identify(settings, request, counted, String(key()), resolved, legacy);
   }
   return {
     options: () => pick(settings, inCamelCase(vector.expect)),
@@ -79,7 +80,9 @@ function functions(vector: Json): Record<string, () => unknown> {
     fingerprint: () => identify(settings, request, body, 'k', resolved).fingerprint.digest,
     identity: () => described(identity()),
     caller() {
-      const found = bind(settings, request, resolved, identity());
+      const [found] = withoutTokens(request.headers, body, (counted) =>
+        bind(settings, request, resolved, identity(counted)),
+      );
       return { ...described(found), bound: found.bound?.digest ?? null };
     },
     redirect: () => ({
@@ -111,7 +114,8 @@ function functions(vector: Json): Record<string, () => unknown> {
       const answer = inCamelCase(vector.answer);
       answer.outcome &&= { ...answer.outcome, body: bodyOf(answer.outcome).toString('base64') };
       const { body, ...rest } = respond(settings, request, resolved, answer);
-      return { ...rest, ...(rest.headers['semel-error'] ? { json: JSON.parse(String(body)) } : bodyMember(body)) };
+      const isJson = rest.headers['semel-error'] && rest.headers['content-type']?.includes('json');
+      return { ...rest, ...(isJson ? { json: JSON.parse(String(body)) } : bodyMember(body)) };
     },
   };
 }

@@ -420,6 +420,62 @@ def every_caller_can_read_one_instruction(t: Trial, a: Entry, b: Entry) -> None:
         t.check("hidden headers", {*instruction, "retry-after"} - exposed(answer), set())
 
 
+@scenario("resend")
+def an_exception_invites_a_retry_that_may_run(t: Trial, a: Entry, b: Entry) -> None:
+    answer = t.first(a, ORDER.responds(200, throw=True))
+    if answer.status:  # After a panic, net/http closes the connection.
+        found = [answer.headers.get(name) for name in ("x-should-retry", "semel-effect")]
+        t.check("the instruction", found, ["true", "unknown"])
+
+
+def rendered(token: str, item: str = "tea") -> Request:
+    page = ORDER.header("Content-Type", FORM).header("Accept", "text/html").header("Cookie", "s=1")
+    return page.but(body=f"csrfmiddlewaretoken={token}&item={item}&ref={KEY}".encode())
+
+
+@scenario("default user", "cases mixed")
+def a_reloaded_form_is_the_same_request(t: Trial, a: Entry, b: Entry) -> None:
+    for t.profile in ("default", "user"):
+        t.first(a, rendered("a").header("X-User", "42"))
+        t.expect(b, rendered("b").header("X-User", "42"), "replayed")
+        changed = t.expect(b, rendered("a", "coffee").header("X-User", "42"), "key_reused", 422)
+        t.check("the page", (changed.headers["content-type"][:9], b"already sent" in changed.body), ("text/html", True))
+        t.expect(b, rendered("a").header("X-User", "43"), "ran" if t.profile == "user" else "key_reused")
+
+
+@scenario()
+def a_form_that_was_recorded_with_its_token_is_found(t: Trial, a: Entry, b: Entry) -> None:
+    released = {"scheme": 2, "digest": "92d288206db8b8b7c5dd42fdf69ec9d8bdfbaf87393a29f20c3263105abe93c2"}
+    t.node.api(
+        "claim",
+        {"record": {"operation": "POST /orders", "key": t.key}, "fingerprints": [released], "lease_ms": 120_000},
+    )
+    request = ORDER.header("Content-Type", FORM)
+    t.expect(b, request.but(body=b"_csrf=a&item=tea"), "in_progress")
+    t.expect(b, request.but(body=b"_csrf=b&item=tea"), "key_reused")
+
+
+@scenario("window resend")
+def a_reloaded_form_is_a_duplicate_or_goes_on(t: Trial, a: Entry, b: Entry) -> None:
+    t.first(a, rendered("a").header("Idempotency-Key"))
+    t.expect(b, rendered("b").header("Idempotency-Key"), "replayed")
+    t.profile = "resend"
+    [first] = t.first(a, rendered("a").responds(500)).effects
+    t.check("the downstream key", t.expect(b, rendered("b"), "ran").effects[0].downstream_key, first.downstream_key)
+
+
+@scenario("user")
+def a_guest_signs_in_and_sends_the_key_again(t: Trial, a: Entry, b: Entry) -> None:
+    if a.name == "proxy":  # With this profile it refuses guests.
+        return
+    for location, retry in [("/login?next=/orders", "ran"), ("/login?next=/orders/7", "key_reused")]:
+        for guest, user in [(ORDER, ORDER), (rendered("a"), rendered("b"))]:
+            t.first(a, guest.responds(302, ("location", location)))
+            t.expect(b, user.header("X-User", "42"), retry)
+    t.first(a, ORDER.header("X-User", "42").responds(302, ("location", "/login?next=/orders")))
+    t.expect(b, ORDER.header("X-User", "42"), "replayed")
+
+
 @scenario(parts="calls")
 def store_calls(t: Trial, a: Entry, b: Entry) -> None:
     def total() -> int:

@@ -68,11 +68,15 @@ func (s *Settings) Wait(r *Request) time.Duration {
 	}
 	waitMs := int64(math.Round(*s.WaitS * 1000))
 	// After a double click, a browser shows only the second response.
-	isForm := slices.Contains([]string{"application/x-www-form-urlencoded", "multipart/form-data"}, r.Headers.mediaType())
-	if waitMs == 0 && isForm && strings.Contains(r.Headers.joined("accept"), "text/html") {
+	if waitMs == 0 && r.isBrowserForm() {
 		waitMs = s.WaitMsMax
 	}
 	return time.Duration(waitMs) * time.Millisecond
+}
+
+func (r *Request) isBrowserForm() bool {
+	isForm := slices.Contains([]string{"application/x-www-form-urlencoded", "multipart/form-data"}, r.Headers.mediaType())
+	return isForm && strings.Contains(r.Headers.joined("accept"), "text/html")
 }
 
 // KeptRequest returns the JSON that a resolver gets, or "" if the request is not to be kept.

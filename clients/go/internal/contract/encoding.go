@@ -34,6 +34,8 @@ type Body struct {
 	content []byte
 	// opaque content is as it was sent, because its coding is unknown or its data damaged.
 	opaque bool
+	// uncounted has the fields of a form that its fingerprint leaves out.
+	uncounted []string
 }
 
 // DecodeBody refuses a body that exceeds the limit, before or after decompression.

@@ -32,7 +32,7 @@ func (s *Settings) keyLines(r *Request) (lines []string) {
 
 // FindKey returns the key, or "" if the request passes unprotected.
 func (s *Settings) FindKey(r *Request, body Body) (key string, problem *Problem) {
-	reader := keyReader{r, body.content, s.Key == "required", s.Fingerprint == "none"}
+	reader := keyReader{r, body.content, s.Key == "required", s.Fingerprint == "none", s.isWebhook()}
 	switch lines := s.keyLines(r); {
 	case !s.Protects(r.Method):
 		return "", nil

@@ -103,6 +103,31 @@ const CallerGuestKeyPrefix = "guest:"
 const CallerUserKeyPrefix = "user:"
 const CallerRedirectKeySuffix = ":redirected"
 
+// Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
+
+var FormTokens = []string{
+	"__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",
+	"cf-turnstile-response", "csrf", "csrfToken", "csrf_token", "csrfmiddlewaretoken",
+	"g-recaptcha-response", "gorilla.csrf.Token", "h-captcha-response",
+}
+
+// A redirect to a login page: its statuses, and how its folded path ends.
+
+var LoginStatuses = []int{302, 303, 307}
+var LoginPages = []string{
+	"/login", "/log-in", "/log_in", "/logon", "/signin", "/sign-in", "/sign_in",
+}
+
+// An error as HTML, unless `Accept` shows a program. Java's default has text/html and image/gif.
+
+var PageUnlessAccepted = []string{"json", "image/gif"}
+
+const PageType = "text/html; charset=utf-8"
+const PageHtml = "<!doctype html><html lang=en><title>Your form</title><h2>{advice}</h2><p>{detail}"
+const PageRetry = "Your form is not confirmed yet. Wait a moment, and then reload this page."
+const PageSent = "This form was already sent. Check whether it took effect before you start again."
+const PageRefused = "This form was not accepted. Go back, and check what you have entered."
+
 // What a response's status does to its key.
 
 var StatusReleased = []int{401, 403, 407, 421, 425, 429}

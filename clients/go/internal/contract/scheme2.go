@@ -99,7 +99,7 @@ func formDigest(form string) fingerprint.Digest {
 }
 
 func (s *Settings) bodyDigest(headers Headers, body Body) (fingerprint.Digest, *Problem) {
-	dropped := in(s.uncounted("form"))
+	dropped := in(s.uncounted("form"), body.uncounted)
 	switch mediaType := headers.mediaType(); {
 	case body.opaque:
 		return preimage{}.value(strings.Join(headers.Codings(), ",")).digest(rawDigest(body.content)).sum('e'), nil

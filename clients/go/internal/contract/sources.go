@@ -40,6 +40,7 @@ type keyReader struct {
 	body     []byte
 	required bool
 	keyOnly  bool // nothing but the key is compared
+	webhook  bool // its sender can't add a part, so a refusal would lose the notice
 }
 
 func (k keyReader) first(alternatives [][]Source) (string, *Problem) {
@@ -82,7 +83,7 @@ func (k keyReader) parts(sources []Source) (string, *Problem) {
 			}
 		}
 	}
-	if escaped == nil {
+	if escaped == nil || incomplete != nil && k.webhook && !k.required {
 		return "", nil
 	}
 	return fitKey(strings.Join(escaped, ":")), incomplete

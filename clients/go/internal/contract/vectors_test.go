@@ -283,13 +283,18 @@ func (r *run) identity() (any, *contract.Problem) {
 }
 
 func (r *run) caller() (any, *contract.Problem) {
-	id, problem := r.identify()
-	id, bindProblem := r.settings.Bind(r.request, r.scope, id)
+	ids, problem := contract.WithoutTokens(r.request.Headers, r.body, func(body contract.Body) (contract.Identity, *contract.Problem) {
+		r.body = body
+		id, problem := r.identify()
+		id, bindProblem := r.settings.Bind(r.request, r.scope, id)
+		return id, cmp.Or(problem, bindProblem)
+	})
+	id := ids[0]
 	result := r.describe(id)
 	if result["bound"] = nil; id.Bound != nil {
 		result["bound"] = id.Bound[0].Digest
 	}
-	return result, cmp.Or(problem, bindProblem)
+	return result, problem
 }
 
 func (r *run) redirect() (any, *contract.Problem) {
@@ -351,7 +356,7 @@ func (r *run) answer() (any, *contract.Problem) {
 		response.Headers[name] = toLatin1(value)
 	}
 	result := object{"status": response.Status, "headers": response.Headers}
-	if response.Headers[contract.HeaderError] != "" {
+	if response.Headers[contract.HeaderError] != "" && response.Headers["content-type"] != contract.PageType {
 		result["json"], response.Body = json.RawMessage(response.Body), nil
 	}
 	return withBody(result, response.Body), nil

@@ -2,6 +2,7 @@ package contract
 
 import (
 	"slices"
+	"strings"
 )
 
 // A Verdict is what a response says about the effect. Every status that frees a key is decided in this file.
@@ -24,6 +25,8 @@ type Attempt struct {
 	Raised bool
 	// HasActed reports that a step of this attempt or an earlier one may have taken effect.
 	HasActed bool
+	// IsGuest reports that the principal depends on the request, and this one has none.
+	IsGuest bool
 }
 
 // Shown returns the verdict to tell the caller. After an effect a release frees nothing, so it must not take a new key.
@@ -37,6 +40,8 @@ func (a Attempt) Shown(verdict Verdict) Verdict {
 // Decide returns a response's verdict, and whether to add both Should-Retry headers, set to true.
 func (s *Settings) Decide(r *Request, status int, headers Headers, a Attempt) (verdict Verdict, invitesRetry bool) {
 	switch verdict = s.classify(r, status, headers); {
+	case verdict == Completed && a.IsGuest && s.asksForLogin(r, status, headers["location"]):
+		return Released, false
 	case verdict == Released && a.Raised && !in(StatusReleasedAfterException, s.Release)(status):
 		return Failed, false
 	case verdict == Completed && a.Recovering && (a.OnFailure == "resend" || a.OnFailure == "receipt"):
@@ -100,5 +105,21 @@ func isSameResourceElsewhere(r *Request, location []string) bool {
 		return false
 	}
 	origin, path, query, ok := parseLocation(location[0], r.path())
-	return ok && foldPath(path) == r.FoldedPath() && formDigest(query) == formDigest(r.query()) && (origin != "" || path != r.path())
+	return ok && r.isSameResource(path, query) && (origin != "" || path != r.path())
+}
+
+// asksForLogin reports a redirect to a login page that leads back here. Any other redirect may follow an effect.
+func (s *Settings) asksForLogin(r *Request, status int, location []string) bool {
+	if !slices.Contains(LoginStatuses, status) || slices.Contains(s.RecordStatuses, status) || len(location) != 1 {
+		return false
+	}
+	_, login, parameter, _ := parseLocation(location[0], r.path())
+	back := parseField(parameter).value
+	_, path, query, ok := parseLocation(back, login)
+	return ok && strings.Contains(back, "/") && !strings.Contains(parameter, "&") && r.isSameResource(path, query) &&
+		slices.ContainsFunc(LoginPages, func(page string) bool { return strings.HasSuffix(foldPath(login), page) })
+}
+
+func (r *Request) isSameResource(path, query string) bool {
+	return foldPath(path) == r.FoldedPath() && formDigest(query) == formDigest(r.query())
 }

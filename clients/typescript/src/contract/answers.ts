@@ -1,6 +1,6 @@
 // The response to a request whose claim was not granted.
 import { explainHeld, heldByStep } from '../values/errors.js';
-import { preferredWaitMs, proofOfRefusal } from './claims.js';
+import { isBrowserForm, preferredWaitMs, proofOfRefusal } from './claims.js';
 import { bindsCredentials, type Resolved } from './identity.js';
 import type { HttpRequest, HttpResponse } from './message.js';
 import { exposure, replay, type StoredOutcome } from './outcomes.js';
@@ -40,7 +40,8 @@ export function refusal(settings: Settings, request: HttpRequest, problem: Probl
     const isCancelled = problem.text.effect === 'none';
     return { status: 200, headers: isCancelled ? {} : { [rules.HEADER_REPLAYED]: 'true' }, body: Buffer.alloc(0) };
   }
-  const response = problem.toResponse(settings);
+  const isProgram = rules.PAGE_UNLESS_ACCEPTED.some((word) => request.headers.joined('accept').includes(word));
+  const response = problem.toResponse(settings, isBrowserForm(request) && !isProgram);
   Object.assign(response.headers, problem.text.effect === 'none' && proofOfRefusal(request), exposure(request));
   return response;
 }

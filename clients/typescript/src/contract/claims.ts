@@ -43,9 +43,13 @@ export function preferredWaitMs(settings: Settings, request: HttpRequest): numbe
 
 export function waitMs(settings: Settings, request: HttpRequest): number {
   // After a double click, a browser shows only the second response.
-  const isForm = [FORM_TYPE, 'multipart/form-data'].includes(request.headers.mediaType);
-  const isPage = isForm && request.headers.joined('accept').includes('text/html');
-  return preferredWaitMs(settings, request) ?? (settings.waitMs || (isPage ? settings.maxWaitMs : 0));
+  return preferredWaitMs(settings, request) ?? (settings.waitMs || (isBrowserForm(request) ? settings.maxWaitMs : 0));
+}
+
+export function isBrowserForm({ headers }: HttpRequest): boolean {
+  return (
+    [FORM_TYPE, 'multipart/form-data'].includes(headers.mediaType) && headers.joined('accept').includes('text/html')
+  );
 }
 
 /** The JSON text that a resolver gets, if the request is to be kept. Throws `Problem`. */

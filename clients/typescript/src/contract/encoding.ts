@@ -22,6 +22,8 @@ export interface Body {
   decoded: Buffer | undefined;
   /** It was rebuilt from a parser's result that has lost something, so it must match no body that was read as sent. */
   lossy?: boolean;
+  /** The fields of a form that its fingerprint leaves out. */
+  uncounted?: readonly string[];
 }
 
 class TooLarge extends Error {}

@@ -119,6 +119,8 @@ class KeyReader {
   allOf(sources: readonly Source[]): string | undefined {
     const parts = sources.map((source) => ({ source, value: this.#read(source) }));
     if (parts.every(({ value }) => value === undefined)) return undefined;
+    // A webhook's sender can't add a part, so a refusal would lose its notice.
+    if (this.settings.preset && !this.settings.required && parts.some(({ value }) => !value)) return undefined;
     const escaped = parts.map(({ source, value }) => {
       if (value === undefined) throw new Problem(rules.PROBLEM_KEY_PART_MISSING, describe(source));
       return value ? value.split('%').join('%25').split(':').join('%3A') : reject(source, rules.PROBLEM_KEY_EMPTY);

@@ -24,7 +24,10 @@ export class Problem extends Error {
     super(value === undefined ? text.detail : text.detail.replace('{value}', () => String(value)));
   }
 
-  toResponse(settings: Pick<Settings, 'expiredStatus' | 'problemBase'> & Partial<Settings>): HttpResponse {
+  toResponse(
+    settings: Pick<Settings, 'expiredStatus' | 'problemBase'> & Partial<Settings>,
+    asPage = false,
+  ): HttpResponse {
     const { code, effect } = this.text;
     const { title, retryable, stripeType, stripeCode } = CODES.get(code) as rules.ErrorCode;
     const shouldRetry = retryable && !this.retry.needsOperator;
@@ -40,6 +43,13 @@ export class Problem extends Error {
     if (retryable)
       headers['retry-after'] = String(Math.ceil((this.retry.afterMs || rules.DEFAULT_RETRY_AFTER_MS) / 1000));
     if (effect === 'unknown') headers[rules.HEADER_EFFECT] = effect;
+    if (asPage && !isStripe) {
+      const final = effect === 'unknown' || code === 'key_reused' ? rules.PAGE_SENT : rules.PAGE_REFUSED;
+      const detail = `${code}: ${this.message}`.replaceAll('&', '&amp;').replaceAll('<', '&lt;');
+      const page = rules.PAGE_HTML.replace('{advice}', shouldRetry ? rules.PAGE_RETRY : final);
+      headers['content-type'] = rules.PAGE_TYPE;
+      return { status, headers, body: Buffer.from(page.replace('{detail}', () => detail)) };
+    }
     const url = settings.problemBase + code.replaceAll('_', '-');
     const document = isStripe
       ? { error: { type: stripeType, code: stripeCode, message: this.message, doc_url: url, effect } }

@@ -92,6 +92,27 @@ export const CALLER_GUEST_KEY_PREFIX: string = "guest:";
 export const CALLER_USER_KEY_PREFIX: string = "user:";
 export const CALLER_REDIRECT_KEY_SUFFIX: string = ":redirected";
 
+// Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
+export const FORM_TOKENS: ReadonlyArray<string> = [
+  "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",
+  "cf-turnstile-response", "csrf", "csrfToken", "csrf_token", "csrfmiddlewaretoken",
+  "g-recaptcha-response", "gorilla.csrf.Token", "h-captcha-response",
+];
+
+// A redirect to a login page: its statuses, and how its folded path ends.
+export const LOGIN_STATUSES: ReadonlyArray<number> = [302, 303, 307];
+export const LOGIN_PAGES: ReadonlyArray<string> = [
+  "/login", "/log-in", "/log_in", "/logon", "/signin", "/sign-in", "/sign_in",
+];
+
+// An error as HTML, unless `Accept` shows a program. Java's default has text/html and image/gif.
+export const PAGE_UNLESS_ACCEPTED: ReadonlyArray<string> = ["json", "image/gif"];
+export const PAGE_TYPE: string = "text/html; charset=utf-8";
+export const PAGE_HTML: string = "<!doctype html><html lang=en><title>Your form</title><h2>{advice}</h2><p>{detail}";
+export const PAGE_RETRY: string = "Your form is not confirmed yet. Wait a moment, and then reload this page.";
+export const PAGE_SENT: string = "This form was already sent. Check whether it took effect before you start again.";
+export const PAGE_REFUSED: string = "This form was not accepted. Go back, and check what you have entered.";
+
 // What a response's status does to its key.
 export const STATUS_RELEASED: ReadonlyArray<number> = [401, 403, 407, 421, 425, 429];
 export const STATUS_RELEASED_AFTER_EXCEPTION: ReadonlyArray<number> = [401, 403];

@@ -74,14 +74,18 @@ export function fingerprinter(
   return (credentials) => toWire(digest('h', head, fields(credentials), tail));
 }
 
-function bodyDigest(settings: Settings, headers: HeaderLines, { raw, decoded }: Body): ByteString {
+function bodyDigest(
+  settings: Settings,
+  headers: HeaderLines,
+  { raw, decoded, uncounted: tokens = [] }: Body,
+): ByteString {
   if (!decoded) return digest('e', values(encodeUtf8(codings(headers).join(',')), contentDigest(raw)));
   const { mediaType } = headers;
   if (isJsonType(mediaType)) {
     const ignore = [...settings.ignore, ...uncounted(settings, 'json')];
     return contentDigest(decoded, canonicalJson(withoutBom(decoded), ignore));
   }
-  const dropped = uncounted(settings, 'form').map(encodeUtf8);
+  const dropped = [...uncounted(settings, 'form'), ...tokens].map(encodeUtf8);
   if (mediaType === FORM_TYPE) {
     const form = withoutFields(decoded.toString('latin1'), dropped);
     return form ? formDigest(form) : contentDigest(Buffer.alloc(0));

@@ -1,4 +1,5 @@
 // What a response says about the effect. Every status that frees a key is decided here.
+import { formFields } from './forms.js';
 import type { HeaderLines, HttpRequest } from './message.js';
 import { exposure } from './outcomes.js';
 import { foldPath } from './paths.js';
@@ -17,6 +18,8 @@ export interface Attempt {
   recovering?: boolean;
   /** An error handler made the response from an exception other than the framework's deliberate HTTP error. */
   raised?: boolean;
+  /** The principal depends on the request, and this one has none. */
+  isGuest?: boolean;
 }
 
 export interface Decision {
@@ -34,9 +37,11 @@ export function decide(
   request: HttpRequest,
   status: number,
   headers: HeaderLines,
-  { onFailure = 'hold', recovering, raised }: Attempt,
+  { onFailure = 'hold', recovering, raised, isGuest }: Attempt,
 ): Decision {
   const verdict = classify(settings, request, status, headers);
+  if (verdict === 'completed' && isGuest && asksForLogin(settings, request, status, headers))
+    return { verdict: 'released', invitesRetry: false };
   if (verdict === 'released' && raised) {
     // Authentication often refuses by throwing. Other statuses may be a provider's, after the handler has acted.
     const isRefusal = [...rules.STATUS_RELEASED_AFTER_EXCEPTION, ...settings.release].includes(status);
@@ -87,7 +92,19 @@ function classify(settings: Settings, request: HttpRequest, status: number, head
 function isSameResourceElsewhere(request: HttpRequest, headers: HeaderLines): boolean {
   const location = parseLocation(headers.first('location'), request.path);
   if (!location || headers.lines('location').length !== 1) return false;
-  const { origin, path, query } = location;
-  const isSame = foldPath(path) === foldPath(request.path) && formDigest(query) === formDigest(request.query ?? '');
-  return isSame && (Boolean(origin) || path !== request.path);
+  return isSameResource(request, location) && (Boolean(location.origin) || location.path !== request.path);
+}
+
+/** Whether it redirects to a login page that leads back here. Any other redirect may follow an effect. */
+function asksForLogin(settings: Settings, request: HttpRequest, status: number, headers: HeaderLines): boolean {
+  if (!rules.LOGIN_STATUSES.includes(status) || settings.recordStatuses.includes(status)) return false;
+  const to = parseLocation(headers.first('location'), request.path);
+  if (!to || headers.lines('location').length !== 1 || to.query.includes('&')) return false;
+  const [field] = formFields(to.query);
+  const back = field?.[1]?.includes('/') && parseLocation(field[1], to.path);
+  return !!back && isSameResource(request, back) && rules.LOGIN_PAGES.some((page) => foldPath(to.path).endsWith(page));
+}
+
+function isSameResource(request: HttpRequest, { path, query }: Record<'path' | 'query', string>): boolean {
+  return foldPath(path) === foldPath(request.path) && formDigest(query) === formDigest(request.query ?? '');
 }

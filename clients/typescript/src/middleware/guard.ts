@@ -6,6 +6,7 @@ import { bind } from '../contract/callers.js';
 import { keptRequest, labels, waitMs, within } from '../contract/claims.js';
 import { type Body, decodeBody } from '../contract/encoding.js';
 import { firstSent } from '../contract/first-sent.js';
+import { withoutTokens } from '../contract/form-tokens.js';
 import { type Identity, identify, nameText, type Resolved } from '../contract/identity.js';
 import { coversMethod, findKey, needsBody } from '../contract/keys.js';
 import type { HttpRequest, HttpResponse } from '../contract/message.js';
@@ -37,9 +38,11 @@ export type ReadBody = Buffer | ConsumedBody | Problem;
 /** `isValue`: it replays a value from `finish` or a resolver, which has not been through the route's serializer. */
 type Reply = HttpResponse & { isValue?: boolean };
 
+/** The second is sent if the first is a conflict. */
+type Commands = [ClaimCommand, ClaimCommand?];
 /** The claim of a request as if it had been sent to this path with this key. */
-type CommandAt = (path: string, key: string) => ClaimCommand;
-type Claiming = { request: HttpRequest; resolved: Resolved; key: string; command: ClaimCommand; commandAt: CommandAt };
+type CommandAt = (path: string, key: string) => Commands;
+type Claiming = { request: HttpRequest; resolved: Resolved; key: string; command: Commands; commandAt: CommandAt };
 
 /** Decides whether a request runs, is replayed or is rejected. Each framework's middleware is an adapter around it. */
 export class Guard<Context> {
@@ -84,24 +87,27 @@ export class Guard<Context> {
       if (key === undefined) return undefined;
       const resolved = await this.#resolve(context);
       const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.legacy ?? read.content) };
-      const identifyAs = (caller: Resolved): Identity => {
+      const identifyAs = (caller: Resolved, counted: Body): Identity => {
         const legacy = settings.upgrade === 'done' ? [] : legacyIdentities(this.#options, head, bodies, key, caller);
-        return identify(settings, request, body, key, caller, legacy);
+        return identify(settings, request, counted, key, caller, legacy);
       };
-      const identity = bind(settings, request, resolved, identifyAs(resolved));
-      if (this.#addsPrincipal && resolved.principal) {
+      const identity = withoutTokens(request.headers, body, (counted) => {
+        const own = bind(settings, request, resolved, identifyAs(resolved, counted));
+        if (!this.#addsPrincipal || !resolved.principal) return own;
         const guest = { ...resolved, principal: undefined };
-        const outer = identifyAs(guest);
+        const outer = identifyAs(guest, counted);
         // A route with steps refuses guests, but the middleware that it replaces did not.
         const { bound } = bind({ ...settings, anonymous: true }, request, guest, outer);
-        identity.formerly.push(...asFormer({ ...outer, bound }, settings));
-      }
+        return { ...own, formerly: [...own.formerly, ...asFormer({ ...outer, bound }, settings)] };
+      });
       const commandAt: CommandAt = (path, otherKey) => {
         const moved = { ...request, path };
-        const found = bind(settings, moved, resolved, identify(settings, moved, body, otherKey, resolved));
-        return this.#command(moved, resolved, body, found);
+        const found = withoutTokens(moved.headers, body, (counted) =>
+          bind(settings, moved, resolved, identify(settings, moved, counted, otherKey, resolved)),
+        );
+        return this.#commands(moved, resolved, body, found);
       };
-      const command = this.#command(request, resolved, body, identity);
+      const command = this.#commands(request, resolved, body, identity);
       return await this.#claim(request, resolved, (call) =>
         this.#acquireOrFollow({ request, resolved, key, command, commandAt }, call),
       );
@@ -125,6 +131,10 @@ export class Guard<Context> {
       resolved[option] = nameText(value, `${option} must return`);
     }
     return resolved;
+  }
+
+  #commands(request: HttpRequest, resolved: Resolved, body: Body, [first, second]: [Identity, Identity?]): Commands {
+    return [this.#command(request, resolved, body, first), second && this.#command(request, resolved, body, second)];
   }
 
   #command(request: HttpRequest, resolved: Resolved, body: Body, identity: Identity): ClaimCommand {
@@ -156,21 +166,24 @@ export class Guard<Context> {
     { request, resolved, key, command, commandAt }: Claiming,
     call: Call,
   ): Promise<Claim | NoGrant> {
-    const semel = this.#semel;
-    let found = await semel.acquire(command, call);
+    const acquire = async ([first, second]: Commands): Promise<Claim | NoGrant> => {
+      const answer = await this.#semel.acquire(first, call);
+      return second && isConflict(answer) ? this.#semel.acquire(second, call) : answer;
+    };
+    let found = await acquire(command);
     for (let hop = 0, current = key; hop < rules.LIMIT_REDIRECTS && isConflict(found); hop++) {
-      const record = await this.#get({ ...command.record, key: current }, call);
+      const record = await this.#get({ ...command[0].record, key: current }, call);
       const first = record?.labels?.path;
       const kind = first && relation(request, first);
       if (!first || !kind) break;
-      if (kind === 'slashes') return semel.acquire(commandAt(first, current), call);
+      if (kind === 'slashes') return acquire(commandAt(first, current));
       if (!resolved.operation || record.state !== 'completed') break;
-      const earlier = await semel.acquire(commandAt(first, current), call);
+      const earlier = await acquire(commandAt(first, current));
       if (earlier instanceof Claim) return earlier;
       const target = redirectTarget(toAnswer(earlier).outcome, first);
       if (!target) break;
       current = nextKey(current);
-      if (target === foldPath(request.path)) found = await semel.acquire(commandAt(request.path, current), call);
+      if (target === foldPath(request.path)) found = await acquire(commandAt(request.path, current));
     }
     return found;
   }
@@ -199,7 +212,8 @@ export class Guard<Context> {
         waitMs: waitMs(settings, request),
         timeoutMs: settings.storeTimeoutMs ?? Math.min(rules.DEFAULT_STORE_TIMEOUT_MS, timeoutMs),
       });
-      if (found instanceof Claim) return new Recorder(found, request, settings, logger, emit);
+      const isGuest = typeof settings.principal === 'function' && !resolved.principal;
+      if (found instanceof Claim) return new Recorder(found, request, settings, logger, emit, isGuest);
       if (found.answer === 'completed') emit(found.not_stored ? 'not_stored' : 'replayed');
       else emit(found.answer);
       const answer = toAnswer(found);

@@ -55,6 +55,8 @@ function inUtf8(headers: HeaderLines): HeaderLines {
 export class Recorder {
   /** Whether the application's own error handler responds, rather than the framework's default one. */
   errorHandled = false;
+  /** If not, any error status may be that of an uncaught error, so it holds the key. */
+  seesErrors = true;
   /** Whether the handler gave the whole body at once. Compression may still turn it into a stream. */
   bodyIsFixed = false;
   /** The size of a file that was piped into the response to its end. */
@@ -83,6 +85,7 @@ export class Recorder {
     private readonly settings: GuardSettings,
     private readonly logger: Logger,
     private readonly emit: Emit,
+    private readonly isGuest = false,
   ) {}
 
   /** Bytes of the body so far. */
@@ -187,11 +190,12 @@ export class Recorder {
   /** The contract's decision, corrected by what only the middleware sees. */
   #decide(status: number, headers: HeaderLines): Decision {
     const { onFailure, recovering, gaveUp } = this.claim;
-    const attempt = { onFailure, recovering, raised: this.#raised };
+    const attempt = { onFailure, recovering, raised: this.#raised, isGuest: this.isGuest && !this.claim.nested };
     let { verdict, invitesRetry } = decide(this.settings, this.request, status, headers, attempt);
     if (verdict === 'completed' && this.#foreignStatus) verdict = 'failed';
     if (verdict === 'released' && this.#foreignStatus && !this.errorHandled) verdict = 'failed';
     if (verdict === 'released' && status !== (this.#returnedStatus ?? status)) verdict = 'failed';
+    if (!this.seesErrors && status >= 400 && !isFailure(verdict)) verdict = 'failed';
     if (this.#noEffect && !this.#raised) verdict = 'released';
     if (verdict !== 'completed' && (this.#timedOut || gaveUp === 'suspended')) verdict = 'in_flight';
     if (gaveUp === 'released') verdict = 'released';

@@ -103,6 +103,33 @@ pub(crate) const CALLER_GUEST_KEY_PREFIX: &str = "guest:";
 pub(crate) const CALLER_USER_KEY_PREFIX: &str = "user:";
 pub(crate) const CALLER_REDIRECT_KEY_SUFFIX: &str = ":redirected";
 
+// Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
+#[rustfmt::skip]
+pub(crate) const FORM_TOKENS: &[&str] = &[
+    "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",
+    "cf-turnstile-response", "csrf", "csrfToken", "csrf_token", "csrfmiddlewaretoken",
+    "g-recaptcha-response", "gorilla.csrf.Token", "h-captcha-response",
+];
+
+// A redirect to a login page: its statuses, and how its folded path ends.
+pub(crate) const LOGIN_STATUSES: &[u16] = &[302, 303, 307];
+#[rustfmt::skip]
+pub(crate) const LOGIN_PAGES: &[&str] = &[
+    "/login", "/log-in", "/log_in", "/logon", "/signin", "/sign-in", "/sign_in",
+];
+
+// An error as HTML, unless `Accept` shows a program. Java's default has text/html and image/gif.
+pub(crate) const PAGE_UNLESS_ACCEPTED: &[&str] = &["json", "image/gif"];
+pub(crate) const PAGE_TYPE: &str = "text/html; charset=utf-8";
+#[rustfmt::skip]
+pub(crate) const PAGE_HTML: &str = "<!doctype html><html lang=en><title>Your form</title><h2>{advice}</h2><p>{detail}";
+#[rustfmt::skip]
+pub(crate) const PAGE_RETRY: &str = "Your form is not confirmed yet. Wait a moment, and then reload this page.";
+#[rustfmt::skip]
+pub(crate) const PAGE_SENT: &str = "This form was already sent. Check whether it took effect before you start again.";
+#[rustfmt::skip]
+pub(crate) const PAGE_REFUSED: &str = "This form was not accepted. Go back, and check what you have entered.";
+
 // What a response's status does to its key.
 pub(crate) const STATUS_RELEASED: &[u16] = &[401, 403, 407, 421, 425, 429];
 pub(crate) const STATUS_RELEASED_AFTER_EXCEPTION: &[u16] = &[401, 403];

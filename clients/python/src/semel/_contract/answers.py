@@ -7,7 +7,7 @@ from typing import NamedTuple
 from ..errors import _HELD
 from ..outcome import Outcome
 from . import rules
-from .claims import preferred_wait_ms, proof_of_refusal
+from .claims import is_browser_form, preferred_wait_ms, proof_of_refusal
 from .identity import Resolved, binds_credentials
 from .message import Request, Response
 from .outcomes import EXPOSE_HEADERS, replay
@@ -54,7 +54,8 @@ def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
         # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
         is_cancelled = problem.effect == "none"
         return Response(200, {} if is_cancelled else {rules.HEADER_REPLAYED: "true"}, b"")
-    response = problem.response(settings)
+    is_program = any(word.encode() in request.headers.joined("accept") for word in rules.PAGE_UNLESS_ACCEPTED)
+    response = problem.response(settings, as_page=is_browser_form(request) and not is_program)
     headers = {**response.headers, **dict(proof_of_refusal(request) if problem.effect == "none" else ())}
     if "origin" in request.headers:
         headers[EXPOSE_HEADERS] = rules.REPLAY_EXPOSED

@@ -53,9 +53,12 @@ def wait_ms(settings: Settings, request: Request) -> int:
     if (preferred := preferred_wait_ms(settings, request)) is not None:
         return preferred
     # After a double click, a browser shows only the second response.
+    return round(settings.wait_s * 1000) or (settings.wait_ms_max if is_browser_form(request) else 0)
+
+
+def is_browser_form(request: Request) -> bool:
     is_form = request.headers.media_type in ("application/x-www-form-urlencoded", "multipart/form-data")
-    is_page = is_form and b"text/html" in request.headers.joined("accept")
-    return round(settings.wait_s * 1000) or (settings.wait_ms_max if is_page else 0)
+    return is_form and b"text/html" in request.headers.joined("accept")
 
 
 def kept_request(settings: Settings, request: Request, raw_body: bytes, resolved: Resolved) -> str | None:

@@ -20,6 +20,8 @@ class Body(NamedTuple):
     raw: bytes
     #: None for an unknown coding or damaged data.
     decoded: bytes | None
+    #: The fields of a form that its fingerprint leaves out.
+    uncounted: Sequence[str] = ()
 
 
 class _TooLarge(Exception):

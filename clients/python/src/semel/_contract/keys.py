@@ -101,6 +101,8 @@ class _Reader:
     def __init__(self, settings: Settings, request: Request, body: Body | None) -> None:
         self._request, self._is_required, self._body = request, settings.key == "required", b""
         self._is_key_only = settings.fingerprint == "none"
+        # A webhook's sender can't add a part, so a refusal would lose its notice.
+        self._may_lack_parts = settings.preset is not None and not self._is_required
         if needs_body(settings, request):
             if body is None or body.decoded is None:
                 raise Problem(rules.PROBLEM_KEY_BAD_CODING)
@@ -119,7 +121,7 @@ class _Reader:
 
     def parts(self, sources: Sequence[Source]) -> str | None:
         values = {source: self._read(source) for source in sources}
-        if all(value is None for value in values.values()):
+        if all(value is None for value in values.values()) or (self._may_lack_parts and not all(values.values())):
             return None
         escaped = []
         for source, value in values.items():

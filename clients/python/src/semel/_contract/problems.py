@@ -28,7 +28,7 @@ class Problem(Exception):
         self.needs_operator = needs_operator
         super().__init__(self.detail)
 
-    def response(self, settings: Settings) -> Response:
+    def response(self, settings: Settings, *, as_page: bool = False) -> Response:
         code = self.code
         status = settings.expired_status if code.name == "key_expired" else self.status
         url = settings.problem_base + code.name.replace("_", "-")
@@ -45,6 +45,12 @@ class Problem(Exception):
             status = rules.STRIPE_KEY_REUSED_STATUS if code.name == "key_reused" else status
             error = {"type": code.stripe_type, "code": code.stripe_code, "message": self.detail}
             document = {"error": {**error, "doc_url": url, "effect": self.effect}}
+        elif as_page:
+            headers["content-type"] = rules.PAGE_TYPE
+            was_sent = self.effect == "unknown" or code.name == "key_reused"
+            advice = rules.PAGE_RETRY if retryable else rules.PAGE_SENT if was_sent else rules.PAGE_REFUSED
+            detail = f"{code.name}: {self.detail}".replace("&", "&amp;").replace("<", "&lt;")
+            return Response(status, headers, rules.PAGE_HTML.format(advice=advice, detail=detail).encode())
         else:
             headers["content-type"] = "application/problem+json"
             document = {"type": url, "title": code.title, "status": status, "detail": self.detail}

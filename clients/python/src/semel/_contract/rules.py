@@ -97,6 +97,27 @@ CALLER_GUEST_KEY_PREFIX: Final[str] = "guest:"
 CALLER_USER_KEY_PREFIX: Final[str] = "user:"
 CALLER_REDIRECT_KEY_SUFFIX: Final[str] = ":redirected"
 
+# Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
+FORM_TOKENS: Final[Sequence[str]] = [
+    "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",
+    "cf-turnstile-response", "csrf", "csrfToken", "csrf_token", "csrfmiddlewaretoken",
+    "g-recaptcha-response", "gorilla.csrf.Token", "h-captcha-response",
+]
+
+# A redirect to a login page: its statuses, and how its folded path ends.
+LOGIN_STATUSES: Final[Sequence[int]] = [302, 303, 307]
+LOGIN_PAGES: Final[Sequence[str]] = [
+    "/login", "/log-in", "/log_in", "/logon", "/signin", "/sign-in", "/sign_in",
+]
+
+# An error as HTML, unless `Accept` shows a program. Java's default has text/html and image/gif.
+PAGE_UNLESS_ACCEPTED: Final[Sequence[str]] = ["json", "image/gif"]
+PAGE_TYPE: Final[str] = "text/html; charset=utf-8"
+PAGE_HTML: Final[str] = "<!doctype html><html lang=en><title>Your form</title><h2>{advice}</h2><p>{detail}"
+PAGE_RETRY: Final[str] = "Your form is not confirmed yet. Wait a moment, and then reload this page."
+PAGE_SENT: Final[str] = "This form was already sent. Check whether it took effect before you start again."
+PAGE_REFUSED: Final[str] = "This form was not accepted. Go back, and check what you have entered."
+
 # What a response's status does to its key.
 STATUS_RELEASED: Final[Sequence[int]] = [401, 403, 407, 421, 425, 429]
 STATUS_RELEASED_AFTER_EXCEPTION: Final[Sequence[int]] = [401, 403]

@@ -74,12 +74,13 @@ def _body_digest(settings: Settings, headers: Headers, body: Body) -> bytes:
     content, media_type = body.decoded, headers.media_type
     if content is None:
         return digest(b"e", values(",".join(codings(headers)).encode(), _raw(body.raw)))
+    uncounted = [*settings.uncounted("form"), *body.uncounted]
     if media_type == "application/x-www-form-urlencoded":
-        content = _without(content, settings.uncounted("form"))
+        content = _without(content, uncounted)
         return form_digest(content) if content else _raw(content)
     if media_type.startswith("multipart/") and (parts := multipart.parts(headers.first("content-type"), content)):
         if media_type == "multipart/form-data":
-            dropped = {name.encode() for name in settings.uncounted("form")}
+            dropped = {name.encode() for name in uncounted}
             parts = forms.ordered([part for part in parts if part.name not in dropped], lambda part: part.name or b"")
         return _multipart_digest(parts)
     if media_type == "application/json" or (media_type.endswith("+json") and not media_type.startswith("multipart/")):

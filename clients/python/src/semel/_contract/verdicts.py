@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from . import paths, redirects, rules
+from . import forms, paths, redirects, rules
 from .message import Headers, Request
 from .outcomes import EXPOSE_HEADERS
 from .scheme2 import form_digest
@@ -22,6 +22,8 @@ class Attempt(NamedTuple):
     raised: bool = False
     #: A step of this attempt or an earlier one may have taken effect, so a release does not free the key.
     has_acted: bool = False
+    #: The principal depends on the request, and this one has none.
+    is_guest: bool = False
 
 
 class Decision(NamedTuple):
@@ -32,6 +34,8 @@ class Decision(NamedTuple):
 
 def decide(settings: Settings, request: Request, status: int, headers: Headers, attempt: Attempt) -> Decision:
     verdict = _classify(settings, request, status, headers)
+    if verdict == "completed" and attempt.is_guest and _asks_for_login(settings, request, status, headers):
+        return Decision("released")
     if verdict == "released" and attempt.raised:
         # Authentication often refuses by raising. Other statuses may be a provider's, after the handler has acted.
         is_refusal = status in (*rules.STATUS_RELEASED_AFTER_EXCEPTION, *settings.release)
@@ -90,5 +94,19 @@ def _is_same_resource_elsewhere(request: Request, headers: Headers) -> bool:
     if not location or len(headers.lines("location")) != 1:
         return False
     origin, path, query = location
-    is_same = paths.fold(path) == paths.fold(request.path) and form_digest(query) == form_digest(request.query or b"")
-    return is_same and (bool(origin) or path != request.path)
+    return _is_same_resource(request, path, query) and (bool(origin) or path != request.path)
+
+
+def _asks_for_login(settings: Settings, request: Request, status: int, headers: Headers) -> bool:
+    """Whether it redirects to a login page that leads back here. Any other redirect may follow an effect."""
+    if status not in rules.LOGIN_STATUSES or status in settings.record_statuses or len(headers.lines("location")) != 1:
+        return False
+    _, path, query = redirects.location(headers.first("location"), request.path) or (b"", b"", b"")
+    value = forms.field(query)[1] or b""
+    back = redirects.location(value, path) if b"/" in value and b"&" not in query else None
+    is_login = paths.fold(path).decode().endswith(tuple(rules.LOGIN_PAGES))
+    return is_login and back is not None and _is_same_resource(request, *back[1:])
+
+
+def _is_same_resource(request: Request, path: bytes, query: bytes) -> bool:
+    return paths.fold(path) == paths.fold(request.path) and form_digest(query) == form_digest(request.query or b"")

@@ -19,6 +19,7 @@ from .._claims import writes
 from .._claims.owner import Owner
 from .._contract import answers, callers, claims, first_sent, keys, message, paths, redirects, rules
 from .._contract.encoding import Body, codings, read_body
+from .._contract.form_tokens import without_tokens
 from .._contract.identity import (
     Former,
     Identity,
@@ -71,7 +72,7 @@ class Identified(NamedTuple):
 
     key: str
     scope: Resolved
-    identity: Identity
+    identities: list[Identity]
     kept: str | None
     body: bytes
 
@@ -166,8 +167,8 @@ class Engine:
             # Since release 0.2.0, this name also stands for REMOTE_USER.
             request.headers.by_name.setdefault("remote-user", []).append(request.peer[0][1].encode())
         scope = await self._resolve(incoming)
-        identity = await self._parse(request, body, lambda read: self._identify(incoming, read, key, scope))
-        return Identified(key, scope, identity, claims.kept_request(settings, request, body, scope), body)
+        found = await self._identities(request, body, lambda read: self._identify(incoming, read, key, scope))
+        return Identified(key, scope, found, claims.kept_request(settings, request, body, scope), body)
 
     async def claim(self, incoming: Incoming, identified: Identified) -> Recorder | Response | None:
         settings, request, key, scope = self.settings, incoming.sent, identified.key, identified.scope
@@ -190,7 +191,8 @@ class Engine:
                 return self.refuse(request, problem)
             writes.hook()
         incoming.grant(found)
-        return Recorder(found, settings, request, incoming.commits, self._promise)
+        is_guest = callable(settings.principal) and not scope.principal
+        return Recorder(found, settings, request, incoming.commits, self._promise, is_guest=is_guest)
 
     async def _call(self, function: Callable[[Any], Any], incoming: Incoming) -> Any:
         if self._in_thread is None or inspect.iscoroutinefunction(function):
@@ -216,6 +218,11 @@ class Engine:
             return await asyncio.wrap_future(self._parser.submit(call))
         with self._parsing:
             return call()
+
+    async def _identities(
+        self, request: message.Request, body: bytes, of: Callable[[Body], Identity]
+    ) -> list[Identity]:
+        return await self._parse(request, body, lambda read: without_tokens(request.headers, read, of))
 
     async def _resolve(self, incoming: Incoming) -> Resolved:
         values = {}
@@ -283,18 +290,22 @@ class Engine:
 
     async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | answers.Answer:
         """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
-        settings, request, (key, scope, identity, kept, body) = self.settings, incoming.sent, identified
+        settings, request, (key, scope, identities, kept, body) = self.settings, incoming.sent, identified
 
         async def claim_at(path: bytes) -> Owner | answers.Answer:
             moved = request._replace(path=path)
-            found = await self._parse(request, body, lambda read: identify(settings, moved, read, key, scope))
-            return await self._claim(incoming, moved, callers.bind(settings, moved, scope, found), kept)
+            found = await self._identities(
+                moved,
+                body,
+                lambda read: callers.bind(settings, moved, scope, identify(settings, moved, read, key, scope)),
+            )
+            return await self._claim(incoming, moved, found, kept)
 
-        answer = await self._claim(incoming, request, identity, kept)
+        answer = await self._claim(incoming, request, identities, kept)
         for _ in range(rules.LIMIT_REDIRECTS):
             if not _is_conflict(answer):
                 break
-            record = await self._get(identity.name._replace(key=key), identity.tenant)
+            record = await self._get(identities[0].name._replace(key=key), identities[0].tenant)
             first = (record.get("labels") or {}).get("path", "").encode()
             relation = redirects.relation(request, first) if first else None
             if relation == "slashes":
@@ -311,6 +322,14 @@ class Engine:
         return answer
 
     async def _claim(
+        self, incoming: Incoming, request: message.Request, identities: list[Identity], kept: str | None
+    ) -> Owner | answers.Answer:
+        for identity in identities:
+            if not _is_conflict(answer := await self._claim_as(incoming, request, identity, kept)):
+                break
+        return answer
+
+    async def _claim_as(
         self, incoming: Incoming, request: message.Request, identity: Identity, kept: str | None
     ) -> Owner | answers.Answer:
         settings, client, name = self.settings, self.client.blocking, identity.name

@@ -110,7 +110,7 @@ final class ClaimDraft {
             scope = entryScope;
         }
         Identity.Name chosen = overrides.applyTo(scope.operation(), scope.principal(), key);
-        MiddlewareSupport.Answer answer = claim(head, chosen.key(), body.parse(() -> earlierNames(key)));
+        MiddlewareSupport.Answer answer = claim(head, chosen.key(), key);
         return overrides.fingerprint().isPresent() ? answer : followRedirects(answer, chosen);
     }
 
@@ -157,7 +157,7 @@ final class ClaimDraft {
         RequestHead moved = head.withPath(path);
         Optional.ofNullable(new ClaimDetails(settings, moved).labels().get("path"))
                 .ifPresent(label -> builder.putLabel("path", label));
-        return claim(moved, key, List.of());
+        return claim(moved, key, null);
     }
 
     private ObjectNode prepare(RunRequest run) {
@@ -166,18 +166,35 @@ final class ClaimDraft {
                 : MiddlewareSupport.prepare(engine.client(), run);
     }
 
-    private MiddlewareSupport.Answer claim(RequestHead sent, String key, List<Identity.Released> released)
+    private FormTokens.Variant identify(RequestHead sent, String key, String sentKey, Body counted, int room)
             throws IOException, ServletException, Problem {
         Scope chosen = overrides.applyTo(scope);
-        identity = body.parse(() -> Identity.of(settings, sent, body.read(), key, chosen, released));
-        Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(identity.canonical()) : Stream.empty();
-        List<ObjectNode> formerly = Stream.concat(alias, identity.formerly().stream())
-                .limit(MAX_FORMER_IDENTITIES - Scheme3.ADDED_NAMES).toList();
-        Identity.Digest fingerprint = identity.fingerprint();
-        if (usesScheme3()) {
-            fingerprint = Scheme3.digest(settings, sent, chosen, identity);
-            formerly = Scheme3.formerly(settings, identity, formerly);
+        Identity id =
+                body.parse(() -> Identity.of(settings, sent, counted, key, chosen, earlierNames(sentKey, counted)));
+        Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(id.canonical()) : Stream.empty();
+        List<ObjectNode> formerly =
+                Stream.concat(alias, id.formerly().stream()).limit(room - Scheme3.ADDED_NAMES).toList();
+        return !usesScheme3() ? new FormTokens.Variant(id, id.fingerprint(), formerly) : new FormTokens.Variant(
+                id, Scheme3.digest(settings, sent, chosen, id), Scheme3.formerly(settings, id, formerly));
+    }
+
+    /** {@code sentKey} is null after a redirect, which release 0.2.0 did not follow. */
+    private MiddlewareSupport.Answer claim(RequestHead sent, String key, String sentKey)
+            throws IOException, ServletException, Problem {
+        Body counted = body.parse(() -> FormTokens.without(head.headers(), body.read()));
+        int room = MAX_FORMER_IDENTITIES - (counted == null ? 0 : FormTokens.ADDED_NAMES);
+        FormTokens.Variant asSent = identify(sent, key, sentKey, body.read(), room);
+        if (counted == null) {
+            return claim(asSent);
         }
+        FormTokens.Variant stable = identify(sent, key, sentKey, counted, room);
+        MiddlewareSupport.Answer answer = claim(stable.withDerived(asSent));
+        // Releases up to 0.4.0 hashed the tokens too.
+        return answer.is("conflict") ? claim(asSent.withDerived(stable)) : answer;
+    }
+
+    private MiddlewareSupport.Answer claim(FormTokens.Variant variant) {
+        identity = variant.identity();
         RunRequest run = builder.build();
         ObjectNode claim = prepare(run);
         if (claim.path("labels").size() > MAX_LABELS) {
@@ -187,9 +204,9 @@ final class ClaimDraft {
         details.within().ifPresent(attempt -> claim.put("within", attempt));
         claim.withObject("/record").putNull("principal").setAll(identity.name().toJson());
         if (overrides.fingerprint().isEmpty()) {
-            claim.putArray("fingerprints").add(fingerprint.toJson());
+            claim.putArray("fingerprints").add(variant.compared().toJson());
         }
-        claim.putArray("formerly").addAll(formerly);
+        claim.putArray("formerly").addAll(variant.formerly());
         return MiddlewareSupport.claim(engine.client(), run, claim,
                 Objects.requireNonNullElse(settings.fixedOperation, head.method()), details.trace());
     }
@@ -198,15 +215,16 @@ final class ClaimDraft {
         return settings.takesPrincipalFromRequest() && overrides.fingerprint().isEmpty();
     }
 
-    private List<Identity.Released> earlierNames(String key) throws IOException, ServletException, Problem {
-        if (settings.upgrade == Upgrade.DONE) {
+    private List<Identity.Released> earlierNames(String key, Body counted)
+            throws IOException, ServletException, Problem {
+        if (key == null || settings.upgrade == Upgrade.DONE) {
             return List.of();
         }
         List<Identity.Released> released = new ArrayList<>(released(key));
         // The name that a proxy or a plain filter gives the request, without its authenticated user.
         if (!scope.equals(entryScope) && !enteredAsAnother()) {
             Scope guest = overrides.applyTo(entryScope);
-            Identity outer = Identity.of(settings, head, body.read(), overrides.key(key), guest, List.of());
+            Identity outer = Identity.of(settings, head, counted, overrides.key(key), guest, List.of());
             List<Identity.Digest> digests = List.of(outer.fingerprint(), Scheme3.digest(settings, head, guest, outer));
             released.add(1, new Identity.Released(outer.name(), digests, Set.of()));
         }

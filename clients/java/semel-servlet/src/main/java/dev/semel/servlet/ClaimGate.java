@@ -48,7 +48,7 @@ public final class ClaimGate {
                 draft.authenticate(request);
             }
             MiddlewareSupport.Answer answer = draft.send(key);
-            answer.claim().ifPresentOrElse(exchange::own, () -> answer(read(answer)));
+            answer.claim().ifPresentOrElse(claim -> exchange.own(claim, draft.scope()), () -> answer(read(answer)));
             request.setAttribute(IdempotencyFilter.CLAIM_ATTRIBUTE, exchange.claim());
         } catch (SemelException e) {
             answer(read(e));
@@ -56,6 +56,11 @@ public final class ClaimGate {
             exchange.answer(problem.toReply(engine.settings(), head));
         }
         return !exchange.isAnswered();
+    }
+
+    /** Whether the filter has its response already, so that no handler may run. */
+    public boolean isAnswered() {
+        return exchange.isAnswered();
     }
 
     /** The request's steps. They can be used once it has entered. */

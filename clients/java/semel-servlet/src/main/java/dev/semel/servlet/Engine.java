@@ -34,7 +34,15 @@ record Engine(SemelClient client, Settings settings, Callbacks callbacks, Legacy
                 pending.finish();
             }
         } catch (Problem problem) {
-            ServletMessages.send(problem.toReply(settings, head), response);
+            if (callbacks.defersClaim() && head.headers().has("origin")) {
+                // The framework adds its CORS headers on the way to the gate.
+                Exchange refused = new Exchange(settings, head, body, response);
+                refused.answer(problem.toReply(settings, head));
+                request.setAttribute(ClaimGate.ATTRIBUTE, new ClaimGate(this, null, null, head, refused));
+                refused.dispatch(request, refused.response(), chain);
+            } else {
+                ServletMessages.send(problem.toReply(settings, head), response);
+            }
         } finally {
             if (exchange == null) {
                 body.release();

@@ -37,6 +37,7 @@ final class Exchange implements AsyncListener {
     private final AtomicBoolean finished = new AtomicBoolean();
     private final Headers entryHeaders;
     private volatile Claim claim;
+    private volatile boolean isGuest;
     private volatile Reply answer;
     private volatile boolean hasReadReceipt;
     private volatile Outcome receipt;
@@ -68,7 +69,8 @@ final class Exchange implements AsyncListener {
         return claim;
     }
 
-    void own(Claim granted) {
+    void own(Claim granted, Scope scope) {
+        isGuest = settings.takesPrincipalFromRequest() && scope.principal() == null;
         claim = granted;
     }
 
@@ -94,8 +96,13 @@ final class Exchange implements AsyncListener {
     }
 
     boolean completes(RecordingResponse written) {
-        return interruption == null
-                && rules.classify(written.getStatus(), written.headers()) == StatusRules.Meaning.COMPLETED;
+        StatusRules.Attempt first = new StatusRules.Attempt(OnFailure.HOLD, false, false);
+        return interruption == null && judge(written, first).meaning() == StatusRules.Meaning.COMPLETED;
+    }
+
+    private StatusRules.Decision judge(RecordingResponse written, StatusRules.Attempt attempt) {
+        return isGuest ? rules.decideForGuest(written.getStatus(), written.headers(), attempt)
+                : rules.decide(written.getStatus(), written.headers(), attempt);
     }
 
     void dispatch(ServletRequest request, ServletResponse wrapped, FilterChain chain)
@@ -192,7 +199,11 @@ final class Exchange implements AsyncListener {
         // The container's error page keeps these headers, unless it resets the response.
         if (async || interruption != null || !MiddlewareSupport.isEvidence(error)
                 || MiddlewareSupport.hasActed(claim)) {
-            addInstructions(new StatusRules.Decision(StatusRules.Meaning.FAILED, false));
+            // A denial becomes a 4xx further out, with which an invitation to retry would free a proxy's key.
+            boolean invitesRetry = claim.onFailure().orElse(OnFailure.HOLD) != OnFailure.HOLD && !claim.isNested()
+                    && !HandledErrors.isDenial(error)
+                    && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(response::containsHeader);
+            addInstructions(new StatusRules.Decision(StatusRules.Meaning.FAILED, invitesRetry));
         } else if (claim.isNested()) {
             markRefused();
         }
@@ -320,7 +331,7 @@ final class Exchange implements AsyncListener {
             return new StatusRules.Decision(StatusRules.Meaning.IN_FLIGHT, false);
         }
         boolean recovering = claim.isRecovering() && !hasReadReceipt;
-        return rules.decide(response.getStatus(), response.headers(), new StatusRules.Attempt(
+        return judge(response, new StatusRules.Attempt(
                 claim.onFailure().orElse(OnFailure.HOLD), recovering, handledError != null));
     }
 

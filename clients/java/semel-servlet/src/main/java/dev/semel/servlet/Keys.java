@@ -112,7 +112,10 @@ record Keys(Settings settings, RequestHead request, Body body) {
         for (KeySource source : settings.keyFrom) {
             values.put(source, read(source));
         }
-        if (values.values().stream().allMatch(Objects::isNull)) {
+        // A webhook's sender can't add a part, so a refusal would lose its notice.
+        boolean mayLackParts = settings.isWebhook() && !settings.keyRequired;
+        if (values.values().stream().allMatch(Objects::isNull)
+                || mayLackParts && (values.containsValue(null) || values.containsValue(""))) {
             return null;
         }
         StringJoiner key = new StringJoiner(":");

@@ -79,6 +79,28 @@ final class Rules {
     static final String CALLER_USER_KEY_PREFIX = "user:";
     static final String CALLER_REDIRECT_KEY_SUFFIX = ":redirected";
 
+    // Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
+    static final List<String> FORM_TOKENS = List.of(
+        "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",
+        "cf-turnstile-response", "csrf", "csrfToken", "csrf_token", "csrfmiddlewaretoken",
+        "g-recaptcha-response", "gorilla.csrf.Token", "h-captcha-response");
+
+    // A redirect to a login page: its statuses, and how its folded path ends.
+    static final List<Integer> LOGIN_STATUSES = List.of(302, 303, 307);
+    static final List<String> LOGIN_PAGES = List.of(
+        "/login", "/log-in", "/log_in", "/logon", "/signin", "/sign-in", "/sign_in");
+
+    // An error as HTML, unless `Accept` shows a program. Java's default has text/html and image/gif.
+    static final List<String> PAGE_UNLESS_ACCEPTED = List.of("json", "image/gif");
+    static final String PAGE_TYPE = "text/html; charset=utf-8";
+    static final String PAGE_HTML = "<!doctype html><html lang=en><title>Your "
+        + "form</title><h2>{advice}</h2><p>{detail}";
+    static final String PAGE_RETRY = "Your form is not confirmed yet. Wait a moment, and then reload this "
+        + "page.";
+    static final String PAGE_SENT = "This form was already sent. Check whether it took effect before you "
+        + "start again.";
+    static final String PAGE_REFUSED = "This form was not accepted. Go back, and check what you have entered.";
+
     // What a response's status does to its key.
     static final List<Integer> STATUS_RELEASED = List.of(401, 403, 407, 421, 425, 429);
     static final List<Integer> STATUS_RELEASED_AFTER_EXCEPTION = List.of(401, 403);

@@ -76,7 +76,8 @@ final class Scheme2 {
             return digest('e', values(Bytes.utf8(String.join(",", Codings.applied(headers))), raw(body.raw())));
         }
         String type = headers.mediaType();
-        List<String> dropped = settings.uncounted(KeySource.Kind.FORM);
+        List<String> dropped =
+                Stream.concat(settings.uncounted(KeySource.Kind.FORM).stream(), body.uncounted().stream()).toList();
         if (type.equals(Form.MEDIA_TYPE)) {
             String form = Form.without(content, dropped);
             return form.isEmpty() ? raw(form) : formDigest(form);

@@ -23,6 +23,12 @@ record StatusRules(Settings settings, RequestHead request) {
     record Decision(Meaning meaning, boolean invitesRetry) {
     }
 
+    /** For a request without a principal, on a route where others have one. */
+    Decision decideForGuest(int status, Headers headers, Attempt attempt) {
+        return classify(status, headers) == Meaning.COMPLETED && asksForLogin(status, headers)
+                ? new Decision(Meaning.RELEASED, false) : decide(status, headers, attempt);
+    }
+
     Decision decide(int status, Headers headers, Attempt attempt) {
         Meaning meaning = classify(status, headers);
         if (meaning == Meaning.RELEASED) {
@@ -95,9 +101,25 @@ record StatusRules(Settings settings, RequestHead request) {
 
     private boolean isSameResourceElsewhere(Headers headers) {
         return headers.lines("location").size() == 1 && Redirects.location(headers.first("location"), request.path())
-                .filter(to -> UrlPaths.fold(to.path()).equals(UrlPaths.fold(request.path())))
-                .filter(to -> Scheme2.formDigest(to.query()).equals(Scheme2.formDigest(request.queryOrEmpty())))
+                .filter(this::isSameResource)
                 .filter(to -> to.hasOrigin() || !to.path().equals(request.path()))
                 .isPresent();
+    }
+
+    /** Whether it redirects to a login page that leads back here. Any other redirect may follow an effect. */
+    private boolean asksForLogin(int status, Headers headers) {
+        return Rules.LOGIN_STATUSES.contains(status) && !settings.recordStatuses.contains(status)
+                && Redirects.location(headers.first("location"), request.path())
+                .filter(to -> headers.lines("location").size() == 1 && !to.query().contains("&"))
+                .filter(to -> Rules.LOGIN_PAGES.stream().anyMatch(UrlPaths.fold(to.path())::endsWith))
+                .flatMap(to -> Form.fields(to.query()).map(Field::valueOrEmpty).filter(back -> back.contains("/"))
+                        .findFirst().flatMap(back -> Redirects.location(back, to.path())))
+                .filter(this::isSameResource)
+                .isPresent();
+    }
+
+    private boolean isSameResource(Redirects.Location to) {
+        return UrlPaths.fold(to.path()).equals(UrlPaths.fold(request.path()))
+                && Scheme2.formDigest(to.query()).equals(Scheme2.formDigest(request.queryOrEmpty()));
     }
 }

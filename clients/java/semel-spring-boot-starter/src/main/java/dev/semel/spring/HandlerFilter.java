@@ -2,6 +2,7 @@ package dev.semel.spring;
 
 import dev.semel.Claim;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.servlet.ClaimGate;
 import dev.semel.servlet.IdempotencyFilter;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
@@ -85,6 +86,10 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
     /** Fails closed if a request reaches an annotated handler by a way that the filter did not foresee. */
     @Override
     public boolean preHandle(HttpServletRequest request, HttpServletResponse response, Object handler) {
+        if (request.getDispatcherType() == DispatcherType.REQUEST
+                && request.getAttribute(ClaimGate.ATTRIBUTE) instanceof ClaimGate gate && gate.isAnswered()) {
+            return false;
+        }
         if (annotation(handler) == null) {
             return true;
         }

@@ -11,6 +11,7 @@ import dev.semel.SemelClient;
 import dev.semel.servlet.ClaimGate;
 import dev.semel.servlet.IdempotencyFilter;
 import jakarta.servlet.http.HttpServletRequest;
+import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.util.List;
 import java.util.Map;
@@ -36,6 +37,21 @@ class SecurityTest extends ShopFixture {
             Shop.DENYING.clear();
             assertThat(post("/pay", "ann").body()).isEqualTo("1");
         }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"https://app.test", "https://other.test"})
+    void anAllowedOriginCanReadAnErrorFromBeforeTheClaim(String origin) throws Exception {
+        HttpRequest twoKeys = request("/pay", "ann", "Origin", origin, "Idempotency-Key", "second");
+        HttpRequest noKey = HttpRequest.newBuilder(twoKeys, (name, value) -> !name.equals("Idempotency-Key")).build();
+        for (var sent : Map.of("key_invalid", twoKeys, "key_missing", noKey).entrySet()) {
+            var response = HTTP.send(sent.getValue(), HttpResponse.BodyHandlers.ofString());
+            assertThat(response.statusCode()).isEqualTo(400);
+            assertThat(response.body()).startsWith("{").contains(sent.getKey());
+            assertThat(response.headers().allValues("Access-Control-Allow-Origin"))
+                    .isEqualTo(origin.contains("app") ? List.of(origin) : List.of());
+        }
+        assertThat(Shop.EFFECTS).hasValue(0);
     }
 
     @Test

@@ -56,6 +56,7 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.event.TransactionalEventListener;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.bind.annotation.CrossOrigin;
 import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
@@ -213,6 +214,7 @@ class Shop implements WebMvcConfigurer {
         private Orders orders;
 
         @Idempotent
+        @CrossOrigin("https://app.test")
         @PostMapping("/pay")
         @PreAuthorize("!@denies.test(#layer)")
         @PostAuthorize("!@denies.test('result')")

@@ -255,6 +255,14 @@ class ContractTest {
             boolean isBound = withCaller && settings.takesPrincipalFromRequest();
             List<ObjectNode> formerly =
                     isBound ? Scheme3.formerly(settings, identity, identity.formerly()) : identity.formerly();
+            Body stable = withCaller ? FormTokens.without(request.headers(), body) : null;
+            if (stable != null) {
+                var asSent = isBound ? Scheme3.digest(settings, request, scope, identity) : identity.fingerprint();
+                var sent = new FormTokens.Variant(identity, asSent, formerly);
+                identity = Identity.of(settings, request, stable, key(), scope, released);
+                var own = isBound ? Scheme3.formerly(settings, identity, identity.formerly()) : identity.formerly();
+                formerly = new FormTokens.Variant(identity, null, own).withDerived(sent).formerly();
+            }
             for (ObjectNode former : formerly) {
                 if (former.has("fingerprints")) {
                     former.putPOJO("fingerprints", former.get("fingerprints").valueStream()
@@ -295,8 +303,10 @@ class ContractTest {
             StatusRules.Attempt attempt = new StatusRules.Attempt(
                     OnFailure.valueOf(given.path("on_failure").asText("hold").toUpperCase(Locale.ROOT)),
                     given.path("recovering").asBoolean(), given.path("raised").asBoolean());
-            return new StatusRules(settings, request)
-                    .decide(response.get("status").asInt(), headersOf(response), attempt);
+            StatusRules rules = new StatusRules(settings, request);
+            return given.path("is_guest").asBoolean()
+                    ? rules.decideForGuest(response.get("status").asInt(), headersOf(response), attempt)
+                    : rules.decide(response.get("status").asInt(), headersOf(response), attempt);
         }
 
         ObjectNode verdict(StatusRules.Decision decision) {
@@ -326,7 +336,7 @@ class ContractTest {
                     given.path("step").asText(), given.path("retry_after_ms").asLong(), given.path("age_ms").asLong(),
                     completed).toReply(settings, request, scope);
             ObjectNode head = JSON.createObjectNode().put("status", reply.status()).putPOJO("headers", reply.headers());
-            return reply.headers().containsKey(Rules.HEADER_ERROR)
+            return reply.headers().containsKey(Rules.HEADER_ERROR) && !reply.headers().containsValue(Rules.PAGE_TYPE)
                     ? head.set("json", JSON.readTree(Bytes.toArray(reply.body()))) : withBody(head, reply.body());
         }
     }

@@ -1,0 +1,41 @@
+package contract
+
+import (
+	"slices"
+
+	"github.com/semel-db/semel/clients/go/fingerprint"
+)
+
+// WithoutTokens leaves CSRF tokens out of a form's identity, as crates/proxy/src/FORMAT.md defines it. It returns what to
+// claim, in order, until one is no conflict. Releases up to 0.4.0 hashed the tokens too.
+func WithoutTokens(headers Headers, body Body, identify func(Body) (Identity, *Problem)) ([]Identity, *Problem) {
+	sent, problem := identify(body)
+	if problem != nil || body.opaque || !hasToken(headers, body.content) {
+		return []Identity{sent}, problem
+	}
+	body.uncounted = FormTokens
+	stable, problem := identify(body)
+	return []Identity{stable.withDerived(sent), sent.withDerived(stable)}, problem
+}
+
+// withDerived adds the names that are derived from the other's fingerprint.
+func (id Identity) withDerived(other Identity) Identity {
+	for _, former := range other.Formerly {
+		if !slices.ContainsFunc(id.Formerly, func(known Former) bool { return known.Name == former.Name }) {
+			former.Fingerprints = append([]fingerprint.Fingerprint{other.Fingerprint}, other.Bound...)
+			id.Formerly = append(id.Formerly, former)
+		}
+	}
+	return id
+}
+
+func hasToken(headers Headers, content []byte) bool {
+	switch isToken := in(FormTokens); headers.mediaType() {
+	case "application/x-www-form-urlencoded":
+		fields, ok := canonicalForm(string(content))
+		return ok && slices.ContainsFunc(fields, func(f field) bool { return isToken(f.name) })
+	case "multipart/form-data":
+		return slices.ContainsFunc(parseMultipart(headers.first("content-type"), content), func(p part) bool { return isToken(p.fieldName()) })
+	}
+	return false
+}
