@@ -10,6 +10,7 @@ mod backup_actions;
 mod backups;
 mod calls;
 mod claim_results;
+mod client_routes;
 pub mod config;
 mod founding;
 mod incidents;
@@ -189,7 +190,7 @@ impl Node {
     // Boxed, and not inlined: the body of an `async fn` is compiled anew by each crate that awaits it, and this is all of a node.
     #[inline(never)]
     pub fn start_in(config: Config, world: World) -> BoxFuture<'static, Result<Self, NodeError>> {
-        Box::pin(start::assemble(config, world))
+        Box::pin(start::assemble(config, world, client_routes::ConsolePorts::Admin))
     }
 
     /// Where clients connect.
@@ -276,6 +277,13 @@ impl Node {
 }
 
 // Functions, because every public method of `Node` is part of the `semel` crate's API.
+
+/// Starts a node whose client port also serves the console, to browsers that reach it through a TLS load balancer.
+#[inline(never)]
+pub fn start_with_public_console(config: Config) -> BoxFuture<'static, Result<Node, NodeError>> {
+    let world = World::real(&config);
+    Box::pin(start::assemble(config, world, client_routes::ConsolePorts::AdminAndClient))
+}
 
 /// Returns the id of an encryption key if it turns out that the node should not have started without it.
 pub async fn missing_key(node: &Node) -> u32 {

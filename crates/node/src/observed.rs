@@ -195,7 +195,7 @@ impl Observing {
 
 impl Observed for Observing {
     async fn ready(&self) -> Result<(), String> {
-        self.calls.ready().await.map_err(|refusal| refusal.detail.into_owned())
+        self.calls.ready().await.map_err(|refusal| self.secure.explain(refusal.detail.into_owned()))
     }
 
     async fn status(&self) -> Json {
@@ -212,7 +212,7 @@ impl Observed for Observing {
         let topology = Topology::of(&self.consensus);
         let whole = standing::Whole {
             jobs,
-            problem: self.calls.problem(&topology),
+            problem: self.calls.problem(&topology).map(|problem| self.secure.explain(problem)),
             topology,
             kind: self.kind,
             disk_bytes,

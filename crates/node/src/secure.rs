@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use semel_core::limits;
+use semel_core::{id::Time, limits};
 use semel_runtime::{
     clock::Clock,
     failures::Failures,
@@ -10,9 +10,15 @@ use semel_runtime::{
     net::{Listener, Net},
     tls::{Bounds, Certificates, Role, TlsError, TlsFiles, TlsListener, TlsNet},
 };
+use semel_storage::backup::manifest::time_text;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Config;
+
+/// The log warns of a certificate this long before it expires.
+const EXPIRY_WARNING_MS: u64 = 28 * DAY_MS;
+const DAY_MS: u64 = 86_400_000;
+const RENEW: &str = "renew it, for example with `semel setup --renew`";
 
 /// What protects the ports; none where one is not encrypted.
 pub(super) struct Secure {
@@ -20,6 +26,7 @@ pub(super) struct Secure {
     peer: Option<Arc<Certificates>>,
     admin: Option<Arc<Certificates>>,
     bounds: Bounds,
+    clock: Arc<dyn Clock>,
 }
 
 impl Secure {
@@ -42,6 +49,7 @@ impl Secure {
             client: read(&tls.client, Role::Door)?,
             peer: read(&tls.peer, node)?,
             admin: read(&tls.admin, Role::Door)?,
+            clock: Arc::clone(clock),
             bounds: Bounds {
                 handshake: tls.handshake,
                 handshakes_max: tls.handshakes_max,
@@ -97,10 +105,30 @@ impl Secure {
     /// Updates the metrics of certificate expiry.
     pub(crate) fn report_expiry(&self, metrics: &Metrics) {
         metrics.tls_ports.set(gauge_value(self.all().count() as u64));
-        for (port, certificates) in [("client", &self.client), ("peer", &self.peer), ("admin", &self.admin)] {
-            for (file, at) in certificates.iter().flat_map(|certificates| certificates.expiries()) {
-                metrics.tls_expiry.get_or_create(&OfTlsFile { port, file }).set(gauge_value(at.0 / 1000));
+        for (of, at) in self.expiries() {
+            metrics.tls_expiry.get_or_create(&of).set(gauge_value(at.0 / 1000));
+        }
+    }
+
+    fn expiries(&self) -> impl Iterator<Item = (OfTlsFile, Time)> {
+        let ports = [("client", &self.client), ("peer", &self.peer), ("admin", &self.admin)];
+        ports.into_iter().flat_map(|(port, certificates)| {
+            let files = certificates.iter().flat_map(|certificates| certificates.expiries());
+            files.map(move |(file, at)| (OfTlsFile { port, file }, at))
+        })
+    }
+
+    /// Puts an expired peer certificate before a problem, because consensus sees only that no peer answers.
+    pub(crate) fn explain(&self, problem: String) -> String {
+        let now = self.clock.wall();
+        match self.expiries().find(|(of, at)| of.port == "peer" && *at <= now) {
+            Some((of, at)) => {
+                format!(
+                    "{}, so this node can't connect to its peers; {RENEW} ({problem})",
+                    describe_expiry(&of, at, now)
+                )
             }
+            None => problem,
         }
     }
 
@@ -122,9 +150,21 @@ impl Secure {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The first tick is at once, and the files were just read.
         ticks.tick().await;
+        let (mut logged, mut logged_at) = (Vec::new(), Time::default());
         loop {
+            let now = self.clock.wall();
+            let soon = self.expiries().filter(|(_, at)| *at < now.plus_ms(EXPIRY_WARNING_MS));
+            let warnings: Vec<_> = soon.map(|(of, at)| describe_expiry(&of, at, now)).collect();
+            if warnings != logged || now.since_ms(logged_at) >= DAY_MS {
+                warnings.iter().for_each(|warning| tracing::warn!("{warning}; {RENEW}"));
+                (logged, logged_at) = (warnings, now);
+            }
             ticks.tick().await;
             self.reload().await;
         }
     }
+}
+
+fn describe_expiry(OfTlsFile { port, file }: &OfTlsFile, at: Time, now: Time) -> String {
+    format!("the certificate tls.{port}.{file} {} at {}", if at <= now { "expired" } else { "expires" }, time_text(at))
 }

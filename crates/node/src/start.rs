@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
+use futures_util::future::Either;
 use semel_api::{
     auth::{Authenticator, LogTokens},
     console::Console,
@@ -32,6 +33,7 @@ use crate::{
     Kept, Node, NodeCalls, NodeError, World,
     backup_actions::Actions,
     backups::Backups,
+    client_routes::{self, ConsolePorts},
     config::{Access, Config, Forming, StoreKind},
     founding::form_alone,
     incidents,
@@ -48,7 +50,7 @@ use crate::{
     tokens::{StateTokens, publish_static},
 };
 
-pub(crate) async fn assemble(config: Config, world: World) -> Result<Node, NodeError> {
+pub(crate) async fn assemble(config: Config, world: World, console_ports: ConsolePorts) -> Result<Node, NodeError> {
     // Before anything is created, opened or changed.
     let keys = keys(&config, &world.disk).await?;
     let lock = lock(&*world.disk, &config).await?;
@@ -73,7 +75,7 @@ pub(crate) async fn assemble(config: Config, world: World) -> Result<Node, NodeE
 
     // Before the listeners open. A copy without [backup] is an ordinary drill.
     consensus.gate().set_inactive(inactive.filter(|inactive| !inactive.is_copy || config.backup.is_some()));
-    let parts = Parts { config, world, consensus, calls, auth, secure };
+    let parts = Parts { config, world, consensus, calls, auth, secure, console_ports };
     #[cfg(feature = "archive")]
     let backup = parts.start_backup(inactive)?;
     let actions = Actions {
@@ -82,14 +84,14 @@ pub(crate) async fn assemble(config: Config, world: World) -> Result<Node, NodeE
         control: backup.as_ref().map(ContinuousBackup::control),
     };
     let keeper = Keeper::new(parts.consensus.clone(), parts.config.node_id);
-    let admin_routes = parts.admin_routes(admin_listen, actions, &keeper);
+    let (admin_routes, console) = parts.admin_routes(admin_listen, actions, &keeper);
 
     // The admin port has a thread of its own, so that it answers however many clients the node has.
     let aside = Aside::begin("operators").map_err(NodeError::Thread)?;
     ports.open(&aside)?;
     let (stopping, _) = watch::channel(false);
     let doors = vec![
-        tokio::spawn(parts.serve_clients(ports.clients, &stopping)),
+        tokio::spawn(parts.serve_clients(ports.clients, console, &stopping)),
         aside.spawn(parts.serve_admins(ports.admins, admin_routes, &stopping)),
     ];
     // Other nodes are answered until the very end: while this one stops, it hands over.
@@ -214,6 +216,7 @@ struct Parts {
     calls: Arc<NodeCalls>,
     auth: Arc<Authenticator>,
     secure: Arc<Secure>,
+    console_ports: ConsolePorts,
 }
 
 impl Parts {
@@ -225,9 +228,9 @@ impl Parts {
         started.map(Some).map_err(NodeError::Thread)
     }
 
-    /// Probes, metrics, cluster operations and the console.
-    fn admin_routes(&self, address: SocketAddr, actions: Actions, keeper: &Arc<Keeper>) -> Router {
-        let Self { config, world, consensus, calls, auth, secure } = self;
+    /// Probes, metrics, cluster operations and the console; and the console alone.
+    fn admin_routes(&self, address: SocketAddr, actions: Actions, keeper: &Arc<Keeper>) -> (Router, Router) {
+        let Self { config, world, consensus, calls, auth, secure, console_ports } = self;
         let (files, kind) = ((Arc::clone(auth), Arc::clone(secure)), engine(config.store));
         let observing =
             Arc::new(Observing::new(Arc::clone(calls), consensus.clone(), files, kind, config.tenant_labels));
@@ -247,30 +250,47 @@ impl Parts {
             Arc::clone(auth),
             Arc::clone(&calls.service.seen),
             config.advertise.iter().chain(&config.admin_advertise).cloned().chain([address.to_string()]).collect(),
-            config.tls.admin.is_some(),
+            config.tls.admin.is_some() || *console_ports == ConsolePorts::AdminAndClient,
             config.console.clone(),
         );
         let operations = operations::routes(operations).merge(http::operations::routes(operating, Arc::clone(auth)));
-        admin::routes(observing)
+        let console = observed::among_all(console.routes());
+        let all = admin::routes(observing)
             .merge(observed::among_all(operations))
             .layer(axum::middleware::from_fn_with_state((Arc::clone(auth), address.ip().is_loopback()), admin::guard))
             // It guards itself: its forms come without a referrer, and so without the origin that is looked for there.
-            .merge(observed::among_all(console.routes()))
+            .merge(console.clone());
+        (all, console)
     }
 
-    fn serve_clients(&self, port: Port, stopping: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    fn serve_clients(
+        &self,
+        port: Port,
+        console: Router,
+        stopping: &watch::Sender<bool>,
+    ) -> impl Future<Output = ()> + use<> {
         let Self { config, calls, auth, secure, .. } = self;
         let door = Door { calls: Arc::clone(calls), auth: Arc::clone(auth), stopping: stopping.subscribe() };
         let api = Clients::new(door, port.address.ip().is_loopback()).with_body_idle(config.limits.requests.body_idle);
         let failures = &calls.results.failures;
         let api = Arc::new(api.with_failures(Arc::clone(failures)).with_readiness(NodeCalls::can_serve));
+        let guard =
+            axum::middleware::from_fn_with_state((Arc::clone(auth), port.address.ip().is_loopback()), admin::guard);
+        let routes = client_routes::health(Arc::clone(calls)).layer(guard).merge(console);
+        let other = Arc::new(observed::answer(routes, Arc::clone(calls), config.limits.requests.body_idle));
+        let console_ports = self.console_ports;
+        // A browser's cookie does not count as a connection's credential.
+        let needs_credentials = !auth.is_open() && console_ports == ConsolePorts::Admin;
         let answer = move |mut request: ::http::Request<_>, peer| {
+            if client_routes::serves(request.uri().path(), console_ports) {
+                return Either::Left(other(request, peer));
+            }
             request.extensions_mut().insert(peer);
-            Arc::clone(&api).answer(request)
+            Either::Right(Arc::clone(&api).answer(request))
         };
         let listener = secure.clients(port.listener, &calls.metrics, Arc::clone(failures));
         let metrics = Arc::clone(&calls.metrics);
-        serve::serve(listener, bounds(config, !auth.is_open()), Some(metrics), answer, stopping.subscribe())
+        serve::serve(listener, bounds(config, needs_credentials), Some(metrics), answer, stopping.subscribe())
     }
 
     fn serve_admins(
