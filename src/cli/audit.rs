@@ -1,6 +1,9 @@
 //! `semel audit`: what was done, row by row, as each chain proves it.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    path::PathBuf,
+};
 
 use clap::Subcommand;
 use semel_core::json::Json;
@@ -9,7 +12,7 @@ use super::{
     args::{Connection, Members},
     call::Node,
     failure::Failure,
-    show,
+    show, verify,
 };
 
 #[derive(Debug, Subcommand)]
@@ -33,19 +36,39 @@ then detects truncation. With a `cluster` token and no --tenant, this exports th
         #[command(flatten)]
         connection: Connection,
     },
+    /// Check a file of the daily export, and print it with its encrypted fields in plain text.
+    #[command(after_help = "Example: semel audit decrypt rows.audit --keys seal.keys --keyring semel.ring")]
+    Decrypt {
+        /// A file from `audit/` at the backup's URL.
+        file: PathBuf,
+        /// The cluster's key file.
+        #[arg(long, value_name = "FILE")]
+        keys: PathBuf,
+        /// The `.ring` file from the backup's key ring URL.
+        #[arg(long, value_name = "FILE")]
+        keyring: PathBuf,
+    },
+}
+
+/// One page of a tenant's audit log, or of the token's own.
+pub(super) fn page(node: &Node, tenant: Option<&str>, from_seq: u64) -> Result<Json, Failure> {
+    let mut members = Members::default();
+    members.opt_text("tenant", tenant);
+    members.text("from_seq", &from_seq.to_string());
+    members.number("page_size", semel_core::limits::PAGE_SIZE_MAX);
+    Ok(node.post("/v1/audit", &members.json(), 0)?.json)
 }
 
 impl AuditCommand {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let AuditCommand::Export { tenant, mut from_seq, connection } = self;
+        let (tenant, mut from_seq, connection) = match self {
+            Self::Export { tenant, from_seq, connection } => (tenant, from_seq, connection),
+            Self::Decrypt { file, keys, keyring } => return verify::audit::decrypt(&file, &keys, &keyring),
+        };
         let node = Node::of(&connection)?;
         let mut out = io::stdout().lock();
         loop {
-            let mut members = Members::default();
-            members.opt_text("tenant", tenant.as_deref());
-            members.text("from_seq", &from_seq.to_string());
-            members.number("page_size", semel_core::limits::PAGE_SIZE_MAX);
-            let page = node.post("/v1/audit", &members.json(), 0)?.json;
+            let page = page(&node, tenant.as_deref(), from_seq)?;
             if let Some(Json::Array(rows)) = page.member("events") {
                 for row in rows {
                     writeln!(out, "{}", show::json(&row.to_text())).map_err(anyhow::Error::new)?;

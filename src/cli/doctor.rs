@@ -16,13 +16,14 @@ mod topology;
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use finding::{Finding, Status};
+pub(super) use finding::{Finding, Status};
+pub(super) use samples::Samples;
 use semel_runtime::clock::{Clock, SystemClock};
 use serde::Serialize;
 use survey::Survey;
 
 use super::{
-    args::{AdminConnection, duration_s},
+    args::{AdminConnection, Connection, duration_s},
     failure::Failure,
     show,
 };
@@ -71,7 +72,7 @@ pub(super) struct Doctor {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum Check {
+pub(super) enum Check {
     Quorum,
     Nodes,
     Callers,
@@ -91,36 +92,57 @@ enum Check {
 }
 
 #[derive(Serialize)]
-struct Row {
-    check: Check,
+pub(super) struct Row {
+    pub(super) check: Check,
     #[serde(flatten)]
-    finding: Finding,
+    pub(super) finding: Finding,
+}
+
+pub(super) struct Report {
+    pub(super) rows: Vec<Row>,
+    has_response: bool,
 }
 
 impl Doctor {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    /// The admin port and the client port that the flags name.
+    pub(super) fn connection(&self) -> (Connection, Option<&str>) {
+        (self.connection.clone().connection_for(TIMEOUT_MS_DEFAULT), self.endpoint.as_deref())
+    }
+
+    pub(super) fn examine(&self, admin: Connection, endpoint: Option<&str>) -> Result<Report, Failure> {
         let proxies = callers::Proxy::all(&self.proxy)?;
-        let survey = Survey::take(self.connection.clone().connection_for(TIMEOUT_MS_DEFAULT))?;
-        let rows =
-            |&check| self.findings(check, &survey, &proxies).into_iter().map(move |finding| Row { check, finding });
-        let rows: Vec<Row> = Check::value_variants().iter().flat_map(rows).collect();
+        let survey = Survey::take(admin)?;
+        let rows = |&check| {
+            self.findings(check, &survey, &proxies, endpoint).into_iter().map(move |finding| Row { check, finding })
+        };
+        let rows = Check::value_variants().iter().flat_map(rows).collect();
+        Ok(Report { rows, has_response: survey.nodes.iter().any(|node| node.responds) })
+    }
+
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let (connection, endpoint) = self.connection();
+        let Report { rows, has_response } = self.examine(connection.clone(), endpoint)?;
         let status = rows.iter().map(|row| row.finding.status).fold(Status::Ok, Ord::max);
-        let report = match survey.connection.json {
+        let report = match connection.json {
             true => show::json(&serde_json::json!({"status": status, "findings": rows}).to_string()),
             false => text(&rows),
         };
         // A closed pipe does not change the result.
         let _ = writeln!(io::stdout(), "{report}");
         match status {
-            _ if !survey.nodes.iter().any(|node| node.responds) => {
-                Err(Failure::Unreachable("no node responded".into()))
-            }
+            _ if !has_response => Err(Failure::Unreachable("no node responded".into())),
             Status::Ok => Ok(()),
             _ => Err(Failure::Differ),
         }
     }
 
-    fn findings(&self, check: Check, survey: &Survey, proxies: &[callers::Proxy]) -> Vec<Finding> {
+    fn findings(
+        &self,
+        check: Check,
+        survey: &Survey,
+        proxies: &[callers::Proxy],
+        endpoint: Option<&str>,
+    ) -> Vec<Finding> {
         let now = SystemClock::default().wall();
         match check {
             _ if self.skip.contains(&check) => vec![Finding::skipped()],
@@ -135,7 +157,7 @@ impl Doctor {
             Check::Clocks => gauges::clocks(survey),
             Check::Disks => gauges::disks(survey),
             Check::Certificates => gauges::certificates(survey, now, self.expiry_warning.into()),
-            Check::Tokens => tokens::check(survey, self.endpoint.as_deref(), now, self.expiry_warning),
+            Check::Tokens => tokens::check(survey, endpoint, now, self.expiry_warning),
             Check::Copies => copies::check(survey),
             Check::Issuers => gauges::issuers(survey),
             Check::Backup => gauges::backup(survey, self.max_backup_age.into()),
@@ -144,7 +166,7 @@ impl Doctor {
     }
 }
 
-fn text(rows: &[Row]) -> String {
+pub(super) fn text(rows: &[Row]) -> String {
     let mut text = String::new();
     for (at, Row { check, finding }) in rows.iter().enumerate() {
         let [status, check] = [format!("{:?}", finding.status), format!("{check:?}")].map(|name| name.to_lowercase());

@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Find and settle requests",
         &["find", "status", "cancel", "list", "get", "history", "resolve", "continue", "stop", "reconcile", "forget"],
     ),
-    ("Run a cluster", &["setup", "serve", "doctor", "cluster", "backup", "restore", "policy", "health"]),
+    ("Run a cluster", &["setup", "serve", "doctor", "maintain", "cluster", "backup", "restore", "policy", "health"]),
     ("Control access and encryption", &["token", "audit", "certs", "keys", "tenant"]),
     ("Work a key by hand", &["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "investigate"]),
     ("Other tools", &["verify", "inspect", "fingerprint", "conformance", "bench", "completions"]),

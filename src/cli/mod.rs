@@ -26,6 +26,7 @@ mod jobs;
 mod keys;
 mod log_filter;
 mod logging;
+mod maintain;
 mod man;
 mod node;
 mod policy;
@@ -93,6 +94,8 @@ enum Command {
     Cluster(cluster::ClusterCommand),
     /// Check a cluster for problems, and say what to do about them.
     Doctor(doctor::Doctor),
+    /// Do a node's periodic work: check it, send notifications, verify the backup and export the audit log.
+    Maintain(maintain::Maintain),
     /// Probe one node for liveness or readiness.
     Health(health::Health),
     /// Claim a key. Exits with 0 for every answer, including `conflict` and `in_progress`.
@@ -212,6 +215,7 @@ impl Command {
             Command::CrashTest(command) => command.run(),
             Command::Cluster(command) => command.run(),
             Command::Doctor(command) => command.run(),
+            Command::Maintain(command) => command.run(),
             Command::Health(command) => command.run(),
             Command::Man(command) => command.run(Cli::command()),
             Command::Claim(command) => command.run(),

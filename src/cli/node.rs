@@ -1,5 +1,7 @@
 //! `semel serve`, and running one node in this process until a signal ends it.
 
+pub(super) mod single;
+
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::Context;
@@ -98,6 +100,9 @@ pub(super) struct Serve {
     /// Print the effective configuration with comments, and exit: with status 2 if it is invalid.
     #[arg(long)]
     print_config: bool,
+    /// Run as the only node, from variables alone: it initializes and maintains itself. See docs/operations/one-host.md.
+    #[arg(long, env = "SEMEL_SINGLE_NODE", conflicts_with = "config", value_parser = clap::builder::BoolishValueParser::new())]
+    single_node: bool,
     /// Id of this node.
     #[arg(long, env = "SEMEL_NODE_ID", value_name = "N")]
     node_id: Option<u64>,
@@ -134,7 +139,12 @@ impl Serve {
         if self.config.is_none() && !misspellings.is_empty() {
             return Err(Failure::Usage(misspellings.join("\n")));
         }
-        let source = environment.resolve(source, self.flags.overrides(self.node_id))?;
+        let mut source = environment.resolve(source, self.flags.overrides(self.node_id))?;
+        let secrets = self.single_node.then(|| single::Secrets::read(source.settings())).transpose()?;
+        if let Some(secrets) = &secrets {
+            let environment = Environment::new(std::env::vars_os().chain(secrets.variables()));
+            source = environment.resolve(Source::default(), self.flags.overrides(self.node_id))?;
+        }
         let settings = source.settings();
         let format = self.log.log_format.or_else(|| Format::from_str(&settings.log_format, true).ok());
         let format = format.ok_or_else(|| Failure::Usage(r#"`log_format` must be "text" or "json""#.to_owned()))?;
@@ -153,6 +163,14 @@ impl Serve {
             return Err(Failure::Usage(text.to_owned()));
         }
         let config = source.check(Purpose::Serve, self.flags.exposure(false))?;
+        if self.config.is_none() && config.seal.is_none() && std::env::var_os(single::KEY).is_some() {
+            return Err(Failure::Usage(format!("{} is read only with SEMEL_SINGLE_NODE=true", single::KEY)));
+        }
+        let has_public_console = self.single_node && !config.console.hosts.is_empty();
+        let start = async |config| match has_public_console {
+            true => semel_node::start_with_public_console(config).await,
+            false => Node::start(config).await,
+        };
         let placement = config::placement(&source)?;
         let tenants_with_own_table = config::tenants_with_own_table(&source)?;
         let filter = logging::init(&settings.log.clone().unwrap_or_else(serve_log), format);
@@ -160,12 +178,20 @@ impl Serve {
         keep_memory_off_the_disk();
         open_many_files();
         let file = self.config;
-        run(config, AtHangup::Reload(Box::new(move || filter.read_again(file.as_deref()))), |config, node| {
-            semel_node::place(node, placement);
-            semel_node::set_tenants_with_own_table(node, tenants_with_own_table);
-            let (listen, admin) = (node.listen(), node.admin_listen());
-            tracing::info!(node_id = config.node_id, %listen, %admin, "serving");
-        })
+        run_with(
+            start,
+            config,
+            AtHangup::Reload(Box::new(move || filter.read_again(file.as_deref()))),
+            |config, node| {
+                semel_node::place(node, placement);
+                semel_node::set_tenants_with_own_table(node, tenants_with_own_table);
+                let (listen, admin) = (node.listen(), node.admin_listen());
+                tracing::info!(node_id = config.node_id, %listen, %admin, "serving");
+                if let Some(secrets) = &secrets {
+                    secrets.maintain(config, node);
+                }
+            },
+        )
     }
 }
 
@@ -178,6 +204,15 @@ pub(super) enum AtHangup {
 
 /// Runs a node until SIGTERM or Ctrl-C: then it takes no more, answers what is in flight, and closes its files.
 pub(super) fn run(config: Config, at_hangup: AtHangup, started: impl FnOnce(&Config, &Node)) -> Result<(), Failure> {
+    run_with(Node::start, config, at_hangup, started)
+}
+
+fn run_with(
+    start: impl AsyncFnOnce(Config) -> Result<Node, NodeError>,
+    config: Config,
+    at_hangup: AtHangup,
+    started: impl FnOnce(&Config, &Node),
+) -> Result<(), Failure> {
     let runtime = tokio::runtime::Runtime::new().context("could not start the async runtime")?;
     let ended = runtime.block_on(async {
         // Listened to before the start: a signal during it ends the node too.
@@ -192,7 +227,7 @@ pub(super) fn run(config: Config, at_hangup: AtHangup, started: impl FnOnce(&Con
         };
         tokio::pin!(signalled);
         let node = tokio::select! {
-            node = Node::start(config.clone()) => node?,
+            node = start(config.clone()) => node?,
             _ = &mut signalled => return Ok(()),
         };
         started(&config, &node);

@@ -9,6 +9,7 @@ mod copies;
 mod directory;
 mod hosts;
 mod kubernetes;
+mod maintenance;
 mod tokens;
 mod zones;
 
@@ -26,9 +27,10 @@ use semel_api::auth::TokenFile;
 use semel_core::id::Tenant;
 use semel_storage::seal::key_file;
 use serde::{Deserialize, Serialize};
+pub(super) use tokens::maintenance_token;
 use zones::{ZoneFlags, Zones};
 
-use super::{certs::cluster_name, failure::Failure, show::printable};
+use super::{certs::cluster_name, failure::Failure, maintain::Notifier, show::printable};
 
 const PLAN: &str = "setup.json";
 const DEFAULT_OUT: &str = "semel-cluster";
@@ -41,6 +43,10 @@ const VERSIONS_SCRIPT: (&str, &str) = ("versions.sh", include_str!("setup/versio
 #[command(
     group(ArgGroup::new("target").required(true).multiple(true).args(["hosts", "kubernetes", "renew"])),
     after_help = "Examples:
+  # one host, as root; then: sh /etc/semel/setup/start
+  semel setup --hosts 10.0.0.1 --out /etc/semel/setup --copy-credentials \\
+      --backup s3://backups/semel --keyring s3://keyrings/semel \\
+      --notify 'mail -s Semel ops@example.com'
   semel setup --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --copy-credentials \\
       --backup s3://backups/semel --keyring s3://keyrings/semel
   semel setup --kubernetes semel --image registry.example/semel --no-backup
@@ -71,6 +77,9 @@ pub(super) struct Setup {
     /// Validity of the certificates in days. Default: 90, or as before with --renew.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: Option<u32>,
+    /// Shell command or webhook URL that the hosts tell when a request needs a person, or another check fails.
+    #[arg(long, value_name = "COMMAND|URL", conflicts_with = "kubernetes")]
+    notify: Option<String>,
     /// Issue new certificates, and update the nodes' copies of keys and tokens. --hosts or --replicas changes the nodes.
     #[arg(long, conflicts_with_all = [
         "ipv6", "cluster_name", "tenant", "kubernetes", "image", "release", "cluster_domain", "backup", "keyring",
@@ -115,8 +124,18 @@ struct Report {
 
 impl Plan {
     /// `previous` is the saved plan of a renewal, and `out` the directory as a shell word.
-    fn write(&self, directory: &Directory, previous: Option<&Plan>, out: &str) -> Result<Report> {
+    fn write(&self, directory: &Directory, previous: Option<&Plan>, out: &str, notify: Option<&str>) -> Result<Report> {
         let (authorities, mut copies) = (Authorities::read(directory, self)?, Copies::open(directory)?);
+        if let Some(recipient) = notify {
+            maintenance::set_recipient(directory, recipient)?;
+        }
+        let has_recipient = maintenance::has_recipient(directory)?;
+        if self.hosts().is_some() && !has_recipient {
+            copies.notes.push(format!(
+                "without Prometheus, nobody hears of a held request; add `semel setup --renew --out {out} --notify COMMAND`"
+            ));
+        }
+        tokens::add_missing(&mut copies, has_recipient && self.hosts().is_some())?;
         tokens::update_files(&mut copies, matches!(self.target, Target::Kubernetes(_)))?;
         directory.replace("app/app.env", &self.app_variables())?;
         let next = match &self.target {
@@ -158,6 +177,7 @@ SEMEL_FOLLOW_RESTORES=true
 
 impl Setup {
     pub(super) fn run(self) -> Result<(), Failure> {
+        self.notify.as_deref().map(Notifier::parse).transpose()?;
         let out = self.directory();
         let path = out.to_string_lossy();
         let word = shell_path(&path);
@@ -170,7 +190,11 @@ impl Setup {
             if self.renew {
                 println!("Refresh that copy now: an old one has deleted tokens and lacks new keys.");
             }
-            println!("The certificates last {} days; `semel setup --renew --out {word}` issues new ones.", plan.days);
+            let renewal = match maintenance::is_resident(&word) {
+                true => "a timer renews this host's every week".to_owned(),
+                false => format!("`semel setup --renew --out {word}` issues new ones"),
+            };
+            println!("The certificates last {} days; {renewal}.", plan.days);
             println!("Give your application the directory {word}/app, and the variables in its app.env.");
             println!("\nNext:\n  {}", next.join("\n  "));
         }
@@ -209,7 +233,7 @@ impl Setup {
             tokens::create(directory, &tenant, is_chart)?;
             directory.add("app/proxy.toml", include_str!("setup/proxy.toml"))?;
             directory.add(backup::CREDENTIALS, &credentials)?;
-            report = plan.write(directory, None, word)?;
+            report = plan.write(directory, None, word, self.notify.as_deref())?;
             Ok(())
         })?;
         Ok((plan, report))
@@ -219,6 +243,9 @@ impl Setup {
         let directory = Directory::open(out);
         let saved = directory.read(PLAN).context("--renew needs the --out directory of an earlier `semel setup`")?;
         let previous: Plan = serde_json::from_str(&saved).context(PLAN)?;
+        if self.notify.is_some() && previous.hosts().is_none() {
+            return Err(Failure::Usage("--notify is for hosts; on Kubernetes, use the Prometheus alerts".into()));
+        }
         let mut plan = previous.clone();
         plan.days = self.days.unwrap_or(plan.days);
         match (&mut plan.target, &self.hosts[..], self.release_flags.replicas) {
@@ -229,7 +256,7 @@ impl Setup {
             _ => return Err(Failure::Usage("this cluster takes --replicas, not --hosts".into())),
         }
         plan.zones.update(&self.zone_flags, &self.hosts).map_err(usage)?;
-        let report = plan.write(&directory, Some(&previous), word)?;
+        let report = plan.write(&directory, Some(&previous), word, self.notify.as_deref())?;
         Ok((plan, report))
     }
 }

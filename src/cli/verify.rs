@@ -1,7 +1,7 @@
 //! `semel verify`: reads what was kept, to its last byte.
 
-mod audit;
-mod continuous;
+pub(super) mod audit;
+pub(super) mod continuous;
 mod data_dir;
 
 use std::path::{Path, PathBuf};

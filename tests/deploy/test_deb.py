@@ -3,13 +3,22 @@
 import os
 import platform
 import re
+import shlex
 import shutil
 import time
 from pathlib import Path
 
 import pytest
+from hosts import LOCAL_BACKUP, S3_BACKUP
 from kit import Sandbox, need_tools
 from shell import TOOLS, WAIT_S, attempt, manual, run, until
+
+WITHOUT_SETUP = """sudo systemctl enable --now semel
+semel cluster init --admin-token-file admin.token --node 1=127.0.0.1:7172,127.0.0.1:7171
+semel token create --token @admin.token --tenant acme --permission claim --out acme.token
+semel run --token @acme.token report monday -- date +%N
+semel run --token @acme.token report monday -- date +%N
+"""
 
 
 def minimal_debian():
@@ -62,7 +71,7 @@ def machine(tmp_path, packages):
         enter = ["nsenter", f"--target={until(init, 'systemd')}", "--mount", "--pid", "--net", "--uts", "--ipc"]
 
         def sh(script):
-            prelude = 'PATH=/usr/sbin:/usr/bin:/sbin:/bin; cd /root; sudo() { "$@"; }\n'
+            prelude = 'PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin; cd /root; sudo() { "$@"; }\n'
             return run(*enter, "/bin/bash", "-ec", prelude + script).strip()
 
         until(lambda: sh("systemctl is-system-running --wait || true") in ("running", "degraded"), "the boot")
@@ -76,7 +85,7 @@ def test_from_install_to_purge(machine, capsys):
     def wait_for_restart(count):
         until(lambda: unit("NRestarts") == str(count) and unit("SubState") == "running", "a restart")
 
-    [block] = manual("install", "Debian package")
+    block = manual("install", "Debian package")[0] + WITHOUT_SETUP
     install, enable, *_, replay = block.splitlines()
     start = time.monotonic()
     *_, first, second = machine(block).splitlines()
@@ -134,3 +143,37 @@ def test_the_tarball_installs_on_a_minimal_system(machine):
         /usr/local/bin/semel health
     """)
     assert machine("stat -c '%U %a' /usr/local/bin/semel") == "root 755"
+
+
+@pytest.mark.parametrize("has_package", [False, True])
+def test_three_commands_to_production_on_one_host(machine, has_package):
+    install, rest = manual("one-host", "Start it")[0].replace(S3_BACKUP, LOCAL_BACKUP).split("\n", 1)
+    machine("""
+        mkdir -p /var/backups/semel; echo 127.0.0.1 localhost semel-1.example > /etc/hosts
+        printf '#!/bin/sh\n{ echo "$2"; cat; } >> inbox\n' > /usr/bin/mail; chmod +x /usr/bin/mail
+    """)
+    unpack = "tar -xf target/packages/semel-*.tar.gz --strip-components 2 --wildcards '*/bin/semel'; "
+    machine(manual("install", "Debian package")[0] if has_package else unpack + install)
+    assert "Semel is running" in machine(rest)
+    inbox = "cat /var/lib/semel-maintain/inbox"
+    assert "every check passes" in machine(inbox)
+    assert machine("systemd-analyze verify --man=no /etc/systemd/system/semel* 2>&1") == ""
+    for question, answer in (("is-enabled", "enabled"), ("is-active", "active")):
+        assert machine(f"systemctl {question} semel semel-maintain.timer semel-renew.timer").split() == [answer] * 3
+    report = "cd /etc/semel/setup; set -a; . app/app.env; semel run report monday -- date +%N"
+    outcome, pid = machine(report), machine("systemctl show semel --property=MainPID")
+
+    # systemd reads a command as the shell does.
+    subject = '"a" $b `c` \\ 100%'
+    command = shlex.quote(f"mail -s {shlex.quote(subject)}")
+    machine(f"semel setup --renew --out /etc/semel/setup --notify {command}; systemctl start semel-renew")
+    until(lambda: "reloaded the certificates" in machine("journalctl --unit=semel"), "the renewal")
+    assert (machine(report), machine("systemctl show semel --property=MainPID")) == (outcome, pid)
+    if has_package:
+        machine("dpkg --purge semel")
+        assert machine("find /etc/systemd -name 'semel*'") == ""
+        return
+    until(lambda: subject in machine(f"sleep 1; {inbox}"), "the timer")
+    assert "verified the backup" in machine("journalctl --unit=semel-maintain")
+    machine("systemctl stop semel; systemctl start semel-maintain")
+    assert "needs attention" in machine(inbox)

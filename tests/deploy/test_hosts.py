@@ -1,7 +1,4 @@
-"""Follows docs/operations/cluster.md on three hosts, each with a network namespace, /etc and /var/lib of its own.
-
-Scripts stand in for ssh, scp, sudo and systemctl. The nodes run the unit's command as its user, in its directory.
-"""
+"""Follows docs/operations/cluster.md on three hosts."""
 
 import json
 import re
@@ -9,81 +6,19 @@ import shutil
 import ssl
 
 import pytest
-from containers import GATEWAY, fetch, trusting
-from kit import ROOT, SEMEL, s3_variables, start_s3
+from containers import fetch, trusting
+from hosts import STEADY, Host, install_stand_ins
+from kit import s3_variables, start_s3
 from shell import manual, until
 
-UNIT = dict(re.findall(r"^(\w+)=-?(.*)", (ROOT / "deploy/systemd/semel.service").read_text(), re.M))
 ADMIN = "source semel-cluster/admin.env; "
-# The three hosts share a machine that may be busy.
-STEADY = "\n[raft]\nheartbeat_ms = 500\nelection_ms_min = 5000\nelection_ms_max = 8000\n"
-STAND_INS = {
-    "scp": 'cp -r "$2" "$SITE/${3%:}/home"',
-    "ssh": 'exec env -i PATH="$PATH" sh "$SITE/$2/enter" "$3"',
-    "sudo": 'exec "$@"',
-    "systemctl": """case $1 in
-        is-active) test -e /etc/node.pid ;;
-        reload) kill -HUP "$(cat /etc/node.pid)" ;;
-        *) echo "$@" >> /etc/systemctl.log ;;
-    esac""",
-}
-
-
-class Host:
-    def __init__(self, network, name, address=None):
-        self.network, self.name, self.address, self.dir = network, name, address, network.dir / name
-        for directory in ("home", "etc", "lib/semel"):
-            (self.dir / directory).mkdir(parents=True)
-        shutil.chown(self.dir / "lib/semel", 999, 999)
-        for file, text in {
-            "passwd": "root:x:0:0::/:\nsemel:x:999:999::/:\n",
-            "group": "root:x:0:\nsemel:x:999:\n",
-            "hosts": f"127.0.0.1 localhost\n127.0.1.1 {name}\n",  # As on Debian.
-            "resolv.conf": f"nameserver {GATEWAY}\n",
-        }.items():
-            (self.dir / "etc" / file).write_text(text)
-        (self.dir / "lib/bin").mkdir()
-        (self.dir / "lib/bin/semel").touch()
-        join = f"nsenter --net=/run/netns/{network.namespaces[address]}" if address else ""
-        (self.dir / "enter").write_text(f"""exec {join} unshare --mount sh -ec '
-            cd "{self.dir}"; mount --bind "{SEMEL}" lib/bin/semel; mount --rbind lib /var/lib; mount --bind etc /etc
-            cd home; PATH=/var/lib/bin:$PATH exec bash -ec "$0"' "$1"
-        """)
-
-    def sh(self, script, **options):
-        return self.network.run(self.dir / "enter", script, binary="sh", **options)
-
-    def start(self):
-        assert (self.dir / "etc/systemctl.log").read_text() == "enable --now semel\n"
-        script = (
-            "echo $$ > /etc/node.pid; set -a; . {EnvironmentFile}; cd {WorkingDirectory}; "
-            "exec setpriv --reuid={User} --regid={Group} --clear-groups {ExecStart}"
-        ).format(**UNIT)
-        self.process = self.network.spawn(self.name, "sh", self.dir / "enter", script)
-        self.process.until(lambda: "serving" in self.process.log.read_text())
-
-    def stop(self):
-        self.process.close()
-        self.process.log.unlink()
-
-    def erase(self):
-        """As if it was reinstalled, with only the package."""
-        self.stop()
-        self.sh("rm -rf /etc/semel /etc/systemctl.log /etc/node.pid /var/lib/semel/* node-*")
-
-    def files(self):
-        paths = [*self.dir.glob("etc/semel/*"), *self.dir.glob("etc/semel/tls/*")]
-        return {path.name: path.read_text() for path in paths if path.is_file()}
 
 
 class Site:
     """Three hosts that were installed as the manual says, and the operator's laptop."""
 
     def __init__(self, network):
-        (network.dir / "bin").mkdir()
-        for name, script in STAND_INS.items():
-            network.file(f"bin/{name}", f"#!/bin/sh\n{script}\n").chmod(0o755)
-        network.env.update(SITE=str(network.dir), PATH=f"{network.dir}/bin:{network.env['PATH']}")
+        install_stand_ins(network)
         network.shared_ports.append(s3 := start_s3(network))
         self.network, self.s3, self.laptop = network, s3_variables(s3), Host(network, "laptop")
         self.hosts = [Host(network, f"semel-{n}.example", network.attach()) for n in (1, 2, 3)]
@@ -170,7 +105,10 @@ def test_a_year_with_the_manual(site):
     delete_entry(site.dir / "tokens.toml", 'name = "proxy"')
     steps = site.renew()
     site.run(steps[:1])
-    site.doctor_finds(r"(?s)static tokens differ: on node 1: file:claim, file:reconcile with.*install\s+--force")
+    site.doctor_finds(
+        r"(?s)static tokens differ: on node 1: file:claim, file:reconcile, file:finish, file:maintain with"
+        r".*install\s+--force"
+    )
     site.run(steps[1:])
     until(lambda: not any(site.accepts(host, "proxy") for host in site.hosts), "the revocation")
     assert "newer files" in site.sh(steps[0].replace("semel-cluster", "june"), status=1).stderr

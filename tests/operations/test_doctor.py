@@ -93,6 +93,20 @@ def test_expiry_and_indeterminate_records(box):
     finds(box, ["certificates ok", "indeterminate warning 1 ", "tokens warning 2 more"], "--max-indeterminate-age=0s")
 
 
+def test_expired_peer_certificates_are_named_as_the_cause(box):
+    certs = ["certs", "--out=certs", "--node=1=127.0.0.1", "--node=2=127.0.0.1"]
+    box.run(*certs, "--days=1")
+    nodes = box.cluster(2, SEMEL_TLS_RELOAD_S="1", **tls_variables("peer"))
+    for node in [node.kill() for node in nodes]:
+        node.start(**faketime("+2d"))
+    cause = "the certificate tls.peer.cert expired at"
+    assert cause in request(f"{nodes[0].admin}/readyz").text
+    finds(box, ["quorum critical .*Renew the certificates", f"nodes critical .*{cause}"])
+    eventually(lambda: cause in nodes[0].log.read_text())
+    box.run(*certs, "--renew")
+    nodes[0].wait_ready()
+
+
 def test_disks_and_clocks(box):
     free = shutil.disk_usage(box.dir).free
     [node] = box.cluster(SEMEL_LIMITS_DISK_RESERVE_BYTES=str(free // 2))

@@ -30,7 +30,7 @@ def test_a_host_gets_only_its_own_secrets(box):
     secrets = {name: text.strip() for name, text in written.items() if name.endswith(("-key.pem", ".token"))}
     own = {f"node-2/tls/node-2-{port}-key.pem" for port in ("client", "peer", "admin")}
     tokens = {f"app/{name}.token" for name in ("claim", "reconcile", "proxy", "finish")}
-    assert {name for name, text in secrets.items() if text in node} == own | tokens
+    assert {name for name, text in secrets.items() if text in node} == own | tokens | {"maintain.token"}
     assert not [text for text in (*secrets.values(), S3_SECRET) if text in printed + written["setup.json"]]
     assert not [path for path in box.dir.rglob("*") if path.stat().st_mode & 0o077]
 
@@ -125,6 +125,7 @@ def test_credentials_are_copied_only_on_request(box):
         (["--no-backup", *HOSTS, *CHART], "cannot be used with"),
         (["--no-backup", CHART[0]], "--image"),
         (HOSTS, "--no-backup"),
+        *((["--no-backup", *HOSTS, f"--notify={text}"], "--notify") for text in ("", "a\nb", "smtp://a")),
         ([*HOSTS, *S3], "--copy-credentials"),
         ([*HOSTS, S3[0], "--keyring=s3://backups/semel/keys"], "outside"),
         ([*HOSTS, "--backup=backups", S3[1]], "/var/backups/semel"),
@@ -158,12 +159,13 @@ def handed_out(box):
 
 
 def as_release_0_3(box):
-    """That release kept no history, gave tokens no names, and had no `finish` permission."""
+    """That release kept no history, gave tokens no names, and had no `finish` or `maintain`."""
     root = box.dir / "semel-cluster"
-    for path in root.rglob("history"):
+    for path in [*root.rglob("history"), *root.rglob("finish.*"), *root.glob("maintain.token")]:
         path.unlink()
     for path in root.rglob("tokens.toml"):
-        path.write_text(re.sub(r'(?m)^name = .*\n|, "finish"', "", path.read_text()))
+        text = re.sub(r'\[\[token]]\nname = "(finish|maintain)"\n(.+\n)+', "", path.read_text())
+        path.write_text(re.sub(r'(?m)^name = .*\n|, "finish"', "", text))
     for path in root.glob("secrets/admin.yaml"):
         table = base64.b64encode((root / "tokens.toml").read_bytes()).decode()
         path.write_text(re.sub(r"tokens.toml: .*", f'tokens.toml: "{table}"', path.read_text()))
@@ -250,3 +252,27 @@ def test_a_backup_that_is_not_mounted_is_not_called_damaged(box):
     for command in (["restore", "unmounted", "--data-dir=new"], ["verify", "unmounted"]):
         assert "does not exist on this machine" in box.run(*command, status=1).stderr
     assert not (box.dir / "new").exists()
+
+
+def test_an_upgraded_directory_gets_the_new_tokens_once(box):
+    box.run("setup", *HOSTS, "--no-backup", "--tenant=acme")
+    as_release_0_3(box)
+    assert 'add "finish"' in box.run("setup", "--renew").stderr
+    assert "maintain.token" not in files(box)
+    box.run("setup", "--renew", "--notify=cat")
+    written = files(box)
+    # Nodes that are not upgraded yet reject a name, and the `finish` permission.
+    permissions = ["claim", "reconcile", "read_outcomes"]
+    assert tomllib.loads(written["node-2/tokens.toml"])["token"][3:] == [
+        {"token": written["app/finish.token"].strip(), "tenant": "acme", "permissions": permissions},
+        {"token": written["maintain.token"].strip(), "permissions": ["cluster"]},
+    ]
+    revoked = delete_token(box, "finish")
+    (box.dir / "semel-cluster/app/finish.token").unlink()
+    box.run("setup", "--renew")
+    assert revoked not in "".join(files(box).values())
+
+
+def test_localhost_cannot_have_peers_on_other_hosts(box):
+    box.run("setup", "--hosts=localhost", "--no-backup")
+    assert "can't reach localhost" in box.run("setup", "--renew", "--hosts=localhost,b.example", status=2).stderr

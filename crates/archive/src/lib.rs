@@ -18,6 +18,7 @@
 //! - A8. The active cluster's gap reaches past every write that the clusters it superseded have uploaded.
 #![warn(unreachable_pub)]
 
+pub mod audit;
 mod catalog;
 mod continuous;
 mod control;

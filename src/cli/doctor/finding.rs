@@ -5,7 +5,7 @@ use serde::Serialize;
 /// In order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Status {
+pub(in crate::cli) enum Status {
     Skipped,
     Ok,
     Unknown,
@@ -14,14 +14,14 @@ pub(super) enum Status {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
-    pub(super) status: Status,
-    pub(super) summary: String,
-    pub(super) advice: Option<String>,
+pub(in crate::cli) struct Finding {
+    pub(in crate::cli) status: Status,
+    pub(in crate::cli) summary: String,
+    pub(in crate::cli) advice: Option<String>,
 }
 
 impl Finding {
-    pub(super) fn new(status: Status, summary: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(in crate::cli) fn new(status: Status, summary: impl Into<String>, advice: impl Into<String>) -> Self {
         Self { status, summary: summary.into(), advice: Some(advice.into()) }
     }
 

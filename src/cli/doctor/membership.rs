@@ -26,6 +26,15 @@ const START_ALL: &str = "Start every voter; the log names the missing ones. If o
 const CONFIRM_CUT: &str = "Start every voter: a node's last write is damaged, and a stopped voter may have the only \
     copy. If that voter is lost for good, run `semel backup --from-data-dir` on a surviving disk, then `semel restore`.";
 
+const RENEW: &str = "Renew the certificates: run `semel setup --renew` and the commands that it prints, or `semel certs \
+    --renew`. Nodes reload them, and no data is lost. If they should still be valid, check the clocks.";
+
+/// Whether the node says so of its peer certificate, or a TLS handshake with it has failed for that reason.
+fn has_expired_certificate(node: &Probe) -> bool {
+    let why = node.ready.as_ref().err().map(|why| why.to_ascii_lowercase());
+    why.is_some_and(|why| why.contains("certificate") && why.contains("expired"))
+}
+
 fn has_cut_its_log(node: &Probe) -> bool {
     node.ready.as_ref().is_err_and(|why| why.contains("last write is damaged"))
 }
@@ -74,7 +83,9 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
         let up = voters.iter().filter(|one| survey.node(&member(one, "id")).is_some_and(|node| node.responds)).count();
         let count =
             if total == 0 { String::new() } else { format!(": {up} of {total} voters respond, {needed} needed") };
-        let advice = if survey.nodes.iter().any(has_cut_its_log) {
+        let advice = if survey.nodes.iter().any(has_expired_certificate) {
+            RENEW
+        } else if survey.nodes.iter().any(has_cut_its_log) {
             CONFIRM_CUT
         } else if survey.nodes.iter().any(waits_for_all) {
             START_ALL
@@ -112,6 +123,7 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
     let state = survey.members.iter().find(|one| member(one, "id") == id).map(|one| member(one, "state"));
     let is_empty = state.is_some() && node.field("role") == "unformed";
     Some(match (state.as_deref().unwrap_or_default(), &node.ready) {
+        (_, Err(why)) if has_expired_certificate(node) => Finding::new(Critical, format!("{name}: {why}"), RENEW),
         _ if survey.is_catching_up(node) => Finding::new(
             Critical,
             format!("{name} is not ready: it is catching up with the leader"),

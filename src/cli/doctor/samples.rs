@@ -1,6 +1,6 @@
 //! The samples of a node's `/metrics` page. A node writes no timestamps, and no commas in the labels that are read here.
 
-pub(super) struct Samples(pub(super) String);
+pub(in crate::cli) struct Samples(pub(in crate::cli) String);
 
 pub(super) struct Sample<'a> {
     labels: &'a str,
@@ -17,7 +17,7 @@ impl Samples {
     }
 
     /// The value of a metric without labels. The error is its name.
-    pub(super) fn get(&self, metric: &'static str) -> Result<f64, &'static str> {
+    pub(in crate::cli) fn get(&self, metric: &'static str) -> Result<f64, &'static str> {
         self.all(metric).next().map(|sample| sample.value).ok_or(metric)
     }
 }

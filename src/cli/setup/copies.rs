@@ -45,7 +45,7 @@ impl<'a> Copies<'a> {
         }
     }
 
-    fn is_known(&self, text: &str) -> bool {
+    pub(super) fn is_known(&self, text: &str) -> bool {
         let sum = checksum(text);
         self.history.lines().any(|line| line.starts_with(&sum))
     }

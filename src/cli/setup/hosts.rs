@@ -1,6 +1,6 @@
 //! The files for named hosts: a directory for each, and the operator's scripts.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::DnsName;
@@ -11,7 +11,9 @@ use semel_core::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ADMIN_TOKEN, Authorities, Backup, Copies, HISTORY, Plan, SEAL_KEYS, TOKENS, VERSIONS_SCRIPT, backup::CREDENTIALS,
+    ADMIN_TOKEN, Authorities, Backup, Copies, HISTORY, Plan, SEAL_KEYS, TOKENS, VERSIONS_SCRIPT,
+    backup::CREDENTIALS,
+    maintenance::{UNITS, is_resident},
     node_directories, quoted, tokens,
 };
 
@@ -54,6 +56,10 @@ impl Hosts {
             if let Some((old, _)) = self.0.iter().find(|(_, known)| *known == host) {
                 ensure!(old == id || !self.0.contains_key(id), "{host} is node {old}, not {id}; write {old}={host}");
             }
+        }
+        if let Some(local) = new.0.values().find(|host| is_loopback(host)) {
+            let is_reachable = new.0.values().all(|host| is_loopback(host));
+            ensure!(is_reachable, "other hosts can't reach {local}; put that host's name or address in its place");
         }
         *self = new;
         Ok(())
@@ -108,18 +114,38 @@ impl Hosts {
         for node in &nodes {
             for (name, text) in
                 [(HISTORY, copies.history.as_str()), VERSIONS_SCRIPT, ("install", include_str!("install.sh"))]
+                    .into_iter()
+                    .chain(UNITS)
             {
                 directory.replace(&format!("{node}/{name}"), text)?;
             }
         }
         authorities.operator()?.iter().try_for_each(|(name, text)| directory.replace(name, text))?;
         directory.replace("admin.env", &self.admin_variables())?;
+        directory.replace("start", include_str!("start.sh"))?;
+        directory.replace("renew", include_str!("renew.sh"))?;
+        let has_grown = self.0.len() > 1 && previous.and_then(Plan::hosts).is_some_and(|old| old.0.len() == 1);
+        if has_grown && plan.backup.as_ref().is_some_and(|backup| backup.url.starts_with('/')) {
+            copies.notes.push("every host must mount the same /var/backups/semel before it joins".to_owned());
+        }
         directory.replace("init", &self.init_script())?;
         directory.replace("restore", &self.restore_script(plan.backup.as_ref()))
     }
 
     pub(super) fn next_steps(&self, out: &str, previous: Option<&Self>) -> Vec<String> {
+        if is_resident(out) && self.0.len() == 1 && previous.is_none_or(|old| old.0 == self.0) {
+            return vec![format!("sh {out}/start")];
+        }
         let install = |(id, host): (&NodeId, &String)| {
+            if is_resident(out) && Path::new(&format!("/etc/semel/tls/node-{id}-peer.pem")).exists() {
+                // A node that listened on loopback has to listen for its new peers.
+                let was_local =
+                    previous.and_then(|old| old.0.get(id)).is_some_and(|old| is_loopback(old) && old != host);
+                return format!(
+                    "sh {out}/node-{id}/install{}",
+                    if was_local { " && systemctl restart semel" } else { "" }
+                );
+            }
             let copy = format!("scp -r {out}/node-{id} '{}:'", bracketed(host));
             format!("{copy} && ssh -t {host} 'sudo sh node-{id}/install && rm -r node-{id}'")
         };
@@ -229,6 +255,10 @@ fn host(text: &str) -> Option<String> {
     }
 }
 
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
 fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
@@ -236,7 +266,7 @@ fn bracketed(host: &str) -> String {
 fn configuration(plan: &Plan, id: NodeId, host: &str) -> String {
     let (name, address) = (&plan.cluster_name, bracketed(host));
     // A wildcard also works behind NAT, and where a host resolves its own name to loopback.
-    let listen = if host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+    let listen = if is_loopback(host) {
         &address
     } else if plan.ipv6 || host.contains(':') {
         "[::]"

@@ -1,10 +1,13 @@
 #!/bin/sh
 # Installs this directory as /etc/semel and starts the node, or updates an installed node.
 set -eu
+# On some systems, sudo leaves this directory out.
+PATH=$PATH:/usr/local/bin
 cd -- "$(dirname -- "$0")"
 # shellcheck source=src/cli/setup/versions.sh
 . ./versions.sh
 etc=/etc/semel
+units=/etc/systemd/system
 status=0
 
 put() {
@@ -60,8 +63,30 @@ update() {
     fi
 }
 
+# Changes made with `systemctl edit` survive this.
+put_units() {
+    for unit; do
+        install -D -m 0644 "units/$unit" "$units/$unit"
+    done
+    systemctl daemon-reload
+}
+
+# A timer that its owner has disabled stays so.
+start_timer() {
+    if [ -e "$units/$1.timer" ]; then is_new=false; else is_new=true; fi
+    put_units "$1.service" "$1.timer"
+    if $is_new; then systemctl enable --quiet --now "$1.timer"; fi
+}
+
+start_timers() {
+    # The host may still have an older release.
+    if grep -qs '"cluster"' $etc/tokens.toml && semel maintain --help >/dev/null 2>&1; then
+        start_timer semel-maintain
+    fi
+    if [ -e $etc/setup/renew ]; then start_timer semel-renew; fi
+}
+
 [ "$(id -u)" = 0 ] || fail "run this as root"
-getent group semel >/dev/null || fail "the group semel is missing: install the Semel package first"
 
 set -- tls/node-*-peer.pem
 if [ -e "$etc/$1" ] && cmp -s tls/peers-ca.pem $etc/tls/peers-ca.pem; then
@@ -75,6 +100,7 @@ if [ -e "$etc/$1" ] && cmp -s tls/peers-ca.pem $etc/tls/peers-ca.pem; then
     done
     sync -f $etc
     if systemctl is-active --quiet semel; then systemctl reload semel; fi
+    start_timers
     exit $status
 fi
 
@@ -85,6 +111,14 @@ for path in /var/lib/semel/*; do
     [ ! -e "$path" ] || [ "${path##*/}" = lost+found ] || fail "/var/lib/semel already holds a node's data"
 done
 
+if ! systemctl cat semel.service >/dev/null 2>&1; then
+    [ -x /usr/local/bin/semel ] || [ -x /usr/bin/semel ] || fail "install the package, or the binary as /usr/local/bin/semel"
+    put_units semel.service semel-time-sync.service
+fi
+getent group semel >/dev/null || groupadd --system semel
+getent passwd semel >/dev/null ||
+    useradd --system --gid semel --home-dir /var/lib/semel --no-create-home --shell /usr/sbin/nologin semel
+
 install -d -m 0755 $etc $etc/tls
 [ ! -e $etc/semel.toml ] || cp -p --backup=numbered $etc/semel.toml $etc/semel.toml.old
 for name in seal.keys tokens.toml semel.env semel.toml; do
@@ -94,3 +128,4 @@ done
 put semel.env semel.toml seal.keys tokens.toml tls/*.pem
 sync -f $etc
 systemctl enable --now semel
+start_timers

@@ -1,8 +1,9 @@
 //! The static tokens: `tokens.toml`, and a file for each token that its holder gets.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use semel_api::auth::{TokenFile, TokenText};
 use semel_core::id::Tenant;
+use semel_runtime::text_file;
 use serde::Deserialize;
 
 use super::{ADMIN_TOKEN, Copies, Directory, TOKENS, copies::checksum, quoted};
@@ -15,6 +16,9 @@ pub(super) const APP_TOKENS: [(&str, &[&str]); 4] = [
     ("proxy", &["claim", "reconcile"]),
     ("finish", &["claim", "reconcile", "read_outcomes", "finish"]),
 ];
+/// The token of `semel maintain` on hosts.
+const MAINTAIN: (&str, &str) = ("maintain", "maintain.token");
+const CLUSTER_GRANT: &str = "permissions = [\"cluster\"]";
 
 #[derive(Deserialize)]
 struct Table {
@@ -27,14 +31,21 @@ struct Entry {
     name: Option<String>,
     token: String,
     tenant: Option<String>,
+    permissions: Vec<String>,
+}
+
+impl Entry {
+    fn allows(&self, permission: &str) -> bool {
+        self.permissions.iter().any(|own| own == permission)
+    }
 }
 
 /// The name, file and grant of each static token. The chart's init Job needs a static admin token.
 fn holders(tenant: &str, is_chart: bool) -> Vec<(&'static str, String, String)> {
     let grant = |permissions| format!("tenant = {}\npermissions = {permissions:?}", quoted(tenant));
     let apps = APP_TOKENS.map(|(name, permissions)| (name, format!("app/{name}.token"), grant(permissions)));
-    let admin = is_chart.then(|| ("admin", ADMIN_TOKEN.to_owned(), "permissions = [\"cluster\"]".to_owned()));
-    apps.into_iter().chain(admin).collect()
+    let (name, file) = if is_chart { ("admin", ADMIN_TOKEN) } else { MAINTAIN };
+    apps.into_iter().chain([(name, file.to_owned(), CLUSTER_GRANT.to_owned())]).collect()
 }
 
 pub(super) fn create(directory: &Directory, tenant: &Tenant, is_chart: bool) -> Result<()> {
@@ -50,6 +61,55 @@ pub(super) fn create(directory: &Directory, tenant: &Tenant, is_chart: bool) -> 
         directory.add(ADMIN_TOKEN, &format!("{}\n", TokenText::draw().reveal()))?;
     }
     directory.add(TOKENS, &table)
+}
+
+/// Adds the tokens that the release which created the directory did not have, in a form that its nodes accept.
+/// A token whose file exists is either present or was revoked, and is never added again.
+pub(super) fn add_missing(copies: &mut Copies<'_>, wants_maintenance: bool) -> Result<()> {
+    let (directory, entries) = (copies.directory, entries(&copies.tokens));
+    let claim = directory.find("app/claim.token")?.unwrap_or_default();
+    let claim = entries.iter().find(|entry| entry.token == claim.trim());
+    if claim.is_some_and(|entry| !entry.allows("finish")) {
+        copies.notes.push(format!(
+            "app/claim.token can't finish durable functions; once every node runs 0.5.0 or later, add \"finish\" to its \
+             permissions in {TOKENS} and renew again"
+        ));
+    }
+    // Release 0.3.0 had neither this token nor names. In a later directory, its absence is a revocation.
+    let is_from_0_3 = claim.is_some_and(|entry| entry.name.is_none());
+    let finish = claim.and_then(|entry| entry.tenant.as_deref()).filter(|_| is_from_0_3).map(|tenant| {
+        let grant = format!("tenant = {}\npermissions = {:?}", quoted(tenant), ["claim", "reconcile", "read_outcomes"]);
+        (("finish", "app/finish.token"), grant)
+    });
+    for ((name, file), grant) in finish.into_iter().chain(wants_maintenance.then(|| (MAINTAIN, CLUSTER_GRANT.into()))) {
+        let marker = format!("added {name}");
+        if directory.find(file)?.is_some()
+            || copies.is_known(&marker)
+            || entries.iter().any(|entry| entry.name.as_deref() == Some(name))
+        {
+            continue;
+        }
+        // Derived from a secret, so that copies of the directory agree and a restore still recognizes an outdated one.
+        let token = format!("static_{}", checksum(&format!("{}\n{name}", directory.read("ca/operators-ca-key.pem")?)));
+        if entries.iter().all(|entry| entry.token != token) {
+            let label = if is_from_0_3 { format!("# {file}") } else { format!("name = {name:?}") };
+            copies.tokens += &format!("\n[[token]]\n{label}\ntoken = \"{token}\"\n{grant}\n");
+            TokenFile::parse(&copies.tokens, 1).with_context(|| format!("could not add {file} to {TOKENS}"))?;
+            directory.replace(TOKENS, &copies.tokens)?;
+        }
+        directory.replace(file, &format!("{token}\n"))?;
+        copies.record(file, &marker);
+        copies.notes.push(format!("added {file}, which works once the nodes are updated"));
+    }
+    Ok(())
+}
+
+/// The `cluster` token in a node's token file that `semel maintain` uses.
+pub(in crate::cli) fn maintenance_token(path: &str) -> Result<String> {
+    let entries = entries(&text_file::read(path).with_context(|| path.to_owned())?);
+    let candidates = entries.into_iter().filter(|entry| entry.allows("cluster"));
+    let entry = candidates.max_by_key(|entry| entry.name.as_deref() == Some(MAINTAIN.0));
+    Ok(entry.with_context(|| format!("{path} needs a [[token]] with {CLUSTER_GRANT}"))?.token)
 }
 
 /// Writes each named token to its holder's file, and names the files whose token is gone.
@@ -80,7 +140,8 @@ pub(super) fn update_files(copies: &mut Copies<'_>, is_chart: bool) -> Result<()
 /// Whether a copy of the table is as release 0.3.0 wrote it.
 pub(super) fn is_original(text: &str, is_chart: bool) -> bool {
     let entries = entries(text);
-    let holders = holders(entries.first().and_then(|entry| entry.tenant.as_deref()).unwrap_or_default(), is_chart);
+    let mut holders = holders(entries.first().and_then(|entry| entry.tenant.as_deref()).unwrap_or_default(), is_chart);
+    holders.retain(|(name, ..)| !["finish", MAINTAIN.0].contains(name));
     let written = |((_, _, grant), entry): (&(_, _, String), &Entry)| {
         let grant = grant.replace(", \"finish\"", "");
         format!("[[token]]\ntoken = \"{}\"\n{grant}\n", entry.token)

@@ -4,27 +4,28 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, anyhow};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
 use semel_api::service::sealed_as;
 use semel_core::{
     id::{Tenant, hex},
     json::Json,
     records::{
         codec,
-        data::{AuditRow, Blob, Wrapped},
+        data::{AuditRow, Blob, Sealed, Wrapped},
     },
     text_position::line_and_column,
 };
 use semel_storage::{
     backup::ring::Ring,
     seal::{
-        Cipher,
+        Cipher, Field, Subject,
         cipher::{Holder, Kind},
         key_file::{KeyFile, KeySource},
     },
 };
 use sha2::{Digest, Sha256};
 
-use crate::cli::failure::Failure;
+use crate::cli::{failure::Failure, show};
 
 /// What a whole file proves.
 #[derive(Debug, PartialEq, Eq)]
@@ -106,6 +107,64 @@ pub(super) fn verify(path: &Path, kept: Option<&str>, held: Option<&Held>) -> Re
     Ok(())
 }
 
+/// Checks an exported file, and prints it with the plain text of its encrypted fields.
+pub(in crate::cli) fn decrypt(path: &Path, keys: &Path, ring: &Path) -> Result<(), Failure> {
+    let held = Held::read(keys, ring)?;
+    let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
+    let text = text.trim_start_matches('\u{feff}').trim_end();
+    let failed = |why| anyhow!("{}: {why}", path.display());
+    let cipher = chain(text, None, None).and_then(|_| held.cipher(&head_of(text)?)).map_err(failed)?;
+    for line in text.lines() {
+        let json = Json::parse(line.as_bytes()).expect("the chain was checked");
+        let json =
+            if json.member("head").is_some() { json } else { with_fields(&json, Some(&cipher)).map_err(failed)? };
+        println!("{}", show::json(&json.to_text()));
+    }
+    Ok(())
+}
+
+/// A row whose actor and detail are taken from its stored bytes. Without a cipher, encrypted ones are left out.
+pub(in crate::cli) fn with_fields(json: &Json, cipher: Option<&Cipher>) -> Result<Json, String> {
+    let (_, stored) = stored_row(json)?;
+    let (subject, actor, detail) = sealed_as(&stored);
+    let text = |name, field, sealed: &Option<Sealed>| {
+        let plain = open(name, (field, subject), sealed.as_ref(), cipher)?;
+        Ok::<_, String>(plain.map(|bytes| Json::String(String::from_utf8_lossy(&bytes).into_owned())))
+    };
+    let actor = text("actor", actor, &stored.actor)?;
+    let detail = text("detail", detail, &stored.detail)?.map(|text| Json::object([("text", text)]));
+    let value = |name| match name {
+        "actor" => actor.clone(),
+        "detail" => detail.clone(),
+        _ => json.member(name).cloned(),
+    };
+    Ok(Json::object(ROW.into_iter().filter_map(|name| Some((name, value(name)?)))))
+}
+
+fn stored_row(json: &Json) -> Result<(Vec<u8>, AuditRow), String> {
+    let text = json.member("row").and_then(Json::as_str);
+    let bytes = text.and_then(|text| STANDARD.decode(text).ok()).ok_or("the stored bytes are missing")?;
+    let row = codec::decode(&bytes).map_err(|error| format!("the stored bytes are not a valid row: {error}"))?;
+    Ok((bytes, row))
+}
+
+/// The plain text of a field, unless it is absent, or is encrypted and there is no cipher.
+fn open(
+    name: &str,
+    (field, subject): (Field, Subject),
+    sealed: Option<&Sealed>,
+    cipher: Option<&Cipher>,
+) -> Result<Option<Bytes>, String> {
+    match (sealed, cipher) {
+        (Some(sealed), _) if sealed.key_id == 0 => Ok(Some(sealed.bytes.0.clone())),
+        (Some(sealed), Some(cipher)) => cipher
+            .open(field, subject, sealed)
+            .map(Some)
+            .map_err(|_| format!("could not decrypt the {name} with the given keys")),
+        _ => Ok(None),
+    }
+}
+
 /// The head of an exported chain: what its last line holds.
 fn head_of(text: &str) -> Result<Json, String> {
     let last = text.lines().last().and_then(|line| Json::parse(line.as_bytes()).ok());
@@ -172,9 +231,7 @@ fn row(json: &Json, last: Option<&Row>, cipher: Option<&Cipher>) -> Result<Row, 
     has_only(json, &ROW)?;
     let word = |name: &str| json.member(name).and_then(Json::as_str);
     let seq: u64 = word("seq").and_then(|text| text.parse().ok()).ok_or("the sequence number is missing")?;
-    let bytes = word("row").and_then(|text| STANDARD.decode(text).ok()).ok_or("the stored bytes are missing")?;
-    let stored: AuditRow =
-        codec::decode(&bytes).map_err(|error| format!("the stored bytes are not a valid row: {error}"))?;
+    let (bytes, stored) = stored_row(json)?;
     let hash = hex(&Sha256::digest(&bytes));
     if word("hash") != Some(hash.as_str()) {
         return Err("the hash does not match the stored bytes".to_owned());
@@ -211,14 +268,7 @@ fn judge_fields(json: &Json, stored: &AuditRow, cipher: Option<&Cipher>) -> Resu
     let shown_actor = json.member("actor").and_then(Json::as_str);
     let fields = [("actor", actor, &stored.actor, shown_actor), ("detail", detail_field, &stored.detail, detail(json))];
     for (name, field, sealed, shown) in fields {
-        let plain = match (sealed, cipher) {
-            (Some(sealed), _) if sealed.key_id == 0 => Some(sealed.bytes.0.clone()),
-            (Some(sealed), Some(cipher)) => {
-                let opened = cipher.open(field, subject, sealed);
-                Some(opened.map_err(|_| format!("could not decrypt the {name} with the given keys"))?)
-            }
-            _ => None,
-        };
+        let plain = open(name, (field, subject), sealed.as_ref(), cipher)?;
         let is_other = match (plain, shown) {
             (Some(bytes), Some(shown)) => String::from_utf8_lossy(&bytes) != shown,
             (None, Some(_)) => sealed.is_none(),
@@ -241,9 +291,9 @@ mod tests {
     use semel_api::http::audit_line;
     use semel_core::{
         id::{LineageId, Position, Time},
-        records::data::{AuditKind, RingState, Sealed},
+        records::data::{AuditKind, RingState},
     };
-    use semel_storage::seal::{Field, Subject, key::Key, key_file::generate};
+    use semel_storage::seal::{key::Key, key_file::generate};
 
     use super::*;
 

@@ -4,12 +4,29 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use semel_archive::{Catalog, Scratch, replay, verify};
-use semel_core::{id::Time, json::Json, records::rules::State};
-use semel_storage::backup::manifest::time_text;
+use semel_core::{
+    id::{Tenant, Time},
+    json::Json,
+    records::rules::State,
+};
+use semel_storage::backup::{manifest::time_text, ring::Ring};
 
 use crate::cli::{backup::source::SourceArgs, failure::Failure};
 
+/// What an intact backup holds.
+pub(in crate::cli) struct Verified {
+    summary: Json,
+    /// The tenants that are not shredded.
+    pub(in crate::cli) tenants: Vec<Tenant>,
+}
+
 pub(super) fn verify(catalog: &Catalog, source: &SourceArgs, keyring: Option<&Path>) -> Result<(), Failure> {
+    let ring = keyring.map(|keyring| source.ring(keyring, catalog.cluster_id)).transpose()?;
+    println!("{}", check(catalog, ring.as_ref())?.summary.to_text());
+    Ok(())
+}
+
+pub(in crate::cli) fn check(catalog: &Catalog, ring: Option<&Ring>) -> Result<Verified, Failure> {
     let mut report = verify::check(catalog);
     let failed = |damage: &[String]| Failure::from(anyhow!("{}", damage.join("\n")));
     if !report.damage.is_empty() {
@@ -19,8 +36,7 @@ pub(super) fn verify(catalog: &Catalog, source: &SourceArgs, keyring: Option<&Pa
     let records = replay::rebuild(catalog, None, &scratch, &mut |problem| report.damage.push(problem))?;
     let state = records.read();
     let (globals, keys) = (state.globals(), state.key_table());
-    if let Some(keyring) = keyring {
-        let ring = source.ring(keyring, catalog.cluster_id)?;
+    if let Some(ring) = ring {
         let listed: std::collections::BTreeSet<_> = ring.entries.iter().map(|entry| &entry.tenant).collect();
         let missing = keys.ring.keys().filter(|tenant| !listed.contains(tenant)).count();
         if globals.formed.as_ref().is_none_or(|formed| formed.lineage_id != ring.lineage_id) {
@@ -49,6 +65,6 @@ pub(super) fn verify(catalog: &Catalog, source: &SourceArgs, keyring: Option<&Pa
         ("segments", Json::u64_text(report.segments as u64)),
         ("windows", Json::Array(windows.collect())),
     ]);
-    println!("{}", summary.to_text());
-    Ok(())
+    let tenants = state.tenants().filter(|(_, opened)| !opened.closed).map(|(tenant, _)| tenant.clone()).collect();
+    Ok(Verified { summary, tenants })
 }
