@@ -13,7 +13,8 @@ function isCurrent() {
 // npm runs `prepare` when a project installs this folder, but installs nothing here first. Its flags are inherited.
 if (!existsSync('node_modules/typescript')) {
   const flags = '--prefix . --include=dev --global=false --ignore-scripts --prefer-offline --loglevel=error';
-  execSync(`npm ci ${flags}`, { stdio: 'inherit' });
+  // `npm pack` must print nothing but the tarball's name.
+  execSync(`npm ci ${flags}`, { stdio: ['ignore', 2, 2] });
 }
 if (process.argv.includes('--if-stale') && isCurrent()) process.exit();
 
@@ -24,6 +25,8 @@ const { default: ts } = await import('typescript');
 cpSync('dist/esm', 'dist/cjs', { recursive: true });
 for (const name of readdirSync('dist/cjs', { recursive: true }).filter((one) => one.endsWith('.js'))) {
   const path = `dist/cjs/${name}`;
-  writeFileSync(path, ts.transpile(readFileSync(path, 'utf8'), { target: 'es2022', module: 'commonjs' }));
+  // TypeScript would move `require` into a callback, where bundlers don't see the `try` that makes it optional.
+  const source = readFileSync(path, 'utf8').replaceAll('await import(', 'require(');
+  writeFileSync(path, ts.transpile(source, { target: 'es2022', module: 'commonjs' }));
 }
 writeFileSync('dist/cjs/package.json', '{ "type": "commonjs" }\n');

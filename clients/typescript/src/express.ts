@@ -5,13 +5,13 @@ import { HEADER_CLAIM } from './contract/rules.js';
 import { hasLostBody } from './introspection/disconnect.js';
 import { watchErrors } from './introspection/express-errors.js';
 import { consumedBody, headOf } from './introspection/express-request.js';
+import { peekBody } from './introspection/peek-body.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import { type Guard, mountedTwice } from './middleware/guard.js';
 import { record, send, whenDone } from './middleware/node-response.js';
 import type { MiddlewareOptions, StaticOptions } from './middleware/options.js';
 import { Recorder } from './middleware/recorder.js';
 import { guardsByPath, refuseForAllRoutes } from './middleware/step-paths.js';
-import { peekBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { NoEffectError } from './values/errors.js';
 

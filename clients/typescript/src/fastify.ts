@@ -7,12 +7,12 @@ import { refuse } from './contract/options.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { hasLostBody } from './introspection/disconnect.js';
 import { copyHeaders, headOf, recordReply, sendIfEmpty } from './introspection/fastify-reply.js';
+import { peekBody } from './introspection/peek-body.js';
 import { BodyBudget } from './middleware/body-budget.js';
 import { Guard, mountedTwice, type ReadBody } from './middleware/guard.js';
 import { send, whenDone } from './middleware/node-response.js';
 import { type MiddlewareOptions, routeOptions, type StaticOptions } from './middleware/options.js';
 import { Recorder } from './middleware/recorder.js';
-import { peekBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { NoEffectError } from './values/errors.js';
 

@@ -23,7 +23,7 @@ import { refuse } from './contract/options.js';
 import { Problem } from './contract/problems.js';
 import { PROBLEM_NOT_STORED } from './contract/rules.js';
 import { hasLeft } from './introspection/awareness.js';
-import { calling, documentKey, isWatched, routesOf, watchCalls } from './introspection/nest-routes.js';
+import { calling, documentKey, isWatched, routesOf, untrackedCalls, watchCalls } from './introspection/nest-routes.js';
 import { Guard, mountedTwice } from './middleware/guard.js';
 import { NestExchange } from './middleware/nest-exchange.js';
 import { type MiddlewareOptions, routeOptions } from './middleware/options.js';
@@ -31,6 +31,7 @@ import { CUT_OFF, Recorder } from './middleware/recorder.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { shareClasses, shared } from './values/copies.js';
 import { ConfigurationError, NoEffectError, type SemelError } from './values/errors.js';
+import { transformers } from './values/hidden-fields.js';
 
 /** What the requests of Express and Fastify have in common. */
 export interface NestRequest {
@@ -55,6 +56,16 @@ const INTERCEPTORS = '__interceptors__';
 const SERIALIZER = 'class_serializer:options';
 /** Placeholders that several callers share. */
 const NOBODY = /^(|0|-1|anon(ymous(user)?)?|guest|null|undefined|\[object .*)$/i;
+
+/** Nest has the same import, so every bundler that can build the application resolves it alike. */
+async function loadTransformer() {
+  try {
+    return await import('class-transformer');
+  } catch {
+    return undefined;
+  }
+}
+transformers.push(loadTransformer());
 
 /** A request that holds a claim. */
 interface Attempt {
@@ -197,15 +208,17 @@ function observe(attempt: Attempt, handled: Observable<unknown>): Observable<unk
 const innermost: NestInterceptor = {
   intercept(context: ExecutionContext, next: CallHandler): Observable<unknown> {
     const attempt = admitted.get(context.switchToHttp().getRequest());
-    if (!attempt) return next.handle();
+    if (!attempt) return new Observable((subscriber) => calling.run({}, () => next.handle().subscribe(subscriber)));
     if (attempt.entered || attempt.rejected) refuseRepeat(attempt);
     attempt.entered = true;
     // Some versions of Nest run the pipes in the context of handle(), and others in that of subscribe().
     const handled = new Observable((subscriber) =>
       calling.run(attempt, () => attempt.recorder.commits.collect(() => next.handle().subscribe(subscriber))),
     );
+    const handler = context.getHandler();
+    const untracked = untrackedCalls(handler);
     const error = (): void => {
-      attempt.rejected = !attempt.started && isWatched(context.getHandler());
+      attempt.rejected = !attempt.started && isWatched(handler) && untrackedCalls(handler) === untracked;
     };
     return observe(attempt, handled.pipe(tap({ error })));
   },

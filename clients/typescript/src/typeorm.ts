@@ -13,6 +13,9 @@ export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
  * level than the `DataSource`'s; a rollback that would undo another manager's write; a write through a query runner or
  * transaction from before the run; and a return while a query runs or a new query runner is unreleased.
  *
+ * The `DataSource`'s `isolationLevel` applies in TypeORM 0.3 too. The commit hooks of typeorm-transactional wait for the real
+ * commit. If a subscriber throws after it, the result is recorded and the caller gets that error.
+ *
  * A refusal is a `ConfigurationError`, and rolls back even if the handler catches it. `run` cannot be nested, and joins no
  * transaction around it. Work that outlives a failed handler can no longer write; after a successful one, it writes outside
  * the transaction. The ORM's `schema` option does not apply to the receipts, so set `table: 'schema.name'`.

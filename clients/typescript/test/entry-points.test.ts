@@ -92,6 +92,19 @@ it('counts a credential header that earlier middleware has set', async () => {
   for (const expected of [200, 'replayed', 'key_reused']) assert.equal(await result(post({}, url)), expected);
 });
 
+it('holds the key after an error status if the router hides its errors', async () => {
+  const protect = forExpress(semel, { storeTimeoutMs: 30_000 });
+  const router = express.Router().use(protect, (req, res) => res.writeHead(Number(req.url.slice(1))).end());
+  const url = await listen(createServer((req, res) => router(req as never, res as never, assert.fail)));
+  for (const [status, retry] of [
+    [201, 'replayed'],
+    [429, 'outcome_indeterminate'],
+  ]) {
+    const post = caller('');
+    for (const expected of [status, retry]) assert.equal(await result(post({}, `${url}/${status}`)), expected);
+  }
+});
+
 it('names a record by the whole path in a mounted Hono application', async () => {
   const inner = new Hono().post('/7', forHono(semel), (c) => c.text('ok'));
   const url = await listen(createAdaptorServer(new Hono().mount('/orders', inner.fetch)) as Server);

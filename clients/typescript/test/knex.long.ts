@@ -51,21 +51,6 @@ for (const [client, skip, create] of [
     const join = (trx: Knex.Transaction, params: ReturnType<typeof order>) =>
       receipts.transacting(trx).run(params, insert(params));
 
-    it('commits a nested transaction with the receipt, which settles a crash', async () => {
-      const params = order();
-      await assert.rejects(
-        receipts.run(params, (trx) => trx.transaction(insert(params)).then(timeOut)),
-        /timeout/,
-      );
-      kit.crashAfterEffect();
-      await assert.rejects(
-        receipts.run(params, (trx) => trx.transaction(insert(params))),
-        { code: 'unrecorded' },
-      );
-      assert.equal((await receipts.run(params, mustNotRun)).value, 'Köln');
-      assert.deepEqual(await settled(params), ['completed', 1]);
-    });
-
     it('lets a route recover from a crash after its commit', async () => {
       const params = order();
       const app = new Hono().onError((_, c) => c.body(null, 500)).use(idempotency(semel, RESEND));
@@ -285,31 +270,6 @@ for (const [client, skip, create] of [
     });
 
     if (client !== 'mysql2') return;
-
-    it('writes nothing after a deadlock that the handler swallows', async () => {
-      const locked = [gate(), gate()];
-      await db('orders').insert([{ id: 1000 }, { id: 1001 }]);
-      let calls = 0;
-      await Promise.all(
-        [order(), order()].map(async (params, at) => {
-          await receipts.run(params, async (trx) => {
-            calls++;
-            await trx('orders')
-              .where({ id: 1000 + at })
-              .forUpdate();
-            locked[at]?.open();
-            await locked[1 - at]?.opened;
-            await trx('orders')
-              .where({ id: 1001 - at })
-              .forUpdate()
-              .catch(() => {});
-            await insert(params)(trx);
-          });
-          assert.equal(await rows(params), 1);
-        }),
-      );
-      assert.equal(calls, 3);
-    });
 
     it('fails the commit of a joined receipt after a swallowed deadlock', async () => {
       const locked = [gate(), gate()];

@@ -50,7 +50,7 @@ test('the tarball alone works from ESM and CommonJS', async () => {
 
 test('the examples type-check, and every entry point loads in CommonJS', async () => {
   const names = [
-    ...Object.keys(manifest.peerDependencies),
+    ...Object.keys(manifest.peerDependencies).filter((name) => name in manifest.devDependencies),
     'reflect-metadata',
     'typescript',
     '@types/node',
@@ -89,9 +89,29 @@ for (const [index, { code, output }] of [...examples.entries()].filter(([, examp
   });
 }
 
-test('the SDK installs from an unbuilt folder, and its test kit finds the packaged server', async () => {
+function copyUnbuilt(to: string): void {
   const filter = (path: string) => !/(\/node_modules|typescript\/(dist|build))$/.test(path);
-  cpSync(join(ROOT, 'clients/typescript'), join(project, 'sdk'), { recursive: true, filter });
+  cpSync(join(ROOT, 'clients/typescript'), join(project, to), { recursive: true, filter });
+}
+
+test("pnpm installs an unbuilt folder with the README's command", async () => {
+  copyUnbuilt('pnpm/semel/clients/typescript');
+  write('pnpm/package.json', '{ "private": true }');
+  const command = /^.*pnpm add .*$/m.exec(pages)?.[0].replaceAll('/path/to', '.');
+  await run(
+    'npx',
+    '--yes',
+    '--prefer-offline',
+    '--package=pnpm@10.34.11',
+    '-c',
+    `cd pnpm && export npm_config_store_dir=store && ${command}`,
+  );
+  const code = "typeof require('./pnpm/node_modules/semel').Semel";
+  assert.equal(await run('node', '--print', code), 'function\n');
+});
+
+test('the SDK installs from an unbuilt folder, and its test kit finds the packaged server', async () => {
+  copyUnbuilt('sdk');
   const [server] = (
     await run(join(ROOT, 'scripts/package'), 'npm', '--fast', '--binary', BINARY, '--out', project)
   ).split('\n');

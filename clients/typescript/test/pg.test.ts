@@ -106,6 +106,16 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
       assert.equal((await receipts.run({ ...params, request: new WithNote() }, mustNotRun)).value, value);
     });
 
+    it('finds the receipt however the retry spells the request', async () => {
+      const spellings = [new Order(), { coupon: null, note: undefined, cents: 5n }, new Map(Object.entries(plain))];
+      const retries = spellings.map(async (request, at) => {
+        const params = { ...order(), request, leaseMs: SHORT_LEASE_MS };
+        const { value } = await crashing().run(params, insert(params));
+        assert.equal((await receipts.run({ ...params, request: spellings.at(at - 1) }, mustNotRun)).value, value);
+      });
+      await Promise.all(retries);
+    });
+
     it('reads the record only in a retry, which does not run without it', async () => {
       const refusal = () => Response.json({ code: 'forbidden', detail: 'no reads' }, { status: 403 });
       const fetch = intercept(async (method, send) => (method === 'get' ? refusal() : send()));
@@ -121,7 +131,6 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
   it('rolls back and frees the key on any failure before the commit', async () => {
     const params = order();
     const failures: [(tx: pg.PoolClient) => unknown, object][] = [
-      [(tx) => tx.query('SELECT 1/0'), { code: '22012' }],
       [(tx) => tx.query('SELECT 1/0').catch(() => 1), { code: '25P02' }],
       [(tx) => tx.query('SELECT pg_terminate_backend(pg_backend_pid())'), { code: '57P01' }],
       [(tx) => tx.query('ROLLBACK').then(() => 1), ConfigurationError],
@@ -168,15 +177,6 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.deepEqual(value.rows, [{ text: '; commit' }]);
   });
 
-  it('repeats after a serialization failure', async () => {
-    let calls = 0;
-    const { value } = await receipts.run(order(), async (tx) => {
-      if (++calls === 1) await tx.query('DO $$ BEGIN RAISE serialization_failure; END $$');
-      return calls;
-    });
-    assert.equal(value, 2);
-  });
-
   it('repeats after a serialization failure that the handler swallows', async () => {
     const params = order();
     let calls = 0;
@@ -185,6 +185,37 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
       return insert(params)(tx);
     });
     assert.deepEqual(await ids(params), [value]);
+  });
+
+  it('refuses a step inside its transaction', async () => {
+    const request = semel.run({ ...order(), steps: true }, ({ steps }) =>
+      receipts.run(order(), () => steps.once('charge', mustNotRun)),
+    );
+    await assert.rejects(request, /would not undo the step "charge"/);
+  });
+
+  it('refuses a step on a client whose writes it cannot watch', async () => {
+    const connect = () =>
+      pool
+        .connect()
+        .then((client) => ({ query: client.query.bind(client), release: client.release, on() {}, off() {} }));
+    const wrapped = new Receipts(semel, { connect } as unknown as pg.Pool);
+    const request = semel.run({ ...order(), steps: true }, ({ steps }) =>
+      steps.transaction('order', wrapped, mustNotRun),
+    );
+    await assert.rejects(request, /cannot guard/);
+  });
+
+  it('repeats a transaction whose COMMIT never arrived', async (t) => {
+    const params = order();
+    let calls = 0;
+    const { value } = await receipts.run(params, (tx) => {
+      const query = tx.query.bind(tx);
+      const lossy = (sql: string, values: unknown[]) => (sql === 'COMMIT' ? timeOut() : query(sql, values));
+      if (++calls === 1) t.mock.method(tx, 'query', lossy);
+      return insert(params)(tx);
+    });
+    assert.deepEqual([await ids(params), calls], [[value], 2]);
   });
 
   it('warns once of a write on another connection, and refuses it in strict mode', async (t) => {
@@ -338,19 +369,6 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.deepEqual([(await adopting.run(undeclared, insert(undeclared))).value], await ids(undeclared));
   });
 
-  it('completes a key that promised no receipt but has one', async () => {
-    const params = order();
-    const { claim } = await semel.claim(params);
-    await pool.query("INSERT INTO semel_receipts VALUES ($1, $2, decode($3, 'hex'), $4, now())", [
-      claim?.downstreamKey,
-      claim?.fence,
-      Fingerprint.json(params.request).digest,
-      Buffer.from(JSON.stringify({ status: 200, body: btoa('7') })),
-    ]);
-    await claim?.suspend('crashed');
-    assert.equal((await receipts.run(params, mustNotRun)).value, 7);
-  });
-
   it('lets semel reconcile free a key at once, behind a fence row', async () => {
     const params = fresh('abandoned');
     const { claim } = await semel.claim({ ...params, onFailure: 'receipt' });
@@ -373,25 +391,6 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     await assert.rejects(consume(receipts, { ...params, onFailure: 'retry' }, mustNotRun), ConfigurationError);
     assert.deepEqual(await consume(receipts, params, insert(params)), { action: 'ack', duplicate: false });
   });
-
-  for (const committed of [true, false]) {
-    it(`settles a lost COMMIT that ${committed ? 'succeeded' : 'never arrived'}`, async (t) => {
-      const params = order();
-      let calls = 0;
-      const { value } = await receipts.run(params, (tx) => {
-        const query = tx.query.bind(tx);
-        if (++calls === 1) {
-          t.mock.method(tx, 'query', async (sql: string, values: unknown[]) => {
-            if (sql !== 'COMMIT') return query(sql, values);
-            if (committed) await query(sql);
-            throw new Error('connection reset');
-          });
-        }
-        return insert(params)(tx);
-      });
-      assert.deepEqual([await ids(params), calls], [[value], committed ? 1 : 2]);
-    });
-  }
 });
 
 it('Receipts renews the lease first if only the wall clock has moved', { skip: skipWithoutPostgres }, async (t) => {

@@ -411,7 +411,7 @@ export class Semel {
 }
 
 export function checkHandler(handler: unknown): void {
-  if (typeof handler !== 'function' || handler.constructor.name.endsWith('GeneratorFunction')) {
+  if (typeof handler !== 'function' || /Generator/.test(Reflect.get(handler, Symbol.toStringTag))) {
     throw new ConfigurationError('The handler must be a plain or async function, not a promise or a generator.');
   }
 }

@@ -75,7 +75,7 @@ export class Attempt {
   }
 
   /** Encodes a step's result, and notes what would explain an error in the code that uses it. */
-  outcomeOf(step: string, value: unknown, visit?: (object: object) => void): Outcome {
+  outcomeOf(step: string, value: unknown): Outcome {
     const note = (what: string) => this.#changes.add(`The result of "${step}" ${what}.`);
     return outcomeOf(
       value,
@@ -83,7 +83,6 @@ export class Attempt {
       (object) => {
         if (types.isMap(object)) note('has a Map, which JSON turns into a plain object');
         if (types.isSet(object)) note('has a Set, which JSON turns into an array');
-        visit?.(object);
       },
     );
   }

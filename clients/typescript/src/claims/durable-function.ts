@@ -3,12 +3,12 @@ import { randomUUID } from 'node:crypto';
 import { callErrors } from '../contract/durable-answers.js';
 import { identifyCall } from '../contract/durable-names.js';
 import { keepInput, type Plain } from '../values/durable-values.js';
-import { ConfigurationError, NotStoredError, PendingError, SemelError } from '../values/errors.js';
+import { NotStoredError, PendingError, SemelError } from '../values/errors.js';
 import type { MessageId } from '../values/message-key.js';
 import { isStored, type Jsonified, type Outcome } from '../values/outcome.js';
 import { bodyOf, throwIfDeclined } from '../values/step-results.js';
 import type { ClaimCommand, NoGrant } from '../values/wire.js';
-import { ambientTransaction } from './ambient.js';
+import { refuseInTransaction } from './ambient.js';
 import { claimError, replayedOutcome } from './answers.js';
 import { Claim } from './claim.js';
 import type { Semel } from './client.js';
@@ -70,9 +70,7 @@ export class DurableFunction {
   async #call(input: unknown, caller: Partial<DurableCall>, entered: () => void) {
     const { record, formerly } = identifyCall(this.name, this.formerly, caller);
     const { kept, fingerprint } = keepInput(input);
-    if (ambientTransaction.getStore()?.state === 'running') {
-      throw new ConfigurationError('A rollback would not undo a durable function. Call it outside the transaction.');
-    }
+    refuseInTransaction('a durable function');
     const command = {
       record: this.semel.records.identify(record),
       formerly,

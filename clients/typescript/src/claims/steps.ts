@@ -10,13 +10,14 @@ import {
   NoEffectError,
   NotStoredError,
 } from '../values/errors.js';
-import { refuseHiddenFields } from '../values/hidden-fields.js';
+import { objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import { fromValue, isDeclined, isStored, type Jsonified, NO_RESULT_STATUS, notStored } from '../values/outcome.js';
 import { RESEND_SECONDS_MAX, type RecoveryOptions } from '../values/recovery.js';
 import { type StepId, stepKey } from '../values/step-names.js';
 import { bodyOf, throwIfDeclined, unusable } from '../values/step-results.js';
 import type { ClaimCommand, Grant } from '../values/wire.js';
+import { refuseInTransaction } from './ambient.js';
 import { type Claim, provesNoEffect } from './claim.js';
 import type { RunParams, RunResult, Semel } from './client.js';
 import { Completions } from './completions.js';
@@ -136,6 +137,7 @@ export class Steps {
     const params = { ...this.#params(name, work, { id }), strict: true };
     if (this.attempt) this.#semel.worker.noteTable(receipts);
     return this.#step(params, async (granted) => {
+      refuseInTransaction(`the step "${name}"`);
       await this.completions.beforeClaim(false);
       let hasStarted = false;
       try {
@@ -165,11 +167,7 @@ export class Steps {
 
   #beforeCommit<Tx>(name: string, receipts: Transactions<Tx>, value: unknown): unknown {
     if (!this.attempt) return value;
-    let hasEntity = false;
-    const outcome = this.attempt.outcomeOf(name, value, (object) => {
-      hasEntity ||= receipts.isEntity?.(object) === true;
-    });
-    if (!hasEntity) return outcome;
+    if (!objectsIn(value).some((object) => receipts.isEntity?.(object))) return this.attempt.outcomeOf(name, value);
     throw new ConfigurationError(`The step "${name}" is rolled back, because it returns an entity. Return its id.`);
   }
 
@@ -268,7 +266,7 @@ export class Steps {
     if (!isName(name, NAME_BYTES_MAX)) {
       throw new ConfigurationError(`A step's name must be 1 to ${NAME_BYTES_MAX} printable ASCII characters.`);
     }
-    if (typeof effect !== 'function' || effect.constructor.name.endsWith('GeneratorFunction')) {
+    if (typeof effect !== 'function' || /Generator/.test(Reflect.get(effect, Symbol.toStringTag))) {
       throw new ConfigurationError(`The step "${name}" needs a plain or async function, not a promise or a generator.`);
     }
     if (decided || gaveUp) {
@@ -285,6 +283,7 @@ export class Steps {
   #run(params: RunParams, effect: (claim: Claim) => unknown): Promise<unknown> {
     const { operation: name, stepOf } = params;
     return this.#step(params, async (granted) => {
+      if (params.onFailure !== 'retry') refuseInTransaction(`the step "${name}"`);
       await this.completions.beforeClaim(Boolean(stepOf?.optional));
       let own: Claim | undefined;
       let result: RunResult<unknown>;

@@ -2,7 +2,8 @@
 import { createHmac, timingSafeEqual } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { type Checkpoint, decodeCheckpoint } from '../claims/claim.js';
-import { peekBody, readBody } from '../transport/body.js';
+import { peekBody } from '../introspection/peek-body.js';
+import { readBody } from '../transport/body.js';
 import type { Logger } from '../transport/options.js';
 import { type Verdict, verdictToWire } from '../transport/records.js';
 import { ConfigurationError, IndeterminateError, messageOf } from '../values/errors.js';

@@ -65,5 +65,6 @@ export function watchErrors(req: Request, recorder: Recorder): void {
   recorders.set(req, recorder);
   // Express 4 has `_router`, and throws when `router` is read.
   const layer: unknown = (req.app?._router ?? req.app?.router)?.stack?.[0];
-  if (layer) wrap(Object.getPrototypeOf(layer));
+  recorder.seesErrors = [METHODS, ERROR_METHODS].every((names) => names.some((name) => name in Object(layer)));
+  if (recorder.seesErrors) wrap(Object.getPrototypeOf(layer));
 }

@@ -1,6 +1,6 @@
 import type { Knex } from 'knex';
 import { type Database, postgresSettings, type Timeouts } from '../receipts/database.js';
-import { commitError, endedByHandler, rolledBack } from '../receipts/errors.js';
+import { commitError, endedByHandler, rolledBack, unknownInternals } from '../receipts/errors.js';
 import { Scope } from '../receipts/scope.js';
 import { beginsOrEnds, writes } from '../receipts/statements.js';
 import type { Dialect, Query } from '../receipts/table.js';
@@ -63,13 +63,14 @@ export async function rejectSilentRollback(root: Knex.Transaction): Promise<void
   const { query } = client;
   client.query = async (connection: unknown, statement: unknown): Promise<unknown> => {
     const answer = await query.call(client, connection, statement);
-    if (statement === 'COMMIT;' && wasRolledBack(answer)) throw rolledBack();
+    if (statement === 'COMMIT;') checkCommitted(answer);
     return answer;
   };
 }
 
-function wasRolledBack(commitAnswer: unknown): boolean {
-  return Object(commitAnswer).response?.command === 'ROLLBACK';
+function checkCommitted(answer: unknown): void {
+  const command = Object(answer).response?.command;
+  if (command !== 'COMMIT') throw command === 'ROLLBACK' ? rolledBack() : commitError(unknownInternals('Knex'));
 }
 
 export class KnexDatabase implements Database<Knex.Transaction> {
@@ -117,7 +118,7 @@ export class KnexDatabase implements Database<Knex.Transaction> {
     }
     const answer: unknown = await trx.commit();
     await trx.executionPromise.catch((cause) => Promise.reject(commitError(cause)));
-    if (wasRolledBack(answer)) throw rolledBack();
+    if (this.dialect === 'postgres') checkCommitted(answer);
     return result;
   }
 
@@ -127,6 +128,7 @@ export class KnexDatabase implements Database<Knex.Transaction> {
     handler: (trx: Knex.Transaction) => T | PromiseLike<T>,
   ): Promise<T> {
     const connection = await trx.client.acquireConnection();
+    if (!connection.__knexUid) throw unknownInternals('Knex');
     transactions.set(scope, { scope, connection: connection.__knexUid, dialect: this.dialect });
     if (this.dialect === 'postgres') {
       watchOtherConnections(scope, connection, trx.client.driver.Pool?.prototype ?? {}, scope.options.strict);

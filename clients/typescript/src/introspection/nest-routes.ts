@@ -7,6 +7,7 @@ import { shared } from '../values/copies.js';
 import { KEY_BYTES_MAX } from '../values/limits.js';
 
 const WATCHED = Symbol.for('semel.nest.watched');
+const UNTRACKED = Symbol.for('semel.nest.untracked');
 const ROUTE_ARGUMENTS = '__routeArguments__';
 const API_PARAMETERS = 'swagger/apiParameters';
 const KEY_DESCRIPTION = 'A unique value for each new request. Send the same value with every retry of that request.';
@@ -31,7 +32,9 @@ export function watchCalls(prototype: object, name: string, method: Method): voi
   if (isWatched(method)) return;
   const wrapper = new Proxy(method, {
     apply(target, self, args) {
-      Object.assign(calling.getStore() ?? {}, { started: true });
+      const call = calling.getStore();
+      if (call) call.started = true;
+      else Reflect.defineMetadata(UNTRACKED, untrackedCalls(wrapper) + 1, wrapper);
       return Reflect.apply(target, self, args);
     },
   });
@@ -40,6 +43,11 @@ export function watchCalls(prototype: object, name: string, method: Method): voi
   }
   Reflect.defineMetadata(WATCHED, true, wrapper);
   Object.defineProperty(prototype, name, { value: wrapper });
+}
+
+/** Counts the calls without a request's context. Any of them may belong to a request that seems not to have started. */
+export function untrackedCalls(method: object): number {
+  return Reflect.getOwnMetadata(UNTRACKED, method) ?? 0;
 }
 
 export function isWatched(method: object): boolean {

@@ -1,5 +1,6 @@
 // Sees a handler's writes on other node-postgres connections, whichever pool or ORM they belong to.
 // node-postgres has no hook for that, so this wraps two methods of its classes, as tracing libraries do.
+import { unknownInternals } from '../receipts/errors.js';
 import { Scope } from '../receipts/scope.js';
 import { writes } from '../receipts/statements.js';
 
@@ -15,7 +16,10 @@ const wrapped = new WeakSet<object>();
 /** Reports the scope's writes to the database of `client` on any other connection, or refuses them. */
 export function watchOtherConnections(scope: Scope, client: PgClient, pool: object, refuses: boolean): void {
   transactions.set(scope, { scope, client, refuses });
-  wrap(client, 'query', checkingWrites);
+  if (!wrap(client, 'query', checkingWrites)) {
+    if (refuses) throw unknownInternals('pg');
+    scope.options.warn('has a client that is not from pg, so its writes on other connections are not seen.');
+  }
   wrap(pool, 'connect', keepingScope);
 }
 
@@ -31,12 +35,13 @@ export function rejectQuery(args: unknown[], error: unknown): unknown {
   return typeof callback === 'function' ? process.nextTick(callback, error) : Promise.reject(error);
 }
 
-function wrap(instance: object, name: string, wrapper: (original: Method) => Method): void {
+function wrap(instance: object, name: string, wrapper: (original: Method) => Method): boolean {
   let owner = Object.getPrototypeOf(instance);
   while (owner && !Object.hasOwn(owner, name)) owner = Object.getPrototypeOf(owner);
-  if (!owner || wrapped.has(owner)) return;
+  if (!owner) return false;
+  if (!wrapped.has(owner)) owner[name] = wrapper(owner[name]);
   wrapped.add(owner);
-  owner[name] = wrapper(owner[name]);
+  return true;
 }
 
 function withBoundCallback(args: unknown[]): unknown[] {

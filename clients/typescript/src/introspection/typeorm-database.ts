@@ -1,11 +1,13 @@
+import { ambientSources } from '../claims/ambient.js';
 import { type Database, numbered, postgresSettings, type Timeouts } from '../receipts/database.js';
-import { CommitUnknown, commitError } from '../receipts/errors.js';
+import { commitError, HookFailed } from '../receipts/errors.js';
 import { Scope } from '../receipts/scope.js';
 import { writes } from '../receipts/statements.js';
 import type { Dialect, Query } from '../receipts/table.js';
-import { ConfigurationError } from '../values/errors.js';
+import { ConfigurationError, messageOf } from '../values/errors.js';
 import { guardConnection, type MysqlConnection } from './mysql-guard.js';
 import { type PgClient, watchOtherConnections } from './pg-watch.js';
+import { postponeHooks } from './typeorm-hooks.js';
 import { type QueryRunner, SharedTransaction } from './typeorm-transaction.js';
 
 const DIALECTS: Record<string, Dialect> = { postgres: 'postgres', mysql: 'mysql', mariadb: 'mysql' };
@@ -14,7 +16,9 @@ const DIALECTS: Record<string, Dialect> = { postgres: 'postgres', mysql: 'mysql'
 interface DataSource {
   options: { type: string; isolationLevel?: string };
   /** `master` is the pool of node-postgres. */
-  driver: { master?: object };
+  driver: { master: object };
+  /** Under typeorm-transactional, this is the manager of the caller's transaction. */
+  manager: { queryRunner?: QueryRunner };
   hasMetadata(target: unknown): boolean;
   createQueryRunner(mode?: string): QueryRunner;
 }
@@ -23,6 +27,7 @@ interface Hook {
   /** Creates a runner with a connection of its own. */
   createRunner(mode?: string): QueryRunner;
   transactions: WeakMap<Scope, SharedTransaction>;
+  isInTransaction(): boolean;
 }
 
 const hooks = new WeakMap<DataSource, Hook>();
@@ -45,7 +50,9 @@ function install(dataSource: DataSource, dialect: Dialect): Hook {
     const current = Scope.find(transactions);
     return current?.scope.state === 'running' ? current.join(create('master')) : createRunner(mode);
   };
-  const hook = { createRunner, transactions };
+  const isInTransaction = (): boolean => dataSource.manager.queryRunner?.isTransactionActive === true;
+  const hook = { createRunner, transactions, isInTransaction };
+  ambientSources.add(new WeakRef(hook));
   hooks.set(dataSource, hook);
   return hook;
 }
@@ -56,6 +63,7 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
   readonly #dataSource: DataSource;
   readonly #hook: Hook;
   readonly #settings: string;
+  readonly #transactions = new WeakMap<QueryRunner, Promise<unknown>>();
 
   constructor(source: unknown, timeouts: Timeouts) {
     const dataSource = source as DataSource;
@@ -87,8 +95,15 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
 
   async transaction<T>(work: (manager: Manager) => Promise<T>): Promise<T> {
     const runner = this.#hook.createRunner('master');
+    const transaction = this.#transact(runner, work);
+    this.#transactions.set(runner, transaction);
+    return transaction;
+  }
+
+  async #transact<T>(runner: QueryRunner, work: (manager: Manager) => Promise<T>): Promise<T> {
     try {
-      await runner.startTransaction();
+      // TypeORM 0.3 does not read this option itself.
+      await runner.startTransaction(this.#dataSource.options.isolationLevel);
       if (this.dialect === 'postgres') await runner.query(this.#settings);
       else guardConnection((await runner.connect()) as MysqlConnection);
       const result = await work(runner.manager as Manager);
@@ -109,9 +124,11 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
   async confine<T>(manager: Manager, scope: Scope, handler: (manager: Manager) => T | PromiseLike<T>): Promise<T> {
     const { driver, options } = this.#dataSource;
     const root = runnerOf(manager);
-    const transaction = new SharedTransaction(scope, root, this.dialect, options.isolationLevel);
+    const onSavepoint = await postponeHooks(this.#dataSource, scope, this.#transactions.get(root));
+    const transaction = new SharedTransaction(scope, root, this.dialect, options.isolationLevel, onSavepoint);
     this.#hook.transactions.set(scope, transaction);
-    if (driver.master) watchOtherConnections(scope, (await root.connect()) as PgClient, driver.master, true);
+    if (this.dialect === 'postgres')
+      watchOtherConnections(scope, (await root.connect()) as PgClient, driver.master, true);
     return scope.run(async () => {
       const runner = this.#dataSource.createQueryRunner();
       const result = await handler(runner.manager as Manager);
@@ -133,7 +150,7 @@ async function commit(runner: QueryRunner): Promise<void> {
   let hasQueried = false;
   runner.query = async (sql, ...rest) => {
     hasQueried ||= sql !== 'COMMIT';
-    if (sql !== 'COMMIT') return query(sql, ...rest);
+    if (sql !== 'COMMIT' || committed) return query(sql, ...rest);
     // If a subscriber has swallowed an error, PostgreSQL would answer the COMMIT with a silent ROLLBACK.
     if (hasQueried) await query('SELECT 1');
     await query(sql).catch((cause) => Promise.reject(commitError(cause)));
@@ -141,6 +158,7 @@ async function commit(runner: QueryRunner): Promise<void> {
     return undefined;
   };
   await runner.commitTransaction().catch((cause) => {
-    throw committed ? new CommitUnknown('a subscriber failed after the COMMIT', { cause }) : cause;
+    throw committed ? new HookFailed(`A subscriber failed after the commit: ${messageOf(cause)}`, { cause }) : cause;
   });
+  if (!committed) throw commitError('TypeORM has not sent it as expected');
 }

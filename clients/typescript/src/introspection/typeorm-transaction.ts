@@ -38,6 +38,7 @@ export class SharedTransaction {
     private readonly root: QueryRunner,
     private readonly dialect: Dialect,
     private readonly isolationLevel: string | undefined,
+    private readonly onSavepoint: () => void,
   ) {}
 
   /** Makes a new runner use the transaction's connection, and savepoints for transactions of its own. */
@@ -102,6 +103,7 @@ export class SharedTransaction {
         ),
       );
     }
+    this.onSavepoint();
     this.#share(runner);
     const name = `semel_${++this.#savepointCount}`;
     this.#savepoints.push({ name, runner, shared: false });

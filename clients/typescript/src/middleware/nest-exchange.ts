@@ -7,7 +7,7 @@ import type { Settings } from '../contract/settings.js';
 import { hasLostBody } from '../introspection/disconnect.js';
 import { consumedBody, headOf as expressHead } from '../introspection/express-request.js';
 import { copyHeaders, headOf as fastifyHead, recordReply } from '../introspection/fastify-reply.js';
-import { peekBody } from '../transport/body.js';
+import { peekBody } from '../introspection/peek-body.js';
 import { BodyBudget } from './body-budget.js';
 import type { ReadBody } from './guard.js';
 import { bypass, record, whenDone } from './node-response.js';

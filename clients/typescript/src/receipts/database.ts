@@ -4,9 +4,9 @@ import type { Scope } from './scope.js';
 import type { Dialect, Query } from './table.js';
 
 export interface Timeouts {
-  /** PostgreSQL's `lock_timeout` in each transaction that `Receipts` opens. Defaults to 5 seconds. */
+  /** PostgreSQL's `lock_timeout` in each transaction that `Receipts` opens. Defaults to your setting, or else 5 seconds. */
   lockTimeoutMs?: number;
-  /** Its `idle_in_transaction_session_timeout`, which frees the row of a paused owner. Defaults to 30 seconds. */
+  /** Its `idle_in_transaction_session_timeout`, which frees the row of a paused owner. Defaults to your setting, or else 30 seconds. */
   idleTimeoutMs?: number;
 }
 
@@ -27,9 +27,12 @@ export function numbered(sql: string): string {
   return sql.replaceAll('?', () => `$${++position}`);
 }
 
-export function postgresSettings({ lockTimeoutMs = 5000, idleTimeoutMs = 30_000 }: Timeouts): string {
+export function postgresSettings({ lockTimeoutMs, idleTimeoutMs }: Timeouts): string {
   checkRange({ lockTimeoutMs, idleTimeoutMs });
-  return `SET LOCAL lock_timeout = ${lockTimeoutMs};
-    SET LOCAL idle_in_transaction_session_timeout = ${idleTimeoutMs};
-    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'`;
+  const replace = (name: string, unset: string, value: string | number): string =>
+    `CASE current_setting('${name}') WHEN '${unset}' THEN set_config('${name}', '${value}', true) END`;
+  const timeout = (name: string, ms: number | undefined, defaultMs: number): string =>
+    ms === undefined ? replace(name, '0', defaultMs) : `set_config('${name}', '${ms}', true)`;
+  return `SELECT ${replace('synchronous_commit', 'off', 'on')}, ${timeout('lock_timeout', lockTimeoutMs, 5000)},
+    ${timeout('idle_in_transaction_session_timeout', idleTimeoutMs, 30_000)}`;
 }

@@ -8,6 +8,8 @@ const ER_CHECKREAD = 1020;
 const ER_LOCK_DEADLOCK = 1213;
 
 export class CommitUnknown extends Error {}
+/** The transaction has committed, and then a hook of the application's has thrown `cause`. */
+export class HookFailed extends CommitUnknown {}
 
 /** Prisma keeps the database's code in its driver adapter's error: an SQLSTATE, or MySQL's number. */
 function adapterCode(error: unknown): string | undefined {
@@ -49,6 +51,13 @@ export function rolledBack(): SemelError {
     'rolled_back',
     'A query failed, so the transaction was rolled back. Await every query, and use a savepoint for one that may fail.',
     { effect: 'none' },
+  );
+}
+
+/** A library does not work as src/introspection assumes, so a guard would be off. */
+export function unknownInternals(library: string): ConfigurationError {
+  return new ConfigurationError(
+    `Receipts cannot guard this version of ${library}. Use a tested one, or semel/database.`,
   );
 }
 

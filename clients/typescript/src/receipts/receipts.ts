@@ -31,7 +31,7 @@ import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
 import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { StoredRecord, WireFingerprint } from '../values/wire.js';
 import type { Database, Timeouts } from './database.js';
-import { CommitUnknown, endedByHandler, isConflict } from './errors.js';
+import { CommitUnknown, endedByHandler, HookFailed, isConflict } from './errors.js';
 import { Scope } from './scope.js';
 import { type Receipt, Table } from './table.js';
 
@@ -207,16 +207,20 @@ export class BaseReceipts<Tx> {
       const claim = await this.acquire(params);
       if (claim instanceof Outcome) return runResult(claim, true);
 
-      let result: Applied;
+      let result!: Applied;
+      let hookFailed: HookFailed | undefined;
       let receipt: Receipt | undefined;
       const commit = (work: Handler<Tx, unknown>) =>
         this.#transaction(async (tx) => {
           receipt = await this.lock(tx, claim);
-          return this.apply(tx, claim, receipt, params, work);
+          result = await this.apply(tx, claim, receipt, params, work);
+        }).catch((error) => {
+          if (!(error instanceof HookFailed)) throw error;
+          hookFailed = error;
         });
       try {
         // A step's refusal undoes its writes, but commits as its receipt. Otherwise a paused attempt could still commit.
-        result = await commit(handler).catch((error) =>
+        await commit(handler).catch((error) =>
           params.stepOf && error instanceof DeclinedError ? commit(() => fromValue(error)) : Promise.reject(error),
         );
       } catch (error) {
@@ -238,6 +242,9 @@ export class BaseReceipts<Tx> {
       }
       claim.noteReceiptFence(result.replayed ? receipt?.fence : claim.fence);
       await claim.complete(result.outcome);
+      // A caller could take one of Semel's own errors for a refusal, or for proof that nothing has happened.
+      if (hookFailed)
+        throw hookFailed.cause instanceof SemelError ? new Error(hookFailed.message, hookFailed) : hookFailed.cause;
       return params.stepOf ? runResult(result.outcome, result.replayed) : toResult(result);
     }
   }
@@ -321,6 +328,8 @@ export class BaseReceipts<Tx> {
   ): Promise<Applied> {
     const { fingerprints } = params;
     if (receipt.outcome !== null) {
+      // The store has matched this request with the first attempt's, which may have been spelled differently.
+      if (claim.recovering && !this.#isOwn(receipt, claim, fingerprints)) await this.#readRecord(claim, params);
       if (!this.#isOwn(receipt, claim, fingerprints)) throw new ConflictError();
       return { outcome: decodeOutcome(JSON.parse(receipt.outcome)), replayed: true };
     }

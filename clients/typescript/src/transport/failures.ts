@@ -1,4 +1,5 @@
 // What an attempt reports when it has failed or had no effect.
+import { className } from '../introspection/class-source.js';
 import { messageOf, UnusableResultError } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
 import type { Grant, RecordId } from '../values/wire.js';
@@ -42,5 +43,5 @@ export function failureReason({ storeErrorText }: Transport, error: unknown): st
   if (storeErrorText || error instanceof UnusableResultError) return messageOf(error);
   // AbortSignal.timeout throws this, and its class alone would hide the cause.
   if (error instanceof DOMException && error.name === 'TimeoutError') return error.name;
-  return Object.getPrototypeOf(Object(error))?.constructor?.name || 'Error';
+  return className(Object(error)) || 'Error';
 }

@@ -1,6 +1,6 @@
 // Canonical JSON of fingerprint scheme 1: RFC 8785, except that integers keep all their digits.
 
-import type { Defaults } from '../introspection/class-source.js';
+import { className, type Defaults } from '../introspection/class-source.js';
 import { ConfigurationError, InvalidInputError } from './errors.js';
 import { DEPTH_MAX, ExactNumber } from './json-parser.js';
 import { isInvalidDate, lostFromRequest } from './lossy.js';
@@ -63,8 +63,8 @@ function members(value: object): [string, unknown][] {
   const tag = Object.prototype.toString.call(value);
   if (tag !== '[object Object]') reject(tag);
   const entries = Object.entries(value);
-  const className = Object.getPrototypeOf(value)?.constructor?.name ?? 'Object';
-  if (entries.length === 0 && className !== 'Object') reject(`a ${className} without public fields or toJSON()`);
+  if (entries.length === 0 && className(value) !== 'Object')
+    reject(`a ${className(value)} without public fields or toJSON()`);
   const lost = lostFromRequest(value);
   return lost ? reject(lost) : entries;
 }

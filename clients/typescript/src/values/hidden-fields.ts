@@ -1,41 +1,63 @@
 // A step's result is read back from JSON, without its class. NestJS would then send the fields that the class hides.
+import { className } from '../introspection/class-source.js';
+import { shared } from './copies.js';
 import { ConfigurationError } from './errors.js';
 
-/** What the decorators of class-transformer have declared. NestJS's own packages read it in the same way. */
-interface Metadata {
-  getStrategy(type: unknown): string;
-  getExcludedProperties(type: unknown, direction: number): string[];
-  getExposedMetadatas(type: unknown): { options?: { groups?: string[] } }[];
+type Transformer = { classToPlain(object: object): unknown };
+
+/** Each copy of class-transformer has its own decorators. `semel/nestjs` adds the one in a webpack bundle. */
+export const transformers = shared('transformers', (): Promise<Transformer | undefined>[] => []);
+let installed: Promise<Transformer | undefined> | undefined;
+
+/** Bundlers follow a literal name, and take an import in `try` as optional. Only webpack would warn of it. */
+async function load(): Promise<Transformer | undefined> {
+  try {
+    return await import(/* webpackIgnore: true */ 'class-transformer');
+  } catch {
+    return undefined;
+  }
 }
 
-/** In a variable, so that bundlers don't require the package. */
-const MODULE = 'class-transformer/cjs/storage.js';
-const CLASS_TO_PLAIN = 1;
-let installed: Promise<{ defaultMetadataStorage?: Metadata } | undefined> | undefined;
+/** Every object in a result, without the members of those that choose their own JSON. */
+export function objectsIn(result: unknown): object[] {
+  const objects = new Set<object>([[result]]);
+  for (const object of objects) {
+    if ('toJSON' in object || ArrayBuffer.isView(object)) continue;
+    for (const member of object instanceof Map || object instanceof Set ? object.values() : Object.values(object)) {
+      if (typeof member === 'object' && member !== null) objects.add(member);
+    }
+  }
+  return [...objects];
+}
 
 /** Returns the result, unless it holds an instance of a class that hides fields. */
 export async function refuseHiddenFields<T>(name: string, result: T, kind = 'step'): Promise<T> {
-  installed ??= import(/* webpackIgnore: true */ MODULE).catch(() => undefined);
-  const metadata = (await installed)?.defaultMetadataStorage;
-  if (!metadata) return result;
-  const values = new Set<unknown>([result]);
-  for (const value of values) {
-    if (typeof value !== 'object' || value === null || 'toJSON' in value) continue;
-    if (hidesFields(metadata, value.constructor)) {
-      throw new ConfigurationError(
-        `The ${kind} "${name}" returns a ${value.constructor.name}, which would lose its @Exclude() or groups. Return an id or plain data.`,
-      );
-    }
-    for (const member of Object.values(value)) values.add(member);
+  installed ??= load();
+  for (const transformer of new Set(await Promise.all([installed, ...transformers]))) {
+    const found = transformer && objectsIn(result).find((object) => hidesFields(transformer, object));
+    if (!found) continue;
+    throw new ConfigurationError(
+      `The ${kind} "${name}" returns a ${className(found)}, which would lose its @Exclude() or groups. Return an id or plain data.`,
+    );
   }
   return result;
 }
 
-function hidesFields(metadata: Metadata, type: unknown): boolean {
-  return (
-    typeof type === 'function' &&
-    (metadata.getStrategy(type) === 'excludeAll' ||
-      metadata.getExcludedProperties(type, CLASS_TO_PLAIN).length > 0 ||
-      metadata.getExposedMetadatas(type).some(({ options }) => options?.groups?.length))
-  );
+/** Serializes a stand-in for each field. It throws at the first read, so no getter or `@Transform()` runs. */
+function hidesFields(transformer: Transformer, object: object): boolean {
+  const type = Object.getPrototypeOf(object)?.constructor;
+  if (!type || type === Object || Array.isArray(object) || ArrayBuffer.isView(object) || 'toJSON' in object)
+    return false;
+  function get(_: object, name: string | symbol): unknown {
+    if (name !== 'constructor' && name !== 'then') throw name;
+    return name === 'then' ? undefined : type;
+  }
+  return Object.keys(object).some((field) => {
+    try {
+      transformer.classToPlain(new Proxy({ [field]: null }, { get }));
+      return field !== 'constructor' && field !== 'then';
+    } catch (read) {
+      return read !== field;
+    }
+  });
 }

@@ -1,33 +1,10 @@
 // Finds the data that JSON would silently leave out of a value. Each function describes it, or returns undefined.
 import { Stream } from 'node:stream';
 import { types } from 'node:util';
-
-/** A use of a private field: native, in a WeakMap, or as TypeScript, Babel, SWC and esbuild compile it. */
-const PRIVATE_FIELD =
-  /\bthis\.#[\p{ID_Continue}$]+(?![\p{ID_Continue}$(])|\.get\(this\)|private_?(field_?)?[gs]et\w*\)?\(/iu;
-
-/** `exposed` if a getter shows a private field. */
-type Privacy = 'none' | 'private' | 'exposed';
-const privacyByPrototype = new WeakMap<object, Privacy>();
-
-/** Private fields have no reflection, and a getter may have effects, so this reads the class's source. */
-function privacyOf(value: object): Privacy {
-  const prototype: object | null = Object.getPrototypeOf(value);
-  if (!prototype || prototype === Object.prototype) return 'none';
-  let privacy = privacyByPrototype.get(prototype);
-  if (privacy) return privacy;
-  const uses = (code: unknown): boolean =>
-    typeof code === 'function' && PRIVATE_FIELD.test(Function.prototype.toString.call(code));
-  const members = Object.values(Object.getOwnPropertyDescriptors(prototype));
-  privacy = privacyOf(prototype);
-  if (members.some((member) => uses(member.get))) privacy = 'exposed';
-  else if (privacy === 'none' && members.some((member) => uses(member.value))) privacy = 'private';
-  privacyByPrototype.set(prototype, privacy);
-  return privacy;
-}
+import { className, privacyOf } from '../introspection/class-source.js';
 
 function describe(value: object): string {
-  return `an instance of ${Object.getPrototypeOf(value)?.constructor?.name ?? 'Object'}`;
+  return `an instance of ${className(value)}`;
 }
 
 export function isInvalidDate(value: unknown): boolean {

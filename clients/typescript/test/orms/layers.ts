@@ -11,7 +11,7 @@ import * as typeorm03 from 'typeorm03';
 import { createDatabase, skipWithoutMysql } from '../mysql.js';
 import { createSchema, skipWithoutPostgres } from '../postgres.js';
 import { PrismaClient as MysqlClient } from './generated/mysql/client.js';
-import { PrismaClient } from './generated/postgresql/client.js';
+import { type Prisma, PrismaClient } from './generated/postgresql/client.js';
 
 export type Dialect = 'postgres' | 'mysql';
 export const DIALECTS = [
@@ -67,8 +67,11 @@ export async function openTypeOrm({ DataSource, EntitySchema }: typeof typeorm, 
   return new DataSource({ ...options, url, entities }).initialize();
 }
 
-export function openPrisma({ dialect, url }: Shop): PrismaClient {
-  const transactionOptions = { maxWait: 60_000, timeout: 60_000 };
+export function openPrisma(
+  { dialect, url }: Pick<Shop, 'dialect' | 'url'>,
+  isolationLevel?: Prisma.TransactionIsolationLevel,
+): PrismaClient {
+  const transactionOptions = { maxWait: 60_000, timeout: 60_000, isolationLevel };
   if (dialect === 'mysql') {
     return new MysqlClient({ adapter: new PrismaMariaDb(url), transactionOptions }) as unknown as PrismaClient;
   }

@@ -2,13 +2,14 @@
 import assert from 'node:assert/strict';
 import { createServer } from 'node:http';
 import { it } from 'node:test';
-import { Controller, Get, Headers, Patch, Post } from '@nestjs/common';
+import { Controller, Get, Headers, Patch, Post, Query } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { ExpressAdapter } from '@nestjs/platform-express';
 import { ApiHeader, DocumentBuilder, SwaggerModule } from '@nestjs/swagger';
 import { Idempotent, SemelModule } from 'semel/nestjs';
 import Stripe from 'stripe';
-import { fresh, mustNotRun } from '../faults.js';
+import { fresh, mustNotRun, timeOut } from '../faults.js';
+import { caller, result } from '../http.js';
 import { listen, startKit } from '../server.js';
 
 const kit = await startKit();
@@ -41,6 +42,21 @@ it("replays Stripe's own objects", async () => {
     return stored.unit_amount_decimal satisfies string | null;
   });
   assert.equal(value, '19.99');
+});
+
+it("holds the key if NestJS calls a failing handler without the request's context", async () => {
+  const loseContext = { transform: () => Reflect.get(globalThis, Symbol.for('semel.nest.calling')).disable() };
+  @Controller()
+  class Orders {
+    @Post('orders') @Idempotent() create(@Query(loseContext) _query: unknown) {
+      return timeOut();
+    }
+  }
+  const imports = [SemelModule.forRoot({ client: kit.client, principal: 'anonymous', storeTimeoutMs: 30_000 })];
+  const root = { module: class Root {}, imports, controllers: [Orders] };
+  const app = await NestFactory.create(root, new ExpressAdapter() as never, { logger: false, abortOnError: false });
+  const post = caller(await listen((await app.init()).getHttpServer()));
+  assert.deepEqual([await result(post()), await result(post())], [500, 'outcome_indeterminate']);
 });
 
 it("lists the key's header in the OpenAPI document of NestJS", async () => {

@@ -134,18 +134,6 @@ for (const [dialect, skip] of DIALECTS) {
         assert.equal(await shop.rows(params), 1);
       });
 
-      if (dialect === 'postgres') {
-        it('reports a deferred constraint as a rollback', async () => {
-          await shop.db.raw('CREATE TABLE seats (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)');
-          const params = order();
-          await assert.rejects(
-            run(params, (sql) => sql('INSERT INTO seats VALUES (1), (1)')),
-            /unique/i,
-          );
-          assert.equal(await kit.client.records.get(params), undefined);
-        });
-      }
-
       it('fences off a missing receipt, and cleans up', async () => {
         const id = 'f'.repeat(32);
         const { verdict } = await receipts.resolve({

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { after, describe, it } from 'node:test';
 import pg from 'pg';
-import { ConfigurationError } from 'semel';
+import { ConfigurationError, DeclinedError, NoEffectError, type Steps } from 'semel';
 import { Receipts as PgReceipts } from 'semel/pg';
 import { Receipts } from 'semel/typeorm';
 import { DataSource, type EntitySubscriberInterface } from 'typeorm';
@@ -37,6 +37,9 @@ for (const [dialect, skip] of DIALECTS) {
       it('rolls back an entity as the result of a durable step', async (t) => {
         class Row {
           cart = order().key;
+          toJSON() {
+            return {};
+          }
         }
         const row = new Row();
         const entity = new library.EntitySchema<Row>({
@@ -115,13 +118,45 @@ for (const [dialect, skip] of DIALECTS) {
         assert.equal(await shop.rows(params), 0);
       });
 
-      it('keeps the result if a subscriber fails after the commit', async () => {
-        const params = order();
-        await subscribed({ afterTransactionCommit: timeOut }, async () => {
-          await receipts.run(params, () => orders.save({ cart: params.key })).catch(ignore);
+      it('erases no column when a later step saves what an earlier one has returned', async () => {
+        const params = { ...order(), steps: true };
+        await kit.client.run(params, async ({ steps }) => {
+          const saved = await steps.transaction('first', receipts, async () => {
+            const row = await orders.save({ cart: params.key });
+            return Object.assign(row, { toJSON: () => ({ id: row.id }) });
+          });
+          await steps.transaction('second', receipts, () => orders.save(saved));
         });
-        assert.equal((await receipts.run(params, mustNotRun)).replayed, true);
         assert.equal(await shop.rows(params), 1);
+      });
+
+      it("reports a subscriber's step or Semel error after the commit as a failure, and keeps the result", async () => {
+        const hooks: [(steps: Steps) => Promise<unknown>, RegExp][] = [
+          [(steps) => steps.once('mail', mustNotRun), /after the commit.*inside the step/],
+          [() => Promise.reject(new NoEffectError('refused')), /after the commit: refused/],
+          [() => Promise.reject(new DeclinedError()), /after the commit.*declined/],
+        ];
+        for (const [hook, expected] of hooks) {
+          const params = { ...order(), steps: true };
+          const attempt = () =>
+            kit.client.run(params, ({ steps }) =>
+              subscribed({ afterTransactionCommit: () => hook(steps) }, () =>
+                steps.transaction('order', receipts, () => orders.save({ cart: params.key })),
+              ),
+            );
+          await assert.rejects(attempt(), expected);
+          await attempt();
+          assert.equal(await shop.rows(params), 1);
+        }
+      });
+
+      it('refuses a nested transaction if the hooks of typeorm-transactional are out of reach', async (t) => {
+        Reflect.set(dataSource, '@transactional/data-source', 'default');
+        t.after(() => Reflect.deleteProperty(dataSource, '@transactional/data-source'));
+        await assert.rejects(
+          receipts.run(order(), () => dataSource.transaction(mustNotRun)),
+          /cannot reach the hooks/,
+        );
       });
 
       it('rolls back although subscribers fail before the commit and the rollback', async () => {
