@@ -63,7 +63,7 @@ use crate::{
     },
     protocol::{
         body::{self, Body, BoxError},
-        claim, grpc, identity,
+        browser, claim, grpc, identity,
         options::{Invalid, refuse_if},
         path,
         problem::Problem,
@@ -370,7 +370,9 @@ where
                 Err(problem) => (layer.door.tell(&problem), true),
             };
             let (cross_origin, is_grpc) = (CrossOrigin::of(&head), grpc::is_grpc(&head.headers));
-            let mut response = layer.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc);
+            let wants_page = is_own && browser::wants_page(&head.headers);
+            let mut response =
+                layer.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page);
             // An error that the handler of a keyed request has relayed says that its effect is unknown by now.
             if is_own {
                 claim::prove_refusal(mounted.as_ref().unwrap_or(&head), response.headers_mut());

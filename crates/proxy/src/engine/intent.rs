@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use http::{HeaderValue, Response, header, request};
+use http::{HeaderValue, Response, request};
 use semel_client::{Client, Operation};
 use semel_core::refusal::Code;
 use semel_runtime::entropy;
 
 use crate::protocol::{
     body::{self, Body, Spooled},
-    bounds,
+    bounds, browser,
     fingerprint::Fingerprints,
-    identity, json_rpc, key,
+    json_rpc,
+    key::{self, Key},
     names::{Name, Names},
     prefer,
     problem::Problem,
@@ -60,27 +61,23 @@ impl Intent<'_> {
     pub(crate) fn wait(&self) -> Duration {
         let configured = self.keyed.rules.wait.filter(|wait| !wait.is_zero());
         // After a double click, a browser shows only the second response.
-        let of_form = || self.is_browser_form().then_some(self.route.wait_max);
+        let of_form = || browser::is_form(&self.head.headers).then_some(self.route.wait_max);
         let wait = self.preferred_wait().or(configured).or_else(of_form).unwrap_or_default();
         let follows_question = self.json_rpc().is_some_and(json_rpc::Call::continues) && !self.keyed.is_later_round;
         if follows_question { wait.max(bounds::MCP_ROUND_WAIT) } else { wait }
-    }
-
-    fn is_browser_form(&self) -> bool {
-        let headers = &self.head.headers;
-        let has_html = |line: &HeaderValue| String::from_utf8_lossy(line.as_bytes()).contains("text/html");
-        headers.get_all(header::ACCEPT).iter().any(has_html)
-            && identity::media_type(headers)
-                .is_some_and(|kind| matches!(&*kind, "application/x-www-form-urlencoded" | "multipart/form-data"))
     }
 
     pub(crate) fn json_rpc(&self) -> Option<&json_rpc::Call> {
         self.keyed.call.as_ref()?.json_rpc()
     }
 
-    pub(crate) fn names(&self, fingerprints: &Fingerprints) -> Names {
-        let key = self.keyed.key.clone().unwrap_or_else(|| key::fit(entropy::uuid().hyphenated().as_bytes()));
-        Names::of(self.head, self.route, &self.keyed, &self.who, &key, fingerprints)
+    /// A request without a key gets another random one from each call.
+    pub(crate) fn key(&self) -> Key {
+        self.keyed.key.clone().unwrap_or_else(|| key::fit(entropy::uuid().hyphenated().as_bytes()))
+    }
+
+    pub(crate) fn names(&self, key: &Key, fingerprints: &Fingerprints) -> Names {
+        Names::of(self.head, self.route, &self.keyed, &self.who, key, fingerprints)
     }
 
     /// A claim of this name in the request's tenant, with the route's lease and windows.

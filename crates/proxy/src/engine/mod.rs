@@ -62,6 +62,7 @@ use crate::{
         encoding::{Accepted, Content},
         fingerprint::{self, BodyDigests, Fingerprints},
         grpc, identity, json_rpc,
+        key::Key,
         names::{Name, Names},
         prefer,
         problem::{self, Naming, Problem},
@@ -207,12 +208,15 @@ impl Door {
         rules: &Rules,
         cross_origin: Option<&CrossOrigin>,
         is_grpc: bool,
+        wants_page: bool,
     ) -> Response<Body> {
         if is_grpc {
             return grpc::told(response);
         }
         if rules.errors == ErrorFormat::Stripe {
             problem::as_stripe_error(&mut response, &self.0.settings.naming);
+        } else if wants_page {
+            problem::as_page(&mut response);
         }
         if let Some(request) = cross_origin {
             self.0.cors.apply(request, rules, &mut response);
@@ -363,11 +367,11 @@ impl Door {
 
     async fn claim(&self, intent: &Intent<'_>, upstream: &mut impl Upstream) -> Result<Claiming, Problem> {
         let rules = &intent.keyed.rules;
-        let fingerprints = self.fingerprints(intent).await?;
+        let ((names, fingerprints), as_sent) = self.identify(intent).await?;
         let mut claimant = Claimant {
             store: &self.0.store,
             intent,
-            names: self.names(intent, fingerprints).await?,
+            names,
             fingerprint: fingerprints.bound.unwrap_or(fingerprints.current),
             kept_request: rules.recovery.kept(
                 intent.head,
@@ -378,13 +382,31 @@ impl Door {
             within: claim::within(&intent.head.headers).filter(|_| upstream.is_in_process()),
             ownership: self.ownership(),
         };
-        let claimed = claimant.claim_for(upstream).await.map_err(|error| unclaimed(&error))?;
+        let mut claimed = claimant.claim_for(upstream).await.map_err(|error| unclaimed(&error))?;
+        if let (Claimed::Conflict, Some((names, sent))) = (&claimed, as_sent) {
+            (claimant.names, claimant.fingerprint) = (names, sent.bound.unwrap_or(sent.current));
+            claimed = claimant.claim().await.map_err(|error| unclaimed(&error))?;
+        }
         let claimed = self.resolve(&mut claimant, rules, claimed).await?;
         Ok(Claiming { claimed, fingerprint: claimant.fingerprint, canonical: claimant.names.canonical })
     }
 
-    async fn names(&self, intent: &Intent<'_>, fingerprints: Fingerprints) -> Result<Names, Problem> {
-        let mut names = intent.names(&fingerprints);
+    /// What to claim, and what to claim after a conflict: releases up to 0.4.0 hashed a form's tokens too.
+    async fn identify(&self, intent: &Intent<'_>) -> Result<(Identity, Option<Identity>), Problem> {
+        let key = intent.key();
+        let (mut sent, as_sent) = self.names(intent, &key, &[]).await?;
+        if !as_sent.has_token {
+            return Ok(((sent, as_sent), None));
+        }
+        let (mut names, fingerprints) = Box::pin(self.names(intent, &key, rules::FORM_TOKENS)).await?;
+        names.add_derived(&sent, &as_sent);
+        sent.add_derived(&names, &fingerprints);
+        Ok(((names, fingerprints), Some((sent, as_sent))))
+    }
+
+    async fn names(&self, intent: &Intent<'_>, key: &Key, tokens: Tokens) -> Result<Identity, Problem> {
+        let fingerprints = self.fingerprints(intent, tokens).await?;
+        let mut names = intent.names(key, &fingerprints);
         if let Some(earlier) = &intent.keyed.earlier {
             let mut head = Box::new(intent.head.clone());
             head.uri = earlier.uri.clone();
@@ -396,19 +418,21 @@ impl Door {
                 onward: intent.onward.clone(),
                 body: Spooled { bytes: intent.body.bytes.clone() },
             });
-            let unmounted = if head.uri == intent.head.uri { None } else { Some(self.fingerprints(&old).await?) };
-            names.add_earlier(old.names(&unmounted.unwrap_or(fingerprints)), unmounted, intent.keyed.rules.upgrade);
+            let unmounted =
+                if head.uri == intent.head.uri { None } else { Some(self.fingerprints(&old, tokens).await?) };
+            let old_names = old.names(&old.key(), &unmounted.unwrap_or(fingerprints));
+            names.add_earlier(old_names, unmounted, intent.keyed.rules.upgrade);
         }
         names.bind(&intent.keyed, &fingerprints);
-        Ok(names)
+        Ok((names, fingerprints))
     }
 
-    async fn fingerprints(&self, intent: &Intent<'_>) -> Result<Fingerprints, Problem> {
-        let found = self.scheme_2(intent).await?;
+    async fn fingerprints(&self, intent: &Intent<'_>, tokens: Tokens) -> Result<Fingerprints, Problem> {
+        let found = self.scheme_2(intent, tokens).await?;
         Ok(Fingerprints { bound: callers::bound(intent.head, intent.route, &intent.keyed, found.comparable), ..found })
     }
 
-    async fn scheme_2(&self, intent: &Intent<'_>) -> Result<Fingerprints, Problem> {
+    async fn scheme_2(&self, intent: &Intent<'_>, tokens: Tokens) -> Result<Fingerprints, Problem> {
         let Intent { route, keyed, head, body, .. } = intent;
         let credentials = if intent.binds_credentials() {
             Credentials::of(head, &route.key_headers, &keyed.rules)
@@ -430,14 +454,16 @@ impl Door {
         let digest = move |content: Content<'_>| {
             let normal = call.as_ref().and_then(|call| call.normalized(content.decoded?));
             let comparable = call.as_ref().and_then(|call| call.comparable(normal.as_deref().or(content.decoded)?));
-            let digest = |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &legacy_without);
+            let digest =
+                |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &legacy_without, tokens);
             let of_text = |text: Vec<u8>| digest(Content { raw: &text, decoded: Some(&text) });
-            Ok((digest(content)?, normal.map(of_text).transpose()?, comparable.map(of_text).transpose()?))
+            let has_token = content.decoded.is_some_and(|body| fingerprint::has_token(&headers, body));
+            Ok((has_token, digest(content)?, normal.map(of_text).transpose()?, comparable.map(of_text).transpose()?))
         };
-        let (sent, normal, comparable) =
+        let (has_token, sent, normal, comparable) =
             self.0.parsers.run(&head.headers, &body.bytes, route.body_bytes_max, digest).await?;
         let of = |digests| Fingerprints::of(head, route, &keyed.rules, legacy_route, &credentials, &digests);
-        let sent = of(sent);
+        let sent = Fingerprints { has_token, ..of(sent) };
         let found = normal.map_or(sent, |normal| sent.normalized(of(normal)));
         Ok(comparable.map(of).map_or(found, |Fingerprints { comparable, content, .. }| Fingerprints {
             comparable,
@@ -499,6 +525,11 @@ impl Door {
         Ok(response)
     }
 }
+
+type Identity = (Names, Fingerprints);
+
+/// The fields of a form that its fingerprint leaves out.
+type Tokens = &'static [&'static str];
 
 /// The result of a claim.
 struct Claiming {

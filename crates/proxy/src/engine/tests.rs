@@ -196,7 +196,7 @@ impl<'a> Run<'a> {
         let given = &self.case["attempt"];
         let attempt =
             Attempt { on_failure: text(&given["on_failure"]).parse().ok(), recovering: given["recovering"] == true };
-        Classifier::new(&self.route, &self.rules, &self.head, attempt)
+        Classifier::new(&self.route, &self.rules, &self.head, attempt).for_guest(given["is_guest"] == true)
     }
 
     fn response(&self) -> response::Parts {
@@ -292,7 +292,7 @@ async fn fingerprint() {
     let has_user = |case: &Value| items(&case["request"]["peer"]).iter().any(|pair| pair[0] == "user:name");
     check(load("fingerprint").into_iter().filter(|case| !has_user(case)), async |case| {
         let run = Run::new(case);
-        Ok(run.door.fingerprints(&run.intent().await?).await?.current.hex().into())
+        Ok(run.door.fingerprints(&run.intent().await?, &[]).await?.current.hex().into())
     })
     .await;
 }
@@ -305,11 +305,11 @@ async fn identity_and_caller() {
         async |case| {
             let run = Run::new(case);
             let intent = run.intent().await?;
-            let fingerprints = run.door.fingerprints(&intent).await?;
-            let mut names = intent.names(&fingerprints);
+            let mut fingerprints = run.door.fingerprints(&intent, &[]).await?;
+            let mut names = intent.names(&intent.key(), &fingerprints);
             let is_bound = case["expect"].get("bound").is_some();
             if is_bound {
-                names.bind(&intent.keyed, &fingerprints);
+                (names, fingerprints) = run.door.identify(&intent).await?.0;
             }
             let is_listed = |wanted: &&Value| {
                 let is_guest_name = [rules::CALLER_GUEST_KEY_PREFIX, rules::CALLER_USER_KEY_PREFIX]
@@ -467,13 +467,21 @@ async fn answer() {
         let response = run.door.respond(found.map(Answer::Again), intent.preferred_wait());
         // The vectors leave it to the application to allow an origin.
         let options = Rules { cors_origins: Some(Vec::new()), ..Rules::clone(&run.rules) };
-        let (mut head, body) =
-            run.door.present(response, &options, CrossOrigin::of(&run.head).as_ref(), false).into_parts();
+        let (mut head, body) = run
+            .door
+            .present(
+                response,
+                &options,
+                CrossOrigin::of(&run.head).as_ref(),
+                false,
+                crate::protocol::browser::wants_page(&run.head.headers),
+            )
+            .into_parts();
         claim::prove_refusal(&run.head, &mut head.headers);
         let body = body.collect().await.unwrap().to_bytes();
         let headers: Value = head.headers.iter().map(|(name, value)| (name.as_str(), from_latin1(value))).collect();
         let mut got = json!({"status": head.status.as_u16(), "headers": headers});
-        if !head.headers.contains_key(rules::HEADER_ERROR) {
+        if !head.headers.contains_key(rules::HEADER_ERROR) || head.headers["content-type"] == rules::PAGE_TYPE {
             return Ok(with_body(got, &body));
         }
         got["json"] = serde_json::from_slice(&body).unwrap();

@@ -34,7 +34,9 @@ use crate::{
     protocol::{
         answer,
         body::Body,
-        bounds, grpc,
+        bounds,
+        callers::CallerKind,
+        grpc,
         problem::Problem,
         replay::{self, Recording},
         route::IDEMPOTENCY_KEY,
@@ -124,7 +126,8 @@ impl Work {
             timeout: route.upstream_timeout,
             expired_status: route.expired_status,
             rules: rules.clone(),
-            classifier: Classifier::new(route, rules, intent.head, attempt(claim)),
+            classifier: Classifier::new(route, rules, intent.head, attempt(claim))
+                .for_guest(intent.keyed.caller_kind == Some(CallerKind::Guest)),
             reader: Reader::of(&intent.keyed),
             recording: Recording::new(route, headers),
             _slot: slot,

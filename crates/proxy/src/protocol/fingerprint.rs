@@ -38,6 +38,8 @@ pub(crate) struct Fingerprints {
     pub may_store_legacy: bool,
     /// What a route with steps computed, if it may have had no principal before.
     pub anonymous: Option<Fingerprint>,
+    /// See [`has_token`].
+    pub has_token: bool,
 }
 
 impl Fingerprints {
@@ -60,6 +62,7 @@ impl Fingerprints {
             legacy: None,
             may_store_legacy: false,
             anonymous,
+            has_token: false,
         }
     }
 
@@ -140,10 +143,11 @@ impl BodyDigests {
         rules: &Rules,
         without: &Ignore,
         legacy_without: &Ignore,
+        tokens: &[&str],
     ) -> Result<Self, Problem> {
         let needs_legacy = rules.upgrade != Upgrade::Done;
         let legacy = || needs_legacy.then(|| identity::body_form(headers, legacy_without, content.raw));
-        let is_uncounted = |name: &[u8]| rules.uncounted().any(|source| source.is_form(name));
+        let is_uncounted = |name: &[u8]| is_among(tokens, name) || rules.uncounted().any(|source| source.is_form(name));
         let Some(body) = content.decoded else {
             let mut hash = Hasher::new(b'e');
             hash.value(Some(encoding::codings(headers).join(",").as_bytes()));
@@ -152,7 +156,8 @@ impl BodyDigests {
         };
         let media_type = identity::media_type(headers).unwrap_or_default();
         if media_type == "application/x-www-form-urlencoded" {
-            let rest = rules.duplicate_window.map(|_| form::without(body, is_uncounted));
+            let rest =
+                (rules.duplicate_window.is_some() || !tokens.is_empty()).then(|| form::without(body, is_uncounted));
             let body = rest.as_deref().unwrap_or(body);
             let current = if body.is_empty() { *Body::raw(body).digest() } else { form_digest(body) };
             return Ok(Self { current, legacy: legacy() });
@@ -176,6 +181,23 @@ impl BodyDigests {
             current: *digest.digest(),
             legacy: if schemes_agree && needs_legacy { Some(digest) } else { legacy() },
         })
+    }
+}
+
+fn is_among(names: &[&str], name: &[u8]) -> bool {
+    names.iter().any(|one| one.as_bytes() == name)
+}
+
+/// Whether the body is a form with a field that changes whenever its page is rendered, such as a CSRF token.
+pub(crate) fn has_token(headers: &HeaderMap, body: &[u8]) -> bool {
+    let is_token = |name: &[u8]| is_among(rules::FORM_TOKENS, name);
+    match identity::media_type(headers).as_deref() {
+        Some("application/x-www-form-urlencoded") => {
+            form::canonical(body).iter().flatten().any(|(name, _)| is_token(name))
+        }
+        Some("multipart/form-data") => multipart::lenient_parts(headers[header::CONTENT_TYPE].as_bytes(), body)
+            .is_some_and(|parts| parts.iter().any(|part| part.name.as_deref().is_some_and(is_token))),
+        _ => false,
     }
 }
 

@@ -76,10 +76,10 @@ impl KeyRecipe {
         }
     }
 
-    fn read(&self, message: Message<'_>) -> Result<Option<Key>, Problem> {
+    fn read(&self, message: Message<'_>, is_webhook: bool) -> Result<Option<Key>, Problem> {
         let (source, qualifier) = match self {
             Self::Id(source, qualifier) => (source, qualifier),
-            Self::Parts(parts) => return join(parts, message),
+            Self::Parts(parts) => return join(parts, message, is_webhook),
         };
         let Some(mut key) = source.read(message)? else { return Ok(None) };
         if let Some(qualifier) = qualifier.as_ref().filter(|_| !key.is_empty())
@@ -93,13 +93,15 @@ impl KeyRecipe {
 }
 
 /// The key from the first recipe that finds one.
-pub(crate) fn find(recipes: &[KeyRecipe], message: Message<'_>) -> Result<Option<Key>, Problem> {
-    recipes.iter().find_map(|recipe| recipe.read(message).transpose()).transpose()
+pub(crate) fn find(recipes: &[KeyRecipe], message: Message<'_>, is_webhook: bool) -> Result<Option<Key>, Problem> {
+    recipes.iter().find_map(|recipe| recipe.read(message, is_webhook).transpose()).transpose()
 }
 
-fn join(parts: &[KeySource], message: Message<'_>) -> Result<Option<Key>, Problem> {
+fn join(parts: &[KeySource], message: Message<'_>, is_webhook: bool) -> Result<Option<Key>, Problem> {
     let values = parts.iter().map(|part| part.read(message)).collect::<Result<Vec<_>, _>>()?;
-    if values.iter().all(Option::is_none) {
+    let is_partial = values.iter().any(|value| value.as_ref().is_none_or(Vec::is_empty));
+    // A webhook's sender can't add a part, so a refusal would lose its notice.
+    if values.iter().all(Option::is_none) || (is_partial && is_webhook && !message.needs_key) {
         return Ok(None);
     }
     let mut key = Vec::new();

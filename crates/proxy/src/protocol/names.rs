@@ -211,6 +211,16 @@ impl Names {
         }
     }
 
+    /// Adds the names that are derived from the other fingerprints of a form with tokens.
+    pub(crate) fn add_derived(&mut self, other: &Self, its: &Fingerprints) {
+        let fingerprints: Vec<_> = [its.current].into_iter().chain(its.bound).collect();
+        for former in &other.formerly {
+            if former.name.key != self.own.key && self.formerly.iter().all(|known| known.name != former.name) {
+                self.formerly.push(Former { fingerprints: fingerprints.clone(), ..former.clone() });
+            }
+        }
+    }
+
     /// Lets a record of this name and fingerprint count as the same request.
     pub(crate) fn accept(&mut self, name: Name, fingerprint: Fingerprint) {
         self.formerly.push(Former {

@@ -199,3 +199,18 @@ pub(crate) fn as_stripe_error(response: &mut Response<Body>, naming: &Naming) {
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     *response.body_mut() = body::full(Json::object([("error", error)]).to_text());
 }
+
+/// Rewrites one of the proxy's own errors as an HTML page.
+pub(crate) fn as_page(response: &mut Response<Body>) {
+    let Some(problem) = response.extensions().get::<Problem>() else { return };
+    let advice = if problem.is_retryable() {
+        rules::PAGE_RETRY
+    } else if problem.effect != Effect::None || problem.code == Code::KeyReused {
+        rules::PAGE_SENT
+    } else {
+        rules::PAGE_REFUSED
+    };
+    let detail = format!("{}: {}", problem.code.as_str(), problem.detail).replace('&', "&amp;").replace('<', "&lt;");
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(rules::PAGE_TYPE));
+    *response.body_mut() = body::full(rules::PAGE_HTML.replace("{advice}", advice).replace("{detail}", &detail));
+}

@@ -17,7 +17,7 @@ use crate::protocol::{
     key_source::{self, KeySource, Message},
     problem::Problem,
     route::{KeyRule, Route},
-    route_rules::Rules,
+    route_rules::{Rules, Traffic},
     rules,
 };
 
@@ -143,11 +143,12 @@ pub(crate) fn source_key(rules: &Rules, message: Message<'_>) -> Result<Option<S
     if rules.key_only {
         rules.key_sources().try_for_each(|source| source.refuse_one_of_several(message.body))?;
     }
-    let key @ Some(_) = key_source::find(&rules.key_from, message)? else { return Ok(None) };
+    let is_webhook = rules.traffic == Traffic::Webhook;
+    let key @ Some(_) = key_source::find(&rules.key_from, message, is_webhook)? else { return Ok(None) };
     let former_key = match &rules.former_key_from[..] {
         [] => key.clone(),
         // If that release refused the request, it has no record.
-        recipes => key_source::find(recipes, message).ok().flatten(),
+        recipes => key_source::find(recipes, message, is_webhook).ok().flatten(),
     };
     Ok(Some(Sent { key, former_key, line: None }))
 }

@@ -11,7 +11,7 @@ use crate::protocol::{
     call::Reading,
     claim,
     fingerprint::form_digest,
-    grpc,
+    form, grpc,
     json_rpc::MCP_SESSION,
     path,
     redirect::Location,
@@ -89,6 +89,7 @@ pub(crate) struct Classifier {
     is_connect_rpc: bool,
     has_mcp_session: bool,
     has_origin: bool,
+    is_guest: bool,
     /// The attempt id, method and target with which the proxy forwarded the request.
     forwarded: Option<(String, Method, Uri)>,
 }
@@ -105,8 +106,14 @@ impl Classifier {
             is_connect_rpc: request.contains_key(rules::HEADER_CONNECT_RPC),
             has_mcp_session: rules.traffic == Traffic::JsonRpc && request.contains_key(MCP_SESSION),
             has_origin: request.contains_key(http::header::ORIGIN),
+            is_guest: false,
             forwarded: None,
         }
+    }
+
+    /// A guest's request has no principal, although other requests have one.
+    pub(crate) fn for_guest(self, is_guest: bool) -> Self {
+        Self { is_guest, ..self }
     }
 
     /// Lets middleware in the upstream prove that it refused this very request.
@@ -213,6 +220,9 @@ impl Classifier {
             _ if rules::STATUS_REDIRECTS.contains(&status) && is_same_resource_elsewhere(&self.uri, headers) => {
                 Verdict::Released
             }
+            _ if self.is_guest && rules::LOGIN_STATUSES.contains(&status) && asks_for_login(&self.uri, headers) => {
+                Verdict::Released
+            }
             400..=499 if asks_for_retry => Verdict::Released,
             500.. => Verdict::Failed,
             _ => Verdict::Completed,
@@ -253,10 +263,24 @@ fn only_line<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// Whether a redirect is a router's, to another spelling or origin. Any other may be a handler's, after its effect.
 fn is_same_resource_elsewhere(sent: &Uri, headers: &HeaderMap) -> bool {
     only_line(headers, "location").and_then(|line| Location::parse(line, sent.path())).is_some_and(|location| {
-        (location.has_origin || location.path != sent.path())
-            && path::fold(location.path.as_bytes()) == path::fold(sent.path().as_bytes())
-            && form_digest(location.query.as_bytes()) == form_digest(sent.query().unwrap_or_default().as_bytes())
+        (location.has_origin || location.path != sent.path()) && is_same_resource(sent, &location)
     })
+}
+
+/// Whether it redirects to a login page that leads back here. Any other redirect may follow an effect.
+fn asks_for_login(sent: &Uri, headers: &HeaderMap) -> bool {
+    let Some(to) = only_line(headers, "location").and_then(|line| Location::parse(line, sent.path())) else {
+        return false;
+    };
+    let value = form::fields(to.query.as_bytes()).next().and_then(|(_, value)| String::from_utf8(value?).ok());
+    let value = value.filter(|value| value.contains('/') && !to.query.contains('&')).unwrap_or_default();
+    rules::LOGIN_PAGES.iter().any(|page| path::fold(to.path.as_bytes()).ends_with(page))
+        && Location::parse(&value, &to.path).is_some_and(|back| is_same_resource(sent, &back))
+}
+
+fn is_same_resource(sent: &Uri, location: &Location<'_>) -> bool {
+    path::fold(location.path.as_bytes()) == path::fold(sent.path().as_bytes())
+        && form_digest(location.query.as_bytes()) == form_digest(sent.query().unwrap_or_default().as_bytes())
 }
 
 #[cfg(test)]

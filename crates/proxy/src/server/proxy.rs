@@ -30,6 +30,7 @@ use crate::{
     },
     protocol::{
         body::{self, Body, Unidle},
+        browser,
         call::Call,
         grpc, path,
         problem::Problem,
@@ -87,6 +88,7 @@ impl Proxy {
         let is_http_1 = request.version() < Version::HTTP_2;
         let waits = request.headers().contains_key(header::EXPECT);
         let is_grpc = !is_http_1 && grpc::is_grpc(request.headers());
+        let wants_page = browser::wants_page(request.headers());
         let (head, incoming) = request.into_parts();
         let (began, selection, cross_origin) = (Instant::now(), self.routes.select(&head), CrossOrigin::of(&head));
         let parent = traces::parent(&head.headers);
@@ -113,7 +115,7 @@ impl Proxy {
         if let Some(call) = call {
             call.present(&mut response, &self.door.settings().naming);
         }
-        self.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc).map(Answered::new)
+        self.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page).map(Answered::new)
     }
 
     /// Checks the request line and headers, and returns them as they are forwarded.

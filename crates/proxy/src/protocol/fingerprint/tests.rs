@@ -36,7 +36,7 @@ async fn the_published_vectors_hold() {
         let credentials = Credentials::of(&head, &route.key_headers, &rules);
         let (headers, body) = (head.headers.clone(), Bytes::from(vector.body_bytes.unwrap_or(vector.body.into())));
         let digest = move |content: Content<'_>| {
-            BodyDigests::of(&headers, content, &Rules::default(), &Ignore::default(), &Ignore::default())
+            BodyDigests::of(&headers, content, &Rules::default(), &Ignore::default(), &Ignore::default(), &[])
         };
         let digests = Parsers::new().run(&head.headers, &body, 1000, digest).await.unwrap();
         let whole = Fingerprints::of(&head, &route, &rules, None, &credentials, &digests);
