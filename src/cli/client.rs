@@ -9,10 +9,13 @@ use std::{
 use anyhow::Context;
 use clap::{ArgAction, Args};
 use rustix::process::Signal;
-use semel_client::{Builder, Error};
+use semel_client::{Builder, Client, Error};
 use semel_core::{json::Json, refusal::Code};
 use semel_runtime::tls::Pem;
-use tokio::signal::unix::{self, SignalKind};
+use tokio::{
+    signal::unix::{self, SignalKind},
+    time::{Instant, sleep},
+};
 
 use super::{args::Connection, failure::Failure, show::printable};
 
@@ -53,6 +56,18 @@ pub(super) fn builder(connection: &Connection, tenant: Option<&str>) -> Result<B
     });
     let builder = builder.map_err(failure)?.deadline(millis(connection.timeout).max(DEADLINE_MIN));
     Ok(if connection.insecure_plaintext_clients { builder.insecure_plaintext() } else { builder })
+}
+
+/// Retries for `--timeout`, so that a scheduled command outlasts the restart of a node.
+pub(super) async fn connect(builder: Builder, connection: &Connection) -> Result<Client, Error> {
+    const RETRY_DELAY: Duration = Duration::from_millis(250);
+    let deadline = Instant::now() + millis(connection.timeout);
+    loop {
+        match builder.clone().connect().await {
+            Err(Error::Unreachable { .. }) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+            connected => return connected,
+        }
+    }
 }
 
 pub(super) fn millis(ms: u32) -> Duration {

@@ -29,7 +29,7 @@ use self::{
 };
 use super::{
     args::{Connection, RecordName, duration_ms, duration_s, pair},
-    client::{StopSignals, builder, failure, millis},
+    client::{StopSignals, builder, connect, failure, millis},
     failure::Failure,
     recovery::Recovery,
     show::printable,
@@ -160,7 +160,7 @@ impl Run {
         if let Some(principal) = &self.record.principal {
             builder = builder.principal(principal);
         }
-        let client = builder.connect().await.map_err(failure)?;
+        let client = connect(builder, &self.connection).await.map_err(failure)?;
         let found = self.claim(self.operation(&client)?).await.map_err(failure)?;
         Ok(match found {
             Found::New(claim) => return self.execute(&client, claim).await,

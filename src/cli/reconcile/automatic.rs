@@ -32,7 +32,7 @@ use super::{
 };
 use crate::cli::{
     args::{Connection, duration_ms, local_actor, read_input},
-    client::{Hangups, Restores, StopSignals, builder, failure, millis, read_pem},
+    client::{Hangups, Restores, StopSignals, builder, connect, failure, millis, read_pem},
     failure::Failure,
     logging,
     logging::{Format, LogFlags},
@@ -220,7 +220,7 @@ impl Reconcile {
             );
         }
         let builder = builder(&self.connection, tenant)?.follow_restores(self.restores.follow_restores);
-        let client = if self.is_once() { builder.connect().await } else { builder.connect_lazy() };
+        let client = if self.is_once() { connect(builder, &self.connection).await } else { builder.connect_lazy() };
         let metrics = ReconcileMetrics::zeroed();
         let settler = Settler::new(&client.map_err(failure)?, resolver, self.options(Arc::clone(&metrics)));
         let mut settler = settler.services(services, self.adopt).resend(!self.no_resend && self.database().is_none());
