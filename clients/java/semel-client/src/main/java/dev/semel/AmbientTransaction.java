@@ -37,10 +37,18 @@ final class AmbientTransaction implements TransactionSynchronization {
     enum Ending { COMMITTED, AFTER_COMMIT, ROLLED_BACK, UNKNOWN }
 
     /** False in a {@code TransactionalEventListener}, which runs after synchronization has ended. */
-    static boolean isOpen() {
+    static boolean isActive() {
         return TransactionSynchronizationManager.isActualTransactionActive()
-                && TransactionSynchronizationManager.isSynchronizationActive()
-                && !TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+                && TransactionSynchronizationManager.isSynchronizationActive();
+    }
+
+    static boolean isOpen() {
+        return isActive() && !TransactionSynchronizationManager.isCurrentTransactionReadOnly();
+    }
+
+    /** The transaction that Spring's test framework puts around a test never commits. */
+    static boolean isOfTest() {
+        return IS_TEST_ACTIVE != null && (boolean) ReflectionUtils.invokeMethod(IS_TEST_ACTIVE, null);
     }
 
     static AmbientTransaction watch() {
@@ -70,8 +78,7 @@ final class AmbientTransaction implements TransactionSynchronization {
     }
 
     void reportAtEnd(Claim claim, Consumer<Ending> report) {
-        // The transaction that Spring's test framework puts around a test never commits.
-        if (IS_TEST_ACTIVE != null && (boolean) ReflectionUtils.invokeMethod(IS_TEST_ACTIVE, null)) {
+        if (isOfTest()) {
             report.accept(veto == null ? Ending.COMMITTED : Ending.ROLLED_BACK);
             return;
         }

@@ -33,9 +33,10 @@ final class Conflicts {
                 || MYSQL_ERRORS.contains(sql.getSQLState() + "/" + sql.getErrorCode()));
     }
 
-    /** Serialization failures, deadlocks and deferred constraints are certain rollbacks. */
+    /** Conflicts, deferred constraints (19 in SQLite) and deferred triggers are certain rollbacks. */
     static boolean refusedCommit(Exception error) {
-        return sqlErrors(error).limit(1).anyMatch(sql -> hasState(sql, SERIALIZATION_OR_DEADLOCK + "|23..."));
+        return sqlErrors(error).limit(1).anyMatch(sql -> hasState(sql, SERIALIZATION_OR_DEADLOCK + "|23...|P0001")
+                || (sql.getSQLState() + "/" + sql.getErrorCode()).matches("HY000/1020|null/19"));
     }
 
     private static Stream<SQLException> sqlErrors(Exception error) {

@@ -4,6 +4,7 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.PendingException;
@@ -70,9 +71,11 @@ public final class DurableFunction<I, O> {
             String kept = inputType.keep(input);
             ObjectNode members = Wire.object().put("durable", true);
             members.putArray("fingerprints").add(inputType.fingerprint(input));
-            if (OptionalLibraries.SPRING_TX) {
-                DurableSpring.beforeCall();
+            if (OptionalLibraries.SPRING_TX && AmbientTransaction.isActive()) {
+                throw new ConfigurationException("A rollback would not undo a durable function, and it could not see "
+                        + "uncommitted rows. Remove the @Transactional around the call, also from a test.");
             }
+            JpaSession.all().forEach(JpaSession::releaseConnection);
             ClaimAnswer answer = claim(client.prepare(request.steps(true).keepJson(kept).withMembers(members).build()));
             return resultType.decode(answer.is("new") ? await(start(answer.granted(), kept)) : answer.outcome());
         } catch (SemelException e) {

@@ -23,9 +23,9 @@ import java.util.stream.Stream;
 import javax.sql.DataSource;
 
 /**
- * Exactly one effect in your own PostgreSQL, MySQL or MariaDB database, or H2 in tests. The change and its receipt
- * commit in one transaction, so the database can always say whether it happened, and a retry settles any crash. An open
- * Spring transaction on the same data source is joined.
+ * Exactly one effect in your own PostgreSQL, MySQL, MariaDB or SQLite database, or H2 in tests. The change and its
+ * receipt commit in one transaction, so the database can always say whether it happened, and a retry settles any crash.
+ * An open Spring transaction on the same data source is joined.
  *
  * <p>The transaction must be the operation's whole effect. Put anything else, such as mail, in an outbox row.
  *
@@ -53,15 +53,26 @@ public final class JdbcReceipts implements Resolver {
     private final SemelClient client;
     private final DataSource dataSource;
     private final ReceiptTable table;
-    private final Duration lockTimeout;
     private final boolean adopt;
+    private final int isolation;
+    private final int timeoutSeconds;
 
     private JdbcReceipts(Builder builder) {
         client = builder.client;
         dataSource = OptionalLibraries.SPRING_JDBC ? SpringTransaction.target(builder.dataSource) : builder.dataSource;
         table = new ReceiptTable(builder.table, builder.lockTimeout, builder.idleTimeout);
-        lockTimeout = builder.lockTimeout;
         adopt = builder.adopt;
+        isolation = Transaction.DEFAULT;
+        timeoutSeconds = Transaction.DEFAULT;
+    }
+
+    JdbcReceipts(JdbcReceipts usual, int isolation, int timeoutSeconds) {
+        this.client = usual.client;
+        this.dataSource = usual.dataSource;
+        this.table = usual.table;
+        this.adopt = usual.adopt;
+        this.isolation = isolation;
+        this.timeoutSeconds = timeoutSeconds;
     }
 
     /** Writes through this connection or Spring. Unless joined, it is called again after a serialization failure. */
@@ -196,11 +207,6 @@ public final class JdbcReceipts implements Resolver {
         return client.prepare(request).put("on_failure", "receipt").without("on_lapse");
     }
 
-    /** Puts a step's handler in a {@link StrictScope}. Other released programs may rely on a second writer. */
-    <T> TransactionHandler<T> strict(TransactionHandler<T> handler) {
-        return db -> new StrictScope(dataSource, db).run(handler);
-    }
-
     <T> RunResult<T> run(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
             throws SQLException {
         return claimAndRun(request, body -> client.ask(body, request.maxWait()), answer -> {
@@ -215,6 +221,7 @@ public final class JdbcReceipts implements Resolver {
             Handler<R, SQLException> owner) throws SQLException {
         ObjectNode template = prepare(request);
         IndeterminateException doubt = null;
+        boolean hasEntities = JpaSession.all().stream().anyMatch(JpaSession::hasEntities);
         for (int attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
             ObjectNode body = template.deepCopy().put("attempt_id", UUID.randomUUID().toString());
             ClaimAnswer answer = ask.apply(body);
@@ -236,6 +243,10 @@ public final class JdbcReceipts implements Resolver {
             } catch (ReceiptOwner.CommitUnknown e) {
                 doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
                 doubt.addSuppressed(e);
+                if (hasEntities) {
+                    // They are detached now and keep the handler's changes, which a second call would make again.
+                    break;
+                }
             }
         }
         throw doubt;
@@ -262,7 +273,7 @@ public final class JdbcReceipts implements Resolver {
             // Concurrent retries share one investigation. A new one would invalidate the others' version.
             // A step has no concurrent retries, and only this answer says whether to report its receipt's fence.
             if (!current.hasNonNull("investigation") || current.has("step_count")) {
-                long lease = lockTimeout.plusSeconds(1).toMillis();
+                long lease = table.lockTimeout().plusSeconds(1).toMillis();
                 current = api.call("investigate", command.deepCopy().put("lease_ms", lease));
             }
             ResolverRequest question = ResolverRequest.fromJson(current);
@@ -320,13 +331,28 @@ public final class JdbcReceipts implements Resolver {
         return OptionalLibraries.SPRING_JDBC ? SpringTransaction.joinable(dataSource) : null;
     }
 
-    Transaction beginForHandler() throws SQLException {
-        return OptionalLibraries.SPRING_JDBC
-                ? configured(SpringTransaction.begin(dataSource, client.transactionManagers())) : open();
+    DataSource dataSource() {
+        return dataSource;
+    }
+
+    int isolation() {
+        return isolation;
+    }
+
+    /** The session that a transaction on this data source would flush. */
+    Optional<JpaSession> session() {
+        return JpaSession.all().isEmpty() ? Optional.empty()
+                : JpaSession.of(SpringTransaction.resource(dataSource, client.transactionManagers()));
+    }
+
+    Transaction beginForHandler(int level) throws SQLException {
+        return configured(OptionalLibraries.SPRING_JDBC
+                ? SpringTransaction.begin(dataSource, client.transactionManagers(), level, timeoutSeconds)
+                : JdbcTransaction.begin(dataSource, level));
     }
 
     private Transaction open() throws SQLException {
-        return configured(JdbcTransaction.begin(dataSource));
+        return configured(JdbcTransaction.begin(dataSource, Transaction.DEFAULT));
     }
 
     private Transaction configured(Transaction transaction) throws SQLException {
@@ -344,8 +370,8 @@ public final class JdbcReceipts implements Resolver {
         private final SemelClient client;
         private final DataSource dataSource;
         private String table = "semel_receipts";
-        private Duration lockTimeout = Duration.ofSeconds(5);
-        private Duration idleTimeout = Duration.ofSeconds(30);
+        private Duration lockTimeout;
+        private Duration idleTimeout;
         private boolean adopt;
 
         private Builder(SemelClient client, DataSource dataSource) {
@@ -362,13 +388,13 @@ public final class JdbcReceipts implements Resolver {
             return this;
         }
 
-        /** How long to wait for a receipt's row, and PostgreSQL's {@code lock_timeout}. Default: 5 seconds. */
+        /** How long to wait for a receipt's row, and PostgreSQL's {@code lock_timeout}. Default: 5 s where unset. */
         public Builder lockTimeout(Duration timeout) {
             this.lockTimeout = RunRequest.duration("lockTimeout", timeout, 1);
             return this;
         }
 
-        /** How long a paused handler may keep a PostgreSQL transaction of its own idle. Default: 30 seconds. */
+        /** How long a paused handler may keep a PostgreSQL transaction of its own idle. Default: 30 s where unset. */
         public Builder idleTimeout(Duration timeout) {
             this.idleTimeout = RunRequest.duration("idleTimeout", timeout, 1);
             return this;

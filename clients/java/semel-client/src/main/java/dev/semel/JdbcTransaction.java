@@ -5,11 +5,21 @@ import java.sql.SQLException;
 import javax.sql.DataSource;
 
 /** A transaction on a connection of its own. */
-record JdbcTransaction(Connection connection, boolean wasAutoCommit) implements Transaction {
-    static Transaction begin(DataSource dataSource) throws SQLException {
-        Connection connection = dataSource.getConnection();
+record JdbcTransaction(Connection connection, boolean wasAutoCommit, int formerIsolation) implements Transaction {
+    static Transaction begin(DataSource dataSource, int isolation) throws SQLException {
+        Connection connection;
+        ReceiptScope.pauseJoining(true);
         try {
-            Transaction transaction = new JdbcTransaction(connection, connection.getAutoCommit());
+            connection = dataSource.getConnection();
+        } finally {
+            ReceiptScope.pauseJoining(false);
+        }
+        try {
+            Transaction transaction = new JdbcTransaction(connection, connection.getAutoCommit(),
+                    isolation == DEFAULT ? DEFAULT : connection.getTransactionIsolation());
+            if (isolation != DEFAULT) {
+                connection.setTransactionIsolation(isolation);
+            }
             connection.setAutoCommit(false);
             return transaction;
         } catch (SQLException | RuntimeException e) {
@@ -20,7 +30,8 @@ record JdbcTransaction(Connection connection, boolean wasAutoCommit) implements 
     }
 
     @Override
-    public void commit() throws SQLException {
+    public void commit(Work last) throws SQLException {
+        last.run();
         connection.commit();
     }
 
@@ -30,6 +41,9 @@ record JdbcTransaction(Connection connection, boolean wasAutoCommit) implements 
             if (!connection.isClosed() && !connection.getAutoCommit()) {
                 connection.rollback();
                 connection.setAutoCommit(wasAutoCommit);
+                if (formerIsolation != DEFAULT) {
+                    connection.setTransactionIsolation(formerIsolation);
+                }
             }
         } catch (SQLException e) {
             Log.warn("Could not reset a database connection. " + e.getMessage());

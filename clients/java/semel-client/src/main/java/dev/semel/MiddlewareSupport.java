@@ -122,7 +122,30 @@ public final class MiddlewareSupport {
 
     /** The connection that this data source must hand out now, so that its caller joins a transaction step. */
     public static Optional<Connection> strictConnection(DataSource source) {
-        return StrictScope.connectionFor(source);
+        return ReceiptScope.connectionFor(source);
+    }
+
+    /** The same receipts, whose own transactions have this JDBC isolation level and timeout; -1 is the default. */
+    public static JdbcReceipts withTransaction(JdbcReceipts receipts, int isolation, int timeoutSeconds) {
+        return new JdbcReceipts(receipts, isolation, timeoutSeconds);
+    }
+
+    /** Throws if Semel has started this thread's transaction at a lower level, and restarts it if it can. */
+    public static void requireIsolation(int level) throws SQLException {
+        ReceiptScope.requireIsolation(level);
+    }
+
+    /** Says that the data source beans do not ask {@link #strictConnection}, although they could. */
+    public static void noteUnjoinedDataSources(SemelClient client) {
+        client.hasUnjoinedDataSources = true;
+    }
+
+    public static boolean deniesResult(Throwable error) {
+        return Internals.deniesResult(error);
+    }
+
+    public static boolean isInListenerContainer() {
+        return Internals.isInListenerContainer();
     }
 
     /** The receipts that join transactions on this thread, until this is closed. */

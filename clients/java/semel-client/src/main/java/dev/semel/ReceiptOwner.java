@@ -6,9 +6,6 @@ import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.SemelException;
-import java.lang.reflect.InvocationHandler;
-import java.lang.reflect.InvocationTargetException;
-import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -27,11 +24,13 @@ final class ReceiptOwner {
     private final String fingerprint;
     /** The digests of the claim's record, if they may differ from its own and have been read. */
     private List<String> recorded = List.of();
+    private int isolation;
 
     ReceiptOwner(JdbcReceipts receipts, Claim claim, String fingerprint) {
         this.receipts = receipts;
         this.claim = claim;
         this.fingerprint = fingerprint;
+        this.isolation = receipts.isolation();
         claim.useReceipt();
     }
 
@@ -44,7 +43,8 @@ final class ReceiptOwner {
         }
     }
 
-    record Written<T>(Outcome outcome, T value, boolean earlier) {
+    /** {@code hookError} is what a hook has thrown after the commit, or null. */
+    record Written<T>(Outcome outcome, T value, boolean earlier, RuntimeException hookError) {
     }
 
     <T> RunResult<T> run(JavaType type, JdbcReceipts.TransactionHandler<T> handler) throws SQLException {
@@ -55,6 +55,9 @@ final class ReceiptOwner {
             claim.complete(written.outcome());
         }
         JoinedSteps.returned(claim.id());
+        if (written.hookError() != null) {
+            throw written.hookError();
+        }
         T value = written.earlier() ? receipts.codec().decode(written.outcome(), type) : written.value();
         return new RunResult<>(value, written.earlier());
     }
@@ -62,17 +65,20 @@ final class ReceiptOwner {
     /** Runs the handler in a separate transaction. Reports a failure, and leaves the completion to the caller. */
     <T> Written<T> commitAlone(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
+        // A rollback detaches the entities that were loaded earlier, so changes to them would be lost.
+        List<JpaSession> sessions = JpaSession.all();
+        boolean hasEntities = sessions.stream().anyMatch(JpaSession::hasEntities);
         Written<T> written = null;
         for (int attempt = 1; written == null; attempt++) {
+            int level = isolation;
             try {
                 written = transactOrRefuse(encode, handler);
             } catch (CommitUnknown e) {
                 claim.suspendEnded(e.getMessage());
                 throw e;
             } catch (SQLException | RuntimeException e) {
-                // The rollback has detached the entities that were loaded earlier, so changes to them would be lost.
-                boolean hasStaleEntities = OptionalLibraries.SPRING_JDBC && SpringTransaction.hasOpenSession();
-                if (attempt == MAX_ATTEMPTS || !Conflicts.isConflict(e) || hasStaleEntities) {
+                boolean repeats = isolation > level ? !hasEntities : Conflicts.isConflict(e) && sessions.isEmpty();
+                if (attempt == MAX_ATTEMPTS || !repeats) {
                     String evidence = Throwables.provesNoEffect(e)
                             ? Throwables.unwrap(e).getMessage() : e.getClass().getName();
                     // Otherwise the step would stay open, and its request could never record a refusal.
@@ -88,26 +94,33 @@ final class ReceiptOwner {
     /** A refusal gets a second transaction, because JPA would still flush the step's entities after a savepoint. */
     private <T> Written<T> transactOrRefuse(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
+        int level = isolation;
         try {
             return transact(encode, handler);
         } catch (RuntimeException e) {
-            Outcome refusal = Throwables.refusal(e).filter(found -> claim.isStep()).orElseThrow(() -> e);
+            Outcome refusal = Throwables.refusal(e)
+                    .filter(found -> claim.isStep() && isolation == level).orElseThrow(() -> e);
             return transact(nothing -> refusal, db -> null);
         }
     }
 
     private <T> Written<T> transact(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
+        Optional<JpaSession> open = receipts.session();
         try (OpenReceipt receipt = open()) {
             if (receipt.earlier != null) {
-                return new Written<>(receipt.earlier, null, true);
+                if (claim.isStep() && !Refusals.isRefusal(receipt.earlier) && open.isPresent()) {
+                    // A rollback would detach the entities that later steps change.
+                    open.get().discardChanges();
+                    receipt.transaction.commit();
+                }
+                return new Written<>(receipt.earlier, null, true, null);
             }
-            T value = handler.handle(guarded(receipt.transaction.connection()));
+            T value = handler.handle(ReceiptScope.guarded(receipt.transaction.connection()));
             // A flush gives entities their generated values.
             receipt.transaction.flush();
             Outcome outcome = encode.apply(value);
-            receipt.commit(outcome);
-            return new Written<>(outcome, value, false);
+            return new Written<>(outcome, value, false, receipt.commitAndRunHooks(outcome));
         }
     }
 
@@ -119,13 +132,19 @@ final class ReceiptOwner {
         try {
             Outcome earlier = lock(db);
             if (earlier != null) {
-                return new Written<>(earlier, null, true);
+                return new Written<>(earlier, null, true, null);
             }
-            T value = handler.handle(guarded(db));
+            Runnable endWatch = ReceiptTable.watch(db);
+            T value;
+            try {
+                value = handler.handle(ReceiptScope.guarded(db));
+            } finally {
+                endWatch.run();
+            }
             Outcome outcome = receipts.codec().encode(value, type);
             receipts.table().writeFinal(db, claim, outcome);
             wrote.set(true);
-            return new Written<>(outcome, value, false);
+            return new Written<>(outcome, value, false, null);
         } catch (SQLException | RuntimeException | Error e) {
             // Uses up the evidence, which says nothing about an enclosing handler.
             Throwables.provesNoEffect(e);
@@ -169,7 +188,7 @@ final class ReceiptOwner {
     OpenReceipt open() throws SQLException {
         Transaction transaction;
         try {
-            transaction = receipts.beginForHandler();
+            transaction = receipts.beginForHandler(isolation);
         } catch (SQLException e) {
             throw unreadable(e);
         }
@@ -241,35 +260,18 @@ final class ReceiptOwner {
         throw doubt;
     }
 
-    /** The connection as a handler gets it. Ending the transaction would separate the effect from its receipt. */
-    private static Connection guarded(Connection connection) {
-        InvocationHandler guard = (proxy, method, args) -> {
-            String name = method.getName();
-            if (name.equals("commit") || name.equals("rollback") && args == null
-                    || name.equals("setAutoCommit") && (boolean) args[0]) {
-                throw new SQLException("Do not call " + name + " in a handler: return to commit, throw to roll back");
-            }
-            try {
-                return switch (name) {
-                    case "close" -> null;
-                    case "equals" -> proxy == args[0];
-                    default -> method.invoke(connection, args);
-                };
-            } catch (InvocationTargetException e) {
-                throw e.getCause();
-            }
-        };
-        Class<?>[] types = {Connection.class};
-        return (Connection) Proxy.newProxyInstance(ReceiptOwner.class.getClassLoader(), types, guard);
-    }
-
     final class OpenReceipt implements MiddlewareSupport.Receipt {
         private final Transaction transaction;
         private final Outcome earlier;
+        private final Runnable endWatch;
+        private final ReceiptScope scope;
+        private boolean hasSentCommit;
 
-        private OpenReceipt(Transaction transaction, Outcome earlier) {
+        private OpenReceipt(Transaction transaction, Outcome earlier) throws SQLException {
             this.transaction = transaction;
             this.earlier = earlier;
+            this.endWatch = ReceiptTable.watch(transaction.connection());
+            this.scope = new ReceiptScope(receipts.dataSource(), transaction.connection());
             if (earlier != null) {
                 claim.receiptCommitted();
             }
@@ -282,21 +284,44 @@ final class ReceiptOwner {
 
         @Override
         public void commit(Outcome outcome) throws SQLException {
-            transaction.flush();
-            receipts.table().writeFinal(transaction.connection(), claim, outcome);
+            RuntimeException hookError = commitAndRunHooks(outcome);
+            if (hookError != null) {
+                throw hookError;
+            }
+        }
+
+        /** Returns what a hook has thrown after the commit, or null. */
+        private RuntimeException commitAndRunHooks(Outcome outcome) throws SQLException {
+            scope.requireNoRestart();
+            scope.end();
+            RuntimeException hookError = null;
             try {
-                transaction.commit();
+                transaction.commit(() -> {
+                    transaction.flush();
+                    endWatch.run();
+                    receipts.table().writeFinal(transaction.connection(), claim, outcome);
+                    hasSentCommit = true;
+                });
             } catch (SQLException | RuntimeException e) {
-                if (Conflicts.refusedCommit(e)) {
+                if (transaction.hasCommitted()) {
+                    // Uses up the evidence, which the commit contradicts.
+                    Throwables.provesNoEffect(e);
+                    hookError = Throwables.unchecked(e);
+                } else if (!hasSentCommit || Conflicts.refusedCommit(e)) {
                     throw e;
+                } else {
+                    throw new CommitUnknown(e);
                 }
-                throw new CommitUnknown(e);
             }
             claim.receiptCommitted();
+            return hookError;
         }
 
         @Override
         public void close() {
+            scope.end();
+            isolation = scope.neededIsolation() > 0 ? scope.neededIsolation() : isolation;
+            endWatch.run();
             transaction.close();
         }
     }

@@ -15,25 +15,28 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Set;
 
-/** The statements on the receipts table, for PostgreSQL, for MySQL and MariaDB, and for H2 in any mode. */
+/** The statements on the receipts table, for PostgreSQL, MySQL, MariaDB and SQLite, and for H2 in any mode. */
 final class ReceiptTable {
     /** Written before the handler runs. If the handler commits by itself, this keeps the key from running again. */
     private static final byte[] PROVISIONAL = Wire.bytes(Outcome.notStored(200).toJson());
     private static final String COLUMNS = "fence, fingerprint, outcome";
     private static final String DUPLICATE_KEY = "23505";
+    private static final Duration LOCK_TIMEOUT = Duration.ofSeconds(5);
+    private static final Duration IDLE_TIMEOUT = Duration.ofSeconds(30);
 
     private final String name;
     private final Duration lockTimeout;
     private final Duration idleTimeout;
     private volatile boolean isInnoDb;
 
+    /** A null timeout leaves the application's own in place. */
     ReceiptTable(String name, Duration lockTimeout, Duration idleTimeout) {
         this.name = name;
         this.lockTimeout = lockTimeout;
         this.idleTimeout = idleTimeout;
     }
 
-    private enum Dialect { POSTGRES, MYSQL, H2 }
+    private enum Dialect { POSTGRES, MYSQL, SQLITE, H2 }
 
     /** Without an outcome it is a fence row, which stops owners with a smaller fence. */
     record Row(long fence, String fingerprint, Outcome outcome) {
@@ -43,37 +46,54 @@ final class ReceiptTable {
     void configure(Connection db) throws SQLException {
         if (dialect(db) == Dialect.POSTGRES) {
             // Semel must never record an outcome whose commit a database crash could lose.
-            execute(db, "SET LOCAL lock_timeout = " + lockTimeout.toMillis()
-                    + "; SET LOCAL idle_in_transaction_session_timeout = " + idleTimeout.toMillis()
-                    + "; SELECT set_config('synchronous_commit', 'on', true)"
+            execute(db, timeout("lock_timeout", lockTimeout, LOCK_TIMEOUT)
+                    + timeout("idle_in_transaction_session_timeout", idleTimeout, IDLE_TIMEOUT)
+                    + "SELECT set_config('synchronous_commit', 'on', true)"
                     + " WHERE current_setting('synchronous_commit') = 'off'");
+        } else if (dialect(db) == Dialect.SQLITE) {
+            SqliteRollbacks.begin(db);
         }
     }
 
+    private static String timeout(String setting, Duration given, Duration usual) {
+        return "SELECT set_config('" + setting + "', '" + (given == null ? usual : given).toMillis() + "', true)"
+                + (given == null ? " WHERE current_setting('" + setting + "') = '0'; " : "; ");
+    }
+
+    Duration lockTimeout() {
+        return Objects.requireNonNullElse(lockTimeout, LOCK_TIMEOUT);
+    }
+
+    /** Keeps a handler from committing statements after its transaction has rolled back, until the result is run. */
+    static Runnable watch(Connection db) throws SQLException {
+        return dialect(db) == Dialect.SQLITE ? SqliteRollbacks.watch(db) : () -> { };
+    }
+
     void create(Connection db) throws SQLException {
-        if (dialect(db) == Dialect.H2) {
-            execute(db, "CREATE TABLE IF NOT EXISTS " + name + " (id varchar(64) PRIMARY KEY, fence bigint NOT NULL,"
-                    + " fingerprint varbinary(32), outcome varbinary, touched_at timestamp with time zone NOT NULL)");
-            return;
+        if (dialect(db) == Dialect.POSTGRES) {
+            // IF NOT EXISTS alone can fail when several instances start at once.
+            execute(db, "SELECT pg_advisory_xact_lock(hashtext(?))", name);
         }
+        String columns = " (id varchar(64)%s PRIMARY KEY, fence bigint NOT NULL, fingerprint %s, outcome %s,"
+                + " touched_at %s NOT NULL)";
+        execute(db, "CREATE TABLE IF NOT EXISTS " + name + switch (dialect(db)) {
+            case POSTGRES -> columns.formatted("", "bytea", "bytea", "timestamptz");
+            case MYSQL -> columns.formatted(" CHARACTER SET ascii COLLATE ascii_bin", "varbinary(32)", "longblob",
+                    "datetime(6)") + " ENGINE=InnoDB";
+            case SQLITE -> columns.formatted("", "blob", "blob", "text");
+            case H2 -> columns.formatted("", "varbinary(32)", "varbinary", "timestamp with time zone");
+        });
         if (dialect(db) == Dialect.MYSQL) {
-            execute(db, "CREATE TABLE IF NOT EXISTS " + name
-                    + " (id varchar(64) CHARACTER SET ascii COLLATE ascii_bin PRIMARY KEY, fence bigint NOT NULL,"
-                    + " fingerprint varbinary(32), outcome longblob, touched_at datetime(6) NOT NULL) ENGINE=InnoDB");
             requireInnoDb(db);
-            return;
         }
-        // IF NOT EXISTS alone can fail when several instances start at once.
-        execute(db, "SELECT pg_advisory_xact_lock(hashtext(?))", name);
-        execute(db, "CREATE TABLE IF NOT EXISTS " + name + " (id varchar(64) PRIMARY KEY, fence bigint NOT NULL,"
-                + " fingerprint bytea, outcome bytea, touched_at timestamptz NOT NULL)");
     }
 
     /** Creates the row if it is missing, locks it and reads it. A plain SELECT would miss an uncommitted owner. */
     Row lock(Connection db, String id) throws SQLException {
         String insert = "INSERT INTO " + name + " (id, fence, touched_at) VALUES (?, 0, " + now(db) + ")";
-        if (dialect(db) == Dialect.POSTGRES) {
-            return row(db, insert + " ON CONFLICT (id) DO UPDATE SET touched_at = now() RETURNING " + COLUMNS, id);
+        if (dialect(db) == Dialect.POSTGRES || dialect(db) == Dialect.SQLITE) {
+            return row(db, insert + " ON CONFLICT (id) DO UPDATE SET touched_at = " + now(db)
+                    + " RETURNING " + COLUMNS, id);
         }
         if (dialect(db) == Dialect.H2) {
             upsertOnH2(db, insert, id);
@@ -119,7 +139,7 @@ final class ReceiptTable {
     }
 
     void fenceOff(Connection db, String id, long version) throws SQLException {
-        execute(db, "UPDATE " + name + " SET fence = greatest(fence, ?) WHERE id = ?", version, id);
+        execute(db, "UPDATE " + name + " SET fence = ? WHERE id = ? AND fence < ?", version, id, version);
     }
 
     List<String> findOlderThan(Connection db, Duration age, String afterId, int limit) throws SQLException {
@@ -137,6 +157,9 @@ final class ReceiptTable {
         }
         int deleted = 0;
         String list = "IN (NULL" + ", ?".repeat(ids.size()) + ")";
+        if (dialect(db) == Dialect.SQLITE) {
+            return execute(db, delete + "IN (" + select + list + ")", ids.toArray());
+        }
         // One by one, because a DELETE with a long list scans the table and waits for every locked row.
         for (String id : strings(db, select + list + " FOR UPDATE SKIP LOCKED", ids.toArray())) {
             deleted += execute(db, delete + "= ?", id);
@@ -167,9 +190,10 @@ final class ReceiptTable {
         return switch (product) {
             case "PostgreSQL" -> Dialect.POSTGRES;
             case "MySQL", "MariaDB" -> Dialect.MYSQL;
+            case "SQLite" -> Dialect.SQLITE;
             case "H2" -> Dialect.H2;
             default -> throw new SQLFeatureNotSupportedException(
-                    "Receipts need PostgreSQL, MySQL, MariaDB or H2, not " + product);
+                    "Receipts need PostgreSQL, MySQL, MariaDB, SQLite or H2, not " + product);
         };
     }
 
@@ -177,15 +201,16 @@ final class ReceiptTable {
         return switch (dialect(db)) {
             case POSTGRES -> "now()";
             case MYSQL -> "UTC_TIMESTAMP(6)";
-            case H2 -> "CURRENT_TIMESTAMP";
+            case SQLITE, H2 -> "CURRENT_TIMESTAMP";
         };
     }
 
     private static String isOlder(Connection db, Duration age) throws SQLException {
-        return "touched_at < " + now(db) + " - " + switch (dialect(db)) {
-            case POSTGRES -> age.toMillis() + " * interval '1 millisecond'";
-            case MYSQL -> "INTERVAL " + age.toMillis() + "000 MICROSECOND";
-            case H2 -> age.toMillis() + " * INTERVAL '0.001' SECOND";
+        return "touched_at < " + switch (dialect(db)) {
+            case POSTGRES -> "now() - " + age.toMillis() + " * interval '1 millisecond'";
+            case MYSQL -> now(db) + " - INTERVAL " + age.toMillis() + "000 MICROSECOND";
+            case SQLITE -> "datetime('now', '-" + age.plusMillis(999).toSeconds() + " seconds')";
+            case H2 -> now(db) + " - " + age.toMillis() + " * INTERVAL '0.001' SECOND";
         };
     }
 
@@ -225,7 +250,7 @@ final class ReceiptTable {
     private PreparedStatement limit(Connection db, PreparedStatement statement) throws SQLException {
         // H2 would keep the limit for the whole session. Its own LOCK_TIMEOUT applies.
         if (dialect(db) != Dialect.H2) {
-            statement.setQueryTimeout((int) lockTimeout.toSeconds() + 1);
+            statement.setQueryTimeout((int) lockTimeout().toSeconds() + 1);
         }
         return statement;
     }

@@ -47,6 +47,8 @@ public final class SemelClient implements AutoCloseable {
     private final String service;
     private final Background background = new Background();
     private final AtomicReference<Worker> worker = new AtomicReference<>();
+    /** Set by the starter if it has found no bean with steps, and so has left the data sources alone. */
+    volatile boolean hasUnjoinedDataSources;
     private volatile boolean closed;
     private volatile BiFunction<String, Object, Outcome> routeResponses = (operation, value) -> null;
     private volatile Supplier<List<?>> transactionManagers = List::of;

@@ -4,7 +4,6 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
-import java.util.stream.Stream;
 
 /** Drains the clients that are still open when the JVM exits. They stay usable, because other hooks may need them. */
 final class ShutdownHook {
@@ -43,10 +42,6 @@ final class ShutdownHook {
     private static void drain() {
         queues().forEach(ReportQueue::startExit);
         // Logging frameworks stop in hooks of their own.
-        queues().forEach(queue -> queue.drain(ShutdownHook::isExiting, System.err::println));
-    }
-
-    private static boolean isExiting(Thread thread) {
-        return Stream.of(thread.getStackTrace()).anyMatch(frame -> frame.getClassName().equals("java.lang.Shutdown"));
+        queues().forEach(queue -> queue.drain(Internals::isExiting, System.err::println));
     }
 }

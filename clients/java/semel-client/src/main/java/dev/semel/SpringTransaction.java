@@ -1,6 +1,7 @@
 package dev.semel;
 
 import dev.semel.exception.ConfigurationException;
+import java.lang.reflect.UndeclaredThrowableException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Comparator;
@@ -17,6 +18,8 @@ import org.springframework.transaction.TransactionException;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.transaction.support.ResourceTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** A transaction that is started through Spring, so that JPA, JdbcTemplate and transactional methods take part. */
@@ -25,6 +28,7 @@ final class SpringTransaction implements Transaction {
     private final TransactionStatus status;
     private final Connection connection;
     private final AmbientTransaction hooks;
+    private boolean hasCommitted;
 
     private SpringTransaction(PlatformTransactionManager manager, TransactionStatus status, Connection connection) {
         this.manager = manager;
@@ -46,18 +50,20 @@ final class SpringTransaction implements Transaction {
                 && !holder.getConnection().getAutoCommit() ? holder.getConnection() : null;
     }
 
-    /** Whether the thread has a JPA session that outlives its transactions, as with open-in-view. */
-    static boolean hasOpenSession() {
-        return TransactionSynchronizationManager.getResourceMap().values().stream()
-                .anyMatch(holder -> holder.getClass().getName().startsWith("org.springframework.orm."));
+    /** What this thread has bound for the data source's manager, such as the session of open-in-view. */
+    static Object resource(DataSource source, List<?> managers) {
+        return managerOf(source, managers) instanceof ResourceTransactionManager manager
+                ? TransactionSynchronizationManager.getResource(manager.getResourceFactory()) : null;
     }
 
-    static Transaction begin(DataSource source, List<?> managers) throws SQLException {
+    static Transaction begin(DataSource source, List<?> managers, int isolation, int timeout) throws SQLException {
         PlatformTransactionManager manager = managerOf(source, managers);
+        var definition = new DefaultTransactionDefinition(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+        definition.setIsolationLevel(isolation);
+        definition.setTimeout(timeout);
         TransactionStatus status;
         try {
-            status = manager.getTransaction(
-                    new DefaultTransactionDefinition(TransactionDefinition.PROPAGATION_REQUIRES_NEW));
+            status = manager.getTransaction(definition);
         } catch (TransactionException e) {
             throw sqlCause(e);
         }
@@ -90,7 +96,7 @@ final class SpringTransaction implements Transaction {
                 });
     }
 
-    private static SQLException sqlCause(TransactionException error) {
+    private static SQLException sqlCause(RuntimeException error) {
         return Throwables.causes(error).filter(SQLException.class::isInstance).map(SQLException.class::cast)
                 .findFirst().orElseThrow(() -> error);
     }
@@ -109,22 +115,55 @@ final class SpringTransaction implements Transaction {
     }
 
     @Override
-    public void commit() throws SQLException {
+    public void commit(Work last) throws SQLException {
         hooks.setExclusive(false);
+        // It has the lowest precedence and is the newest, so Spring calls it after the application's.
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void beforeCommit(boolean readOnly) {
+                try {
+                    last.run();
+                } catch (SQLException | TransactionException e) {
+                    // After a TransactionException, Spring would leave the transaction open.
+                    throw new UndeclaredThrowableException(e);
+                }
+            }
+
+            @Override
+            public void afterCompletion(int ending) {
+                hasCommitted = ending == STATUS_COMMITTED;
+                if (ending == STATUS_UNKNOWN) {
+                    // If a hook has thrown a TransactionException, Spring's return to autocommit would commit.
+                    rollBack(connection::rollback);
+                }
+            }
+        });
         try {
             manager.commit(status);
-        } catch (TransactionException e) {
-            throw sqlCause(e);
+        } catch (TransactionException | UndeclaredThrowableException e) {
+            if (hasCommitted) {
+                throw e;
+            }
+            throw sqlCause(e.getCause() instanceof TransactionException wrapped ? wrapped : e);
         }
     }
 
     @Override
+    public boolean hasCommitted() {
+        return hasCommitted;
+    }
+
+    @Override
     public void close() {
+        if (!status.isCompleted()) {
+            rollBack(() -> manager.rollback(status));
+        }
+    }
+
+    private static void rollBack(Work rollback) {
         try {
-            if (!status.isCompleted()) {
-                manager.rollback(status);
-            }
-        } catch (RuntimeException e) {
+            rollback.run();
+        } catch (SQLException | RuntimeException e) {
             Log.warn("Could not roll back a transaction. " + e.getMessage());
         }
     }

@@ -7,7 +7,6 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.introspect.AnnotatedField;
 import com.fasterxml.jackson.databind.introspect.BeanPropertyDefinition;
 import java.lang.reflect.Field;
-import java.lang.reflect.Modifier;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
@@ -15,7 +14,6 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.stream.Stream;
 
 /** Finds the fields that make up an object's value: all but static, transient, generated and ignored ones. */
 final class StateFields {
@@ -66,11 +64,6 @@ final class StateFields {
         Optional.ofNullable(config.getDefaultPropertyIgnorals(type, bean.getClassInfo()))
                 .filter(names -> !names.getAllowGetters() && !names.getAllowSetters())
                 .ifPresent(names -> ignored.addAll(names.getIgnored()));
-        return Stream.<Class<?>>iterate(type, one -> !one.getName().startsWith("java."), Class::getSuperclass)
-                .flatMap(one -> Stream.of(one.getDeclaredFields()))
-                .filter(field -> (field.getModifiers() & (Modifier.STATIC | Modifier.TRANSIENT)) == 0)
-                .filter(field -> !field.getName().contains("$") && !ignored.contains(field.getName()))
-                .filter(Field::trySetAccessible)
-                .toList();
+        return Internals.fieldsOf(type).stream().filter(field -> !ignored.contains(field.getName())).toList();
     }
 }

@@ -20,6 +20,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
+import java.util.function.BooleanSupplier;
 import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -30,6 +31,8 @@ final class Step<T> {
     static volatile boolean isTesting;
     private static final List<Class<?>> ID_TYPES =
             List.of(String.class, Short.class, Integer.class, Long.class, BigInteger.class, UUID.class);
+    /** Marks the outcome of a step that has flushed the session of open-in-view. */
+    private static final String FLUSHED = "semel-flushed";
 
     private final Claim request;
     private final SemelClient client;
@@ -47,6 +50,8 @@ final class Step<T> {
     private String held;
     private T value;
     private boolean isTransaction;
+    /** What a hook has thrown after the commit. */
+    private RuntimeException hookError;
 
     Step(Claim request, DurableAttempt attempt, String name, List<String> ids, Type declared, boolean isOptional) {
         if (!request.isOpen()) {
@@ -91,8 +96,15 @@ final class Step<T> {
         return this.<SQLException>perform(run -> run, run -> {
             requireOwnTransaction(receipts);
             try {
-                return receipts.claimAndRun(run, this::ask, Step::replayed, claim -> commit(receipts, claim, function));
+                return receipts.claimAndRun(run, this::ask, answer -> {
+                    boolean wasUndone = Refusals.isRefusal(answer.outcome());
+                    receipts.session().ifPresent(wasUndone ? JpaSession::clear : JpaSession::discardChanges);
+                    return new RunResult<>(answer.outcome(), true);
+                }, claim -> commit(receipts, claim, function));
             } finally {
+                if ("passed".equals(held)) {
+                    receipts.session().ifPresent(JpaSession::clear);
+                }
                 if (attempt == null) {
                     request.refreshMethod();
                 } else {
@@ -105,10 +117,13 @@ final class Step<T> {
     private RunResult<Outcome> commit(JdbcReceipts receipts, Claim claim, JdbcReceipts.TransactionHandler<T> function)
             throws SQLException {
         var written = new ReceiptOwner(receipts, claim, claim.fingerprint()).commitAlone(this::beforeCommit, db -> {
+            request.progress().guards.forEach(StepProgress.Guard::beforeTransaction);
+            JpaSession.all().forEach(JpaSession::watch);
             own = claim;
-            // A strict scope inspects its callers, which durable functions never do.
-            return (attempt == null ? receipts.strict(function) : function).handle(db);
+            return ReceiptScope.join(function, db, attempt != null);
         });
+        // Spring only logs what a TransactionalEventListener throws, so a step in one would vanish.
+        hookError = written.hookError() == null ? request.progress().takeMisplaced() : written.hookError();
         if (written.earlier()) {
             request.progress().noteEffect();
             claim.complete(written.outcome());
@@ -119,6 +134,8 @@ final class Step<T> {
 
     private Outcome beforeCommit(T returned) {
         value = returned;
+        request.progress().takeMisplaced();
+        request.progress().guards.forEach(StepProgress.Guard::beforeCommit);
         try {
             Outcome outcome = attempt == null ? client.codec().encode(value, type) : durableType.encode(value);
             if (attempt != null && !durableType.isUsable(outcome)) {
@@ -148,6 +165,10 @@ final class Step<T> {
             throw new ConfigurationException("The step '" + name + "' commits its own transaction. Remove the "
                     + "@Transactional or other transaction around it, also from a test.");
         }
+        if (attempt != null && client.hasUnjoinedDataSources) {
+            throw new ConfigurationException("A second connection would not join the step '" + name + "', because "
+                    + "the starter has found no bean with steps. Inject DurableFunctions into one of your beans.");
+        }
     }
 
     <E extends Exception> T resend(Duration within, Steps.KeyedCall<T, E> function) throws E {
@@ -165,15 +186,24 @@ final class Step<T> {
 
     private <E extends Exception> T run(OnFailure method, Duration within, Steps.Call<T, E> function) throws E {
         return this.<E>perform(run -> run.onFailure(method).resendFor(within), run -> {
+            if (OptionalLibraries.SPRING_TX && AmbientTransaction.isOpen() && !AmbientTransaction.isOfTest()) {
+                throw new ConfigurationException("A rollback would not undo the step '" + name + "'. Remove the "
+                        + "@Transactional or other transaction around it, and put the writes in a transaction step.");
+            }
             ClaimAnswer answer = ask(client.prepare(run));
             if (answer.granted() == null) {
-                return replayed(answer);
+                if (answer.outcome().headers().containsKey(FLUSHED)) {
+                    JpaSession.all().forEach(JpaSession::discardChanges);
+                }
+                return new RunResult<>(answer.outcome(), true);
             }
             try (Claim claim = answer.granted()) {
+                List<BooleanSupplier> flushes = JpaSession.all().stream().map(JpaSession::watch).toList();
                 claim.begin();
                 own = claim;
-                // No rollback of the application's undoes this effect, so it does not wait for a commit.
-                return record(claim, SemelClient.<Outcome, E>invoke(claim, owned -> call(method, function)));
+                Outcome outcome = SemelClient.<Outcome, E>invoke(claim, owned -> call(method, function));
+                boolean hasFlushed = outcome.isStored() && flushes.stream().anyMatch(BooleanSupplier::getAsBoolean);
+                return record(claim, hasFlushed ? outcome.withHeader(FLUSHED, "true") : outcome);
             }
         });
     }
@@ -210,10 +240,6 @@ final class Step<T> {
         return answer;
     }
 
-    private static RunResult<Outcome> replayed(ClaimAnswer answer) {
-        return new RunResult<>(answer.outcome(), true);
-    }
-
     private RunResult<Outcome> record(Claim claim, Outcome outcome) {
         if (attempt != null && attempt.holdBack(claim, outcome)) {
             return new RunResult<>(outcome, false);
@@ -235,7 +261,15 @@ final class Step<T> {
                     .withMembers(request.progress().stepMembers(stepOf)).build();
             StepProgress.Work<RunResult<Outcome>, E> claimed = () -> executeOrSkip(run, execution);
             try {
-                return valueOf(request.progress().during(name, key, () -> own, claimed));
+                RunResult<Outcome> result = request.progress().during(name, key, () -> own, claimed);
+                if (hookError != null) {
+                    throw hookError;
+                }
+                T copy = valueOf(result);
+                if (OptionalLibraries.JPA && copy != value) {
+                    request.progress().guards.addAll(EntityCopy.allIn(copy, name, client));
+                }
+                return copy;
             } catch (SemelException e) {
                 throw own == null ? request.explain(e) : e;
             }

@@ -8,9 +8,11 @@ import dev.semel.exception.UnrecordedException;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Supplier;
 
 /** Which steps one attempt at a request has reached. They may run side by side. */
@@ -21,9 +23,12 @@ final class StepProgress {
     static final String SKIPPED = "the handler ended without reaching its step `{value}`, which an earlier attempt has "
             + "started; move checks that this step's effect changes into the step";
 
+    /** One for each entity in the results so far, which the store limits. */
+    final List<Guard> guards = new CopyOnWriteArrayList<>();
     /** What the steps take over from their request's claim. */
     private final ObjectNode inherited;
     private final ThreadLocal<String> enclosing = new ThreadLocal<>();
+    private final ThreadLocal<ConfigurationException> misplaced = new ThreadLocal<>();
     // Guarded by this.
     private final Set<Name> unreached = new LinkedHashSet<>();
     private final Set<Name> taken = new HashSet<>();
@@ -45,6 +50,13 @@ final class StepProgress {
     }
 
     private record Name(String operation, String key) {
+    }
+
+    /** Checks what later transaction steps do with a step's result. */
+    interface Guard {
+        void beforeTransaction();
+
+        void beforeCommit();
     }
 
     /** A step's claim and function. */
@@ -100,8 +112,9 @@ final class StepProgress {
      */
     <T, E extends Exception> T during(String name, String key, Supplier<Claim> started, Work<T, E> work) throws E {
         if (enclosing.get() != null) {
-            throw new ConfigurationException(
-                    "The step '" + name + "' is inside the step '" + enclosing.get() + "'. Call one after the other.");
+            misplaced.set(new ConfigurationException(
+                    "The step '" + name + "' is inside the step '" + enclosing.get() + "'. Call one after the other."));
+            throw misplaced.get();
         }
         Name step = new Name(name, key);
         take(step);
@@ -113,7 +126,15 @@ final class StepProgress {
             throw e;
         } finally {
             enclosing.remove();
+            misplaced.remove();
         }
+    }
+
+    /** The refusal of a step inside this thread's step since the last call, or null. */
+    ConfigurationException takeMisplaced() {
+        ConfigurationException refusal = misplaced.get();
+        misplaced.remove();
+        return refusal;
     }
 
     synchronized Optional<String> held() {

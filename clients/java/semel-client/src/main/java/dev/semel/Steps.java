@@ -117,7 +117,10 @@ public final class Steps {
      * <p>With the starter, {@code dataSource.getConnection()} returns the step's connection, on which {@code commit} is
      * refused. For that it wraps the {@code DataSource} beans in proxies, if any bean has a method with steps. Under
      * open-in-view, whose entities a rollback detaches, a deadlock fails the step, and the request's retry runs it.
-     * In a durable function, {@code getConnection()} returns a second connection, whose writes a retry repeats.
+     *
+     * <p>If the function asks for a higher isolation level, with {@code setTransactionIsolation} or through a
+     * {@code Transactional} method under the starter, it is rolled back and called again at that level. The exception
+     * of an after-commit hook reaches you, and the commit stands.
      */
     public <T> T transaction(String name, JdbcReceipts receipts, Class<T> type,
             JdbcReceipts.TransactionHandler<T> function) throws SQLException {

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.annotation.JsonInclude;
+import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.UnrecordedException;
 import dev.semel.junit.SemelExtension;
@@ -58,6 +59,31 @@ class AddedFieldsTest {
     }
 
     record Capture(long cents, String note) implements Command {
+    }
+
+    static class Order {
+        public String item = "";
+        public int count;
+        public boolean gift;
+        public String note;
+        public List<String> tags = List.of();
+        public Map<String, Integer> extra = Map.of();
+        public Address address;
+    }
+
+    static class Address {
+        public String city = "";
+        public int floor;
+    }
+
+    @Test
+    void scheme4MatchesTheSharedVectors() throws IOException {
+        JsonNode vectors = Wire.JSON.readTree(Fixtures.ROOT.resolve("conformance/receipts/scheme4.json").toFile());
+        assertThat(vectors).isNotEmpty();
+        for (JsonNode vector : vectors) {
+            assertThat(client.codec().fingerprints(Wire.JSON.treeToValue(vector.get("set"), Order.class)).get(1).hex())
+                    .as("%s", vector).isEqualTo(vector.get("digest").asText());
+        }
     }
 
     private RunRequest.Builder request(Object payload) {

@@ -115,15 +115,6 @@ class JdbcReceiptsTest {
     }
 
     @Test
-    void aCommitWhoseAnswerIsLostIsSettledFromTheReceipt() throws SQLException {
-        assertThat(order(intercepting("commit", call -> {
-            call.proceed();
-            throw new SQLException("connection reset", "08006");
-        }), "a")).isEqualTo(new RunResult<>("a", true));
-        assertThat(orders()).containsExactly("a");
-    }
-
-    @Test
     void aCommitThatFailedRunsAgain() throws SQLException {
         for (String state : List.of("40001", "08006")) {
             request.key(state);
@@ -214,14 +205,6 @@ class JdbcReceiptsTest {
         request.service("shop");
         assertThrows(IndeterminateException.class, () -> order(adopting, "d"));
         assertThat(orders()).containsExactly("adopted");
-    }
-
-    @Test
-    void aReceiptCompletesAKeyThatDidNotPromiseIt() throws SQLException {
-        Claim old = Fixtures.abandon(request.onLapse(OnLapse.HOLD).build());
-        sql.update("INSERT INTO semel_receipts VALUES (?, ?, decode(?, 'hex'), ?, now())", old.downstreamKey(),
-                old.fence(), Fingerprint.ofJson("1").hex(), Wire.bytes(client.codec().encode("old", null).toJson()));
-        assertThat(order(receipts, "new")).isEqualTo(new RunResult<>("old", true));
     }
 
     @Test

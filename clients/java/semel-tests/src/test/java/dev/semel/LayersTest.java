@@ -12,7 +12,7 @@ class LayersTest {
             AllArguments CanonicalJson Checkpoint DownstreamUuid EmptyFields Fingerprint HiddenState Lease LibraryTypes
             KeyRequest KeyStatus Log MessageKeys OnFailure OnLapse Outcome OutcomeLabels PayloadWriter RecordId
             RecoveryOptions RunRequest RunResult StateFields UntypedValues ValueCodec ValueComparison Wire exception.*
-            Refusals RouteOperations
+            Internals Refusals RouteOperations
             """;
     private static final String TRANSPORT = """
             Api Background ClusterPin ConnectionPool Connections CredentialFiles Endpoints NodeConnection Outage

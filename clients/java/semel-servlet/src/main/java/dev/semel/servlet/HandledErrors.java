@@ -1,5 +1,6 @@
 package dev.semel.servlet;
 
+import dev.semel.MiddlewareSupport;
 import jakarta.servlet.RequestDispatcher;
 import java.util.Objects;
 import java.util.Set;
@@ -52,9 +53,7 @@ final class HandledErrors {
 
     /** Whether it comes from a PostAuthorize rule, which has no exception type of its own. */
     static boolean isDenialOfResult(Throwable error) {
-        return causes(error).flatMap(cause -> Stream.of(cause.getStackTrace())).anyMatch(
-                frame -> frame.getClassName().endsWith(".AuthorizationManagerAfterMethodInterceptor")
-                        && frame.getMethodName().equals("attemptAuthorization"));
+        return causes(error).anyMatch(MiddlewareSupport::deniesResult);
     }
 
     private static Stream<Throwable> causes(Throwable error) {

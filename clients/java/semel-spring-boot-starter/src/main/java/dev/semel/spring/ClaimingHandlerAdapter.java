@@ -161,7 +161,8 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, HandlerExceptionRe
             this.gate = gate;
             this.request = request;
             this.handler = handler;
-            this.receipts = receipts;
+            this.receipts = receipts == null ? null
+                    : DeclaredIsolation.applyTo(receipts, handler.getMethod(), handler.getBeanType());
         }
 
         static Object intercept(MethodInvocation invocation) throws Throwable {

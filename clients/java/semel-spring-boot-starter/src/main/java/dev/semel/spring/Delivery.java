@@ -1,9 +1,9 @@
 package dev.semel.spring;
 
+import dev.semel.MiddlewareSupport;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
-import java.util.regex.Pattern;
 import org.aopalliance.intercept.MethodInvocation;
 
 /**
@@ -18,8 +18,6 @@ record Delivery(Predicate<Throwable> waitsFor, BooleanSupplier isKept) {
     static final long MIN_BACKOFF_MILLIS = 250;
     static final long MAX_BACKOFF_MILLIS = 5000;
     private static final long STOP_CHECK_MILLIS = 50;
-    /** The classes that call listeners in Spring's messaging projects, and in those modelled on them. */
-    private static final Pattern CONTAINER = Pattern.compile("ListenerContainer|MessageListenerAdapter");
     /** A container that the starter has not configured may drop whatever fails, so its message is never handed back. */
     private static final Delivery UNKNOWN = new Delivery(Redelivery::isTransient, () -> true);
     private static final ThreadLocal<Delivery> CURRENT = new ThreadLocal<>();
@@ -29,9 +27,7 @@ record Delivery(Predicate<Throwable> waitsFor, BooleanSupplier isKept) {
         if (known != null) {
             return known;
         }
-        boolean inContainer = StackWalker.getInstance()
-                .walk(frames -> frames.anyMatch(frame -> CONTAINER.matcher(frame.getClassName()).find()));
-        return inContainer ? UNKNOWN : NO_WAITING;
+        return MiddlewareSupport.isInListenerContainer() ? UNKNOWN : NO_WAITING;
     }
 
     /** Sets this thread's delivery, which may be null. */

@@ -1,12 +1,15 @@
 package dev.semel.spring;
 
+import dev.semel.DurableFunction;
+import dev.semel.DurableFunctions;
 import dev.semel.MiddlewareSupport;
 import dev.semel.Steps;
-import java.lang.reflect.Method;
+import java.lang.reflect.Executable;
+import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
 import java.sql.Connection;
-import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -19,6 +22,7 @@ import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
+import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
@@ -26,27 +30,35 @@ import org.springframework.util.ReflectionUtils;
  * A proxy changes a bean's class, so only an application with steps has this post-processor.
  */
 final class JoiningDataSources implements BeanPostProcessor {
-    /** Registers it if a bean has a method with {@code steps = true} or with a {@link Steps} parameter. */
+    static final String NAME = "semelJoiningDataSources";
+    private static final Set<Class<?>> STEP_TYPES = Set.of(Steps.class, DurableFunctions.class, DurableFunction.class);
+
+    /** Registers it if a bean has a method with {@code steps = true}, or a parameter or field of a step type. */
     static void registerIfNeeded(ConfigurableListableBeanFactory beans) {
         if (Stream.of(beans.getBeanDefinitionNames()).anyMatch(name -> usesSteps(beans, name))) {
-            beans.registerSingleton("semelJoiningDataSources", new JoiningDataSources());
+            beans.registerSingleton(NAME, new JoiningDataSources());
         }
     }
 
     private static boolean usesSteps(BeanFactory beans, String name) {
         try {
             Class<?> type = beans.getType(name, false);
-            return type != null && !type.getName().startsWith("org.springframework.")
-                    && Stream.of(ReflectionUtils.getAllDeclaredMethods(type)).anyMatch(JoiningDataSources::usesSteps);
+            if (type == null || STEP_TYPES.contains(type) || type.getName().startsWith("org.springframework.")) {
+                return false;
+            }
+            Class<?> own = ClassUtils.getUserClass(type);
+            return Stream.of(own.getDeclaredFields()).map(Field::getType).anyMatch(STEP_TYPES::contains)
+                    || Stream.of(ReflectionUtils.getAllDeclaredMethods(own), own.getDeclaredConstructors())
+                            .flatMap(Stream::of).anyMatch(JoiningDataSources::usesSteps);
         } catch (BeansException | IllegalStateException | LinkageError e) {
             // A bean that is never created may refer to missing classes.
             return false;
         }
     }
 
-    private static boolean usesSteps(Method method) {
+    private static boolean usesSteps(Executable method) {
         Idempotent found = AnnotatedElementUtils.findMergedAnnotation(method, Idempotent.class);
-        return found != null && found.steps() || List.of(method.getParameterTypes()).contains(Steps.class);
+        return found != null && found.steps() || Stream.of(method.getParameterTypes()).anyMatch(STEP_TYPES::contains);
     }
 
     @Override

@@ -9,7 +9,6 @@ import java.util.stream.Stream;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.BeanWrapper;
 import org.springframework.beans.BeanWrapperImpl;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.context.ApplicationListener;
 import org.springframework.context.SmartLifecycle;
@@ -25,6 +24,9 @@ import org.springframework.kafka.listener.DefaultErrorHandler;
 import org.springframework.kafka.listener.DelegatingMessageListener;
 import org.springframework.kafka.listener.ExceptionClassifier;
 import org.springframework.kafka.listener.MessageListenerContainer;
+import org.springframework.kafka.listener.adapter.BatchMessagingMessageListenerAdapter;
+import org.springframework.kafka.listener.adapter.BatchToRecordAdapter;
+import org.springframework.kafka.listener.adapter.DefaultBatchToRecordAdapter;
 import org.springframework.kafka.listener.adapter.MessagingMessageListenerAdapter;
 import org.springframework.util.backoff.ExponentialBackOff;
 
@@ -78,7 +80,7 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
     @SuppressWarnings("unchecked")
     private <C extends AbstractMessageListenerContainer<K, V>, K, V> void protectLaterContainers(
             AbstractKafkaListenerContainerFactory<C, K, V> factory) {
-        Object own = new DirectFieldAccessor(factory).getPropertyValue("containerCustomizer");
+        Object own = ListenerInternals.get(factory, "containerCustomizer");
         if (seen.add(factory)) {
             factory.setContainerCustomizer(container -> {
                 if (own != null) {
@@ -103,7 +105,12 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
             listener = delegating.getDelegate();
         }
         if (listener instanceof MessagingMessageListenerAdapter) {
-            ListenerAdapters.bypassErrorHandlers(listener);
+            ListenerInternals.bypassErrorHandler(listener, "errorHandler");
+        }
+        if (listener instanceof BatchMessagingMessageListenerAdapter
+                && ListenerInternals.get(listener, "batchToRecordAdapter") instanceof BatchToRecordAdapter<?, ?> each
+                && (each instanceof DefaultBatchToRecordAdapter || ListenerInternals.has(each, "recoverer"))) {
+            ListenerInternals.bypassErrorHandler(each, "recoverer");
         }
     }
 
@@ -117,7 +124,7 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
                 .anyMatch(name -> properties.isReadableProperty(name) && properties.getPropertyValue(name) != null);
         if (isTransactional) {
             // Spring offers no getter, and no way to tell its default from the application's own.
-            Object usual = new DirectFieldAccessor(container).getPropertyValue("afterRollbackProcessor");
+            Object usual = ListenerInternals.get(container, "afterRollbackProcessor");
             container.setAfterRollbackProcessor(route(AfterRollbackProcessor.class, usual,
                     new DefaultAfterRollbackProcessor<>(endless), Redelivery::isUnfinished));
         }

@@ -1,5 +1,6 @@
 package dev.semel.spring;
 
+import dev.semel.JdbcReceipts;
 import dev.semel.RunRequest;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
@@ -109,6 +110,10 @@ final class KeyedMethod {
     boolean joinsTransaction() {
         return joinsTransaction
                 || transactionName.equals(TransactionSynchronizationManager.getCurrentTransactionName());
+    }
+
+    JdbcReceipts configure(JdbcReceipts receipts) {
+        return DeclaredIsolation.applyTo(receipts, method, null);
     }
 
     boolean hasReceipt() {

@@ -117,7 +117,8 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
             return MiddlewareSupport.run(client.get(), request, method.returnType(), method.joinsTransaction(), body);
         }
         try {
-            return MiddlewareSupport.runWithReceipt(receipts.get(), request, method.returnType(), claim -> {
+            JdbcReceipts configured = method.configure(receipts.get());
+            return MiddlewareSupport.runWithReceipt(configured, request, method.returnType(), claim -> {
                 try {
                     return body.handle(claim);
                 } catch (RuntimeException | Error e) {

@@ -16,7 +16,6 @@ import org.springframework.amqp.core.Queue;
 import org.springframework.amqp.rabbit.listener.AbstractMessageListenerContainer;
 import org.springframework.amqp.rabbit.support.ListenerExecutionFailedException;
 import org.springframework.aop.ProxyMethodInvocation;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.CollectionUtils;
@@ -42,6 +41,12 @@ final class RabbitAdvice implements MethodInterceptor {
     RabbitAdvice(AbstractMessageListenerContainer container, ListableBeanFactory beans) {
         this.container = container;
         this.beans = beans;
+        // Stops start-up if the field is missing.
+        changesMessages();
+    }
+
+    private boolean changesMessages() {
+        return !CollectionUtils.isEmpty((Collection<?>) ListenerInternals.get(container, "afterReceivePostProcessors"));
     }
 
     Advice[] around(Advice[] own) {
@@ -77,7 +82,7 @@ final class RabbitAdvice implements MethodInterceptor {
                 () -> container.isActive()
                         && (!requeues || channel.isOpen() && System.nanoTime() - start < MAX_WAIT.toNanos()));
         if (container.getAcknowledgeMode().isManual() && !isTransacted()) {
-            ErrorHandler handler = (ErrorHandler) new DirectFieldAccessor(container).getPropertyValue("errorHandler");
+            ErrorHandler handler = (ErrorHandler) ListenerInternals.get(container, "errorHandler");
             return new RabbitManualAcks(channel, messages, (failure, isAlone) -> {
                 pause(failure);
                 return copies && replace(messages[0], channel, failure, isAlone);
@@ -138,9 +143,8 @@ final class RabbitAdvice implements MethodInterceptor {
 
     /** Acknowledging the message must commit nothing, and its copy must reach the listener unchanged. */
     private boolean mayCopy(Message message) {
-        DirectFieldAccessor fields = new DirectFieldAccessor(container);
         return container.getAcknowledgeMode() != AcknowledgeMode.NONE && !isTransacted()
-                && CollectionUtils.isEmpty((Collection<?>) fields.getPropertyValue("afterReceivePostProcessors"))
+                && !changesMessages()
                 && message.getMessageProperties().getReceivedUserId() == null;
     }
 }

@@ -11,7 +11,6 @@ import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistrar;
 import org.springframework.amqp.rabbit.listener.adapter.MessagingMessageListenerAdapter;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.AopUtils;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.util.ErrorHandler;
@@ -45,8 +44,7 @@ final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigu
 
     /** The customizer's method has another signature in Spring AMQP 4, so a lambda would not link there. */
     private void customize(AbstractRabbitListenerContainerFactory<?> factory) {
-        DirectFieldAccessor fields = new DirectFieldAccessor(factory);
-        Object own = fields.getPropertyValue("containerCustomizer");
+        Object own = ListenerInternals.get(factory, "containerCustomizer");
         ProxyFactory customizer = new ProxyFactory(ContainerCustomizer.class, (MethodInterceptor) call -> {
             if (call.getMethod().getDeclaringClass() == Object.class) {
                 return call.getMethod().invoke(this, call.getArguments());
@@ -57,23 +55,22 @@ final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigu
             protect((AbstractMessageListenerContainer) call.getArguments()[0]);
             return null;
         });
-        fields.setPropertyValue("containerCustomizer", customizer.getProxy());
+        ListenerInternals.set(factory, "containerCustomizer", customizer.getProxy());
     }
 
     private void protect(AbstractMessageListenerContainer container) {
-        DirectFieldAccessor fields = new DirectFieldAccessor(container);
-        Advice[] own = (Advice[]) fields.getPropertyValue("adviceChain");
+        Advice[] own = (Advice[]) ListenerInternals.get(container, "adviceChain");
         if (Stream.of(own).noneMatch(RabbitAdvice.class::isInstance)) {
             container.setAdviceChain(new RabbitAdvice(container, beans).around(own));
         }
-        if (fields.getPropertyValue("errorHandler") instanceof ErrorHandler handler) {
+        if (ListenerInternals.get(container, "errorHandler") instanceof ErrorHandler handler) {
             container.setErrorHandler(Redelivery.divert(handler, Redelivery::isTransient, (call, error) -> {
                 Redelivery.log(error);
                 return null;
             }));
         }
         if (container.getMessageListener() instanceof MessagingMessageListenerAdapter adapter) {
-            ListenerAdapters.bypassErrorHandlers(adapter);
+            ListenerInternals.bypassErrorHandler(adapter, "errorHandler");
         }
     }
 }

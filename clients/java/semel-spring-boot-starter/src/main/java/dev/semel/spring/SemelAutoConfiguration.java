@@ -10,9 +10,11 @@ import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
 import jakarta.servlet.ServletContext;
 import javax.sql.DataSource;
+import org.aopalliance.aop.Advice;
 import org.springframework.amqp.rabbit.config.BaseRabbitListenerContainerFactory;
 import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistry;
 import org.springframework.aop.Advisor;
+import org.springframework.aop.Pointcut;
 import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.aop.support.DefaultPointcutAdvisor;
 import org.springframework.beans.factory.InitializingBean;
@@ -94,6 +96,10 @@ public class SemelAutoConfiguration {
                 }
             }
         });
+        return advisor(interceptor);
+    }
+
+    private static <T extends Pointcut & Advice> Advisor advisor(T interceptor) {
         DefaultPointcutAdvisor advisor = new DefaultPointcutAdvisor(interceptor, interceptor);
         advisor.setOrder(ADVICE_ORDER);
         return advisor;
@@ -119,16 +125,26 @@ public class SemelAutoConfiguration {
     static class Jdbc {
         /** Also reaches a client that the application declares itself. */
         @Bean
-        static BeanPostProcessor semelTransactions(ObjectProvider<PlatformTransactionManager> managers) {
+        static BeanPostProcessor semelTransactions(
+                ObjectProvider<PlatformTransactionManager> managers, ApplicationContext context) {
             return new BeanPostProcessor() {
                 @Override
                 public Object postProcessBeforeInitialization(Object bean, String name) {
                     if (bean instanceof SemelClient client) {
                         MiddlewareSupport.useTransactionManagers(client, () -> managers.stream().toList());
+                        if (!context.containsBean(JoiningDataSources.NAME)) {
+                            MiddlewareSupport.noteUnjoinedDataSources(client);
+                        }
                     }
                     return bean;
                 }
             };
+        }
+
+        @Bean
+        @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+        static Advisor semelIsolation() {
+            return advisor(new DeclaredIsolation());
         }
 
         @Bean
@@ -246,10 +262,7 @@ public class SemelAutoConfiguration {
         @Bean
         @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
         static Advisor semelHandlerRetries() {
-            HandlerRetries retries = new HandlerRetries();
-            DefaultPointcutAdvisor advisor = new DefaultPointcutAdvisor(retries, retries);
-            advisor.setOrder(ADVICE_ORDER);
-            return advisor;
+            return advisor(new HandlerRetries());
         }
 
         @Bean

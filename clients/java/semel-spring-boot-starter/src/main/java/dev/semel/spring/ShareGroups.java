@@ -8,10 +8,10 @@ import org.aopalliance.intercept.MethodInterceptor;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.BeanWrapper;
 import org.springframework.beans.BeanWrapperImpl;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.core.convert.support.DefaultConversionService;
 import org.springframework.kafka.listener.GenericMessageListenerContainer;
 import org.springframework.kafka.listener.MessageListenerContainer;
+import org.springframework.kafka.listener.adapter.MessagingMessageListenerAdapter;
 import org.springframework.util.Assert;
 import org.springframework.util.ReflectionUtils;
 
@@ -33,10 +33,10 @@ final class ShareGroups {
         }
         Object listener = container.getContainerProperties().getMessageListener();
         BeanWrapper properties = new BeanWrapperImpl(container.getContainerProperties());
-        DirectFieldAccessor fields = new DirectFieldAccessor(container);
-        boolean isSupported = fields.isReadableProperty(RECOVERER) && properties.isWritableProperty(RENEWS_LOCKS)
+        boolean isSupported = ListenerInternals.has(container, RECOVERER) && properties.isWritableProperty(RENEWS_LOCKS)
                 && "EXPLICIT".equals(String.valueOf(properties.getPropertyValue("shareAckMode")));
-        List<Method> methods = listener == null ? List.of() : ListenerAdapters.idempotentMethods(listener);
+        List<Method> methods = listener instanceof MessagingMessageListenerAdapter
+                ? ListenerInternals.idempotentMethods(listener) : List.of();
         Assert.state(isSupported || methods.isEmpty(), () -> "Invalid @Idempotent on " + methods.get(0) + ": its "
                 + "container could drop a record that waits for Semel; use a consumer group, or a share group with "
                 + "Spring Kafka 4.2 or later and ShareAckMode.EXPLICIT");
@@ -46,11 +46,12 @@ final class ShareGroups {
         if (!methods.isEmpty()) {
             properties.setPropertyValue(RENEWS_LOCKS, true);
         }
-        Object recoverer = fields.getPropertyValue(RECOVERER);
-        Field rejecting = ReflectionUtils.findField(fields.getPropertyType(RECOVERER), "REJECTING");
+        Object recoverer = ListenerInternals.get(container, RECOVERER);
+        Class<?> type = ReflectionUtils.findField(container.getClass(), RECOVERER).getType();
+        Field rejecting = ReflectionUtils.findField(type, "REJECTING");
         boolean isDefault = recoverer == ReflectionUtils.getField(rejecting, null);
         Predicate<Throwable> releases = isDefault ? Redelivery::isUnfinished : Redelivery::isTransient;
-        fields.setPropertyValue(RECOVERER, Redelivery.divert(recoverer, releases, (call, error) -> {
+        ListenerInternals.set(container, RECOVERER, Redelivery.divert(recoverer, releases, (call, error) -> {
             Redelivery.log(error);
             return DefaultConversionService.getSharedInstance().convert("RELEASE", call.getMethod().getReturnType());
         }));

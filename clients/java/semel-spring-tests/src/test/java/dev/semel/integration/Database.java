@@ -3,17 +3,18 @@ package dev.semel.integration;
 import static java.util.Objects.requireNonNull;
 
 import java.net.URI;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.SQLException;
 import java.util.UUID;
-import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.jdbc.datasource.DriverManagerDataSource;
 
 /** A fresh database on a server that scripts/with-postgres or scripts/with-mysql has started and will delete. */
-final class Database {
+public final class Database {
     private Database() {
     }
 
     /** Returns its URL for the driver {@code postgresql}, {@code mariadb} or {@code mysql}, or {@code h2} in memory. */
-    static String create(String driver) {
+    public static String create(String driver) {
         if (driver.equals("h2")) {
             return "jdbc:h2:mem:" + UUID.randomUUID();
         }
@@ -21,7 +22,11 @@ final class Database {
         URI uri = URI.create(requireNonNull(server, "run under scripts/with-postgres and scripts/with-mysql"));
         String url = "jdbc:" + driver + "://" + uri.getHost() + ":" + uri.getPort() + "%s?user=" + uri.getUserInfo();
         String name = "java_" + UUID.randomUUID().toString().replace("-", "");
-        new JdbcTemplate(new DriverManagerDataSource(url.formatted(uri.getPath()))).execute("CREATE DATABASE " + name);
+        try (Connection db = DriverManager.getConnection(url.formatted(uri.getPath()))) {
+            db.createStatement().execute("CREATE DATABASE " + name);
+        } catch (SQLException e) {
+            throw new IllegalStateException(e);
+        }
         return url.formatted("/" + name);
     }
 }

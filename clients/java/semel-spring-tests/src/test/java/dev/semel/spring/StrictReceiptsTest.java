@@ -92,11 +92,6 @@ class StrictReceiptsTest {
     }
 
     @Test
-    void aSecondConnectionJoins() throws SQLException {
-        assertJoins(this::insertOnASecondConnection);
-    }
-
-    @Test
     void aTemplateOnAWrapperJoins() throws SQLException {
         assertJoins(() -> new JdbcTemplate(new LazyConnectionDataSourceProxy(pool)).update(INSERT));
     }

@@ -1,0 +1,105 @@
+package dev.semel;
+
+import dev.semel.exception.ConfigurationException;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Proxy;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Optional;
+import java.util.function.BooleanSupplier;
+import javax.sql.DataSource;
+
+/** The transaction that Semel has started for a handler on this thread, as the application's code meets it. */
+final class ReceiptScope {
+    private static final ThreadLocal<ReceiptScope> CURRENT = new ThreadLocal<>();
+
+    private final ReceiptScope outer = CURRENT.get();
+    private final DataSource source;
+    private final Connection connection;
+    private BooleanSupplier joins = () -> false;
+    private boolean isPaused;
+    private int neededIsolation;
+
+    /** Lasts until {@link #end}. */
+    ReceiptScope(DataSource source, Connection connection) {
+        this.source = source;
+        this.connection = connection;
+        CURRENT.set(this);
+    }
+
+    /** Runs a step's function. A second connection's writes would outlive a rollback, so it gets the step's. */
+    static <T> T join(JdbcReceipts.TransactionHandler<T> function, Connection db, boolean isDurable)
+            throws SQLException {
+        ReceiptScope scope = CURRENT.get();
+        scope.joins = () -> isDurable || !Internals.isInIdGenerator();
+        try {
+            return function.handle(db);
+        } finally {
+            scope.joins = () -> false;
+        }
+    }
+
+    static Optional<Connection> connectionFor(DataSource asked) {
+        return Optional.ofNullable(CURRENT.get())
+                .filter(scope -> scope.source == asked && !scope.isPaused && scope.joins.getAsBoolean())
+                .map(scope -> guarded(scope.connection));
+    }
+
+    /** For work that must commit by itself. An id generator that rolled back would hand out its cached ids twice. */
+    static void pauseJoining(boolean isPaused) {
+        Optional.ofNullable(CURRENT.get()).ifPresent(scope -> scope.isPaused = isPaused);
+    }
+
+    /** The level cannot change once the receipt is locked, and Spring and MySQL would ignore the request. */
+    static void requireIsolation(int level) throws SQLException {
+        ReceiptScope scope = CURRENT.get();
+        if (scope != null && level > scope.connection.getTransactionIsolation()) {
+            scope.neededIsolation = level;
+            scope.requireNoRestart();
+        }
+    }
+
+    /** The higher level that the handler has asked for, or 0. */
+    int neededIsolation() {
+        return neededIsolation;
+    }
+
+    void requireNoRestart() {
+        if (neededIsolation > 0) {
+            throw new ConfigurationException("This code needs a higher isolation level than its receipt's transaction "
+                    + "has. Declare the level in @Transactional on the RECEIPT method, or on the pool. A step restarts "
+                    + "at that level, unless open-in-view has loaded entities before it.");
+        }
+    }
+
+    void end() {
+        CURRENT.set(outer);
+    }
+
+    /** The connection as a handler gets it. Ending the transaction would separate the effect from its receipt. */
+    static Connection guarded(Connection connection) {
+        InvocationHandler guard = (proxy, method, args) -> {
+            String name = method.getName();
+            if (name.equals("commit") || name.equals("rollback") && args == null
+                    || name.equals("setAutoCommit") && (boolean) args[0]) {
+                throw new SQLException("Do not call " + name + " in a handler: return to commit, throw to roll back");
+            }
+            if (name.equals("setTransactionIsolation") && CURRENT.get() != null) {
+                requireIsolation((int) args[0]);
+                return null;
+            }
+            try {
+                return switch (name) {
+                    case "close" -> null;
+                    case "equals" -> proxy == args[0];
+                    default -> method.invoke(connection, args);
+                };
+            } catch (InvocationTargetException e) {
+                throw e.getCause();
+            }
+        };
+        Class<?>[] types = {Connection.class};
+        return (Connection) Proxy.newProxyInstance(ReceiptScope.class.getClassLoader(), types, guard);
+    }
+}
