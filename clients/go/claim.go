@@ -46,6 +46,7 @@ type Claim struct {
 	grant     ownerRequest    // the record and fence, safe from changes to the exported fields
 	proof     *grantProof
 	nested    bool  // a proxy in front owns the key, renews its lease and reports the outcome
+	keyless   bool  // the store has no record; see doKeyless
 	fenced    *bool // see call.Options
 	freed     atomic.Bool
 	hasSteps  bool        // it begins only with its first step
@@ -103,7 +104,7 @@ func (c *Claim) Check() error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ended || untilByEitherClock(c.usableUntil) <= 0 {
+	if c.ended || !c.keyless && untilByEitherClock(c.usableUntil) <= 0 {
 		return leaseLapsed(nil)
 	}
 	return nil
@@ -119,6 +120,9 @@ func (c *Claim) checkOwner() error {
 
 // SaveCheckpoint stores a recovery point for resolvers and later attempts.
 func (c *Claim) SaveCheckpoint(ctx context.Context, name string, data []byte) error {
+	if c.keyless {
+		return nil
+	}
 	request := c.grant
 	request.Checkpoint = &Checkpoint{Name: name, Data: data}
 	return c.client.call(ctx, "checkpoint", request, nil)

@@ -108,6 +108,12 @@ func (c *Client) do(
 	if err != nil {
 		return result, err
 	}
+	if work := call.WorkFrom(ctx); work != nil {
+		work.NoteCall(params.Operation, params.Key, nil)
+		if step, ok := work.Keyless.Load(RecordID{Operation: params.Operation, Key: params.Key}); ok && !options.Steps {
+			return c.doKeyless(ctx, request, step.(*call.KeylessStep), handler)
+		}
+	}
 	claimedAt, wasStaged := time.Now(), request.Staged
 	send := c.claim
 	if c.durable != nil {

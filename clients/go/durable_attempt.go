@@ -82,8 +82,7 @@ func (f *function) attempt(
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, call.StepsKey{}, steps))
 	defer cancel()
 	err = call.Contain(f.client.logger, func() (err error) {
-		defer call.EnterFunction(steps.Refuse)()
-		outcome, err = f.body(ctx, claim, kept)
+		outcome, err = f.body(context.WithValue(ctx, call.FunctionKey{}, new(call.Function)), claim, kept)
 		a.succeeded.Store(err == nil)
 		return err
 	})

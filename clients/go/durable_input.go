@@ -27,7 +27,9 @@ func keepInput[In any](input In) (kept string, digest fingerprint.Fingerprint, e
 		err = jsonvalue.CheckWhole(&input)
 	}
 	if err == nil {
+		given := input
 		input, digest, err = restoreInput[In](text)
+		err = cmp.Or(err, jsonvalue.Erased(given, input))
 	}
 	if err == nil {
 		err = checkEncodesAs(&input, text)

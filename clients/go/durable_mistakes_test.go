@@ -29,13 +29,14 @@ func TestDurableStepThatPanicsInAGoroutineEndsOnlyItsAttempt(t *testing.T) {
 	test.Mentions(t, err, "`ship` failed: it panicked")
 }
 
-func TestDurableStepWithAnotherContextEndsTheAttempt(t *testing.T) {
-	f, _ := deploy(t, func(context.Context, int) (int, error) {
-		_, _ = semel.Once(context.Background(), "ship", new(tally).act)
-		return 0, nil
+func TestDurableStepWithAnotherContextDoesNotRun(t *testing.T) {
+	var shipments tally
+	f, _ := deploy(t, func(context.Context, int) (int64, error) {
+		return semel.Once(context.Background(), "ship", shipments.act)
 	})
 	_, err := f.Call(t.Context(), ann, 0)
 	test.Mentions(t, err, "durable function")
+	test.Equal(t, shipments.Load(), 0)
 }
 
 func TestDurableStepAfterTheEndIsLogged(t *testing.T) {

@@ -44,7 +44,7 @@ func Run[T any](
 func outcomeOf[T any](claim *Claim, value *T) Outcome {
 	outcome, err := JSONOutcome(value)
 	if err == nil {
-		err = jsonvalue.CheckReplay(value, outcome.Body, outcome.Headers)
+		err = jsonvalue.CheckStored(value, outcome.Body, outcome.Headers, claim.client.stepOf != nil)
 	}
 	if err != nil {
 		claim.warn("the value does not survive JSON, so retries will not get it", "error", err)

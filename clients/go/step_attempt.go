@@ -13,6 +13,7 @@ import (
 
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 // A StepOption is a setting of one step.
@@ -60,7 +61,7 @@ type stepAttempt struct {
 	unreached []stepName // the required steps of earlier attempts
 	taken     map[stepName]bool
 	failed    map[stepName]bool // whether its function started; if not, the store may not know
-	running   map[string]string // the step on each goroutine
+	running   map[uint64]string // the step on each goroutine, except in a durable function
 
 	unrecorded error // of a step that found a receipt, which the store must know of before any later step
 	// unreported has the failures that the store may not know. A fallback must wait, or a retry would run both steps.
@@ -71,7 +72,7 @@ func newStepAttempt(claim *Claim, earlier []RecordID, route *call.HTTP) *stepAtt
 	a := &stepAttempt{
 		client: claim.client, request: claim.grant, downstreamKey: claim.DownstreamKey, claim: claim, route: route,
 		params: Params{Tenant: claim.ID.Tenant, Fingerprints: slices.Clone(claim.Fingerprints)},
-		taken:  map[stepName]bool{}, failed: map[stepName]bool{}, running: map[string]string{},
+		taken:  map[stepName]bool{}, failed: map[stepName]bool{}, running: map[uint64]string{},
 		unreported: map[stepName]error{}, hasActed: new(atomic.Bool),
 	}
 	if route != nil {
@@ -140,7 +141,10 @@ func (a *stepAttempt) runChecked(ctx context.Context, name string, options []Ste
 	case settings.optional && method.OnFailure == "":
 		return misconfigured("the step %q is a transaction, which cannot be optional; remove Optional", name)
 	}
-	step, goroutine := stepName{name, a.downstreamKey + call.StepSuffix(settings.ids)}, call.GoroutineID()
+	step, goroutine := stepName{name, a.downstreamKey + call.StepSuffix(settings.ids)}, uint64(0)
+	if a.durable == nil { // Release 0.4.0 also refuses a nested step that has the outer context.
+		goroutine = introspect.GoroutineID()
+	}
 	if err := a.take(ctx, step, goroutine); err != nil {
 		return err
 	}
@@ -184,7 +188,7 @@ func (a *stepAttempt) runChecked(ctx context.Context, name string, options []Ste
 	return err
 }
 
-func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine string) error {
+func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine uint64) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	outer := a.running[goroutine]
@@ -198,6 +202,8 @@ func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine string)
 		return a.unrecorded
 	case outer != "":
 		return misconfigured("the step %q is inside the step %q; call one after the other", step.name, outer)
+	case a.durable != nil && call.FunctionFrom(ctx).Encloses(ctx):
+		return misconfigured("a rollback would not undo the step %q; make the transaction around it a step of its own", step.name)
 	case a.taken[step]:
 		return misconfigured("the request has two steps %q; in a loop, give each item its own semel.StepID", step.name)
 	}
@@ -207,7 +213,9 @@ func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine string)
 		}
 	}
 	delete(a.unreported, step)
-	a.taken[step], a.running[goroutine] = true, step.name
+	if a.taken[step] = true; goroutine != 0 {
+		a.running[goroutine] = step.name
+	}
 	a.unreached = slices.DeleteFunc(a.unreached, func(other stepName) bool { return other == step })
 	return nil
 }

@@ -65,7 +65,7 @@ func runStep[T any](
 ) (value T, err error) {
 	steps, ok := call.Value(ctx, call.StepsKey{}).(*stepAttempt)
 	if !ok {
-		return value, call.RefuseStray(name, misconfigured(call.NoSteps, name))
+		return value, call.Refuse(ctx, name, misconfigured(call.NoSteps, name))
 	}
 	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
 		return value, steps.Refuse(name, invalid(call.Unstorable, name, err))

@@ -2,10 +2,11 @@
 package semelgorm
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
-	"regexp"
+	"log/slog"
 	"sync/atomic"
 
 	semel "github.com/semel-db/semel/clients/go"
@@ -15,13 +16,12 @@ import (
 	"gorm.io/gorm"
 )
 
-const callbackName = "semel:refuse_outside"
+const (
+	callbackName = "semel:refuse_outside"
+	bypassed     = "transactions with a receipt would bypass the custom ConnPool of the *gorm.DB; open it on a *sql.DB, or use semelsql.TransactionIn"
+)
 
 var errOutside = errors.New("semelgorm: this write is outside the receipt's transaction; use the handler's *gorm.DB")
-
-// isWrite matches the raw queries that change rows, after any comments. A locking read does not count.
-var isWrite = regexp.MustCompile(`(?is)^(\s|/\*.*?\*/|--[^\n]*\n)*((insert|update|delete|merge|replace|call)\b|` +
-	`with\b.*\b(insert\s+into|delete\s+from|merge\s+into|update\s.+\sset)\b)`)
 
 // New returns the receipts of a database. Call it at start-up: it registers callbacks that refuse a write which has a
 // running handler's context, or that of its HTTP request, but not its transaction.
@@ -39,6 +39,9 @@ func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if unprepared(db.ConnPool) != pool {
+		slog.Warn("semel: " + bypassed)
 	}
 	return &semelsql.Receipts{Client: client, DB: pool}, nil
 }
@@ -69,11 +72,13 @@ func Transaction[T any](
 	ctx context.Context, receipts *semelsql.Receipts, db *gorm.DB, name string,
 	handler func(context.Context, *gorm.DB) (T, error), options ...semel.StepOption,
 ) (none T, err error) {
-	if err := checkDatabase(receipts, db); err != nil {
-		return none, err
-	}
 	if _, isOpen := db.Statement.ConnPool.(gorm.TxCommitter); isOpen {
-		return none, receipt.InsideTransaction(name)
+		err = receipt.InsideTransaction(name)
+	} else if unprepared(db.Statement.ConnPool) != receipts.DB && call.FunctionFrom(ctx) != nil {
+		err = &semel.Error{Code: semel.CodeMisconfigured, Message: bypassed}
+	}
+	if err = cmp.Or(checkDatabase(receipts, db), err); err != nil {
+		return none, call.Refuse(ctx, name, err)
 	}
 	return semelsql.Transaction(ctx, receipts, name, inSession(receipts, db, handler), options...)
 }
@@ -94,7 +99,7 @@ func inSession[T any](
 	receipts *semelsql.Receipts, db *gorm.DB, handler func(context.Context, *gorm.DB) (T, error),
 ) func(context.Context, semelsql.Tx) (T, error) {
 	return func(ctx context.Context, tx semelsql.Tx) (T, error) {
-		own := &transaction{Tx: tx, pool: receipts.DB}
+		own := &transaction{Tx: tx, pool: receipts.DB, guard: receipt.Running(ctx, receipts.DB)}
 		own.joined, _ = unprepared(db.Statement.ConnPool).(*sql.Tx)
 		defer own.ended.Store(true)
 		if request := call.WorkFrom(ctx); request != nil {
@@ -108,8 +113,11 @@ func inSession[T any](
 }
 
 func unprepared(pool gorm.ConnPool) gorm.ConnPool {
-	if prepared, ok := pool.(*gorm.PreparedStmtTX); ok {
+	switch prepared := pool.(type) {
+	case *gorm.PreparedStmtTX:
 		return unprepared(prepared.Tx)
+	case *gorm.PreparedStmtDB:
+		return unprepared(prepared.ConnPool)
 	}
 	return pool
 }
@@ -119,6 +127,7 @@ type transactionKey struct{}
 // A transaction tells GORM that one is open. Its Tx refuses the statements that would end it.
 type transaction struct {
 	semelsql.Tx
+	guard  *receipt.Guard
 	pool   *sql.DB
 	joined *sql.Tx // the caller's transaction, or nil
 	ended  atomic.Bool
@@ -128,39 +137,50 @@ func (t *transaction) Commit() error               { return t.exec("COMMIT") }
 func (t *transaction) Rollback() error             { return t.exec("ROLLBACK") }
 func (t *transaction) GetDBConn() (*sql.DB, error) { return t.pool, nil }
 
+// StmtContext keeps a session with PrepareStmt in the transaction, where GORM would use the pool's cached statements.
+func (t *transaction) StmtContext(ctx context.Context, statement *sql.Stmt) *sql.Stmt {
+	if t.guard.CheckPrepare(ctx, "") != nil {
+		ctx = receipt.Canceled(ctx)
+	}
+	return t.guard.Tx().Native().(*sql.Tx).StmtContext(ctx, statement)
+}
+
 func (t *transaction) exec(statement string) error {
 	_, err := t.ExecContext(context.Background(), statement)
 	return err
 }
 
-func refuseOutside(db *gorm.DB) {
-	if !refuseStrictly(db) && isOutside(db.Statement.Context, unprepared(db.Statement.ConnPool)) {
-		_ = db.AddError(errOutside)
-	}
+// writes takes a statement that has no SQL yet for a write.
+func writes(db *gorm.DB) bool {
+	return db.Statement.SQL.Len() == 0 || receipt.Writes(db.Statement.SQL.String(), db.Name() == "mysql")
 }
 
 func refuseWritingQuery(db *gorm.DB) {
-	if isWrite.MatchString(db.Statement.SQL.String()) {
+	if db.Statement.SQL.Len() > 0 {
 		refuseStrictly(db)
 	}
 }
 
-// refuseStrictly refuses a write beside a strict handler's transaction even if it has no context, and fails the attempt.
-func refuseStrictly(db *gorm.DB) (refused bool) {
-	tx := unprepared(db.Statement.ConnPool)
+func refuseOutside(db *gorm.DB) {
+	if refuseStrictly(db); db.Error == nil && isOutside(db.Statement.Context, unprepared(db.Statement.ConnPool)) && writes(db) {
+		_ = db.AddError(errOutside)
+	}
+}
+
+// refuseStrictly refuses a write beside a strict handler's transaction, and fails the attempt. It also notes a durable
+// function's own transaction, so that no step runs inside that.
+func refuseStrictly(db *gorm.DB) {
+	ctx, tx := db.Statement.Context, unprepared(db.Statement.ConnPool)
 	if _, inside := tx.(*transaction); inside || db.DryRun {
-		return false
+		return
 	}
-	pool, err := db.DB()
-	if err != nil {
-		return false
+	if own, ok := tx.(*sql.Tx); ok && call.FunctionFrom(ctx) != nil && !call.InStep(ctx) && writes(db) {
+		call.FunctionFrom(ctx).Transactions.Store(receipt.SQLTx{Tx: own}, nil)
 	}
-	guard := receipt.Running(db.Statement.Context, pool)
-	if guard == nil || !guard.IsStrict() || guard.Tx().Native() == tx {
-		return false
+	pool, _ := db.DB()
+	if guard := receipt.Running(ctx, pool); guard != nil && guard.IsStrict() && guard.Tx().Native() != tx && writes(db) {
+		_ = db.AddError(guard.Refuse(errOutside))
 	}
-	_ = db.AddError(guard.Refuse(errOutside))
-	return true
 }
 
 // isOutside reports whether the context belongs to running handlers, and the pool is the transaction of none of them.

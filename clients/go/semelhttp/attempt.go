@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 // An attempt is the handler's run under a claim.
@@ -37,7 +39,7 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 		// The handler gave up without a response, which net/http would turn into an empty 200.
 		a.cut = true
 		return none, ctx.Err()
-	case insideFramework():
+	case introspect.InsideFramework():
 		a.logger.Error("semel: the framework answers where the middleware cannot record it; use semelecho or semelgin")
 		found.Unanswered = true
 		return none, a.leaveUnanswered(found)
@@ -128,6 +130,7 @@ func (a *attempt) decide() {
 	found := a.out.observer.Findings()
 	state := contract.Attempt{OnFailure: string(a.claim.OnFailure), Recovering: a.claim.Recovering, Raised: found.Raised}
 	state.HasActed = a.extras.HasActed.Load()
+	state.IsGuest = a.settings.IdentifiesCallers && a.scope.Principal == ""
 	if a.extras.IsNew.Load() {
 		state.OnFailure = string(semel.OnFailureRetry)
 	}
@@ -155,7 +158,9 @@ func (a *attempt) markUnknown(header http.Header) {
 		header.Set(contract.HeaderError, contract.ProblemInterrupted.Code)
 		header.Set(contract.HeaderEffect, contract.ProblemInterrupted.Effect)
 	} else {
-		setHeaders(header, a.head.Instructions(nil, contract.Failed, false))
+		mayRunAgain := (a.claim.OnFailure.MayRunAgain() || a.extras.IsNew.Load()) && a.extras.HeldStep.Load() == nil
+		hasAdvice := slices.ContainsFunc(contract.HeaderShouldRetry, func(name string) bool { return header.Get(name) != "" })
+		setHeaders(header, a.head.Instructions(nil, contract.Failed, mayRunAgain && !hasAdvice))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 const (
@@ -38,9 +39,9 @@ func (b *bodyBudget) read(w http.ResponseWriter, r *http.Request) ([]byte, error
 	if r.Body == nil {
 		return nil, nil
 	}
-	from := sourceOf(r.Body)
+	from := introspect.SourceOf(r.Body)
 	body, err := b.readAll(w, r.Body)
-	switch lost := err == nil && from.lostBytes(int64(len(body)), r.ContentLength); {
+	switch lost := err == nil && from.LostBytes(int64(len(body)), r.ContentLength); {
 	case err != nil:
 	case r.MultipartForm != nil && (lost || len(body) == 0):
 		b.free(len(body))

@@ -98,17 +98,9 @@ func (x *exchange) ask(option func(*http.Request) string) string {
 	return option(r)
 }
 
-// prepare works out what the request claims, with this head and key.
-func (x *exchange) prepare(head *contract.Request, key string) (none semel.Params, p *problem) {
-	settings := x.settings.AlsoFormerly(x.client.Formerly(x.head.Operation(x.scope.Operation)))
-	var id contract.Identity
-	p = x.bodies.parse(x.head.Headers, x.body, func(body contract.Body) (p *problem) {
-		id, p = x.identify(settings, head, key, body)
-		return p
-	})
-	if p != nil {
-		return none, p
-	}
+// prepare works out the claim of this identity.
+func (x *exchange) prepare(head *contract.Request, id contract.Identity) (_ semel.Params, p *problem) {
+	settings := x.settings
 	x.extras.Formerly, x.extras.Compared = id.Formerly, id.Bound
 	x.extras.KeptRequest, p = settings.KeptRequest(x.head, x.body, x.scope)
 	return semel.Params{
@@ -189,8 +181,28 @@ func (x *exchange) serveOnce() *problem {
 }
 
 // claimAt claims the request with this head and key. It returns nothing if the handler has run and answered.
-func (x *exchange) claimAt(ctx context.Context, head *contract.Request, key string) (*contract.Answer, *problem) {
-	params, p := x.prepare(head, key)
+func (x *exchange) claimAt(ctx context.Context, head *contract.Request, key string) (answer *contract.Answer, p *problem) {
+	settings := x.settings.AlsoFormerly(x.client.Formerly(x.head.Operation(x.scope.Operation)))
+	var ids []contract.Identity
+	p = x.bodies.parse(x.head.Headers, x.body, func(body contract.Body) (p *problem) {
+		ids, p = contract.WithoutTokens(head.Headers, body, func(counted contract.Body) (contract.Identity, *problem) {
+			return x.identify(settings, head, key, counted)
+		})
+		return p
+	})
+	if p != nil {
+		return nil, p
+	}
+	for _, id := range ids {
+		if answer, p = x.claimAs(ctx, head, id); answer == nil || answer.Kind != string(semel.CodeConflict) {
+			break
+		}
+	}
+	return answer, p
+}
+
+func (x *exchange) claimAs(ctx context.Context, head *contract.Request, id contract.Identity) (*contract.Answer, *problem) {
+	params, p := x.prepare(head, id)
 	if p != nil {
 		return nil, p
 	}
@@ -202,7 +214,8 @@ func (x *exchange) claimAt(ctx context.Context, head *contract.Request, key stri
 			return semel.Outcome{}, semel.NoEffect(x.r.Context().Err())
 		}
 		started = &attempt{exchange: x, claim: claim, out: newRecorder(x.w, x.settings.OutcomeBytesMax)}
-		return started.run(ctx)
+		outcome, err := started.run(ctx)
+		return outcome, started.afterRollback(ctx, err)
 	})
 	if started != nil {
 		started.finish(err)

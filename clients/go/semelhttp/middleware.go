@@ -11,6 +11,7 @@ import (
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 // New returns middleware that runs a handler at most once for each key and replays its response to retries. The client's
@@ -49,6 +50,7 @@ type protection struct {
 // ClaimFromContext returns the claim of a request that the middleware protects. It reports false if there is no key.
 func ClaimFromContext(ctx context.Context) (*semel.Claim, bool) {
 	p, ok := call.Value(ctx, protectionKey{}).(protection)
+	call.WorkFrom(ctx).NoteCall("", "", nil) // The handler may give the downstream key to a provider.
 	return p.claim, ok
 }
 
@@ -85,7 +87,7 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 		option(e)
 	}
 	e.bodies, e.logger = &bodyBudget{}, cmp.Or(options.Logger, slog.Default())
-	if err := cmp.Or(options.check(), e.setUpSteps(), validate(e.settings)); err != nil {
+	if err := cmp.Or(introspect.CheckHTTP(), options.check(), e.setUpSteps(), validate(e.settings)); err != nil {
 		return nil, err
 	}
 	e.bodies.perRequest, e.bodies.total = e.settings.BodyBytesMax, e.settings.BufferBytesMax

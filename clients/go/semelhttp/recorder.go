@@ -11,6 +11,7 @@ import (
 
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 // A recorder holds a response back until it is recorded. If the handler flushes, or the body outgrows the limit, it
@@ -44,7 +45,7 @@ func (r *recorder) WriteHeader(status int) {
 		r.client.WriteHeader(status)
 		return
 	}
-	timeoutHandler, panicking := origin()
+	timeoutHandler, panicking := introspect.Origin()
 	switch {
 	case r.status != 0:
 		if panicking && !r.recovered || status >= 400 && r.status < 400 {
@@ -76,7 +77,7 @@ func (r *recorder) detach() { r.detached, r.header = true, r.client.Header() }
 func (r *recorder) breakOff() {
 	for w := r.client; w != nil && http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0)) != nil; {
 		// Many wrappers embed their writer and have no Unwrap method.
-		embedded := field(reflect.ValueOf(w), "ResponseWriter")
+		embedded := introspect.Field(reflect.ValueOf(w), "ResponseWriter")
 		if !embedded.IsValid() || !embedded.CanInterface() {
 			return
 		}

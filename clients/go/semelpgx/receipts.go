@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/receipt"
 )
 
@@ -55,7 +56,7 @@ func Transaction[T any](
 ) (none T, err error) {
 	protocol, err := receipts.protocol()
 	if err != nil {
-		return none, err
+		return none, call.Refuse(ctx, name, err)
 	}
 	return receipt.Step(ctx, protocol, name, options, guarded(handler))
 }

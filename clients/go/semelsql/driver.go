@@ -6,7 +6,6 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"runtime"
 	"sync"
 	"weak"
@@ -70,14 +69,14 @@ func (d database) Dialect(ctx context.Context, conn receipt.Conn) (*receipt.Dial
 }
 
 func (d database) Begin(ctx context.Context, purpose receipt.Purpose) (receipt.Tx, error) {
-	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
-	if purpose == receipt.ForHandler {
-		options.Isolation = d.isolation
-		if dialect, err := d.Dialect(ctx, d); err != nil {
-			return nil, err
-		} else if dialect.IsMySQL() {
-			return d.beginWithoutAutocommit(ctx, options)
-		}
+	options := &sql.TxOptions{Isolation: d.isolation}
+	switch dialect, err := d.Dialect(ctx, d); {
+	case err != nil:
+		return nil, err
+	case purpose == receipt.ForSettling && dialect != receipt.SQLite:
+		options.Isolation = sql.LevelReadCommitted
+	case dialect.IsMySQL():
+		return d.beginWithoutAutocommit(ctx, options)
 	}
 	tx, err := d.db.BeginTx(ctx, options)
 	return newTransaction(tx), err
@@ -143,9 +142,6 @@ func (t *transaction) end(err error) error {
 	return err
 }
 
-// Watch relies on a foreign statement being refused either way, but for another reason once the transaction has ended.
 func (t *transaction) Watch(context.Context) (func(context.Context) (bool, error), error) {
-	return func(context.Context) (bool, error) {
-		return errors.Is(t.tx.Stmt(new(sql.Stmt)).Close(), sql.ErrTxDone), nil
-	}, nil
+	return func(context.Context) (bool, error) { return !receipt.SQLTx{Tx: t.tx}.IsOpen(), nil }, nil
 }

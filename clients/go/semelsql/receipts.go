@@ -1,4 +1,4 @@
-// Package semelsql runs a database/sql transaction exactly once for a key, on PostgreSQL, MySQL or MariaDB.
+// Package semelsql runs a database/sql transaction exactly once for a key, on PostgreSQL, MySQL, MariaDB or SQLite.
 //
 // The transaction also writes a receipt, so after any crash the database knows whether it committed, and the next retry
 // settles the key by itself. This holds only for effects inside the transaction: put anything else in an outbox row.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/receipt"
 )
 
@@ -42,7 +43,7 @@ func Transaction[T any](
 	ctx context.Context, receipts *Receipts, name string, handler func(context.Context, Tx) (T, error), options ...semel.StepOption,
 ) (none T, err error) {
 	if receipts == nil || receipts.DB == nil {
-		return none, &semel.Error{Code: semel.CodeMisconfigured, Message: "semelsql.Receipts needs a DB"}
+		return none, call.Refuse(ctx, name, &semel.Error{Code: semel.CodeMisconfigured, Message: "semelsql.Receipts needs a DB"})
 	}
 	return receipt.Step(ctx, receipts.protocol(), name, options, guarded(handler))
 }

@@ -1,6 +1,6 @@
 package semelsql
 
-// Schema creates the receipts table in PostgreSQL. Run it once, or add it to your migrations.
+// Schema creates the receipts table in PostgreSQL or SQLite. Run it once, or add it to your migrations.
 const Schema = `CREATE TABLE IF NOT EXISTS semel_receipts (
   id          varchar(64) PRIMARY KEY,
   fence       bigint NOT NULL,

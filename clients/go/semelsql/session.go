@@ -44,7 +44,7 @@ func TransactionIn[S Session, T any](
 	ctx context.Context, db *Database[S], name string, handler func(context.Context, S) (T, error), options ...semel.StepOption,
 ) (none T, err error) {
 	if db == nil || db.sessions == nil {
-		return none, &semel.Error{Code: semel.CodeMisconfigured, Message: "TransactionIn needs the result of NewDatabase"}
+		return none, call.Refuse(ctx, name, &semel.Error{Code: semel.CodeMisconfigured, Message: "TransactionIn needs the result of NewDatabase"})
 	}
 	return receipt.Step(ctx, &receipt.Receipts{Database: db.sessions}, name, options,
 		func(ctx context.Context, guard *receipt.Guard) (T, error) {
@@ -79,6 +79,8 @@ func (s *sessions) Begin(ctx context.Context, _ receipt.Purpose) (receipt.Tx, er
 	dialect, err := s.Dialect(ctx, tx)
 	if err == nil && dialect.IsMySQL() {
 		err = tx.QueryRow(ctx, "SELECT @@autocommit").Scan(&autocommits)
+	} else if dialect == receipt.SQLite { // No guard would stop the statements that follow a rollback.
+		err = call.Reason("a Session cannot use SQLite; use semelsql.Transaction")
 	}
 	if err != nil || autocommits {
 		tx.Rollback(ctx)

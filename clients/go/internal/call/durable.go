@@ -2,7 +2,6 @@ package call
 
 import (
 	"context"
-	"log/slog"
 	"reflect"
 	"sync"
 )
@@ -28,34 +27,36 @@ func (a Answerable) Unwrap() error { return a.Err }
 // TransactionKey is the context key of the transaction whose handler is running.
 type TransactionKey struct{}
 
+// A Transaction is a database transaction that may have ended.
+type Transaction interface{ IsOpen() bool }
+
 // InTransaction reports whether the context is that of a running transaction's handler.
 func InTransaction(ctx context.Context) bool {
-	transaction, ok := ctx.Value(TransactionKey{}).(interface{ IsOpen() bool })
+	transaction, ok := ctx.Value(TransactionKey{}).(Transaction)
 	return ok && transaction.IsOpen()
 }
 
 // HoldsNothing reports whether T is a type such as struct{}, which needs no stored result.
 func HoldsNothing[T any]() bool { return reflect.TypeFor[T]().Size() == 0 }
 
-// A refuser ends an attempt with a step's error.
-type refuser = func(step string, err error) error
+// A Function is one attempt of a durable function. It has the set of each [Transaction] that has written outside a step.
+type Function struct{ Transactions sync.Map }
 
-// functions has the refuser of each goroutine that runs the body of a durable function.
-var functions sync.Map
+// FunctionKey is the context key of a *Function.
+type FunctionKey struct{}
 
-// EnterFunction lets [RefuseStray] find the attempt that runs on this goroutine.
-func EnterFunction(refuse refuser) (leave func()) {
-	id := GoroutineID()
-	functions.Store(id, refuse)
-	return func() { functions.Delete(id) }
+// FunctionFrom returns nil outside a durable function.
+func FunctionFrom(ctx context.Context) *Function {
+	f, _ := ctx.Value(FunctionKey{}).(*Function)
+	return f
 }
 
-// RefuseStray fails a step whose context has no [StepsKey]. Its caller may ignore the error, so it ends the attempt on
-// this goroutine, or else logs the error.
-func RefuseStray(step string, err error) error {
-	if refuse, ok := functions.Load(GoroutineID()); ok {
-		return refuse.(refuser)(step, err)
+// Encloses reports whether a step with this context would run inside a transaction of the function.
+func (f *Function) Encloses(ctx context.Context) bool {
+	for transaction := range f.Transactions.Range {
+		if transaction.(Transaction).IsOpen() {
+			return true
+		}
 	}
-	slog.Error("semel: a step does not run", "step", step, "error", err)
-	return err
+	return InTransaction(ctx)
 }

@@ -1,15 +1,11 @@
 package call
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"runtime"
+	"log/slog"
 )
-
-// goroutineHeaderBytes holds "goroutine N [" for any N.
-const goroutineHeaderBytes = 32
 
 // NoSteps is the format of the error for a step whose context has no [StepsKey].
 const NoSteps = "the step %q is outside a request with steps or a durable function; give it the context of that handler or function, " +
@@ -37,11 +33,13 @@ func StepSuffix(ids []string) string {
 // InStep reports whether the context is that of a step's function.
 func InStep(ctx context.Context) bool { return ctx.Value(InStepKey{}) != nil }
 
-// GoroutineID catches the usual mistakes, which are to use an outer context or none at all.
-func GoroutineID() string {
-	var header [goroutineHeaderBytes]byte
-	id, _, _ := bytes.Cut(header[:runtime.Stack(header[:], false)], []byte("["))
-	return string(id)
+// Refuse fails a step that cannot start, which ends a durable function's attempt. Without a request it logs the error.
+func Refuse(ctx context.Context, step string, err error) error {
+	if steps, ok := Value(ctx, StepsKey{}).(interface{ Refuse(string, error) error }); ok {
+		return steps.Refuse(step, err)
+	}
+	slog.Error("semel: a step does not run", "step", step, "error", err)
+	return err
 }
 
 // Unstorable is the format of the error for a step's result type.

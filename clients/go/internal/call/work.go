@@ -24,12 +24,20 @@ func Value(ctx context.Context, key any) any {
 type Work struct {
 	// AllowsOutside keeps Enter from noting anything, so that no write is refused for having the request's context.
 	AllowsOutside bool
+	// Keyless has a *KeylessStep for the semel.RecordID of each step, if the request has no key.
+	Keyless sync.Map
 
-	steps   sync.Map // of [2]string: operation and key
+	steps   sync.Map // from an operation and a key to the function of NoteCall
 	commits sync.Map // from a receipt's id to a func() error
 	open    sync.Map // of the ORM's transactions
 
-	hasReceipt atomic.Bool
+	hasReceipt, hasOtherCall atomic.Bool
+}
+
+// A KeylessStep stands in for the record of a step that no later request can ask for.
+type KeylessStep struct {
+	Taken   atomic.Bool
+	Outcome atomic.Value
 }
 
 type workKey struct{}
@@ -49,6 +57,29 @@ func WorkFrom(ctx context.Context) *Work {
 func (w *Work) AddStep(operation, key string) bool {
 	_, seen := w.steps.LoadOrStore([2]string{operation, key}, nil)
 	return !seen
+}
+
+// NoteCall notes a possible effect, and how to tell that it was rolled back, if that can be told. A nil Work ignores it.
+func (w *Work) NoteCall(operation, key string, rolledBack func() bool) {
+	if w == nil {
+		return
+	}
+	if _, isStep := w.steps.Load([2]string{operation, key}); isStep {
+		w.steps.Store([2]string{operation, key}, rolledBack)
+	} else {
+		w.hasOtherCall.Store(true)
+	}
+}
+
+// RolledBack reports whether the attempt's only possible effects are steps, of which it has some, and all were rolled back.
+func (w *Work) RolledBack() (all bool) {
+	for _, value := range w.steps.Range {
+		rolledBack, _ := value.(func() bool)
+		if all = rolledBack != nil && rolledBack(); !all {
+			break
+		}
+	}
+	return all && !w.hasOtherCall.Load()
 }
 
 // NoteReceipt notes a receipt that has committed, or that ConfirmCommits will confirm.

@@ -80,7 +80,7 @@ func TestJoinRunsAgainAfterAnyRollback(t *testing.T) {
 
 func TestHandlerCannotEndTheTransaction(t *testing.T) {
 	onEachDatabase(t, func(t *testing.T, s *shop) {
-		for _, query := range []string{"commit", " ROLLBACK;", "START TRANSACTION"} {
+		for _, query := range []string{"commit", " ROLLBACK;", "START TRANSACTION", "-- undo\nROLLBACK", "SELECT 1; ROLLBACK"} {
 			ignoringErrors := func(tx semelsql.Tx) error { statement(query)(tx); statement(insertOrder)(tx); return nil }
 			test.HasCode(t, errOf(s.order(ignoringErrors)), semel.CodeNoEffect)
 		}

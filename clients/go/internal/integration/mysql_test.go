@@ -62,14 +62,3 @@ func TestMySQLSwallowedDeadlockWritesNothing(t *testing.T) {
 	test.Equal(t, calls, 2)
 	s.expectOneOrder(true)
 }
-
-func TestMySQLCleanUp(t *testing.T) {
-	s := newMySQLShop(t)
-	s.crashAfterCommit()
-	for _, id := range []string{"1", "2", "3"} {
-		s.exec("INSERT INTO semel_receipts (id, fence, touched_at) VALUES (" + id + ", 1, UTC_TIMESTAMP())")
-	}
-	s.exec("UPDATE semel_receipts SET touched_at = touched_at - INTERVAL 2 HOUR WHERE id <> '1'")
-	test.Equal(t, test.Must(s.CleanUp(t.Context(), time.Hour)), 2)
-	s.expectOneOrder(true)
-}

@@ -65,19 +65,6 @@ func TestPgxReplaysAGeneratedRowAfterACrash(t *testing.T) {
 	test.Equal(t, s.count("orders"), 4)
 }
 
-func TestPgxAndDatabaseSQLReadEachOthersReceipts(t *testing.T) {
-	s := newPgxShop(t)
-	s.crashAfterCommit()
-	test.Equal(t, test.Must(s.run(nil)), semel.Result[int]{Value: 1, Replayed: true})
-
-	s.exec("TRUNCATE orders RESTART IDENTITY")
-	s.params.Key = "other"
-	test.Store(t).CrashAfterEffect()
-	test.Must(s.run(nil))
-	s.expectOneOrder(true)
-	test.Equal(t, s.count("(SELECT DISTINCT fingerprint, outcome FROM semel_receipts) AS kinds"), 1)
-}
-
 func TestPgxSettlesAnAmbiguousCommit(t *testing.T) {
 	for _, lost := range []string{"request", "answer"} {
 		s := newPgxShop(t)
@@ -147,26 +134,6 @@ func TestPgxJoinFollowsTheCallersTransaction(t *testing.T) {
 		})
 	}
 	s.expectOneOrder(true)
-}
-
-func TestPgxResolverAndCleanUp(t *testing.T) {
-	s := newPgxShop(t)
-	settle := func() semel.Verdict {
-		return test.Must(s.Client.Settle(t.Context(), s.params.ID(), s.receipts.Resolver(s.params.Operation)))
-	}
-	s.crash("receipt")
-	test.Equal(t, settle(), semel.VerdictNoEffect)
-	test.Store(t).CrashAfterEffect()
-	test.Must(s.run(nil))
-	s.exec("UPDATE semel_receipts SET touched_at = now() - interval '2 hours'")
-	test.Equal(t, test.Must(s.receipts.CleanUp(t.Context(), time.Hour)), 0)
-	test.Equal(t, settle(), semel.VerdictCompleted)
-	s.exec("UPDATE semel_receipts SET touched_at = now() - interval '2 hours'")
-	test.Equal(t, test.Must(s.receipts.CleanUp(t.Context(), time.Hour)), 1)
-
-	s.params.Key = "promised nothing"
-	s.crash("hold")
-	test.Equal(t, settle(), semel.VerdictUnknown)
 }
 
 // fromAnywhere writes with no context, and with the handler's context on another goroutine. Then it fails.

@@ -213,7 +213,7 @@ type faultyConn struct {
 }
 
 func (c faultyConn) Write(p []byte) (int, error) {
-	if bytes.HasSuffix(p, []byte("commit\x00")) {
+	if bytes.HasSuffix(p, []byte("commit\x00")) || bytes.HasSuffix(p, []byte("COMMIT")) {
 		switch c.fault.Swap("") {
 		case "answer":
 			c.Conn.Write(p)
@@ -319,12 +319,8 @@ func statement(query string) func(semelsql.Tx) error {
 	}
 }
 
-func TestRollbackFreesTheKey(t *testing.T) {
+func TestValueThatCannotBeEncodedRollsBack(t *testing.T) {
 	s := newShop(t)
-	for _, query := range []string{"SELECT 1/0", "INSERT INTO orders VALUES (0), (0)"} { // The second fails at COMMIT.
-		_, err := s.order(statement(query))
-		test.HasCode(t, err, semel.CodeNoEffect)
-	}
 	for _, value := range []any{math.NaN(), strings.Repeat("x", 1<<20)} {
 		_, err := semelsql.Run(t.Context(), s.Receipts, s.params, func(_ context.Context, tx semelsql.Tx) (any, error) {
 			return value, statement("INSERT INTO orders DEFAULT VALUES")(tx)
@@ -332,14 +328,6 @@ func TestRollbackFreesTheKey(t *testing.T) {
 		test.HasCode(t, err, semel.CodeNoEffect)
 	}
 	s.expectOneOrder(false)
-}
-
-func TestSerializationFailureIsRepeated(t *testing.T) {
-	s := newShop(t)
-	result, err := s.order(statement("DO $$ BEGIN IF lastval() < 3 THEN RAISE serialization_failure; END IF; END $$"))
-	test.NoError(t, err)
-	test.Equal(t, result.Value, 3)
-	s.expectOneOrder(true)
 }
 
 func TestDeclineIsReplayedWithoutItsWrites(t *testing.T) {

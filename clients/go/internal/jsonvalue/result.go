@@ -14,6 +14,11 @@ const typesHeader = "semel-go-types"
 
 // CheckReplay verifies that a result's JSON decodes to an equal value. It adds the header that this needs, if any.
 func CheckReplay[T any](value *T, text []byte, headers map[string]string) error {
+	return CheckStored(value, text, headers, false)
+}
+
+// CheckStored is [CheckReplay]. For a step it adds [Erased], because a later step may save the result.
+func CheckStored[T any](value *T, text []byte, headers map[string]string, isStep bool) error {
 	types, err := typesOf(reflect.ValueOf(value))
 	if err = cmp.Or(err, CheckWhole(value)); err != nil {
 		return err
@@ -25,7 +30,44 @@ func CheckReplay[T any](value *T, text []byte, headers map[string]string) error 
 	if err := Decode(text, headers, replay); err != nil {
 		return err
 	}
-	return difference(reflect.ValueOf(value), reflect.ValueOf(replay))
+	if isStep {
+		err = Erased(value, replay)
+	}
+	return cmp.Or(err, difference(reflect.ValueOf(value), reflect.ValueOf(replay)))
+}
+
+// Erased finds an exported field that is set in a value and empty in its decoded copy. The type alone does not show that
+// if it has its own MarshalJSON.
+func Erased(value, decoded any) error {
+	return erased(reflect.ValueOf(value), reflect.ValueOf(decoded), map[reflect.Value]bool{})
+}
+
+func erased(a, b reflect.Value, seen map[reflect.Value]bool) (err error) {
+	if !a.IsValid() || !b.IsValid() || a.Type() != b.Type() || seen[a] {
+		return nil
+	}
+	switch a.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		seen[a] = true
+		return erased(a.Elem(), b.Elem(), seen)
+	case reflect.Slice, reflect.Array:
+		for i := 0; i < min(a.Len(), b.Len()) && err == nil && a.Type().Elem().Kind() != reflect.Uint8; i++ {
+			err = erased(a.Index(i), b.Index(i), seen)
+		}
+	case reflect.Map:
+		for key, value := range a.Seq2() {
+			err = cmp.Or(err, erased(value, b.MapIndex(key), seen))
+		}
+	case reflect.Struct:
+		for i := 0; i < a.NumField() && err == nil; i++ {
+			if f := a.Type().Field(i); f.IsExported() || f.Anonymous {
+				if err = erased(a.Field(i), b.Field(i), seen); err == nil && b.Field(i).IsZero() && difference(a.Field(i), b.Field(i)) != nil {
+					err = fmt.Errorf("JSON leaves out the field %s of %v", f.Name, a.Type())
+				}
+			}
+		}
+	}
+	return err
 }
 
 // Decode reads a result into a pointer. A panic in an UnmarshalJSON method becomes an error.

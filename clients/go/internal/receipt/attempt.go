@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -53,7 +52,7 @@ func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Resu
 			switch {
 			case !semel.IsNoEffect(err):
 				return outcome, err
-			case isTransient(err) && try < maxTries:
+			case IsTransient(err) && try < maxTries:
 				pause(ctx, try)
 			case a.isStep && claim.Recovering && !a.receiptUnread:
 				return a.fenceOff(ctx, claim, err)
@@ -117,7 +116,7 @@ func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Ou
 	if err != nil {
 		return outcome, rolledBack(err)
 	}
-	if err = tx.Commit(ctx); isTransient(err) || strings.HasPrefix(sqlState(err), constraintViolationClass) {
+	if err = tx.Commit(ctx); IsRollback(err) {
 		return outcome, semel.NoEffect(err)
 	}
 	return outcome, err
@@ -185,7 +184,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 	if err := a.callHandler(ctx, tx, t, claim); err != nil {
 		return none, err
 	}
-	outcome, err := a.encode(claim)
+	outcome, err := a.encode(ctx, claim)
 	if err != nil {
 		return none, err
 	}
@@ -199,8 +198,8 @@ func (a *attempt[T]) callHandler(ctx context.Context, tx Tx, t table, claim *sem
 	if err != nil {
 		return err
 	}
-	guard := &Guard{tx: tx, table: t, pool: a.receipts.Database.Pool(), strict: ctx.Value(strictKey{}) != nil}
-	guard.autocommits = t.dialect.IsMySQL() && a.joined != nil && (a.outer == nil || a.outer.autocommits)
+	guard := &Guard{tx: tx, table: t, pool: a.receipts.Database.Pool(), strict: ctx.Value(strictKey{}) != nil || call.FunctionFrom(ctx) != nil}
+	guard.autocommits = t.dialect == SQLite || t.dialect.IsMySQL() && a.joined != nil && (a.outer == nil || a.outer.autocommits)
 	func() {
 		ctx, leave := enter(ctx, guard)
 		defer leave()
@@ -229,7 +228,7 @@ func (a *attempt[T]) callHandler(ctx context.Context, tx Tx, t table, claim *sem
 // explainLoss finds out how a transaction ended inside its handler. Only a commit has kept the provisional receipt.
 func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerErr error) error {
 	t := guard.table
-	if !t.dialect.IsMySQL() {
+	if t.dialect == Postgres {
 		return errors.Join(errTransactionLost, handlerErr)
 	}
 	if errors.Is(handlerErr, errServerRollback) {
@@ -239,6 +238,8 @@ func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerE
 	switch committed := row.outcome != nil && row.fence == claim.Fence; {
 	case err != nil && !errors.Is(err, sql.ErrNoRows):
 		return errors.Join(errTransactionLost, handlerErr, err)
+	case !committed && guard.missedNothing() && t.dialect == SQLite: // Repeating would not help, as after ON CONFLICT ROLLBACK.
+		return errors.Join(guard.withCause(errors.New("SQLite rolled back the transaction")), handlerErr)
 	case !committed && guard.missedNothing():
 		return errors.Join(guard.withCause(errServerRollback), handlerErr)
 	case committed && handlerErr == nil && guard.Refuse(nil) == nil:
@@ -249,7 +250,7 @@ func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerE
 	}
 }
 
-func (a *attempt[T]) encode(claim *semel.Claim) (semel.Outcome, error) {
+func (a *attempt[T]) encode(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
 	if a.refusal != nil {
 		return semel.Outcome{Status: call.DeclinedStatus, Headers: call.DeclinedHeaders(), ContentType: "application/json", Body: a.refusal}, nil
 	}
@@ -260,7 +261,10 @@ func (a *attempt[T]) encode(claim *semel.Claim) (semel.Outcome, error) {
 	if limit := cmp.Or(a.receipts.MaxValueBytes, defaultMaxValueBytes); len(outcome.Body) > limit {
 		return outcome, fmt.Errorf("the value has %d bytes, but MaxValueBytes is %d", len(outcome.Body), limit)
 	}
-	if err := jsonvalue.CheckReplay(&a.value, outcome.Body, outcome.Headers); err != nil {
+	if err := jsonvalue.CheckStored(&a.value, outcome.Body, outcome.Headers, a.isStep); err != nil {
+		if a.isStep && call.FunctionFrom(ctx) != nil { // The function could never go on.
+			return outcome, fmt.Errorf("the result cannot be stored; return an id or plain data: %w", err)
+		}
 		const message = "semel: the value does not survive JSON, so retries will not get it"
 		slog.Warn(message, "operation", claim.ID.Operation, "error", err)
 		return semel.NotStored(), nil

@@ -3,6 +3,8 @@ package receipt
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 	"time"
 )
 
@@ -28,6 +30,12 @@ type Tx interface {
 	// Watch returns a function that does not touch the transaction's connection, so any goroutine may call it.
 	Watch(ctx context.Context) (hasEnded func(context.Context) (bool, error), err error)
 }
+
+// SQLTx is a transaction that the application has begun with database/sql.
+type SQLTx struct{ *sql.Tx }
+
+// IsOpen sends nothing: a foreign statement is always refused, but with sql.ErrTxDone once the transaction has ended.
+func (t SQLTx) IsOpen() bool { return !errors.Is(t.Stmt(new(sql.Stmt)).Close(), sql.ErrTxDone) }
 
 // A Purpose says what a transaction is for.
 type Purpose int

@@ -40,6 +40,11 @@ ON DUPLICATE KEY UPDATE touched_at = UTC_TIMESTAMP(6)`,
 		lock:  readSQL + " FOR UPDATE",
 		isOld: `touched_at < UTC_TIMESTAMP(6) - INTERVAL ? SECOND`,
 	}
+	// SQLite is the dialect of SQLite 3.35 and later.
+	SQLite = &Dialect{
+		lock:  strings.ReplaceAll(Postgres.lock, "now()", "CURRENT_TIMESTAMP"),
+		isOld: `touched_at < datetime('now', '-' || ? || ' seconds')`,
+	}
 )
 
 // bind spells a query's placeholders.
@@ -61,7 +66,10 @@ func (d *Dialect) IsMySQL() bool { return d == mysql }
 func Detect(ctx context.Context, db Conn) (*Dialect, error) {
 	var version, engine string
 	if err := db.QueryRow(ctx, "SELECT version()").Scan(&version); err != nil {
-		return nil, fmt.Errorf("asking whether the database is PostgreSQL, MySQL or MariaDB: %w", err)
+		if db.QueryRow(ctx, "SELECT sqlite_version()").Scan(&version) == nil {
+			return SQLite, nil
+		}
+		return nil, fmt.Errorf("asking whether the database is PostgreSQL, MySQL, MariaDB or SQLite: %w", err)
 	}
 	if strings.IndexAny(version, "0123456789") != 0 {
 		return Postgres, nil
@@ -87,6 +95,7 @@ const (
 	noTransaction            = "25P01"
 	failedTransaction        = "25P02"
 	noSavepoint              = "3B001"
+	raisedException          = "P0001"
 	constraintViolationClass = "23"
 
 	mysqlRecordChanged = 1020
@@ -120,11 +129,23 @@ func rolledBackByMySQL(err error) bool {
 	return mysqlNumber(err) == mysqlDeadlock || mysqlNumber(err) == mysqlRecordChanged
 }
 
-func isTransient(err error) bool {
+// IsTransient reports whether a transaction has rolled back, and may succeed if it is repeated.
+func IsTransient(err error) bool {
 	return sqlState(err) == serializationFailure || sqlState(err) == deadlockDetected ||
 		rolledBackByMySQL(err) || errors.Is(err, errServerRollback)
 }
 
+// IsRollback reports whether an error of COMMIT proves that nothing was committed.
+func IsRollback(err error) bool {
+	return IsTransient(err) || sqlState(err) == raisedException || strings.HasPrefix(sqlState(err), constraintViolationClass)
+}
+
+// sqliteSays tells SQLite's errors apart, which mostly share one code.
+func sqliteSays(err error, text string) bool {
+	return err != nil && strings.Contains(err.Error(), text)
+}
+
 func isSavepointGone(err error) bool {
-	return sqlState(err) == noTransaction || sqlState(err) == noSavepoint || mysqlNumber(err) == mysqlNoSavepoint
+	return sqlState(err) == noTransaction || sqlState(err) == noSavepoint || mysqlNumber(err) == mysqlNoSavepoint ||
+		sqliteSays(err, "no such savepoint")
 }

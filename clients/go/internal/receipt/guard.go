@@ -1,6 +1,7 @@
 package receipt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,8 +16,8 @@ var (
 	errEndsTransaction = errors.New("a handler must not begin, commit or roll back a transaction; return an error instead")
 	errTransactionLost = errors.New("the transaction ended inside the handler, so some of its writes may have committed")
 	errServerRollback  = errors.New("the database rolled back the transaction, as after a deadlock or a lock timeout")
-	errPrepared        = errors.New("in MySQL, a step inside your own transaction cannot prepare statements, " +
-		"because they would commit by themselves after a deadlock; run them directly")
+	errPrepared        = errors.New("in SQLite, and inside your own MySQL transaction, a handler cannot prepare statements, " +
+		"because they would commit by themselves after a rollback; run them directly")
 )
 
 // A Guard watches one call of a handler, and refuses statements that would run outside its transaction. The driver's
@@ -26,8 +27,8 @@ type Guard struct {
 	table  table
 	pool   any
 	strict bool
-	// autocommits is set in a MySQL transaction that the caller began. Once the server has rolled that back, each further
-	// statement commits by itself.
+	// autocommits is set in SQLite, and in a MySQL transaction that the caller began. Once the database has rolled that
+	// back, each further statement commits by itself.
 	autocommits bool
 
 	mu       sync.Mutex
@@ -40,7 +41,7 @@ type Guard struct {
 // Tx returns the transaction without the guard.
 func (g *Guard) Tx() Tx { return g.tx }
 
-// IsStrict reports whether the handler runs under [WithStrict].
+// IsStrict reports whether the handler runs under [WithStrict] or in a durable function.
 func (g *Guard) IsStrict() bool { return g.strict }
 
 // Refuse makes the attempt fail, even if the handler ignores the error that it returns.
@@ -59,8 +60,13 @@ func (g *Guard) Check(ctx context.Context, query string) error {
 	defer g.mu.Unlock()
 	switch {
 	case g.broken != nil:
-	case endsTransaction.MatchString(query):
+	case endsTransaction.MatchString(query), rollsBack(query, g.table.dialect.IsMySQL()):
 		g.broken = errEndsTransaction
+	case g.table.dialect == SQLite && g.unsure:
+		err := g.table.exec(ctx, "BEGIN") // It succeeds only outside a transaction.
+		if g.unsure = !sqliteSays(err, "within a transaction"); g.unsure {
+			g.broken = cmp.Or(err, errServerRollback)
+		}
 	case g.autocommits && (g.unsure || g.prepared):
 		// Outside a transaction, a savepoint does not outlive its statement. Unlike a query, it leaves FOUND_ROWS() alone.
 		savepoint, err := g.table.savepoint(ctx)
@@ -77,7 +83,7 @@ func (g *Guard) Check(ctx context.Context, query string) error {
 
 // CheckPrepare is Check for a statement that will run where the guard cannot see it.
 func (g *Guard) CheckPrepare(ctx context.Context, query string) error {
-	if g.autocommits && g.strict {
+	if g.autocommits && g.strict || g.table.dialect == SQLite {
 		return g.Refuse(errPrepared)
 	}
 	err := g.Check(ctx, query)
@@ -109,7 +115,7 @@ func (g *Guard) NoteQuery(err error) error {
 	return g.Note(err)
 }
 
-// missedNothing reports whether no statement can have committed by itself after a rollback by MySQL.
+// missedNothing reports whether no statement can have committed by itself after a rollback by the database.
 func (g *Guard) missedNothing() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

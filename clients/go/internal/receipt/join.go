@@ -2,6 +2,7 @@ package receipt
 
 import (
 	"context"
+	"sync"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -56,7 +57,9 @@ func (a *attempt[T]) join(ctx context.Context, params semel.Params) (semel.Resul
 		return raw, err
 	}
 	if a.request != nil {
-		a.request.ExpectCommit(claim.DownstreamKey, commit.confirm)
+		confirm := sync.OnceValue(commit.confirm)
+		a.request.ExpectCommit(claim.DownstreamKey, confirm)
+		a.request.NoteCall(params.Operation, params.Key, func() bool { return !claim.Recovering && confirm() == errRolledBack })
 	}
 	go resume()
 	return semel.Result[semel.Outcome]{Value: outcome}, nil

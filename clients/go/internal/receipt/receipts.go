@@ -89,7 +89,7 @@ func (r *Receipts) fenceOff(ctx context.Context, id string, fence uint64) (row r
 	}
 	defer rollBack(ctx, tx)
 	if row, err = t.lock(ctx, id); err == nil && row.outcome == nil {
-		err = t.exec(ctx, fenceSQL, int64(fence), id)
+		err = t.exec(ctx, fenceSQL, int64(max(fence, row.fence)), id)
 	}
 	if err != nil {
 		return row, err

@@ -50,8 +50,13 @@ func run[T any](ctx context.Context, params semel.Params, template attempt[T]) (
 				// A later error, such as "unavailable", must not hide that this call may have committed.
 				return none, errors.Join(ambiguousCommit, err)
 			}
+			if failure != nil && failure.Code == semel.CodeNoEffect && !failure.StillOpen {
+				a.request.NoteCall(params.Operation, params.Key, func() bool { return true })
+			}
 			return result, err
 		case errors.Is(err, errTransactionLost), slices.Contains(call.PathHolds, failure.Held()):
+			return none, err
+		case failure.MayRunAgain && ambiguousCommit != nil: // Further claims would use up the key's attempts.
 			return none, err
 		case failure.MayRunAgain:
 			ambiguousCommit = failure // The next claim reads the receipt.

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 type (
@@ -38,7 +39,7 @@ var (
 
 // enter ties a guard to the context and the goroutine, until leave is called.
 func enter(ctx context.Context, guard *Guard) (_ context.Context, leave func()) {
-	own, id := &scope{guard: guard, outer: innermost(ctx)}, call.GoroutineID()
+	own, id := &scope{guard: guard, outer: innermost(ctx)}, introspect.GoroutineID()
 	previous, nested := scopes.Swap(id, own)
 	openScopes.Add(1)
 	return context.WithValue(ctx, scopeKey{}, own), func() {
@@ -55,7 +56,7 @@ func innermost(ctx context.Context) *scope {
 	if openScopes.Load() == 0 {
 		return nil
 	}
-	if own, ok := scopes.Load(call.GoroutineID()); ok {
+	if own, ok := scopes.Load(introspect.GoroutineID()); ok {
 		return own.(*scope)
 	}
 	own, _ := ctx.Value(scopeKey{}).(*scope)

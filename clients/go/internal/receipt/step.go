@@ -14,7 +14,6 @@ import (
 // A request is the value of [call.StepsKey]. It checks a step, and gives it the client and parameters of its claim.
 type request interface {
 	Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) (bool, error)) error
-	Refuse(step string, err error) error
 	NoteTable(pool any, cleanUp func(context.Context, *semel.Client, time.Duration) error)
 }
 
@@ -24,10 +23,10 @@ func Step[T any](
 ) (value T, err error) {
 	steps, ok := call.Value(ctx, call.StepsKey{}).(request)
 	if !ok {
-		return value, call.RefuseStray(name, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)})
+		return value, call.Refuse(ctx, name, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)})
 	}
 	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
-		return value, steps.Refuse(name, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)})
+		return value, call.Refuse(ctx, name, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)})
 	}
 	steps.NoteTable(receipts.Database.Pool(), func(ctx context.Context, client *semel.Client, age time.Duration) error {
 		_, err := (&Receipts{Client: client, Database: receipts.Database}).CleanUp(ctx, age)

@@ -14,7 +14,7 @@ import (
 
 const (
 	writeSQL = `UPDATE semel_receipts SET fence = ?, fingerprint = ?, outcome = ? WHERE id = ?`
-	fenceSQL = `UPDATE semel_receipts SET fence = greatest(fence, ?) WHERE id = ?`
+	fenceSQL = `UPDATE semel_receipts SET fence = ? WHERE id = ?`
 	readSQL  = `SELECT fence, fingerprint, outcome FROM semel_receipts WHERE id = ?`
 )
 
@@ -90,7 +90,7 @@ func (t table) lock(ctx context.Context, id string) (row receipt, err error) {
 func (t table) read(ctx context.Context, query, id string) (row receipt, err error) {
 	var outcome []byte
 	if err := t.db.QueryRow(ctx, t.dialect.bind(query), id).Scan(&row.fence, &row.digest, &outcome); err != nil {
-		if sqlState(err) == undefinedTable {
+		if sqlState(err) == undefinedTable || sqliteSays(err, "no such table") {
 			return row, fmt.Errorf("create the receipts table with semelsql.Schema: %w", err)
 		}
 		return row, fmt.Errorf("reading the receipt: %w", err)
