@@ -121,7 +121,7 @@ fn who_runs(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
                 return broken("R50", "a stopped call started a step");
             }
             Event::Steered(Steering::Stop) => stopped = Some(at),
-            Event::Steered(Steering::Continue) => (stopped, is_freed) = (None, false),
+            Event::Steered(Steering::Continue | Steering::Skip) => (stopped, is_freed) = (None, false),
             Event::Started(_) | Event::Other => {}
         }
     }
@@ -130,7 +130,8 @@ fn who_runs(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
 
 /// R50: the steps that an operator may have allowed other code to skip.
 fn waived(call: &Call, timeline: &Timeline) -> Vec<Step> {
-    let last = timeline.iter().rposition(|(_, event)| matches!(event, Event::Steered(Steering::Continue)));
+    let last =
+        timeline.iter().rposition(|(_, event)| matches!(event, Event::Steered(Steering::Continue | Steering::Skip)));
     let before = &timeline[..last.filter(|_| call.has_changed()).unwrap_or(0)];
     before.iter().filter_map(|(_, event)| if let Event::Started(step) = event { Some(*step) } else { None }).collect()
 }
@@ -181,7 +182,7 @@ fn after_loss(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
     };
     let reread = call.runs.iter().filter(|run| run.step.is_read()).find(follows_restore);
     let is_accepted = timeline.iter().any(|(at, event)| {
-        matches!(event, Event::Steered(Steering::Continue))
+        matches!(event, Event::Steered(Steering::Continue | Steering::Skip))
             && reread.is_some_and(|run| {
                 evidence.restores.range(..run.fence).next_back().is_some_and(|(restore, _)| restore < at)
             })

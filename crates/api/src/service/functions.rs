@@ -7,7 +7,10 @@ use semel_core::{
     records::{
         codec,
         data::{Command, Feature, Resolve, Standing, Started, Steering, Verdict},
-        rules::State,
+        rules::{
+            State,
+            path::{SKIPS_EFFECTS, skipped_effects},
+        },
     },
     refusal::{Code, Refusal},
 };
@@ -88,32 +91,22 @@ impl<L: Log> Replica<L> {
         Refusal { detail: format!("the call can't be resolved yet, because {order}").into(), ..refusal }
     }
 
-    /// Refuses to continue a request if that would skip a step that may have acted.
-    fn check_no_effect_is_skipped(&self, caller: &Caller, request: &Target) -> Result<(), Refusal> {
-        let Some(head) = self.records.read().load(&request.record) else { return Ok(()) };
-        let path = &head.terms.path;
-        // Outside durable functions, the store may only have seen an attempt end before it reached a step.
-        let skips_unreached = head.terms.function.is_none() && path.diverged.is_empty();
-        let is_skipped = |step: &&Started| {
-            path.diverged.contains(&step.name)
-                || (skips_unreached && !step.is_optional && path.unreached.contains(&step.name))
-        };
-        let skipped: Vec<_> = head.terms.started().iter().filter(is_skipped).collect();
-        if skipped.is_empty() {
-            return Ok(());
-        }
-        let shown = skipped.iter().take(NAMED_STEPS_MAX).filter_map(|step| self.step_id(caller, request, step.name));
+    /// Names the steps for which the store has refused to continue a request.
+    fn explain_skipped(&self, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
+        let head = self.records.read().load(&request.record).filter(|_| refusal.detail == SKIPS_EFFECTS);
+        let Some(skipped) = head.map(|head| skipped_effects(&head.terms)) else { return refusal };
+        let shown = skipped.iter().take(NAMED_STEPS_MAX).filter_map(|step| self.step_id(caller, request, *step));
         let mut names: Vec<_> = shown.map(|id| format!("`{}`", id.operation.as_str())).collect();
         if names.len() < skipped.len() {
             names.push(format!("{} not shown", skipped.len() - names.len()));
         }
         let detail = format!(
-            "continuing would skip steps that have or may have taken effect: {}. If one was only renamed, it would take \
+            "{SKIPS_EFFECTS}: {}. If one was only renamed, it would take \
              effect a second time under its new name, so deploy the old name instead. If they were removed on purpose, \
              pass --skip-steps (skip_steps)",
             names.join(", ")
         );
-        Err(Refusal::new(Code::WrongState, detail))
+        Refusal { detail: detail.into(), ..refusal }
     }
 
     /// Rejects the named feature until every node supports it.
@@ -130,7 +123,8 @@ pub(super) async fn continue_request(
     caller: &Caller,
     request: SteerRequest,
 ) -> Result<OwnerAnswer, Refusal> {
-    steer(replica, caller, request, Steering::Continue).await
+    let steering = if request.skip_steps { Steering::Skip } else { Steering::Continue };
+    steer(replica, caller, request, steering).await
 }
 
 pub(super) async fn stop_request(
@@ -150,11 +144,6 @@ async fn steer(
     let id = replica.authorize(caller, Method::Resolve, request.record)?;
     replica.require_functions("continue and stop").await?;
     let target = known(replica, caller, id).await?;
-    if steering == Steering::Continue && !request.skip_steps {
-        replica.log.barrier().await?;
-        replica.judge(caller, Some(&target.record.tenant))?;
-        replica.check_no_effect_is_skipped(caller, &target)?;
-    }
     // The history and the audit log show it as a verdict, so the evidence says which decision it was.
     let word = if matches!(steering, Steering::Stop) { "stopped" } else { "continued" };
     let evidence = format!("{word}: {}", request.reason.as_str());
@@ -166,5 +155,6 @@ async fn steer(
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };
-    changed(replica.propose_by(caller, codec::pack(Command::Steer(Cow::Owned(decision), steering))).await?)
+    let answer = replica.propose_by(caller, codec::pack(Command::Steer(Cow::Owned(decision), steering))).await;
+    answer.and_then(changed).map_err(|refusal| replica.explain_skipped(caller, &target, refusal))
 }

@@ -26,9 +26,11 @@ tagged_words! {
     /// An operator's decision on a request with steps.
     Steering {
         /// It goes on, without the steps that its code no longer reaches.
-        Continue = 1 "continue",
+        Skip = 1 "skip",
         /// No further step starts.
         Stop = 2 "stop",
+        /// Like `Skip`, but only if none of those steps may have acted.
+        Continue = 3 "continue",
     }
 }
 
@@ -99,7 +101,7 @@ impl Function {
     }
 }
 
-/// A step that has failed and has not run since.
+/// A step that has failed. It is forgotten if it runs again before another step has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Failed {
     /// The step's record.

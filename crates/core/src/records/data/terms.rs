@@ -83,11 +83,11 @@ impl Terms {
     pub(crate) fn remove_step(&mut self, place: usize, keeps_failed: bool) {
         let (Some(steps), path) = (&mut self.steps, &mut self.path) else { return };
         let Started { name, is_optional } = steps.started.remove(place);
-        path.failed.retain(|one| one.name != name);
         for count in path.failed.iter_mut().filter_map(|one| one.started_before.as_mut()) {
             *count -= usize::from(*count > place);
         }
-        let started_before = self.function.is_none().then_some(steps.started.len());
+        let earlier = path.failed.extract_if(.., |one| one.name == name).next().and_then(|one| one.started_before);
+        let started_before = self.function.is_none().then_some(earlier.unwrap_or(steps.started.len()));
         if keeps_failed && !is_optional && !path.waived.contains(&name) {
             path.failed.push(Failed { name, started_before });
             path.has_freed = true;

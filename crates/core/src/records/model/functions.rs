@@ -174,12 +174,15 @@ impl Model {
         match (&mut steps.call, steering) {
             (None, Steering::Stop) => return Said::Refused(Code::InvalidArgument),
             (Some(call), Steering::Stop) => (call.is_stopped, skipped) = (true, Default::default()),
-            (Some(call), Steering::Continue) => {
+            (Some(call), _) => {
                 (call.is_stopped, call.since, call.wanted) = (false, self.now, self.position);
                 call.is_accepted |= std::mem::take(&mut call.is_unsure);
             }
-            (None, Steering::Continue) if skipped.is_empty() => skipped = steps.missing(),
-            (None, Steering::Continue) => {}
+            (None, _) if skipped.is_empty() => skipped = steps.missing(),
+            (None, _) => {}
+        }
+        if steering == Steering::Continue && steps.started.iter().any(|(step, _)| skipped.contains(step)) {
+            return WRONG_STATE;
         }
         for step in skipped {
             steps.path.missed.remove(&step);

@@ -51,10 +51,10 @@ impl Steps {
     /// A listed step has had no effect.
     pub(super) fn remember(&mut self, step: &RecordRef) {
         let path = &mut self.path;
-        path.failed.remove(step);
         path.failed.values_mut().flatten().for_each(|substitutes| substitutes.retain(|one| one != step));
+        let substitutes = path.failed.remove(step).flatten().unwrap_or_default();
         if !path.excused.remove(step) && self.started.contains(&(step.clone(), false)) {
-            path.failed.insert(step.clone(), self.call.is_none().then(BTreeSet::new));
+            path.failed.insert(step.clone(), self.call.is_none().then_some(substitutes));
             path.has_freed = true;
         }
         path.owed.retain(|one| one != step || self.call.is_some());
@@ -138,7 +138,9 @@ impl Model {
                 steps.path.failed.entry(other).or_insert(Some(BTreeSet::new()));
             }
         }
-        steps.path.failed.remove(step);
+        if steps.substitutes(step).iter().all(|other| other == step) {
+            steps.path.failed.remove(step);
+        }
     }
 
     /// Whether the owner of a durable function may record its result.

@@ -14,6 +14,8 @@ use crate::{
 
 /// How long a step waits while no other step of its attempt runs or is reached, ms. Replicas must agree on it.
 const WAIT_MS: u64 = 2_000;
+/// Why a `continue` is refused while there are [`skipped_effects`].
+pub const SKIPS_EFFECTS: &str = "continuing would skip steps that have or may have taken effect";
 
 /// Why a step may not start, or a result may not be recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +62,21 @@ pub fn missing(request: &Terms) -> Option<Name> {
 pub(super) fn all_missing(request: &Terms) -> impl Iterator<Item = Name> {
     let is_optional = |name: &Name| request.started().iter().any(|one| one.is_optional && one.name == *name);
     request.path.unreached.iter().copied().filter(move |name| request.function.is_some() || !is_optional(name))
+}
+
+/// The steps that an operator's `continue` would skip.
+pub(super) fn skipped(request: &Terms) -> Vec<Name> {
+    // Outside durable functions, the SDK may have noticed the missing step, and the store has only seen the attempt end.
+    if request.function.is_none() && request.path.diverged.is_empty() {
+        return all_missing(request).collect();
+    }
+    request.path.diverged.clone()
+}
+
+/// Those of them that may have acted. If one was only renamed, skipping it repeats its effect.
+pub fn skipped_effects(request: &Terms) -> Vec<Name> {
+    let skipped = skipped(request);
+    request.started().iter().map(|step| step.name).filter(|name| skipped.contains(name)).collect()
 }
 
 /// The path of a new attempt, which has reached nothing yet.
@@ -199,7 +216,10 @@ pub(super) fn note_start(state: &mut impl State, of: &StepOf, step: &RecordRef, 
     let (record, name) = (of.request.within(&step.tenant), Name::of(step));
     let Some(head) = state.load(&record).filter(|_| Feature::Functions.is_on(state.globals())) else { return };
     let (request, mut path) = (&head.terms, head.terms.path.clone());
-    path.failed.retain(|one| one.name != name);
+    // R47: this run may fail too, and the steps that have followed the first failure may still stand in for it.
+    if followers(request, name).all(|follower| follower == name) {
+        path.failed.retain(|one| one.name != name);
+    }
     if request.function.is_none() && !request.has_step(name) {
         path.has_strayed |= !is_known(request, name) && all_missing(request).next().is_some();
         // The handler has seen these fail, and may be starting a substitute.

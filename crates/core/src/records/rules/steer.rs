@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     records::data::{Answer, Head, Moment, Reread, Resolve, Row, RowKind, Standing, Steering, Terms},
-    refusal::Refusal,
+    refusal::{Code, Refusal},
 };
 
 /// Applies the decision. It names no version, because workers change that all the time.
@@ -39,6 +39,9 @@ pub(crate) fn apply(
             ));
         }
     }
+    if steering == Steering::Continue && !path::skipped_effects(&old.terms).is_empty() {
+        return Err(Refusal::new(Code::WrongState, path::SKIPS_EFFECTS));
+    }
     let mut new = Head { version: moment.position, ..(*old).clone() };
     new.terms.edit(|terms| match (steering, &mut terms.function) {
         (Steering::Stop, Some(function)) => function.is_stopped = true,
@@ -50,17 +53,13 @@ pub(crate) fn apply(
 }
 
 fn go_on(request: &mut Terms, moment: Moment) {
-    let mut skipped = std::mem::take(&mut request.path.diverged);
-    match &mut request.function {
-        Some(function) => {
-            (function.since, function.wanted, function.is_stopped) = (moment.at, moment.position, false);
-            if function.reread == Reread::Maybe {
-                function.reread = Reread::Accepted;
-            }
+    let mut skipped = path::skipped(request);
+    request.path.diverged.clear();
+    if let Some(function) = &mut request.function {
+        (function.since, function.wanted, function.is_stopped) = (moment.at, moment.position, false);
+        if function.reread == Reread::Maybe {
+            function.reread = Reread::Accepted;
         }
-        // Here the SDK has noticed the missing step, and the store has only seen the attempt end.
-        None if skipped.is_empty() => skipped.extend(path::all_missing(request)),
-        None => {}
     }
     request.path.unreached.retain(|name| !skipped.contains(name));
     request.path.failed.retain(|one| !skipped.contains(&one.name));

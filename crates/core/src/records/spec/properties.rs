@@ -344,7 +344,7 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
                         how,
                         &[
                             "continue a",
-                            "suspend a fence=own; continue a",
+                            "suspend a fence=own; continue a; skip a",
                             "stop a",
                             "claim a fp=none cancel",
                             "forget a",
