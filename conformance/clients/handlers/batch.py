@@ -169,6 +169,8 @@ class Batch:
 
     async def _continue(self, world: World, record: Json) -> None:
         world.faults.clear()
+        if world.history.fixed_at is None:
+            world.history.fixed_at = len(world.history.attempts) - 1
         world.history.continued_at = len(world.history.acts)
         answer = await self._fixture.api(
             "continue", record=record["record"], reason="the new code is right", skip_steps=True

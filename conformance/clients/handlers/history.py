@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from .model import Case, View
+from .model import Case, Version, View
 
 
 @dataclass
@@ -52,5 +52,10 @@ class History:
     queued: set[str] = field(default_factory=set)
     #: How many acts preceded an operator's last `continue`.
     continued_at: int | None = None
+    #: The last attempt before the first `continue`. The operator has fixed the code, so its ids no longer change.
+    fixed_at: int | None = None
     #: It took the fallback of an optional step that may have acted.
     has_guessed: bool = False
+
+    def version(self, attempt: int) -> Version:
+        return self.case.version(attempt if self.fixed_at is None else min(attempt, self.fixed_at))

@@ -71,7 +71,7 @@ class Interpreter:
     def __init__(self, world: World) -> None:
         self._world = world
         self._number = len(world.history.attempts)
-        self._version = world.history.case.version(self._number)
+        self._version = world.history.version(self._number)
         self._attempt = Attempt()
         world.history.attempts.append(self._attempt)
 

@@ -45,7 +45,7 @@ def judge(history: History) -> Finding | None:
 
 
 def _versions(history: History) -> set[Version]:
-    return {history.case.version(number) for number in range(len(history.attempts) or 1)}
+    return {history.version(number) for number in range(len(history.attempts) or 1)}
 
 
 def _may_diverge(history: History) -> bool:
