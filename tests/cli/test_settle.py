@@ -462,19 +462,19 @@ def test_a_file_must_start_before_the_first_attempt(queue, method):
 
 def test_a_step_that_nothing_would_run_again_stays_held(queue):
     fences, steps = {}, {}
-    for key in ("finished", "open"):
+    for key in ("finished", "open", "ran"):
         claim = queue.call("claim", key, request={}, steps=True)
         fences[key], steps[key] = claim["fence"], claim["downstream_key"]
         step_of = {"record": queue.name(key), "fence": fences[key], "optional": True}
-        queue.hold(steps[key], "mail", on_failure="hold", step_of=step_of)
+        ran = queue.hold(steps[key], "mail", on_failure="hold", step_of=step_of)
     queue.call("complete", "finished", fence=fences["finished"], outcome={"status": 200})
     queue.call("suspend", "open", fence=fences["open"])
-    ran = queue.hold("ran", "mail")
+    queue.call("suspend", "ran", fence=fences["ran"])
     plan = queue.rest(f"ref\n{ran}\n", "downstream_key=ref")
-    assert (totals(plan), left(plan, "gone on without")) == ((1, 1, 2), [steps["finished"]])
+    assert (totals(plan), left(plan, "gone on without")) == ((1, 1, 3), [steps["finished"]])
     queue.save([row | {"verdict": "no_effect"} for row in queue.export()])
     plan = queue.dry_run()
-    assert (left(plan, "gone on without"), left(plan, "with steps")) == ([steps["finished"]], ["open"])
+    assert (left(plan, "gone on without"), left(plan, "with steps")) == ([steps["finished"]], ["open", "ran"])
     assert queue.apply() == {"completed": 0, "no_effect": 2, "refused": []}
 
 

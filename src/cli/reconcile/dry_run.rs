@@ -43,8 +43,12 @@ pub(super) struct FromFile {
     #[arg(long = "match", value_name = "FIELD=COLUMN")]
     matching: Option<Matching>,
     /// The status column, and its values that mean success, e.g. status=paid,settled. Other rows' records stay held.
+    /// Repeat it if a second column must match too.
     #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
-    ran: Option<(String, String)>,
+    ran: Vec<(String, String)>,
+    /// Rows that say nothing about whether a request took effect, e.g. type=adjustment. Can be repeated.
+    #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
+    ignore: Vec<(String, String)>,
     /// Free the selected records that the provider's export lacks. Needs --since (its start), --as-of and --rows.
     #[arg(long)]
     rest_no_effect: bool,
@@ -62,10 +66,11 @@ pub(super) struct FromFile {
 }
 
 /// The arguments that would be ignored without `--file`.
-pub(super) const NEED_FILE: [&str; 11] = [
+pub(super) const NEED_FILE: [&str; 12] = [
     "plan",
     "matching",
     "ran",
+    "ignore",
     "rest_no_effect",
     "as_of",
     "rows",
@@ -155,6 +160,7 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         evidence: command.evidence.clone().unwrap_or_default(),
         matching: many.matching.clone(),
         ran: many.ran.clone(),
+        ignore: many.ignore.clone(),
         frees_rest: many.rest_no_effect,
         rows: many.rows,
         as_of: many.as_of,
@@ -167,6 +173,14 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
 
 fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
     let mut text = format!("Rows: {}, of which {} match no held record.\n\n", plan.rows, plan.unmatched);
+    let kinds: Vec<_> = plan
+        .kinds
+        .iter()
+        .map(|(rows, kind, meaning)| vec![rows.to_string(), meaning.text().to_owned(), kind.to_owned()])
+        .collect();
+    if !kinds.is_empty() {
+        text += &(show::table(&["ROWS", "MEANING", "KIND"], &kinds) + "\n");
+    }
     let rows = plan
         .groups
         .iter()
@@ -176,10 +190,14 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
     if let Some((entry, outcome)) = plan.entries.iter().find_map(|entry| Some((entry, entry.outcome.as_ref()?))) {
         let body: String = String::from_utf8_lossy(&outcome.body).trim_end().chars().take(200).collect();
         let body = if body.is_empty() { "an empty body" } else { &body };
-        lines.push(format!("For example, {} will replay status {} with {body}", entry.id.key, outcome.status));
+        lines.push(format!(
+            "For example, {} will replay status {} with {body}",
+            plan.shown_key(&entry.id),
+            outcome.status
+        ));
     }
     for (why, records) in &plan.left {
-        let keys: Vec<&str> = records.iter().take(EXAMPLES_MAX).map(|id| id.key.as_str()).collect();
+        let keys: Vec<&str> = records.iter().take(EXAMPLES_MAX).map(|id| plan.shown_key(id)).collect();
         let more = if records.len() > EXAMPLES_MAX { ", …" } else { "" };
         lines.push(format!("Held ({}): {}: {}{more}", records.len(), why.text(), keys.join(", ")));
     }
@@ -219,8 +237,22 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
         .problems
         .iter()
         .map(|(line, problem)| Json::object([("line", number(*line)), ("problem", problem.as_str().into())]));
+    let kinds = plan.kinds.iter().map(|(rows, kind, meaning)| {
+        Json::object([("kind", kind.into()), ("rows", number(rows)), ("meaning", meaning.as_str().into())])
+    });
+    let operations = plan.groups.iter().map(|(group, counts)| {
+        let [completed, no_effect, held] = counts.map(number);
+        Json::object([
+            ("operation", Json::String(group.to_string())),
+            ("completed", completed),
+            ("no_effect", no_effect),
+            ("held", held),
+        ])
+    });
     Json::object([
         ("rows", number(plan.rows)),
+        ("kinds", Json::Array(kinds.collect())),
+        ("operations", Json::Array(operations.collect())),
         ("unmatched", number(plan.unmatched)),
         ("completed", completed),
         ("no_effect", no_effect),

@@ -325,6 +325,8 @@ fn summary(plan: &Plan) -> Markup {
         let [completed, no_effect, held] = counts.map(|number| html! { (count(number)) });
         [prose(&group.to_string()), completed, no_effect, held]
     });
+    let kinds =
+        plan.kinds.iter().map(|(rows, kind, meaning)| [prose(kind), html! { (count(rows)) }, prose(meaning.text())]);
     html! {
         @if plan.problem_count > 0 {
             div.card.refused role="alert" {
@@ -334,6 +336,7 @@ fn summary(plan: &Plan) -> Markup {
         }
         @if let Some(warning) = &plan.warning { div.card.refused role="alert" { (warning) } }
         p id="rows" { "Rows: " strong { (count(plan.rows)) } ", of which " strong { (count(plan.unmatched)) } " match no held record." }
+        @if plan.kinds.iter().next().is_some() { div id="kinds" { (table(["Kind of row", "Rows", "Meaning"], kinds)) } }
         @for note in plan.notes() { p { (note) } }
         div id="totals" { (table(["Operation", "Completed", "No effect", "Stay held"], groups)) }
     }

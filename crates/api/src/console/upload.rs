@@ -90,10 +90,6 @@ fn options(form: &Form) -> Result<Options, Refusal> {
         "label" => format!("label.{}", form.text("label_name").trim()),
         field => field.to_owned(),
     };
-    let ran = form.given("ran").map(|text| {
-        let pair = text.split_once('=').map(|(column, values)| (column.trim().to_owned(), values.to_owned()));
-        pair.ok_or_else(|| Refusal::invalid("write the successful rows as COLUMN=VALUE, such as status=paid,settled"))
-    });
     let outcome = form.number("status")?.map(|status| Outcome {
         status,
         content_type: form.given("content_type").map(str::to_owned),
@@ -104,7 +100,8 @@ fn options(form: &Form) -> Result<Options, Refusal> {
     Ok(Options {
         evidence: form.text("evidence").to_owned(),
         matching: form.given("column").map(|column| format!("{field}={column}").parse()).transpose()?,
-        ran: ran.transpose()?,
+        ran: row_values(form.text("ran"))?,
+        ignore: row_values(form.text("ignore"))?,
         frees_rest: form.given("rest").is_some(),
         rows: form.number("rows")?,
         as_of: queue::time(form, "as_of")?,
@@ -114,6 +111,12 @@ fn options(form: &Form) -> Result<Options, Refusal> {
         principal: form.given("principal").map(str::to_owned),
         ..Options::default()
     })
+}
+
+fn row_values(text: &str) -> Result<Vec<(String, String)>, Refusal> {
+    let pair = |part: &str| part.split_once('=').map(|(column, values)| (column.trim().to_owned(), values.to_owned()));
+    let pairs: Option<_> = text.split(';').filter(|part| !part.trim().is_empty()).map(pair).collect();
+    pairs.ok_or_else(|| Refusal::invalid("write rows as COLUMN=VALUE, such as status=paid,settled; type=charge"))
 }
 
 /// Errors name the CLI's flags, so the labels show them too.
@@ -162,6 +165,7 @@ fn fields(session: &Session, form: &Form) -> Markup {
                     }
                     label { "Label name" input name="label_name" value=(form.text("label_name")) placeholder="for a label"; }
                     (input("ran", "Successful rows", "--ran", "status=paid,settled"))
+                    (input("ignore", "Rows to ignore", "--ignore", "type=adjustment"))
                 }
                 div.filter {
                     (input("status", "Status to replay", "--completed", "201"))

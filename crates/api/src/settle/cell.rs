@@ -7,7 +7,7 @@ const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec mrz mai ok
                       mag giu lug set ott out mrt maa mei";
 const BOOLEANS: &str = "true false wahr falsch vrai faux verdadero verdadeiro vero falso waar onwaar";
 
-fn is_among(word: &str, words: &str) -> bool {
+pub(super) fn is_among(word: &str, words: &str) -> bool {
     words.split(' ').any(|known| known.eq_ignore_ascii_case(word))
 }
 
@@ -50,6 +50,23 @@ pub(super) fn value(cell: &str) -> &str {
 /// A heading or a keyword, whatever its case and punctuation.
 pub(super) fn word(cell: &str) -> String {
     cell.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// The words of `stripe_fee` or `MerchantPayout`, in lower case.
+pub(super) fn words(text: &str) -> Vec<String> {
+    let mut spaced = String::new();
+    for c in text.chars() {
+        if c.is_uppercase() && spaced.ends_with(char::is_lowercase) {
+            spaced.push(' ');
+        }
+        spaced.push(if c.is_alphanumeric() { c } else { ' ' });
+    }
+    spaced.split_whitespace().map(str::to_lowercase).collect()
+}
+
+/// Whether a cell is empty, or stands for that.
+pub(super) fn is_missing(text: &str) -> bool {
+    text.is_empty() || is_among(text, "null none nil nan n/a na undefined - -- ? \\N")
 }
 
 pub(super) fn is_digits(text: &str) -> bool {
@@ -112,8 +129,6 @@ pub(super) fn damage(text: &str) -> Option<&'static str> {
         Some("looks like an id that a spreadsheet turned into a date; use the original file")
     } else if text.starts_with("##") || text.starts_with('#') && text.ends_with(['!', '?']) || text == "#N/A" {
         Some("is a spreadsheet's error value; use the original file")
-    } else if is_among(text, "null none nil nan n/a na undefined - -- ? \\N") {
-        Some("stands for a missing value, so the row could be about any request; fill it in or delete the row")
     } else {
         None
     }
@@ -121,7 +136,11 @@ pub(super) fn damage(text: &str) -> Option<&'static str> {
 
 /// A cell in a message.
 pub(super) fn quoted(text: &str) -> String {
+    format!("`{}`", shortened(text))
+}
+
+pub(super) fn shortened(text: &str) -> String {
     const CHARS_MAX: usize = 60;
     let more = if text.chars().nth(CHARS_MAX).is_some() { "…" } else { "" };
-    format!("`{}{more}`", text.chars().take(CHARS_MAX).collect::<String>().replace(char::is_control, " "))
+    format!("{}{more}", text.chars().take(CHARS_MAX).collect::<String>().replace(char::is_control, " "))
 }

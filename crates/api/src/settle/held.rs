@@ -134,6 +134,11 @@ impl Held {
         }
     }
 
+    /// The records that a file lists all or none of (S3). Two routes may send their step `charge` to different providers.
+    pub(super) fn file_group(&self) -> Group {
+        Group { step_of: self.request_kind(), ..self.group() }
+    }
+
     /// The record whose key and principal this name is: a step's request, unless it is the step's own key.
     pub(super) fn owner_of(&self, name: &str) -> &RecordId {
         self.request.as_ref().filter(|_| name != self.id.key.as_str()).unwrap_or(&self.id)
@@ -168,7 +173,7 @@ pub struct Group {
     pub service: String,
     /// The label, or nothing.
     pub provider: String,
-    /// The operation of their requests, for steps that a file names by those. Otherwise nothing.
+    /// The operation of their requests, for steps in a plan. Otherwise nothing.
     pub step_of: String,
 }
 

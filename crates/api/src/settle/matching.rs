@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use semel_core::id::{RecordId, Uuid};
 
 use super::{
-    Error, Group, Held, Source,
+    Error, Held, Source,
     cell::{self, quoted},
     fail,
+    kinds::{Counts, Meaning},
+    reversal::Reversals,
     source::{Claim, Field},
     table::Row,
 };
@@ -54,6 +56,8 @@ pub(super) struct Matches {
     /// One for each record.
     pub findings: Vec<Finding>,
     pub problems: Problems,
+    pub kinds: Counts,
+    pub reversals: Reversals,
     /// Rows that name no held record.
     pub unmatched: usize,
     /// Those of them that say that a request ran or may run, by their index in the table.
@@ -77,12 +81,6 @@ impl Source {
     /// Whether the file knows this record only by its request (S8).
     pub(super) fn names_by_request(&self, record: &Held) -> bool {
         record.step_count.is_some() && self.field != Field::DownstreamKey
-    }
-
-    /// The records that the file lists all or none of (S3). The `mail` of a refund is not the `mail` of a checkout.
-    pub(super) fn group(&self, record: &Held) -> Group {
-        let step_of = if self.names_by_request(record) { record.request_kind() } else { String::new() };
-        Group { step_of, ..record.group() }
     }
 
     /// The ways in which a row's principal may be stored. A route stores the hash of its user's id.
@@ -140,15 +138,27 @@ pub(super) fn find(source: &Source, records: &[Held]) -> Result<Matches, Error> 
     let (table, is_export) = (&source.table, source.verdicts.is_none());
     if is_export {
         matcher.check_column()?;
+        matcher.matches.reversals = Reversals::find(source, records);
     }
     for (at, row) in table.rows.iter().enumerate() {
-        if let Err(problem) = matcher.take(at, row) {
-            matcher.matches.problems.add(row.line, problem);
+        let meaning = match matcher.take(at, row) {
+            Err(problem) => {
+                matcher.matches.problems.add(row.line, problem);
+                Meaning::Unusable
+            }
+            Ok(()) if matcher.matches.reversals.includes(at) => Meaning::Reversed,
+            Ok(()) if source.kinds.is_ignored(row) => Meaning::Ignored,
+            Ok(()) if source.kinds.has_run(row) => Meaning::Ran,
+            Ok(()) => Meaning::Other,
+        };
+        if is_export {
+            matcher.matches.kinds.add(meaning, source.kinds.name(table, row));
         }
     }
     if is_export {
-        table.title.iter().chain(&table.rows).for_each(|row| matcher.find_mentions(row));
-        for row in &table.title {
+        table.totals.iter().for_each(|_| matcher.matches.kinds.add(Meaning::Ignored, "(totals and footer)".to_owned()));
+        table.title.iter().chain(&table.rows).chain(&table.totals).for_each(|row| matcher.find_mentions(row));
+        for row in table.title.iter().chain(&table.totals) {
             let found = matcher.by_name.remove(row.value(Some(source.column)));
             matcher.suspect(found, row, source.column);
         }
@@ -235,9 +245,18 @@ impl<'a> Matcher<'a> {
             self.find_lookalikes(row, found.is_empty());
         }
         match found[..] {
-            [] if value.is_empty() => fail(format!(
-                "column {} is empty, so the row could be about any request; fill it in or delete the row",
-                source.table.heading(source.column)
+            [] if source.kinds.is_ignored(row) && cell::damage(value).is_none() => {
+                self.matches.unmatched += 1;
+                Ok(())
+            }
+            [] if cell::is_missing(value) => fail(format!(
+                "column {} is empty, so the row could be about any request; {}",
+                source.table.heading(source.column),
+                if is_export {
+                    source.kinds.advice(&source.table, row)
+                } else {
+                    "fill it in or delete the row".to_owned()
+                }
             )),
             [] => {
                 if let Some(damage) = cell::damage(value) {

@@ -9,7 +9,7 @@
 //! - S1 a row that is unreadable or ambiguous, or that resembles a record without matching it, stops every `no_effect`
 //! - S2 `no_effect` needs evidence that is younger than the last moment at which the request could have taken effect
 //! - S3 absence from a file counts only if the file has as many rows as the provider says, and lists another request of
-//!   the same operation, service and provider
+//!   the same operation, service and provider, and for a step, of the same route or function
 //! - S4 absence never settles a request with steps, one that may have run under another name, or one that lacks the label
 //! - S5 a completed record replays only an outcome that the user gave
 //! - S6 a verdict names the version that was planned, so it fails if the record has changed since
@@ -17,14 +17,19 @@
 //! - S8 a step goes by its request's key and labels only where they can't mean another step
 //! - S9 in a quarantine, a row that ran and has no record is recorded if the file gives its whole name, and else counted
 //! - S10 such a row is not recorded if its key looks unlike the operation's other keys
+//! - S11 a success completes a record only if nothing in the file reverses or contradicts it
+//! - S12 an ignored row completes nothing and needs no reference, but a record that it names is not freed
 
 mod cell;
 mod export;
 mod held;
+mod kinds;
+mod left;
 mod lost;
 mod matching;
 mod outcome;
 mod plan;
+mod reversal;
 mod shape;
 mod source;
 mod table;
@@ -33,9 +38,11 @@ mod tests;
 
 pub use export::export;
 pub use held::{Group, Held, Selection, parse_time};
+pub use kinds::{Counts, Meaning};
+pub use left::Left;
 pub use lost::{Lost, Quarantine, Recording, Status, Unknown};
 pub use outcome::Outcome;
-pub use plan::{Draft, Entry, Left, Page, Plan};
+pub use plan::{Draft, Entry, Page, Plan};
 pub use source::{Matching, Options, Source};
 
 /// Largest file, bytes.

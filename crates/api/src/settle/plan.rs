@@ -1,11 +1,11 @@
 //! Decides each selected record's verdict, or why it stays held.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use semel_core::id::{Operation, Position, RecordId, Time};
+use semel_core::id::{Key, Operation, Position, RecordId, Time};
 
 use super::{
-    Error, Group, Held, Lost, Outcome, Quarantine, Source, Status, Unknown, fail,
+    Counts, Error, Group, Held, Left, Lost, Outcome, Quarantine, Source, Status, Unknown, fail,
     lost::Search,
     matching::{self, Finding, Matches},
     source::{Claim, Field},
@@ -15,6 +15,8 @@ use super::{
 const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
 /// The bodies of all outcomes of a plan, bytes.
 const OUTCOMES_BYTES_MAX: usize = 64 << 20;
+/// The most reversed requests that a dry run explains.
+const REVERSALS_SHOWN_MAX: usize = 100;
 
 /// One verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,85 +29,6 @@ pub struct Entry {
     pub outcome: Option<Outcome>,
     /// The justification.
     pub evidence: String,
-}
-
-/// Why a selected record stays held.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Left {
-    /// Its row is unusable.
-    Problem,
-    /// Another row is unusable.
-    Stopped,
-    /// The file does not speak of it.
-    NoVerdict,
-    /// Its rows have another status than success.
-    Status,
-    /// It has changed since its row was exported.
-    Changed,
-    /// The evidence is too old.
-    TooEarly,
-    /// The file starts too late.
-    StartsLate,
-    /// No start of a file is known to be early enough.
-    UnknownStart,
-    /// It is an optional step that nothing would run again.
-    PassedOver,
-    /// Nothing shows that the file covers its group.
-    OtherProvider,
-    /// It lacks the matched label.
-    NoLabel,
-    /// It is a request with steps.
-    Steps,
-    /// It is a step whose request can't be read.
-    NoRequest,
-    /// Its request has other steps of its name.
-    SeveralSteps,
-    /// Requests of another operation have a step of its name.
-    SharedStep,
-    /// It was cancelled in a quarantine.
-    Cancelled,
-    /// It may have run under another name.
-    OtherName,
-}
-
-impl Left {
-    /// The reason, and what to do.
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Problem => "its row has a problem",
-            Self::Stopped => "no key is freed while a row has a problem",
-            Self::NoVerdict => "the file has no verdict for it",
-            Self::Status => "the file lists it, but not as a success; check it, and give it a verdict",
-            Self::Changed => "it has changed since the export; export it again",
-            Self::TooEarly => "it may have taken effect after the file was made; get a newer file",
-            Self::StartsLate => "it may have been sent before the file starts; get a file that starts earlier",
-            Self::UnknownStart => {
-                "the time of its first attempt is unknown; look it up at the provider, and give it a verdict"
-            }
-            Self::PassedOver => {
-                "its request has gone on without this step, so nothing would run it again; perform it yourself if it \
-                 is still wanted, and resolve it as completed"
-            }
-            Self::OtherProvider => "the file lists no request of its operation, service and provider",
-            Self::NoLabel => "it lacks the label, so the file can't list it",
-            Self::Steps => "it is a request with steps; settle its steps (--operation STEP), and let a retry finish it",
-            Self::NoRequest => {
-                "it is a step whose request is gone or is not covered by your token, so the file can't list it"
-            }
-            Self::SeveralSteps => {
-                "its request has several steps of this name, and the row does not say which; export them, and give \
-                 them verdicts"
-            }
-            Self::SharedStep => {
-                "requests of several operations have a step of this name, and the file may be about only one; narrow \
-                 the selection, or export them and give them verdicts"
-            }
-            Self::Cancelled => {
-                "it was cancelled in a quarantine, so its request is unknown; look it up, and give it a verdict"
-            }
-            Self::OtherName => "it may have run under another key before a restore; check it by its content",
-        }
-    }
 }
 
 /// The result of a dry run.
@@ -123,6 +46,12 @@ pub struct Plan {
     pub problem_count: usize,
     /// The rows of the file.
     pub rows: usize,
+    /// What its rows mean.
+    pub kinds: Counts,
+    /// Why the first records are [`Left::Reversed`].
+    reversals: Vec<String>,
+    /// The key of each step's request, by the step's key.
+    request_keys: HashMap<Key, Key>,
     /// The rows that name no held record.
     pub unmatched: usize,
     /// From when on a file would be late enough for every record that is [`Left::TooEarly`].
@@ -159,7 +88,13 @@ impl Plan {
             )
         });
         let gap = self.quarantine.map(Quarantine::note);
-        [start, end, gap].into_iter().flatten().chain(self.unknown.notes()).chain(lost).collect()
+        let period = [start, end, gap].into_iter().flatten();
+        self.reversals.iter().cloned().chain(period).chain(self.unknown.notes()).chain(lost).collect()
+    }
+
+    /// The key by which people know a record. For a step, that is its request's.
+    pub fn shown_key<'a>(&'a self, id: &'a RecordId) -> &'a str {
+        self.request_keys.get(&id.key).unwrap_or(&id.key).as_str()
     }
 
     /// How many verdicts there are, with those on lost requests.
@@ -226,10 +161,10 @@ impl Draft {
         let listed =
             records.iter().zip(&matches.findings).filter(|(_, found)| !found.rows.is_empty() || found.is_ambiguous);
         let covered: BTreeSet<Group> =
-            listed.filter(|(record, _)| source.is_covered_by(record)).map(|(record, _)| source.group(record)).collect();
+            listed.filter(|(record, _)| source.is_covered_by(record)).map(|(record, _)| record.file_group()).collect();
         let (mut unproven, mut values) = (BTreeSet::new(), HashSet::new());
         if source.options.frees_rest {
-            let groups = records.iter().filter(|record| selection.includes(record)).map(|record| source.group(record));
+            let groups = records.iter().filter(|record| selection.includes(record)).map(Held::file_group);
             unproven.extend(groups.filter(|group| !covered.contains(group)));
         }
         if !unproven.is_empty() {
@@ -282,7 +217,7 @@ impl Draft {
         for record in records.iter().filter(|record| self.source.is_covered_by(record)) {
             let operation = self.source.operation.map_or("", |_| record.id.operation.as_str());
             if self.source.names(record).into_iter().any(|name| self.values.contains(&(name, operation.to_owned()))) {
-                let group = self.source.group(record);
+                let group = record.file_group();
                 self.unproven.remove(&group);
                 self.covered.insert(group);
             }
@@ -335,6 +270,8 @@ impl Draft {
             problem_count: problems.count,
             rows,
             unmatched,
+            kinds: self.matches.kinds.clone(),
+            reversals: planner.reversals,
             conclusive_at: planner.conclusive_at,
             start_by: planner.start_by,
             lost,
@@ -344,7 +281,8 @@ impl Draft {
             ..Plan::default()
         };
         for (record, decision) in decisions {
-            let counts = plan.groups.entry(self.source.group(record)).or_default();
+            plan.request_keys.extend(record.request.iter().map(|request| (record.id.key.clone(), request.key.clone())));
+            let counts = plan.groups.entry(record.file_group()).or_default();
             let why = match decision {
                 Decision::Verdict(entry) if entry.outcome.is_some() || plan.problem_count == 0 => {
                     counts[usize::from(entry.outcome.is_none())] += 1;
@@ -379,6 +317,7 @@ struct Planner<'a> {
     start_by: Option<Time>,
     /// The operations that replay the user's template.
     templated: BTreeSet<&'a Operation>,
+    reversals: Vec<String>,
     outcome_bytes: usize,
     lacks_outcome: bool,
     lacks_time: bool,
@@ -397,6 +336,7 @@ impl<'a> Planner<'a> {
             conclusive_at: None,
             start_by: None,
             templated: BTreeSet::new(),
+            reversals: Vec::new(),
             outcome_bytes: 0,
             lacks_outcome: false,
             lacks_time: false,
@@ -456,6 +396,16 @@ impl<'a> Planner<'a> {
                 return Ok(Decision::Left(Left::SharedStep));
             }
         }
+        // A lost request must not run again even if it was reversed, and it replays nothing.
+        if is_export
+            && !record.lacks_request
+            && let Some(why) = self.draft.matches.reversals.doubt(source, &finding.rows)
+        {
+            if self.reversals.len() < REVERSALS_SHOWN_MAX {
+                self.reversals.push(format!("The {} stays held: {why}.", record.name()));
+            }
+            return Ok(Decision::Left(Left::Reversed));
+        }
         let mut first: Option<(usize, Decision)> = None;
         for (at, claim) in finding.rows.iter().filter(|(_, claim)| *claim != Claim::Open) {
             let line = source.table.rows[*at].line;
@@ -466,7 +416,8 @@ impl<'a> Planner<'a> {
                 (Some((_, Decision::Left(_))), Decision::Left(_))
                 | (Some((_, Decision::Lost(_))), Decision::Lost(_)) => {}
                 (Some((other, _)), _) => {
-                    let text = format!("line {other} gives {} another verdict or outcome; delete one", record.name());
+                    let advice = if is_export { "check that it ran only once, and --ignore one" } else { "delete one" };
+                    let text = format!("line {other} gives {} another verdict or outcome; {advice}", record.name());
                     return Err((line, Error(text)));
                 }
             }
@@ -523,13 +474,13 @@ impl<'a> Planner<'a> {
             Decision::Left(Left::Cancelled)
         } else if record.reason == "other_name" {
             Decision::Left(Left::OtherName)
-        } else if source.names_by_request(record) && record.request.is_none() {
+        } else if record.step_count.is_some() && record.request.is_none() {
             Decision::Left(Left::NoRequest)
         } else if source.names_by_request(record) && self.is_shared_step(record) {
             Decision::Left(Left::SharedStep)
         } else if matches!(source.field, Field::Label(_)) && source.names(record).is_empty() {
             Decision::Left(Left::NoLabel)
-        } else if !self.draft.covered.contains(&source.group(record)) {
+        } else if !self.draft.covered.contains(&record.file_group()) {
             Decision::Left(Left::OtherProvider)
         } else if let Some(why) = refusal(record) {
             Decision::Left(why)

@@ -1,36 +1,21 @@
 //! A file and what its user says about it: which column names a request, and what each row claims.
 
-use std::{collections::BTreeSet, str::FromStr};
+use std::str::FromStr;
 
 use semel_core::id::{Operation, Position, Time, hex};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Error, Outcome, Selection, cell, fail, parse_time,
-    table::{Row, Table, listed},
+    Error, Outcome, Selection, cell, fail,
+    kinds::Kinds,
+    parse_time,
+    table::{Row, Table},
 };
 
 /// Longest justification, and longest `evidence` cell, bytes. Together with the file's name they fit one verdict's.
 const EVIDENCE_BYTES_MAX: usize = 256;
 /// How far the time of the evidence may be ahead of the file's, ms. Clocks and file systems round.
 const AHEAD_MS_MAX: u64 = 2000;
-/// Values that show a column to be a status, whatever its heading.
-const NOT_SUCCESS: [&str; 14] = [
-    "failed",
-    "failure",
-    "pending",
-    "processing",
-    "declined",
-    "denied",
-    "rejected",
-    "refused",
-    "canceled",
-    "cancelled",
-    "error",
-    "expired",
-    "incomplete",
-    "voided",
-];
 
 /// What of a record a column holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,8 +62,10 @@ pub struct Options {
     pub evidence: String,
     /// Required unless the file has a `verdict` column.
     pub matching: Option<Matching>,
-    /// The status column, and its values that mean success, separated by commas.
-    pub ran: Option<(String, String)>,
+    /// The status columns, each with its values that mean success, separated by commas.
+    pub ran: Vec<(String, String)>,
+    /// Likewise, the values of rows that say nothing about a request's effect.
+    pub ignore: Vec<(String, String)>,
     /// Whether selected records that the file lacks did not happen.
     pub frees_rest: bool,
     /// How many rows the provider says that the file has.
@@ -125,7 +112,7 @@ pub struct Source {
     pub(super) principal: Option<usize>,
     /// None for a provider's export.
     pub(super) verdicts: Option<Verdicts>,
-    status: Option<(usize, BTreeSet<String>)>,
+    pub(super) kinds: Kinds,
     digest: String,
 }
 
@@ -136,34 +123,37 @@ impl Source {
     /// If the file as a whole is unusable, or the options leave something unsaid that a verdict depends on.
     pub fn read(bytes: &[u8], options: Options) -> Result<Self, Error> {
         options.check()?;
-        let table = Table::read(bytes, options.matching.as_ref().map_or("verdict", |matching| &matching.column))?;
+        let mut table = Table::read(bytes, options.matching.as_ref().map_or("verdict", |matching| &matching.column))?;
         let (field, column) = match (&options.matching, table.column("downstream_key")?) {
             (Some(matching), _) => (matching.field.clone(), table.required_column(&matching.column)?),
             (None, Some(column)) => (Field::DownstreamKey, column),
             (None, None) => (Field::Key, table.required_column("key")?),
         };
         let verdicts = table.column("verdict")?.map(|verdict| Verdicts::find(&table, verdict)).transpose()?;
-        if verdicts.is_some() && (options.frees_rest || options.ran.is_some()) {
+        if verdicts.is_some() && (options.frees_rest || !options.ran.is_empty() || !options.ignore.is_empty()) {
             return fail(
                 "the file has a `verdict` column, so it settles only the rows that have one; \
-                 --rest-no-effect and --ran are for a provider's export",
+                 --rest-no-effect, --ran and --ignore are for a provider's export",
             );
         }
-        if let Some(rows) = options.rows.filter(|rows| *rows != table.rows.len()) {
+        let mut kinds = Kinds::default();
+        if verdicts.is_none() {
+            table.separate_totals(column, options.rows);
+            kinds = Kinds::read(&table, column, &options)?;
+        }
+        let (found, ignored) = (table.rows.len(), table.rows.iter().filter(|row| kinds.is_ignored(row)).count());
+        // Providers differ in what they count.
+        if let Some(rows) =
+            options.rows.filter(|rows| ![found, found - ignored, found + table.totals.len()].contains(rows))
+        {
             return fail(format!(
-                "the file has {} rows below its headings, not {rows}. It may be cut off, have a row of totals, \
-                 or be one page of several; export it again",
-                table.rows.len()
+                "the file has {found} rows below its headings, not {rows}. It may be cut off, or be one page of \
+                 several; export it again"
             ));
         }
         if let Some(outcome) = &options.outcome {
             outcome.check_columns(&table)?;
         }
-        let status = match &options.ran {
-            Some((name, values)) => Some((table.required_column(name)?, values.split(',').map(cell::word).collect())),
-            None if verdicts.is_some() => None,
-            None => refuse_unnamed_status(&table, column).map(|()| None)?,
-        };
         // A downstream key names one record by itself.
         let narrowing = |name| if field == Field::DownstreamKey { Ok(None) } else { table.column(name) };
         let (operation, principal) = (narrowing("operation")?, narrowing("principal")?);
@@ -174,16 +164,15 @@ impl Source {
             );
         }
         let digest = hex(&Sha256::digest(bytes)[..8]);
-        Ok(Self { options, table, field, column, operation, principal, verdicts, status, digest })
+        Ok(Self { options, table, field, column, operation, principal, verdicts, kinds, digest })
     }
 
     pub(super) fn claim(&self, row: &Row) -> Result<Claim, Error> {
-        if let Some(defect) = self.table.defect(row, self.verdicts.is_some()) {
+        if let Some(defect) = self.table.defect(row, self.verdicts.is_some() || self.kinds.is_ignored(row)) {
             return Err(Error(defect));
         }
         let Some(verdicts) = &self.verdicts else {
-            let has_run = |(column, values): &(usize, BTreeSet<String>)| values.contains(&cell::word(row.raw(*column)));
-            return Ok(if self.status.as_ref().is_none_or(has_run) { Claim::Completed } else { Claim::Open });
+            return Ok(if self.kinds.has_run(row) { Claim::Completed } else { Claim::Open });
         };
         let verdict = row.value(Some(verdicts.verdict));
         match verdict.to_lowercase().replace(|c: char| c == '-' || c.is_whitespace(), "_").as_str() {
@@ -258,7 +247,7 @@ impl Options {
                 self.written_at.text()
             ));
         }
-        if self.ran.as_ref().is_some_and(|(_, values)| values.split(',').any(|value| cell::word(value).is_empty())) {
+        if self.ran.iter().any(|(_, values)| values.split(',').any(|value| cell::word(value).is_empty())) {
             return fail("name the values that mean success, as in --ran status=paid,settled");
         }
         let needed = [
@@ -286,22 +275,4 @@ impl Verdicts {
             outcome: [column("outcome_status")?, column("outcome_content_type")?, column("outcome_body")?],
         })
     }
-}
-
-/// A row of a failed payment must not complete its record.
-fn refuse_unnamed_status(table: &Table, matched: usize) -> Result<(), Error> {
-    for column in (0..table.headings.cells.len()).filter(|column| *column != matched) {
-        let values = || table.rows.iter().map(|row| row.value(Some(column)));
-        let heading = cell::word(table.headings.raw(column));
-        let is_status = heading.ends_with("status") || matches!(heading.as_str(), "result" | "outcome" | "success");
-        if is_status || values().any(|value| NOT_SUCCESS.iter().any(|word| word.eq_ignore_ascii_case(value))) {
-            return fail(format!(
-                "column {} looks like a status, with the values {}; say which mean that the request took effect \
-                 (--ran COLUMN=VALUE,VALUE)",
-                table.heading(column),
-                listed(values().collect::<BTreeSet<_>>().into_iter())
-            ));
-        }
-    }
-    Ok(())
 }

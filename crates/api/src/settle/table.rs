@@ -10,6 +10,11 @@ const CELLS_MAX: usize = 20_000_000;
 const TITLE_ROWS_MAX: usize = 50;
 /// Names in a list within a message.
 const LISTED_MAX: usize = 30;
+/// The most rows in a footer.
+const FOOTER_ROWS_MAX: usize = 50;
+/// The first cell of a row of totals.
+const TOTALS: &str =
+    "total totals subtotal grandtotal sum summe gesamt totaal totale openingbalance closingbalance endofreport";
 
 pub(super) struct Row {
     /// Where it starts, from 1.
@@ -41,6 +46,8 @@ pub(super) struct Table {
     pub headings: Row,
     /// Without empty rows and repeated headings.
     pub rows: Vec<Row>,
+    /// Rows of totals and the footer, once they are separated.
+    pub totals: Vec<Row>,
     /// Whether the last row has no line break, as in a file that was cut off.
     pub ends_abruptly: bool,
 }
@@ -60,7 +67,34 @@ impl Table {
         }
         let headings = title.pop().expect("the headings were found in the same text");
         data.retain(|row| !row.cells.iter().map(cell::value).eq(headings.cells.iter().map(cell::value)));
-        Ok(Self { title, headings, rows: data, ends_abruptly: !text.ends_with('\n') })
+        Ok(Self { title, headings, rows: data, totals: Vec::new(), ends_abruptly: !text.ends_with('\n') })
+    }
+
+    /// Takes out the rows that are labelled as totals, and the notes that follow the provider's `count` of rows.
+    pub(super) fn separate_totals(&mut self, matched: usize, count: Option<usize>) {
+        let (width, last_line) = (self.headings.width(), self.rows.last().map(|row| row.line));
+        let is_total = |row: &mut Row| {
+            let label = row.cells.iter().map(cell::value).find(|cell| !cell.is_empty()).unwrap_or_default();
+            cell::is_among(&cell::word(label), TOTALS)
+                && (row.cells.len() < width || ["", label].contains(&row.value(Some(matched))))
+                && !row.has_open_quote
+        };
+        self.totals = self.rows.extract_if(.., is_total).collect();
+        let is_note = |row: &Row| {
+            let (name, filled) = (row.value(Some(matched)), row.cells.iter().filter(|cell| !cell.trim().is_empty()));
+            let is_sparse = 2 * filled.count() <= width && (name.is_empty() || name.contains(' '));
+            (row.cells.len() < width || is_sparse) && !row.has_open_quote
+        };
+        let is_footer = |rest: &[Row]| rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(is_note);
+        if let Some(count) = count.filter(|count| self.rows.get(*count..).is_some_and(is_footer)) {
+            self.totals.extend(self.rows.drain(count..));
+        }
+        self.ends_abruptly &= self.rows.last().map(|row| row.line) == last_line;
+    }
+
+    /// A cell with its heading, as in `status=paid`.
+    pub(super) fn pair(&self, row: &Row, column: usize) -> String {
+        [&self.headings, row].map(|row| cell::shortened(row.value(Some(column)))).join("=")
     }
 
     /// The column with this heading, whatever its case and punctuation.
@@ -94,7 +128,10 @@ impl Table {
         if row.has_open_quote {
             Some("a quote is never closed; correct the row".to_owned())
         } else if row.width() > wanted || found < wanted && !may_be_short {
-            Some(format!("the row has {found} cells under {wanted} headings; correct it, or delete it if it is a note"))
+            Some(format!(
+                "the row has {found} cells under {wanted} headings; correct it. If it is a footer, give the number of \
+                 rows above it (--rows), and if it is another note, --ignore it"
+            ))
         } else {
             None
         }

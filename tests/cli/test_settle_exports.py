@@ -1,0 +1,130 @@
+"""Settling from exports in the layouts that providers use, with fees, payouts, reversals and footers."""
+
+import random
+import re
+import uuid
+
+import pytest
+from test_settle import MAIL, Queue, left, lines, totals
+
+# Each has the flags, and then the headings and rows. The order `paid` stands, `undone` was reversed, and `lost` never ran.
+EXPORTS = {
+    "balance": """--ran=type=charge
+        id,Type,Source,Amount,Fee,ref
+        txn_1,charge,ch_1,30.00,1.17,paid
+        txn_2,charge,ch_2,40.00,1.46,undone
+        txn_3,refund,ch_2,-40.00,0.00,undone
+        txn_4,stripe_fee,,-2.00,0.00,
+        txn_5,payout,po_1,-25.37,0.00,""",
+    "refund without a reference": """--ran=type=charge --ignore=type=refund
+        id,Type,Source,Amount,ref
+        txn_1,charge,ch_1,30.00,paid
+        txn_2,charge,ch_2,40.00,undone
+        txn_3,refund,ch_2,-40.00,""",
+    "one row for each payment": """--ran=status=paid
+        id,Amount,Amount Refunded,Refunded date (UTC),Cancel URL,Status,Description,ref
+        ch_1,30.00,0.00,,/back,Paid,Return flight,paid
+        ch_2,40.00,40.00,2030-01-31,/back,Paid,Tea,undone""",
+    "one row for each stage": """--ran=recordtype=authorised,settled
+        id,ref,Record Type,Authorised (PC)
+        8515,paid,Received,
+        8515,paid,Authorised,30.00
+        8515,paid,SentForSettle,-30.00
+        8515,paid,Settled,
+        8515,paid,Fee,
+        8516,undone,Authorised,40.00
+        8516,undone,Cancelled,-40.00
+        ,,MerchantPayout,""",
+    "type beside status": """--ran=status=completed
+        Type,Status,Gross,id,ref
+        Express Checkout Payment,Completed,30.00,1AB,paid
+        Express Checkout Payment,Completed,40.00,2AB,undone
+        Payment Refund,Completed,-10.00,3AB,undone
+        General Withdrawal,Completed,-60.00,4AB,N/A""",
+    "late failure": """--ran=action=confirmed
+        event,action,id,ref
+        EV1,failed,PM0,paid
+        EV2,confirmed,PM1,paid
+        EV3,confirmed,PM2,undone
+        EV4,failed,PM2,undone""",
+    "bank statement": """--ignore=Buchungstext=Entgelt
+        id;Buchungstext;ref;Betrag
+        1;Gutschrift;paid;30,00
+        2;Gutschrift;undone;40,00
+        3;Rücklastschrift;undone;40,00-
+        4;Entgelt;;3,00-""",
+    "unknown words": """--ran=etat=payé --ran=nature=vente --ignore=nature=frais
+        ref;etat;nature;id
+        paid;payé;vente;1
+        undone;payé;vente;2
+        undone;annulé;vente;2
+        ;payé;frais;3""",
+}
+
+
+@pytest.fixture
+def queue(box, node):
+    queue = Queue(box, node, f"t-{uuid.uuid4()}")
+    for key in ("paid", "undone", "lost"):
+        queue.hold(key)
+    return queue
+
+
+def kinds(plan):
+    return {(kind["kind"], kind["meaning"]): kind["rows"] for kind in plan["kinds"]}
+
+
+@pytest.mark.parametrize("layout", EXPORTS)
+def test_only_a_payment_that_stands_is_completed_and_the_rest_is_freed(queue, layout):
+    flags, headings, *rows = (line.strip() for line in EXPORTS[layout].splitlines())
+    gap = re.sub("[^,;]", "", headings)
+    queue.box.file("body.json", '{"id":"{{id}}"}')
+    for seed, footer in enumerate([[], ["Total" + gap], ["", f"Rows{gap[0]}{len(rows)}", "Made at noon" + gap]]):
+        random.Random(seed).shuffle(rows)
+        plan = queue.rest("\n".join([headings, *rows, *footer, ""]), "key=ref", *flags.split(), rows=len(rows))
+        assert (totals(plan), left(plan, "reversed")) == ((1, 1, 1), ["undone"]), (rows, footer)
+        assert re.match(r"The key undone of pay stays held: line \d+ has ", plan["notes"][0])
+        assert sum(kinds(plan).values()) == len(rows) + len([line for line in footer if line])
+    queue.apply()
+    assert (queue.held(), queue.replay("paid")[0]) == (["undone"], 201)
+
+
+def test_a_row_without_a_reference_stops_the_rest_until_it_is_explained(queue):
+    text = "type,ref\ncharge,paid\nadjustment,\nadjustment,undone\nfee,\n"
+    plan = queue.rest(text, "key=ref", "--ran=type=charge", status=1)
+    assert (totals(plan), lines(plan)) == ((1, 0, 2), [3])
+    assert "--ignore 'type=adjustment'" in plan["problems"][0]["problem"]
+    flags = ["--ran=type=charge", "--ignore=type=adjustment"]
+    plan = queue.rest(text, "key=ref", *flags)
+    assert (totals(plan), left(plan, "not as a success")) == ((1, 1, 1), ["undone"])
+    assert kinds(plan) == {("type=charge", "ran"): 1, ("type=adjustment", "ignored"): 2, ("type=fee", "ignored"): 1}
+    assert lines(queue.rest(text + "charge,\n", "key=ref", *flags, status=1)) == [6]
+    assert "in both" in queue.rest(text, "key=ref", *flags, "--ignore=type=Charge", status=2)
+
+
+def test_a_fee_or_a_footer_proves_nothing_about_the_key_that_it_names(queue):
+    assert left(queue.rest("type,ref\nsale,paid\nfee,undone\n", "key=ref"), "not as a success") == ["undone"]
+    assert lines(queue.rest("ref,amount\npaid,1\nundone\n", "key=ref", rows=1, status=1)) == [3]
+    assert "has 2 rows" in queue.rest("id,ref,amount\n1,paid,1\n2,,1\n", "key=ref", rows=1, status=2)
+
+
+def test_refunds_and_payouts_can_be_the_requests(queue):
+    ran, _ = queue.hold("a", "POST /refunds"), queue.hold("b", "POST /refunds")
+    plan = queue.rest(f"type,ref\nrefund,{ran}\n", "downstream_key=ref", "--operation=POST /refunds")
+    assert totals(plan) == (1, 1, 0)
+    assert totals(queue.rest("type,ref\nrefund,paid\n", "key=ref", "--ran=type=refund")) == (1, 2, 0)
+    assert lines(queue.rest("type,ref\npayout,paid\npayout_pending,\n", "key=ref", status=1)) == [3]
+
+
+@pytest.mark.parametrize("sent", [0, 1])
+def test_an_export_does_not_free_another_routes_step_of_the_same_name(queue, sent):
+    [listed] = queue.hold_mail("a", "POST /orders/1/pay")
+    queue.hold_mail("b", "POST /orders/2/pay")
+    other = queue.hold_mail("c", "POST /donate")
+    text = f"ref\n{queue.call('get', listed, 'mail')['downstream_key']}\n"
+    if sent:
+        queue.box.run("resolve", "mail", listed, "--completed=body.json", "--evidence=e")
+    plan = queue.rest(text, "downstream_key=ref", MAIL)
+    assert (totals(plan), left(plan, "lists no request")) == ((1 - sent, 1, 1), other)
+    freed = {row["operation"]: row["no_effect"] for row in plan["operations"]}
+    assert freed == {"mail, step of POST /donate": 0, "mail, step of POST /orders/*/pay": 1}
