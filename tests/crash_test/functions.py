@@ -30,6 +30,14 @@ def branch_outside_steps(steps, body):
     steps.resend("card" if len(list(Path().glob("started-*"))) == 1 else "invoice", pay, within=WINDOW)
 
 
+def result_in_a_variable(steps, body):
+    answer = {"charge": None}
+    steps.resend("charge", lambda key: answer.update(charge=pay(key)), within=WINDOW)
+    steps.once("mail", send_mail)
+    steps.retry("read", lambda: 1)
+    return answer
+
+
 def handle(environ):
     try:
         return 201, function(environ["body"], key=environ["key"], principal=environ["user"])

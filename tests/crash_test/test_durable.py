@@ -28,6 +28,12 @@ def test_a_request_that_cannot_finish_is_stuck(shop, function, scenario, words):
 
 
 @pytest.mark.slow
+def test_a_value_that_a_retry_lacks_is_named(shop):
+    report = run(shop, "result_in_a_variable", "charges mails", "--only=kill-before-complete", module="functions")
+    check(report, "kill-before-complete", "changed", "charge was set, then null")
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["checkout", "required_mail"])
 def test_a_whole_run_raises_no_alarm(shop, function):
     report = run(shop, function, "charges mails", *USERS, module="functions")

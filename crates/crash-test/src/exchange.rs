@@ -115,6 +115,15 @@ impl HttpCall {
         call
     }
 
+    /// The fields of a response. It has none unless it is JSON.
+    pub(super) fn json_fields(body: &[u8]) -> BTreeMap<String, String> {
+        let mut call = Self::default();
+        if let Ok(json) = serde_json::from_slice(&body[..body.len().min(COMPARED_BYTES_MAX)]) {
+            call.add_json("", &json);
+        }
+        call.fields
+    }
+
     fn add(&mut self, name: &str, value: &str) {
         let field = self.fields.entry(if name.is_empty() { "the body" } else { name }.to_owned());
         field.and_modify(|values| values.extend([", ", value])).or_insert_with(|| value.to_owned());

@@ -3,6 +3,7 @@
 use super::{
     exchange::Site,
     steps::{NamedStep, Place},
+    verdict::values::Usual,
 };
 
 #[derive(Clone, Default)]
@@ -10,6 +11,7 @@ pub(super) struct Profile {
     /// In the order of the counts.
     pub effects: Vec<PlacedEffect>,
     pub sites: Vec<Site>,
+    pub usual: Usual,
     pub has_steps: bool,
     pub is_durable: bool,
     pub steps: Vec<NamedStep>,

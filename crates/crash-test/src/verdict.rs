@@ -6,6 +6,7 @@ mod in_steps;
 mod refusal;
 #[cfg(test)]
 mod tests;
+pub(super) mod values;
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(super) enum Verdict {
     Lost,
     /// A caller got another's response.
     Leaked,
-    /// A repeated call to a dependency had another key or other content.
+    /// A repeated call to a dependency had another key or other content, or a retry has lost a value.
     Changed,
     /// A request with steps can't finish, although no `once` step was interrupted.
     Stuck,
@@ -200,7 +201,11 @@ pub(super) fn judge(evidence: &Evidence) -> Finding {
             .filter(|own| is_refused && own.verdict.is_failure())
             .unwrap_or_else(|| by_counts(evidence)),
     };
-    if finding.verdict == Verdict::Lost { Finding { cause: cause::of_loss(evidence), ..finding } } else { finding }
+    match finding.verdict {
+        Verdict::Lost => Finding { cause: cause::of_loss(evidence), ..finding },
+        Verdict::Once => values::compare(evidence).unwrap_or(finding),
+        _ => finding,
+    }
 }
 
 /// The rules for any request in which nothing was repeated.

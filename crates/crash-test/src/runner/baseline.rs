@@ -120,6 +120,7 @@ impl Runner<'_> {
             }
             if reply.is_success() {
                 self.check_success(&calls, is_first)?;
+                self.profile.usual.learn(&reply, &self.dependencies.exchanges());
                 let last_call = calls.last().map(|call| call.at).filter(|at| *at > answered_at);
                 let lag = settled.changed_at.max(last_call).map_or(Duration::ZERO, |at| at - answered_at);
                 self.baseline.lag = self.baseline.lag.max(lag);

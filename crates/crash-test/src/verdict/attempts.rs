@@ -60,7 +60,7 @@ fn differences(first: &HttpCall, second: &HttpCall) -> Vec<String> {
 }
 
 /// Long values are cut to where they begin to differ.
-fn difference(name: &str, was: Option<&String>, is: Option<&String>) -> String {
+pub(super) fn difference(name: &str, was: Option<&String>, is: Option<&String>) -> String {
     let [was, is] = [was, is].map(|value| value.map_or("absent", String::as_str));
     let common = was.chars().zip(is.chars()).take_while(|(one, other)| one == other).count();
     let skipped = common.saturating_sub(VALUE_CHARS_MAX / 2);
