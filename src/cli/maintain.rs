@@ -55,7 +55,7 @@ const STATE: &str = "state.json";
     mut_arg("max_indeterminate_age", |arg| arg.default_value("5m")),
     after_help = "Example:
   semel maintain --config /etc/semel/semel.toml --state-dir state \\
-      --ca /etc/semel/tls/clients-ca.pem --notify 'mail -s Semel ops@example.com'
+      --ca /etc/semel/tls/clients-ca.pem --notify 'mail -s Semel root'
 
 Hosts of `semel setup` and `semel serve --single-node` run this every minute. It runs `semel doctor`, and sends a \
 message when the problems change, and daily while one lasts. Once a day it verifies the continuous backup and exports \

@@ -23,6 +23,7 @@ def node(box):
 def test_the_client_port_of_any_node_answers_health_checks_and_nothing_else(box):
     node = Node(box, SEMEL_CONSOLE_HOSTS="semel.example").start()
     assert [request(node.url + path).status for path in ("/healthz", "/readyz")] == [200, 503]
+    assert "not ready" in box.run("health", "--ready", f"--admin-endpoint={node.client}", status=1).stderr
     box.init([node])
     for path in ("/healthz", "/readyz"):
         assert [request(node.url + path, method=method).status for method in ("GET", "HEAD")] == [200, 200]

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::{Router, extract::State, routing::get};
-use http::StatusCode;
+use axum::{Router, extract::State, response::IntoResponse, routing::get};
+use semel_api::http::problem::problem;
+use semel_core::refusal::{Code, Refusal};
 
 use crate::NodeCalls;
 
@@ -23,8 +24,8 @@ pub(crate) fn serves(path: &str, console: ConsolePorts) -> bool {
 /// The port may be public, so these checks give no reason and send nothing to other nodes.
 pub(crate) fn health(calls: Arc<NodeCalls>) -> Router {
     let ready = async |State(calls): State<Arc<NodeCalls>>| match calls.can_serve() {
-        true => (StatusCode::OK, "ready\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready; `semel doctor` says why\n"),
+        true => "ready\n".into_response(),
+        false => problem(&Refusal::new(Code::Unavailable, "the node is not ready; `semel doctor` says why")),
     };
     Router::new().route("/healthz", get(async || "ok\n")).route("/readyz", get(ready)).with_state(calls)
 }
