@@ -33,7 +33,7 @@ export interface Result {
   /** `done`: it took effect. `refused`: it did not. `pending`: it may have, so resume it later. */
   state: 'done' | 'refused' | 'pending';
   key: string;
-  /** Missing if none arrived, or if another call finished the intent. */
+  /** Missing if none arrived, or if another call finished the intent and its replay is not available. */
   response?: Response;
   /** Why it isn't done: one of Semel's error codes, or a reason listed in README.md. */
   reason?: string;
@@ -103,7 +103,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
     }
   }
 
-  async function deliver(key: string, signal?: AbortSignal | null): Promise<Result> {
+  async function deliver(key: string, signal?: AbortSignal | null, request?: string): Promise<Result> {
     const deadline = Date.now() + timeoutMs;
     const controller = new AbortController();
     const aborted = new Promise<void>((resolve) => controller.signal.addEventListener('abort', () => resolve()));
@@ -118,6 +118,18 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
         if (intent?.state === 'pending') edit(intent, intents);
         return intent;
       });
+    /** Responses are never stored, so a call that finds its intent finished asks once for the replay. */
+    async function finished(intent: Intent): Promise<Result> {
+      const { state, replayable, checksum } = intent;
+      if (!replayable || !isFresh(intent) || !request || checksumOf(request) !== checksum) return { state, key };
+      const {
+        kind,
+        retry: _,
+        recorded: __,
+        ...details
+      } = await sendOnce({ ...intent, request }, controller.signal, aborted);
+      return { state, key, ...(kind === (state === 'done' ? 'success' : 'replayed_refusal') && details) };
+    }
     let last: Attempt | undefined;
     try {
       for (let backoff = BACKOFF_MS_MIN; ; backoff = Math.min(2 * backoff, BACKOFF_MS_MAX)) {
@@ -128,16 +140,18 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
         });
         if (!intent) return { state: 'pending', key, reason: 'forgotten' };
         if (obstacle) return { state: 'pending', key, reason: obstacle };
-        if (intent.state !== 'pending') return { state: intent.state, key };
+        if (intent.state !== 'pending') return await finished(intent);
+        request = intent.request;
 
         const now = combine(last, await sendOnce(intent, controller.signal, aborted));
         last = now;
         const { kind, retry, recorded: _, ...details } = now;
         // Another call may have corrected the request meanwhile. This attempt then stays counted as unknown.
-        const state = (await step((one, all) => one.checksum === intent.checksum && settle(all, one, now)))?.state;
+        const after = await step((one, all) => one.checksum === intent.checksum && settle(all, one, now));
+        const state = after?.state;
         if (kind === 'success') return { state: 'done', key, ...details };
         if (state === 'refused' && kind !== 'unknown') return { state, key, ...details };
-        if (state && state !== 'pending') return { state, key };
+        if (after && state !== 'pending') return await finished(after);
 
         const waitMs = Math.max(retryAfterMs(now.response), backoff * (0.5 + Math.random() / 2));
         const goesOn = retry && Date.now() + waitMs < deadline;
@@ -164,7 +178,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
       const intent = await update((intents) => admit(intents, name, request));
       const isChanged = intent.state === 'pending' && intent.request !== request;
       if (isChanged) return { state: 'pending', key: intent.key, reason: 'request_changed' };
-      return deliver(intent.key, init.signal);
+      return deliver(intent.key, init.signal, request);
     },
     resume: async (intent) => deliver(keyOf(intent)),
     pending: () =>
@@ -195,6 +209,7 @@ function settle(intents: Intent[], intent: Intent, now: Attempt): void {
   if (isInvalid && !isRefused) intent.invalid = true;
   if (kind !== 'success' && !isRefused) return;
   intent.state = isRefused ? 'refused' : 'done';
+  if (kind === 'success' || kind === 'replayed_refusal') intent.replayable = true;
   delete intent.request;
   // The latest finished intents stay, so that a late tab finds them.
   const others = intents.filter((one) => one.state !== 'pending' && one !== intent);

@@ -23,6 +23,8 @@ export interface Intent {
   used?: boolean;
   /** The application rejects the request as invalid, but an earlier attempt is unknown. A correction keeps the key. */
   invalid?: boolean;
+  /** It ended with a response that the server has recorded, so another call can ask for the replay. */
+  replayable?: boolean;
 }
 
 /** Runs `edit` on the user's intents, and resolves once its changes are durable. */

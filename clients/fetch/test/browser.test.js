@@ -112,7 +112,7 @@ describe('in Chromium', () => {
     assert.deepEqual([route.keys(), firstSent.size, route.calls.length], [[key], 1, 1]);
   });
 
-  test('two tabs that start together share each key, and a late tab sends nothing', async () => {
+  test('two tabs that start together share each key and response', async () => {
     const routes = Array.from({ length: 10 }, () => servers.route());
     const race = `const channel = new BroadcastChannel('start');
       const start = () => Promise.all(arguments[0].map((url) => send(url)));
@@ -122,17 +122,34 @@ describe('in Chromium', () => {
     await run("new BroadcastChannel('start').postMessage(null)");
     for (const index of [1, 0]) {
       const results = await useTab(index).then(() => run('return result'));
-      const expected = routes.map((route) => ['done', route.keys(), 1]);
+      const expected = routes.map((route) => ['done', route.keys(), 1, '{"call":1}']);
       assert.deepEqual(
-        results.map(({ state, key }, at) => [state, [key], routes[at].calls.length]),
+        results.map(({ state, key, body }, at) => [state, [key], routes[at].calls.length, body]),
         expected,
       );
     }
-    const late = servers.route();
-    const { key } = await send(late.url);
-    await useTab(1);
-    assert.deepEqual([await send(late.url), late.sent.length], [{ state: 'done', key, reason: null, body: null }, 1]);
-    await useTab(0);
+  });
+
+  test('a late tab gets the same success or refusal', async () => {
+    for (const status of [201, 402]) {
+      const route = servers.route({ shop: [status] });
+      const first = await useTab(1).then(() => send(route.url));
+      const late = await useTab(0).then(() => send(route.url));
+      assert.deepEqual([late, late.body, route.calls.length], [first, '{"call":1}', 1]);
+    }
+  });
+
+  test('a form with another CSRF token is replayed, and a changed form gets a page', async () => {
+    const route = servers.route({ kind: 'form' });
+    async function submit(token, item) {
+      const fields = `<input name=key value=k><input name=_csrf value=${token}><input name=item value=${item}>`;
+      await run('document.body.innerHTML = arguments[0]', `<form method=post action=${route.direct}>${fields}</form>`);
+      await run('setTimeout(() => document.forms[0].submit())');
+      await until(async () => (await command('/url', {}, 'GET')) === route.direct, 'the response');
+      return run("return document.querySelector('h2, pre').textContent").finally(reload);
+    }
+    assert.deepEqual([await submit('a', 'tea'), await submit('b', 'tea')], ['{"call":1}', '{"call":1}']);
+    assert.match(await submit('c', 'coffee'), /^This form was already sent/);
   });
 
   test('an intent made offline is sent after a reload, but not while another user is signed in', async () => {

@@ -173,9 +173,9 @@ describe('through the proxy', { concurrency: true }, () => {
     assert.deepEqual(await changed(), { state: 'pending', key, reason: 'request_changed' });
     assert.deepEqual(await intents.pending(), [{ name: 'a', key }]);
     assert.equal((await intents.resume({ key })).state, 'done');
-    assert.deepEqual(await intents.send('a', route.url, tea), { state: 'done', key });
+    assert.deepEqual(await (await intents.send('a', route.url, tea)).response.json(), { call: 1 });
     await assert.rejects(changed, /done with a different request/);
-    assert.deepEqual([route.sent.length, route.calls, await intents.pending()], [3, ['tea'], []]);
+    assert.deepEqual([route.sent.length, route.calls, await intents.pending()], [4, ['tea'], []]);
   });
 
   test('an invalid request is corrected under its key, although an attempt is unknown', async () => {

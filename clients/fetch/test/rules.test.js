@@ -59,16 +59,32 @@ test('the limits refuse a new intent and drop old finished ones, but never a pen
   for (const intent of (await intents.pending()).slice(1)) await intents.forget(intent);
 
   fetch.mock.mockImplementation(() => new Response(null, { status: 204 }));
-  for (let at = 0; at <= 500; at++) await send(at);
-  assert.equal((await send(1)).response, undefined);
-  assert.equal((await send(0)).response.status, 204);
+  const keys = [];
+  for (let at = 0; at <= 500; at++) keys.push((await send(at)).key);
+  assert.equal((await send(1)).key, keys[1]);
+  assert.notEqual((await send(0)).key, keys[0]);
   assert.deepEqual(await intents.pending(), [{ name: 'oldest', key: oldest.key }]);
 });
 
 test("'memory' is shared within the process", async (t) => {
   const fetch = answer(t, 201);
   for (const _ of [1, 2]) assert.equal((await createIntents(options).send('__proto__', API)).state, 'done');
-  assert.equal(fetch.mock.callCount(), 1);
+  assert.equal(new Set(fetch.mock.calls.map((call) => call.arguments[1].headers.get('idempotency-key'))).size, 1);
+});
+
+test('a done intent stays done whatever its replay gets, and is not sent once it is too old', async (t) => {
+  const intents = createIntents({ ...options, user: 'late', login: () => ({ user: 'late' }) });
+  const fetch = answer(t, 201);
+  const { key } = await intents.send('a', API);
+  const statuses = [302, 401, 410, 422, 503];
+  for (const status of statuses) {
+    fetch.mock.mockImplementation(() => new Response(null, { status }));
+    assert.deepEqual(await intents.send('a', API), { state: 'done', key });
+  }
+  const tomorrow = Date.now() + 86_400_000;
+  t.mock.method(Date, 'now', () => tomorrow);
+  assert.deepEqual(await intents.send('a', API), { state: 'done', key });
+  assert.equal(fetch.mock.callCount(), 1 + statuses.length);
 });
 
 test('the document in FORMAT.md is what is read and written', async (t) => {
@@ -81,9 +97,9 @@ test('the document in FORMAT.md is what is read and written', async (t) => {
   const { headers } = fetch.mock.calls[0].arguments[1];
   assert.equal(headers.get('idempotency-key'), pending.key);
   assert.equal(headers.get('idempotency-first-sent'), pending.firstSent);
-  const { request: _, ...done } = { ...pending, state: 'done', unknown: 2 };
+  const { request: _, ...done } = { ...pending, state: 'done', unknown: 2, replayable: true };
   assert.deepEqual(JSON.parse(items.get('semel-fetch:u1')), { version: 1, intents: [done] });
-  assert.deepEqual(await intents.send('cart-1', API, { body: 'tea' }), { state: 'done', key: pending.key });
+  assert.deepEqual(await intents.resume(pending), { state: 'done', key: pending.key });
 });
 
 test('a damaged document stops sending and is left as it is', async (t) => {

@@ -33,6 +33,9 @@ release = [422]
 [[proxy.route]]
 match = "POST /small/{id}"
 body_bytes_max = 8
+[[proxy.route]]
+match = "POST /form/{id}"
+key_from = { form = "key" }
 `;
 
 export async function until(condition, what) {
