@@ -1,8 +1,13 @@
 #!/usr/bin/env python3
-"""Fails if the code of durable functions patches anything, or reads a stack, bytecode or source text."""
+"""Fails if an SDK patches other code, or reads stacks, bytecode, source or private fields, outside its one place.
 
+The code of durable functions has stricter rules. The check matches known spellings, so it doesn't replace a review.
+"""
+
+import ast
 import re
 import sys
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,11 +19,14 @@ class Sdk(NamedTuple):
     files: list[str]
     #: Each forbidden pattern, with a line that it must match.
     forbidden: dict[str, str]
+    #: Glob patterns of the files that may break the rules.
+    exempt: tuple[str, ...] = ()
+    #: Names each of those files, with its reason and the tested versions.
+    notes: str = ""
 
 
-SDKS = {
-    # Left out of internal/call: steps.go takes the goroutine's id, and no frame, from the header of runtime.Stack,
-    # because Go has no thread-local storage. panics.go writes the stack of a panic to the log.
+DURABLE = {
+    # Only the guard against a write beside a transaction takes the goroutine's id here, through internal/introspect.
     "go": Sdk(
         [
             "clients/go/declined.go",
@@ -42,7 +50,7 @@ SDKS = {
             "clients/java/semel-servlet/src/main/java/dev/semel/servlet/ErrorAnswer.java",
         ],
         {
-            r"\b(StackWalker|get(All)?StackTraces?|StrictScope|HandledErrors)\b": "StackWalker.getInstance()",
+            r"\b(StackWalker|get(All)?StackTraces?|Internals|HandledErrors)\b": "StackWalker.getInstance()",
             r"\b(SerializedLambda|ClassReader|Instrumentation|getResourceAsStream)\b": "new ClassReader(name)",
             r"\b(ProxyFactory|Advised|newProxyInstance|setAccessible|trySetAccessible)\b": "new ProxyFactory(bean)",
         },
@@ -62,7 +70,7 @@ SDKS = {
             r"\b(_getframe|currentframe|getsource\w*|inspect\.stack|settrace|setprofile)\b": "sys._getframe(1)",
             r"\b(__code__|__closure__|__traceback__|f_back|f_locals|cr_frame)\b": "function.__code__.co_names",
             r"\bsetattr\(|^\s*([A-Z]\w*|sys\.modules\[.*\])(\.\w+)+ = ": "    APIRoute.handle = handle",
-            r"\b(_middleware|pauses|writes\.hook|ambient\.after_end)\b": "from .._middleware import exceptions",
+            r"\b(_middleware|_introspection|ambient\.after_end)\b": "from .._middleware import engine",
         },
     ),
     "typescript": Sdk(
@@ -78,7 +86,7 @@ SDKS = {
             r"\.stack\b|StackTrace|getCallSites": "new Error().stack",
             r"toString\.call|\b(privacyOf|declaredDefaults|ofRequest)\b": "Function.prototype.toString.call(body)",
             r"prototype[.\[]\S+ = |defineProperty|setPrototypeOf|globalThis": "Layer.prototype.handle = handle;",
-            r"/middleware/|pg-watch": "import { watchErrors } from '../middleware/express-errors.js';",
+            r"/(middleware|introspection)/": "import { watchErrors } from '../middleware/express-errors.js';",
         },
     ),
     "rust": Sdk(
@@ -91,18 +99,103 @@ SDKS = {
     ),
 }
 
+WHOLE = {
+    "go": Sdk(
+        ["clients/go/**/*.go"],
+        {
+            r'"(unsafe|plugin|(go|debug)/\w+)"$|go:linkname': '\t"unsafe"',
+            r"\bruntime\.(Caller|Stack|FuncForPC)|FieldByName\(\"[a-z]": "runtime.Callers(1, counters)",
+            r"\bhttp\.Default[\w.]+ = ": "\thttp.DefaultTransport = own",
+        },
+        ("clients/go/internal/introspect/*.go",),
+        "clients/go/internal/introspect/README.md",
+    ),
+    "java": Sdk(
+        ["clients/java/*/src/main/java/**/*.java"],
+        {
+            r"\b(StackWalker|get(All)?StackTraces?)\b": "StackWalker.getInstance()",
+            r"\b(SerializedLambda|ClassReader|Instrumentation)\b": "new ClassReader(name)",
+            r"(set|trySet|make)Accessible|DirectFieldAccess|privateLookupIn": "field.setAccessible(true)",
+        },
+        ("clients/java/*/src/main/java/**/*Internals.java",),
+    ),
+    "python": Sdk(
+        ["clients/python/src/semel/**/*.py"],
+        {
+            r"\b(import|from) (ast|dis|gc|linecache|traceback)\b": "import dis",
+            r"\b(currentframe|getsource\w*|inspect\.stack|settrace|setprofile)\b": "inspect.currentframe()",
+            r"\b(__(code|closure|globals|traceback)__|f_(back|code|globals|locals)|cr_frame)\b": "view.__code__",
+            r"\bsetattr\(|^\s*([A-Z]\w*|sys\.modules\[.*\])(\.[a-z]\w*)+ = ": "    APIRoute.handle = handle",
+            r"\.(close|commit|dispatch|execute\w*|handle\w*|initial|rollback|save) = ": "    session.commit = flush",
+        },
+        ("clients/python/src/semel/_introspection/[a-z]*.py",),
+        "clients/python/src/semel/_introspection/README.md",
+    ),
+    "typescript": Sdk(
+        ["clients/typescript/src/**/*.ts"],
+        {
+            r"from 'node:(inspector|v8|vm)\b": "import vm from 'node:vm';",
+            r"\.stack\b|StackTrace|getCallSites": "new Error().stack",
+            r"Function\.prototype\.toString": "Function.prototype.toString.call(body)",
+            r"prototype[.\[]\S+ = ": "Layer.prototype.handle = handle;",
+            r"[\w)?]\._[a-z]": "request._body",
+        },
+        ("clients/typescript/src/introspection/*.ts",),
+        "clients/typescript/src/introspection/README.md",
+    ),
+    "rust": Sdk(
+        ["crates/client/src/**/*.rs"],
+        {r"\b(Backtrace|Location::caller|set_hook|take_hook)\b|\bunsafe (\{|fn|impl)": "Backtrace::capture()"},
+    ),
+}
+TESTS = re.compile(r"_test\.go$|/internal/(test|integration)/|/semel-[\w-]*tests/")
+#: Named tuples, Django's models and Powertools' base class offer these in spite of their underscore.
+PUBLIC = re.compile(r"_(replace|fields|field_defaults|make|meta|save_to_cache|get_hashed_idempotency_key|semel_\w+)")
 
-def faults(sdk: Sdk) -> list[str]:
-    found = [f"{rule} does not match {line!r}" for rule, line in sdk.forbidden.items() if not re.search(rule, line)]
-    for pattern in sdk.files:
-        if not (paths := sorted(ROOT.glob(pattern))):
-            found.append(f"{pattern} matches no file")
-        for path in paths:
-            for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
-                if any(re.search(rule, line) for rule in sdk.forbidden):
-                    found.append(f"{path.relative_to(ROOT)}:{number}: patches or inspects other code: {line.strip()}")
-    return found
+
+def files(patterns: Iterable[str]) -> set[Path]:
+    return {path for pattern in patterns for path in ROOT.glob(pattern)}
+
+
+def sources(sdk: Sdk) -> list[Path]:
+    return sorted(
+        path for path in files(sdk.files) - files(sdk.exempt) if not (sdk.exempt and TESTS.search(path.as_posix()))
+    )
+
+
+def faults(sdk: Sdk) -> Iterator[str]:
+    yield from (f"{rule} does not match {line!r}" for rule, line in sdk.forbidden.items() if not re.search(rule, line))
+    yield from (f"{pattern} matches no file" for pattern in (*sdk.files, *sdk.exempt) if not files([pattern]))
+    for path in files(sdk.exempt) if sdk.notes else ():
+        if not TESTS.search(path.name) and not any(path.name in one.read_text("utf-8") for one in files([sdk.notes])):
+            yield f"{sdk.notes} must give the reason and the tested versions of {path.name}"
+    forbidden = re.compile("|".join(sdk.forbidden))
+    for path in sources(sdk):
+        for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
+            if forbidden.search(line):
+                yield f"{path.relative_to(ROOT)}:{number}: patches or inspects other code: {line.strip()}"
+
+
+def foreign_attributes(sdk: Sdk) -> Iterator[str]:
+    """The private Python attributes that the SDK uses, but doesn't define."""
+    own, used = set(), []
+    for path in sources(sdk):
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)):
+                own.add(node.name)
+            elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+                own.add(node.id)
+            elif isinstance(node, ast.Attribute):
+                used.append((path, node.lineno, node.attr))
+                if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", None) == "self":
+                    own.add(node.attr)
+            elif isinstance(node, ast.Call) and getattr(node.func, "id", None) in ("getattr", "hasattr"):
+                used.append((path, node.lineno, str(getattr(node.args[1], "value", ""))))
+    for path, number, name in used:
+        if re.match("_[a-z]", name) and name not in own and not PUBLIC.fullmatch(name):
+            yield f"{path.relative_to(ROOT)}:{number}: uses a private attribute of other code: {name}"
 
 
 if __name__ == "__main__":
-    sys.exit("\n".join(fault for sdk in SDKS.values() for fault in faults(sdk)) or None)
+    found = [fault for sdk in (*DURABLE.values(), *WHOLE.values()) for fault in faults(sdk)]
+    sys.exit("\n".join([*found, *foreign_attributes(WHOLE["python"])]) or None)
