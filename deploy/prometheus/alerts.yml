@@ -196,12 +196,14 @@ groups:
           summary: "{{ $labels.instance }} returned an internal error"
           runbook: "docs/operations/runbook.md#semelinternalerror: read its log, and treat the results as unknown."
 
+      # Nodes before 0.5.0 report only their indeterminate records. A diverged call is not held while a worker tries it.
       - alert: SemelIndeterminateOld
-        expr: max by (job) (semel_oldest_indeterminate_age_seconds) > 900
+        expr: (max by (job) (semel_oldest_held_request_age_seconds) or max by (job) (semel_oldest_indeterminate_age_seconds)) > 900
+        keep_firing_for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: a record has been indeterminate for {{ $value | humanizeDuration }}"
-          runbook: "docs/operations/runbook.md#semelindeterminateold: list indeterminate records, ask the provider, and resolve them."
+          summary: "{{ $labels.job }}: a request has needed a person for {{ $value | humanizeDuration }}"
+          runbook: "docs/operations/runbook.md#semelindeterminateold: open the console's queue, ask the provider, and resolve it."
 
       - alert: SemelDueWorkWaits
         expr: max by (job) (semel_oldest_due_age_seconds) > 300
@@ -212,11 +214,11 @@ groups:
           runbook: "docs/operations/runbook.md#semeldueworkwaits: start a worker that knows the function, or add workers."
 
       - alert: SemelIndeterminateGrows
-        expr: max by (job) (delta(semel_indeterminate[30m])) > 20
+        expr: (max by (job) (delta(semel_held_requests[30m])) or max by (job) (delta(semel_indeterminate[30m]))) > 20
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanize }} more indeterminate records in 30 minutes"
+          summary: "{{ $labels.job }}: {{ $value | humanize }} more requests need a person than 30 minutes ago"
           runbook: "docs/operations/runbook.md#semelindeterminategrows: look for crashing owners or provider time-outs."
 
       - alert: SemelSecondEffect

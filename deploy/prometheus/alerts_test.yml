@@ -308,3 +308,16 @@ tests:
     promql_expr_test:
       - { expr: "count(ALERTS)", eval_time: 25m, exp_samples: [{ labels: "{}", value: 2 }] }
       - { expr: "count(ALERTS)", eval_time: 40m, exp_samples: [] }
+
+  - name: only requests that need a person raise an alert
+    interval: 1m
+    input_series:
+      - { series: 'semel_indeterminate{job="semel"}', values: "0+10x45" }
+      - { series: 'semel_oldest_indeterminate_age_seconds{job="semel"}', values: "0+60x45" }
+      - { series: 'semel_held_requests{job="semel"}', values: "0x20 0+5x25" }
+      - { series: 'semel_oldest_held_request_age_seconds{job="semel"}', values: "0x20 0+60x25" }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname=~"SemelIndeterminate.*"})', eval_time: 20m, exp_samples: [] }
+      - expr: count(ALERTS{alertname=~"SemelIndeterminate.*", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{ labels: "{}", value: 2 }]

@@ -54,7 +54,7 @@ pub(super) struct Doctor {
     /// Warn about certificates and tokens that expire within this time.
     #[arg(long, default_value = "14d", value_name = "DURATION", value_parser = duration_s)]
     expiry_warning: u32,
-    /// Warn about records that have been indeterminate for longer than this.
+    /// Warn about requests that have needed a person for longer than this.
     #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = duration_s)]
     max_indeterminate_age: u32,
     /// Fail if the continuous backup is further behind than this.

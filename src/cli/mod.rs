@@ -4,6 +4,7 @@
 //! `records`, `reconcile` and `policy`, what people see in `show`. With `--json` the service's own answer is
 //! printed as it came. Exit status: 0 done, 1 refused by the service or failed, 2 wrong usage, 3 not reachable.
 
+mod advice;
 mod args;
 mod audit;
 mod backup;
@@ -36,6 +37,7 @@ mod queue;
 mod reconcile;
 mod records;
 mod recovery;
+mod requests;
 mod restore;
 mod run;
 mod secrets;
@@ -44,6 +46,7 @@ mod show;
 mod standing;
 mod steer;
 mod stored_name;
+mod subject;
 mod support;
 mod systemd;
 mod tenant;

@@ -94,13 +94,8 @@ pub(super) fn all(node: &Node, query: impl Fn() -> Members, selection: &Selectio
     Ok(records)
 }
 
-/// Prints how many records there are of each operation, service and reason.
-pub(super) fn count(
-    node: &Node,
-    query: impl Fn() -> Members,
-    selection: &Selection,
-    as_json: bool,
-) -> Result<(), Failure> {
+/// Prints as JSON how many records there are of each operation, service and reason.
+pub(super) fn count(node: &Node, query: impl Fn() -> Members, selection: &Selection) -> Result<(), Failure> {
     /// Owners word their own reasons, so each record may have another.
     const GROUPS_MAX: usize = 200;
     let mut counts: BTreeMap<[String; 3], u32> = BTreeMap::new();
@@ -116,17 +111,11 @@ pub(super) fn count(
     let total: u32 = counts.values().sum();
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    if as_json {
-        let groups = counts.into_iter().map(|(names, count)| {
-            let names = ["operation", "service", "reason"].into_iter().zip(names.map(Json::String));
-            Json::object(names.chain([("count", count.into())]))
-        });
-        let answer = Json::object([("total", total.into()), ("groups", Json::Array(groups.collect()))]);
-        println!("{}", show::json(&answer.to_text()));
-    } else {
-        let rows = counts.into_iter().map(|(names, count)| [count.to_string()].into_iter().chain(names).collect());
-        let rows: Vec<Vec<String>> = rows.chain([vec![total.to_string(), "(total)".to_owned()]]).collect();
-        print!("{}", show::table(&["COUNT", "OPERATION", "SERVICE", "REASON"], &rows));
-    }
+    let groups = counts.into_iter().map(|(names, count)| {
+        let names = ["operation", "service", "reason"].into_iter().zip(names.map(Json::String));
+        Json::object(names.chain([("count", count.into())]))
+    });
+    let answer = Json::object([("total", total.into()), ("groups", Json::Array(groups.collect()))]);
+    println!("{}", show::json(&answer.to_text()));
     Ok(())
 }

@@ -23,7 +23,8 @@ use super::{
     call::Node,
     failure::Failure,
     records::{ask, note, print},
-    show, stored_name,
+    requests, show, stored_name,
+    subject::{self, Subject},
 };
 
 #[derive(Debug, Args)]
@@ -70,9 +71,12 @@ impl Investigate {
         .conflicts_with_all(["operation", "apply"]),
     override_usage = "semel resolve [OPTIONS] --evidence <TEXT> <--completed <FILE|->|--no-effect|--unknown> <OP> <KEY>
        semel resolve [OPTIONS] --evidence <TEXT> <OP> <KEY> --declined [JSON]
+       semel resolve [OPTIONS] --evidence <TEXT> <VERDICT> <LABEL> [--step <NAME>]
        semel resolve [OPTIONS] --evidence <TEXT> --file <CSV>
        semel resolve [OPTIONS] --apply <PLAN>",
     after_help = "Examples:
+  semel resolve order=1234 --step ship --completed shipment.json \\
+      --evidence 'the carrier lists it'
   semel resolve charge order-7 --completed receipt.json --status 201 \\
       --evidence 'provider ledger, line 7'
   semel resolve charge order-7 --no-effect \\
@@ -88,12 +92,15 @@ impl Investigate {
       --since 2030-01-31T09:00Z --as-of 2030-01-31T12:00Z --evidence 'statement'
   semel resolve --apply ran.csv.plan")]
 pub(super) struct Resolve {
-    /// The operation, e.g. "POST /v1/charges".
-    #[arg(value_name = "OP", required_unless_present_any = ["file", "apply"])]
+    /// The operation, e.g. "POST /v1/charges". Without KEY: a label of the request, e.g. order=1234.
+    #[arg(value_name = "OP|LABEL", required_unless_present_any = ["file", "apply"], requires = "verdict")]
     operation: Option<String>,
     /// The idempotency key.
-    #[arg(value_name = "KEY", required_unless_present_any = ["file", "apply"], requires = "verdict")]
+    #[arg(value_name = "KEY")]
     key: Option<String>,
+    /// Settle this step of the request.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "apply"])]
+    step: Option<String>,
     /// Tenant. Default: the token's tenant, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]
     tenant: Option<String>,
@@ -161,9 +168,23 @@ fn declined(data: &str) -> Result<Json, Failure> {
 }
 
 impl Resolve {
-    fn record(&self) -> RecordName {
-        let [operation, key] = [&self.operation, &self.key].map(|part| part.clone().unwrap_or_default());
-        RecordName { operation, key, tenant: self.tenant.clone(), principal: self.principal.clone() }
+    /// The record that gets the verdict.
+    fn record(&self) -> Result<RecordName, Failure> {
+        let (operation, key) = (self.operation.clone().unwrap_or_default(), self.key.clone());
+        let subject = Subject { operation, key, tenant: self.tenant.clone(), principal: self.principal.clone() };
+        subject.find(&self.connection, self.step.as_deref())
+    }
+
+    /// A forgotten `--step` must not make a step's result that of its request.
+    fn check(&self, record: &Json) -> Result<(), Failure> {
+        if self.key.is_none() && record.member("has_steps").is_some() {
+            return Err(Failure::Usage(format!(
+                "say with --step which step this is about: {}. To end the whole request by hand, name it in full: {}",
+                requests::glance(record),
+                subject::arguments(record)
+            )));
+        }
+        Ok(())
     }
 
     fn body(&self, record: &RecordName, version: &str) -> Result<Json, Failure> {
@@ -171,8 +192,15 @@ impl Resolve {
         members.text("version", version);
         match &self.completed {
             Some(path) => {
+                let body = read_input(path)?;
+                if self.step.is_some() && body.is_empty() {
+                    return Err(Failure::Usage(
+                        "the result is empty; give what the step returned as JSON, or null if it returns nothing"
+                            .into(),
+                    ));
+                }
                 members.text("verdict", "completed");
-                members.value("outcome", self.outcome.json(Some(read_input(path)?))?);
+                members.value("outcome", self.outcome.json(Some(body))?);
             }
             None if let Some(data) = &self.declined => {
                 members.text("verdict", "completed");
@@ -202,10 +230,14 @@ impl Resolve {
         if let Some(path) = &self.many.apply {
             return plan_file::apply(path, self.actor, &self.connection);
         }
-        let (node, record) = (Node::of(&self.connection)?, stored_name::find(&self.connection, self.record())?);
+        let (node, record) = (Node::of(&self.connection)?, self.record()?);
         let version = match self.version {
-            Some(version) => version.to_string(),
-            None => show::member(&node.post("/v1/get", &Members::of(&record).json(), 0)?.json, "version"),
+            Some(version) if self.key.is_some() => version.to_string(),
+            given => {
+                let found = node.post("/v1/get", &Members::of(&record).json(), 0)?.json;
+                self.check(&found)?;
+                given.map_or_else(|| show::member(&found, "version"), |version| version.to_string())
+            }
         };
         let answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0)?;
         print(&self.connection, &answer);

@@ -7,10 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_api::{
-    service::functions::way_out,
-    settle::{self, Selection},
-};
+use semel_api::settle::{self, Selection};
 use semel_core::{
     id::Uuid,
     json::{Json, Number},
@@ -21,6 +18,7 @@ use semel_runtime::{
 };
 
 use super::{
+    advice,
     args::{
         Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, duration_s, pair, read_input, read_json,
         uuid,
@@ -28,8 +26,10 @@ use super::{
     call::{Answer, Node},
     failure::Failure,
     queue::{self, Filters},
-    recovery::{self, Recovery},
+    recovery::Recovery,
+    requests::{Counts, Table},
     show, stored_name,
+    subject::Subject,
 };
 
 /// Prints the answer: as it came, or for people.
@@ -52,13 +52,6 @@ pub(super) fn ask(connection: &Connection, path: &str, request: &Json) -> Result
 pub(super) fn note(connection: &Connection, text: &str) {
     if !connection.json {
         eprintln!("\n{}", show::printable(text));
-    }
-}
-
-/// Says what to do about requests with this `held`.
-fn note_way_out(connection: &Connection, held: &str) {
-    if let Some(advice) = way_out(held) {
-        note(connection, &format!("Held ({held}): {advice}"));
     }
 }
 
@@ -314,11 +307,15 @@ owner_command! {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   semel get 'POST /v1/charges' order-7
+  semel get order=1234 --step charge
   semel get 'POST /v1/charges' order-7 --with-outcome --json \\
       | jq -r .outcome.body | base64 -d")]
 pub(super) struct Get {
     #[command(flatten)]
-    record: RecordName,
+    record: Subject,
+    /// A step of that request, by its name.
+    #[arg(long, value_name = "NAME")]
+    step: Option<String>,
     /// Include the recorded outcome, or the kept request of an open record.
     #[arg(long)]
     with_outcome: bool,
@@ -328,11 +325,15 @@ pub(super) struct Get {
 
 impl Get {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
+        let (tenant, label) =
+            (self.record.tenant.clone(), self.record.key.is_none().then(|| self.record.operation.clone()));
+        let mut members = Members::of(&self.record.find(&self.connection, self.step.as_deref())?);
         members.flag("with_outcome", self.with_outcome);
         let answer = Node::of(&self.connection)?.post("/v1/get", &members.json(), 0)?;
         print(&self.connection, &answer);
-        note_way_out(&self.connection, &show::member(&answer.json, "held"));
+        if self.step.is_none() {
+            advice::print(&self.connection, &answer.json, tenant.as_deref(), label.as_deref());
+        }
         Ok(())
     }
 }
@@ -342,7 +343,7 @@ const STATES: [&str; 4] = ["in_progress", "indeterminate", "completed", "expired
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  semel list --state indeterminate --older 10m   # records to resolve
+  semel list --state indeterminate --older 10m   # unfinished requests
   semel list --operation 'POST /v1/charges' --all --json
   semel list --count                             # what is held, and why
   semel list --reason restored --csv > held.csv  # for `semel resolve --file`")]
@@ -367,7 +368,8 @@ pub(super) struct List {
     older: Option<u32>,
     #[command(flatten)]
     filters: Filters,
-    /// Count the records of all pages by operation, service and reason. The default state is then indeterminate.
+    /// Count the requests of all pages by operation, service and reason, or with --json the records. The default state is
+    /// then indeterminate.
     #[arg(long, conflicts_with_all = ["csv", "cursor"])]
     count: bool,
     /// Write all pages as CSV, with a column for verdicts. The default state is then indeterminate.
@@ -405,11 +407,29 @@ impl List {
         members.json()
     }
 
+    fn count_requests(mut self, node: &Node, selection: &Selection) -> Result<(), Failure> {
+        self.page_size = semel_core::limits::PAGE_SIZE_MAX;
+        let (mut counts, mut cursor) = (Counts::default(), None);
+        loop {
+            let mut page = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
+            narrow(&mut page, selection)?;
+            records_of(&page.json).iter().for_each(|record| counts.add(record));
+            cursor = page.json.member("cursor").and_then(Json::as_str).map(str::to_owned);
+            if cursor.is_none() {
+                counts.print();
+                return Ok(());
+            }
+        }
+    }
+
     pub(super) fn run(self) -> Result<(), Failure> {
         let node = Node::of(&self.connection)?;
         let selection = self.filters.selection();
+        if self.count && self.connection.json {
+            return queue::count(&node, || self.query(), &selection);
+        }
         if self.count {
-            return queue::count(&node, || self.query(), &selection, self.connection.json);
+            return self.count_requests(&node, &selection);
         }
         if self.csv {
             let listed_at = SystemClock::default().wall();
@@ -420,7 +440,7 @@ impl List {
             };
         }
         let mut cursor = self.cursor.clone();
-        let mut rows: Vec<Vec<String>> = Vec::new();
+        let mut table = Table::default();
         let mut held = BTreeSet::new();
         loop {
             let mut answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
@@ -428,40 +448,29 @@ impl List {
                 narrow(&mut answer, &selection)?;
             }
             let next = answer.json.member("cursor").and_then(Json::as_str).map(str::to_owned);
-            let found = records_of(&answer.json);
-            let empty = found.is_empty();
-            // A page may be empty with a cursor: for people it is no answer.
-            let done = next.is_none() || !self.all && (!empty || self.connection.json);
-            if self.connection.json && (self.all || done) {
+            if self.connection.json {
                 println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
             } else {
-                rows.extend(found.iter().map(row));
-                held.extend(found.iter().map(|record| show::member(record, "held")));
+                // A finished step doesn't make its request a finished one.
+                let finished = self.state.as_ref().filter(|state| matches!(state.as_str(), "completed" | "expired"));
+                for record in records_of(&answer.json) {
+                    let Some(request) = table.request_of(&node, record)? else { continue };
+                    if finished.is_none_or(|state| *state == show::member(&request, "state")) {
+                        held.insert(show::member(&request, "held"));
+                        table.add(&request);
+                    }
+                }
             }
+            // A page may be empty with a cursor: for people it is no answer.
+            let done = next.is_none() || !self.all && (!table.is_empty() || self.connection.json);
             cursor = next;
             if done {
                 break;
             }
         }
         if !self.connection.json {
-            let headings = [
-                "STATE",
-                "SINCE",
-                "OPERATION",
-                "KEY",
-                "PRINCIPAL",
-                "FENCE",
-                "ATTEMPT",
-                "VERSION",
-                "SERVICE",
-                "NEXT",
-                "REASON",
-                "STEP OF",
-            ];
-            let columns = headings.len() - usize::from(rows.iter().all(|row| row.last().is_some_and(String::is_empty)));
-            rows.iter_mut().for_each(|row| row.truncate(columns));
-            print!("{}", show::table(&headings[..columns], &rows));
-            held.iter().for_each(|held| note_way_out(&self.connection, held));
+            table.print();
+            held.iter().for_each(|held| advice::note_way_out(&self.connection, held));
             if let Some(cursor) = cursor {
                 note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));
             }
@@ -492,32 +501,14 @@ pub(super) fn records_of(answer: &Json) -> &[Json] {
     }
 }
 
-fn row(record: &Json) -> Vec<String> {
-    let paths = [
-        "state",
-        "since",
-        "record.operation",
-        "record.key",
-        "record.principal",
-        "fence",
-        "attempt",
-        "version",
-        "service",
-    ];
-    let cells = paths.iter().map(|path| show::member(record, path));
-    cells.chain([recovery::next_step(record), show::member(record, "reason"), request_of(record)]).collect()
-}
-
-/// The operation and key of a step's request. Empty for other records.
-pub(super) fn request_of(record: &Json) -> String {
-    ["step_of.operation", "step_of.key"].map(|path| show::member(record, path)).join(" ").trim().to_owned()
-}
-
 #[derive(Debug, Args)]
 #[command(after_help = "Example: semel history 'POST /v1/charges' order-7")]
 pub(super) struct History {
     #[command(flatten)]
-    record: RecordName,
+    record: Subject,
+    /// A step of that request, by its name.
+    #[arg(long, value_name = "NAME")]
+    step: Option<String>,
     /// Cursor returned by the previous page.
     #[arg(long)]
     cursor: Option<String>,
@@ -526,9 +517,12 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn run(mut self) -> Result<(), Failure> {
-        self.record = stored_name::find_history(&self.connection, self.record)?;
-        let mut members = Members::of(&self.record);
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let record = match self.step.as_deref() {
+            None => stored_name::find_history(&self.connection, self.record.name(&self.connection)?)?,
+            step => self.record.find(&self.connection, step)?,
+        };
+        let mut members = Members::of(&record);
         members.opt_text("cursor", self.cursor.as_deref());
         let node = Node::of(&self.connection)?;
         let answer = node.post("/v1/history", &members.json(), 0)?;
@@ -545,7 +539,7 @@ impl History {
             events.iter().map(|event| paths.iter().map(|path| show::member(event, path)).collect()).collect();
         print!("{}", show::table(&["AT", "INDEX", "KIND", "FENCE", "ACTOR", "DETAIL"], &rows));
         // A key that was freed has a history, but no record.
-        if let Ok(record) = node.post("/v1/get", &Members::of(&self.record).json(), 0) {
+        if let Ok(record) = node.post("/v1/get", &Members::of(&record).json(), 0) {
             print!("{}", show::steps(&record.json));
         }
         if let Some(cursor) = answer.json.member("cursor").and_then(Json::as_str) {

@@ -7,6 +7,7 @@ use semel_core::json::Json;
 use super::{
     args::{Members, duration_s},
     failure::Failure,
+    requests::{Part, steps_of},
     show,
 };
 
@@ -58,9 +59,11 @@ impl Recovery {
 /// What happens to a record next, for a table. Empty unless its last attempt has failed.
 pub(super) fn next_step(record: &Json) -> String {
     let member = |name| show::member(record, name);
+    let has_held_step = steps_of(record).iter().any(|step| Part::of(step) == Part::NeedsPerson);
     match (member("state").as_str(), member("next").as_str()) {
         _ if !matches!(member("held").as_str(), "" | "step") => format!("held: {}", member("held")),
-        _ if member("held") == "step" => "resolve a step".to_owned(),
+        _ if member("held") == "step" || has_held_step => "resolve a step".to_owned(),
+        (_, "retry") if member("waits_for") == "person" => "held: no retry has come".to_owned(),
         ("completed", _) if member("durable") == "true" => "a worker runs a step".to_owned(),
         (_, "retry") if member("durable") == "true" => format!("a worker from {}", member("next_at")),
         // Under `hold`, only an optional step that never ran gets another attempt.

@@ -45,19 +45,12 @@ pub(super) fn answer(answer: &Json) -> String {
 pub(super) fn steps(record: &Json) -> String {
     let Some(Json::Array(steps)) = record.member("steps") else { return String::new() };
     let row = |step: &Json| {
-        let [name, key, state, next] =
-            ["record.operation", "record.key", "state", "next"].map(|path| member(step, path));
-        let waits_for = match (state.as_str(), next.as_str()) {
-            ("in_progress", _) => "its owner",
-            ("indeterminate", "retry") => "a retry",
-            ("indeterminate", _) => "a verdict",
-            _ => "",
-        };
         let is_optional = step.member("optional") == Some(&Json::from(true));
-        vec![name, state, waits_for.to_owned(), if is_optional { "yes" } else { "no" }.to_owned(), key]
+        let [state, waits_for, key] = ["state", "waits_for", "downstream_key"].map(|path| member(step, path));
+        vec![super::requests::step_name(step), state, waits_for, if is_optional { "yes" } else { "no" }.to_owned(), key]
     };
     let rows: Vec<_> = steps.iter().map(row).collect();
-    format!("\n{}", table(&["STEP", "STATE", "WAITS FOR", "OPTIONAL", "KEY"], &rows))
+    format!("\n{}", table(&["STEP", "STATE", "WAITS FOR", "OPTIONAL", "DOWNSTREAM KEY"], &rows))
 }
 
 fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {

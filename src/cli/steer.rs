@@ -6,29 +6,30 @@ use semel_core::json::Json;
 use semel_runtime::entropy;
 
 use super::{
-    args::{Connection, Members, RecordName},
+    args::{Connection, Members},
     call::Node,
     failure::Failure,
     records::{note, print},
-    show, stored_name,
+    show,
+    subject::Subject,
 };
 
 pub(super) const CONTINUE_HELP: &str = "Example:
-  semel continue checkout order-7 --principal 42 --reason 'the provider is back'
+  semel continue order=1234 --reason 'the provider is back'
 
 If the request has diverged, --skip-steps skips the steps that its code no longer reaches. Their effects stay. A step that \
 was only renamed runs again under its new name: a renamed charge charges a second time. To avoid that, deploy the old \
 name instead.";
 
 pub(super) const STOP_HELP: &str = "Example:
-  semel stop checkout order-7 --principal 42 --reason 'suspected fraud'
+  semel stop order=1234 --reason 'suspected fraud'
 
 A step that is already running may still finish, and nothing is undone. `semel continue` lets the call go on.";
 
 #[derive(Debug, Args)]
 pub(super) struct Steer {
     #[command(flatten)]
-    record: RecordName,
+    record: Subject,
     /// Why. Stored in the record's history and the audit log.
     #[arg(long, value_name = "TEXT")]
     reason: String,
@@ -63,7 +64,7 @@ impl Steer {
 
     /// Sends the decision, and explains the record that it leaves.
     fn send(self, path: &str, skip_steps: bool, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
-        let (node, name) = (Node::of(&self.connection)?, stored_name::find(&self.connection, self.record)?);
+        let (node, name) = (Node::of(&self.connection)?, self.record.find(&self.connection, None)?);
         let mut members = Members::of(&name);
         members.text("reason", &self.reason);
         members.flag("skip_steps", skip_steps);

@@ -6,9 +6,11 @@ use semel_api::service::{functions::settling_order, search::FOUND_MAX};
 use semel_core::json::Json;
 
 use super::{
+    advice,
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
+    requests::{self, Part, Table},
     show,
 };
 
@@ -38,6 +40,25 @@ pub(super) struct Find {
 }
 
 impl Find {
+    /// Prints the requests of these records, and the commands for the one that needs a person.
+    fn print(&self, node: &Node, records: &[Json], is_whole: bool) -> Result<(), Failure> {
+        let (mut table, mut found) = (Table::default(), Vec::new());
+        for record in records {
+            found.extend(table.request_of(node, record)?);
+        }
+        found.iter().for_each(|request| table.add(request));
+        table.print();
+        if let [held] = found.iter().filter(|one| Part::of(one) == Part::NeedsPerson).collect::<Vec<_>>()[..] {
+            // Only the label that was searched for is known to name no other request.
+            let text = self.text.join("=");
+            let is_searched =
+                |label: &String| *label == text || label.split_once('=').is_some_and(|(_, value)| value == text);
+            let label = requests::labels(held).into_iter().find(is_searched).filter(|_| is_whole && found.len() == 1);
+            advice::print(&self.connection, held, self.tenant.as_deref(), label.as_deref());
+        }
+        Ok(())
+    }
+
     pub(super) fn run(self) -> Result<(), Failure> {
         let (node, mut cursor) = (Node::of(&self.connection)?, None);
         let mut records = Vec::new();
@@ -62,8 +83,7 @@ impl Find {
         if self.connection.json {
             println!("{}", show::json(&Json::object([("records", Json::Array(records))]).to_text()));
         } else if count > 0 {
-            let rows: Vec<_> = records.iter().map(row).collect();
-            print!("{}", show::table(&["STATE", "SINCE", "OPERATION", "KEY", "PRINCIPAL", "LABELS", "STEP OF"], &rows));
+            self.print(&node, &records, cursor.is_none())?;
         }
         match (count, cursor) {
             (0, None) => return Err(anyhow!("no record matches").into()),
@@ -74,24 +94,6 @@ impl Find {
         }
         Ok(())
     }
-}
-
-fn row(record: &Json) -> Vec<String> {
-    let text = |path| show::member(record, path);
-    let state =
-        if text("state") == "expired" && text("reason") == "cancelled" { text("reason") } else { text("state") };
-    let labels = match record.member("labels") {
-        Some(Json::Object(labels)) => &labels[..],
-        _ => &[],
-    };
-    let own = labels.iter().filter(|(name, _)| !matches!(name.as_str(), "method" | "path"));
-    let labels: Vec<_> = own.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default())).collect();
-    let cells = ["since", "record.operation", "record.key", "record.principal"].map(text);
-    [state]
-        .into_iter()
-        .chain(cells)
-        .chain([show::printable(&labels.join(" ")), super::records::request_of(record)])
-        .collect()
 }
 
 #[derive(Debug, Args)]

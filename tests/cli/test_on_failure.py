@@ -109,9 +109,9 @@ def test_an_optional_step_that_never_ran_waits_for_a_retry_until_its_request_com
     step_of = {"record": order, "fence": grant["fence"]}
     claim = {"record": mail, "request": {}, "on_failure": "hold", "step_of": step_of | {"optional": True}}
     node.api("release", {"record": mail, "fence": node.api("claim", claim)["fence"], "evidence": "not sent"})
-    assert "A retry can run" in shown() and "go on from" in shown()
+    assert "A retry can run" in shown() and "(open)" in shown()
     node.api("complete", step_of | {"outcome": {"status": 200}})
-    assert "Needs a resolver or a person" in shown() and "go on from" not in shown()
+    assert "Needs a resolver or a person" in shown() and "(held)" in shown()
 
 
 def test_a_missing_receipt_frees_a_record_of_the_named_service(cli):

@@ -13,6 +13,7 @@ mod claim_results;
 mod client_routes;
 pub mod config;
 mod founding;
+mod held;
 mod incidents;
 mod keeper;
 mod keys;

@@ -36,7 +36,7 @@ use semel_storage::store::{directory::EngineKind, records::Records};
 use tokio::{runtime::Handle, task::JoinSet};
 use tower::ServiceExt;
 
-use super::{backlog, calls::NodeCalls, quarantine, secure::Secure, standing};
+use super::{backlog, calls::NodeCalls, held, quarantine, secure::Secure, standing};
 
 /// A node, observed.
 pub(super) struct Observing {
@@ -120,6 +120,9 @@ impl Observing {
         let tenants = if is_any_indeterminate { examined_tenants(&records) } else { Vec::new() };
         let oldest = tenants.iter().filter_map(|tenant| records.oldest_indeterminate(tenant)).min();
         metrics.oldest_indeterminate_seconds.set(gauge_value(oldest.map_or(0, |since| now.since_ms(since)) / 1000));
+        let (count, since) = held::measure(&records, &tenants, now);
+        metrics.held_requests.set(gauge_value(count as u64));
+        metrics.oldest_held_seconds.set(gauge_value(since.map_or(0, |since| now.since_ms(since)) / 1000));
         let due = tenants.iter().filter_map(|tenant| backlog::oldest_due(&records, tenant, now)).min();
         metrics.oldest_due_seconds.set(gauge_value(due.map_or(0, |since| now.since_ms(since)) / 1000));
         if self.tenant_labels {

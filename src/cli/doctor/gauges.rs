@@ -1,5 +1,6 @@
 //! Checks that compare metrics with thresholds.
 
+use semel_api::service::triage::MEASURED_RECORDS_MAX;
 use semel_core::{id::Time, json::Json};
 
 use super::{
@@ -270,12 +271,22 @@ pub(super) fn indeterminate(survey: &Survey, max_s: f64) -> Vec<Finding> {
                       service and a token that has the `finish` permission. If workers are busy, add more.";
         Finding::new(Warning, format!("a call of a durable function has waited {} for a worker", span(age)), advice)
     });
-    let held = match (metrics.get("semel_indeterminate"), metrics.get("semel_oldest_indeterminate_age_seconds")) {
+    // An older node can't tell which of its indeterminate records need a person.
+    let count = metrics.get("semel_held_requests").or(metrics.get("semel_indeterminate"));
+    let age =
+        metrics.get("semel_oldest_held_request_age_seconds").or(metrics.get("semel_oldest_indeterminate_age_seconds"));
+    let is_whole = metrics.get("semel_indeterminate").is_ok_and(|all| all <= MEASURED_RECORDS_MAX as f64);
+    let held = match (count, age) {
         (Err(metric), _) | (_, Err(metric)) => missing_metric("a node", metric),
-        (Ok(0.0), _) => Finding::ok("no record is indeterminate"),
+        (Ok(0.0), Ok(age)) if is_whole || age <= max_s => Finding::ok("no request needs a person"),
         (Ok(count), Ok(age)) => {
-            let summary = format!("{count} indeterminate, the oldest for {}", span(age));
-            let advice = "Their retries are blocked. Run `semel list --state indeterminate`, then `semel resolve` or `semel reconcile`.";
+            let requests = match count {
+                _ if !is_whole => "or more requests need",
+                1.0 => "request needs",
+                _ => "requests need",
+            };
+            let summary = format!("{count} {requests} a person, the oldest for {}", span(age));
+            let advice = "Open the console's queue, or run `semel list --state indeterminate`.";
             if age > max_s { Finding::new(Warning, summary, advice) } else { Finding::ok(summary) }
         }
     };

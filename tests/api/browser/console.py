@@ -22,6 +22,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import orders
 import records
 import settling
 
@@ -139,7 +140,7 @@ def indeterminate(node, key):
 def check(node, console, browser, shots):
     browser.go(f"{console}/console")
     assert "Overview" in browser.script("return document.querySelector('[aria-current]').textContent")
-    assert "No keys are held" in browser.text() and "No requests yet" in browser.text(), browser.text()
+    assert "No request needs a person" in browser.text() and "No requests yet" in browser.text(), browser.text()
     browser.shot(f"{shots}/overview-empty.png")
 
     for key in ("order-1", NASTY):
@@ -158,7 +159,7 @@ def check(node, console, browser, shots):
 
     # By keyboard alone: to the first row, open it.
     browser.type("body", "j")
-    assert browser.script("return document.activeElement.textContent") == "order-1"
+    assert browser.script("return document.activeElement.href").endswith("key=order-1")
     browser.script("document.activeElement.click()")
     until("record", lambda: "take effect?" in browser.text())
     browser.shot(f"{shots}/record.png")
@@ -166,7 +167,7 @@ def check(node, console, browser, shots):
     browser.type("[name=body]", '{"charge":"ch_1"}')
     browser.click("form.card:last-of-type button")
     assert "take effect?" in browser.text(), "it was sent without evidence"
-    browser.type("#evidence", "the provider lists ch_1")
+    browser.type("[name=evidence]", "the provider lists ch_1")
     browser.click("form.card:last-of-type button")
     until("verdict", lambda: browser.text(".state") == "completed")
     browser.shot(f"{shots}/settled.png")
@@ -181,7 +182,7 @@ def check(node, console, browser, shots):
     browser.click("main table a")
     until("record", lambda: "take effect?" in browser.text())
     browser.click("input[value=no_effect]")
-    browser.type("#evidence", "the provider has no such charge")
+    browser.type("[name=evidence]", "the provider has no such charge")
     browser.click("form.card:last-of-type button")
     until("verdict", lambda: browser.text(".state") == "free")
     assert "the provider has no such charge" in browser.text(".timeline"), browser.text()
@@ -238,7 +239,7 @@ def check_signed_in(node, console, browser, shots, directory):
     until("refusal", lambda: "unauthenticated" in browser.text())
     browser.type("#token", clerk["token"])
     browser.click("form.card button")
-    until("overview", lambda: "1 key is held" in browser.text())
+    until("overview", lambda: "1 request needs a person" in browser.text())
     browser.shot(f"{shots}/signed-in.png")
     [cookie] = browser.do("/cookie", method="GET")
     kept = (cookie["name"], cookie["secure"], cookie["httpOnly"], cookie["sameSite"], cookie["path"])
@@ -257,7 +258,7 @@ def check_signed_in(node, console, browser, shots, directory):
     browser.click("main table a")
     until("record", lambda: "take effect?" in browser.text())
     browser.click("input[value=no_effect]")
-    browser.type("#evidence", "the provider has no such charge")
+    browser.type("[name=evidence]", "the provider has no such charge")
     browser.click("form.card:last-of-type button")
     until("verdict", lambda: "owner_may_act" in browser.text() or "take effect?" not in browser.text())
 
@@ -311,9 +312,11 @@ def main():
                     if name == "open":
                         check(*addresses(name)[:2], browser, shots)
                         tenant = lambda tenant: records.Tenant(tenant, *addresses("open")[:2], browser, ask, until)
+                        orders.place(tenant("orders"))
                         records.check(tenant, semel, shots, FAINT)
                         count = int(sys.argv[3]) if len(sys.argv) > 3 else 200
                         settling.check(tenant("bank"), count, Path(directory), shots, FAINT)
+                        orders.check(tenant("orders"), shots, FAINT)
                     else:
                         check_signed_in(*addresses(name)[:2], browser, shots, directory)
                 except Exception as error:

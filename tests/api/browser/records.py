@@ -59,7 +59,7 @@ class Tenant:
         loaded = "return !window.isOldPage && document.readyState === 'complete'"
         self.until("next page", lambda: self.browser.script(loaded))
 
-    def texts(self, css=".key a"):
+    def texts(self, css=".key code, .key a:not(:has(*))"):
         return self.browser.script("return [...document.querySelectorAll(arguments[0])].map(e => e.textContent)", css)
 
     def search(self, **query):
@@ -161,7 +161,8 @@ def check_bulk(shop, shots):
     shop.call("investigate", "order-11")
     assert not shop.texts("input[value=no_effect]") and shop.texts("form.card a[href^='/console/settle']")
     browser.click("input[value=completed]")
-    browser.type("#evidence", "the provider lists them all")
+    browser.click("[name=no_body]")
+    browser.type("[name=evidence]", "the provider lists them all")
     shop.follow("form.card button")
     browser.shot(f"{shots}/results.png")
     assert shop.texts(".state") == ["completed", "completed", "completed", "error"], browser.text()
@@ -171,7 +172,8 @@ def check_bulk(shop, shots):
 
     shop.open("record", operation="send_receipt", key="order-5")
     browser.click("input[value=completed]")
-    browser.type("#evidence", "the mail log has it")
+    browser.click("[name=no_body]")
+    browser.type("[name=evidence]", "the mail log has it")
     shop.follow("form.card button")
     assert shop.claim("order-5", "send_receipt")["answer"] == "completed"
 

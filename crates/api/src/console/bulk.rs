@@ -17,7 +17,7 @@ use super::{
     html::{badge, hidden, key_link, operation, state, table},
     page::{Page, error},
     pending::Pending,
-    resolve::{Decision, proposal, verdict_fields_with},
+    resolve::{Decision, proposal, response_fields, verdict_fields},
     session::Session,
 };
 use crate::{
@@ -127,12 +127,14 @@ fn review(session: &Session, form: &Form, selection: &[Selected], pending: Optio
                 button name="verdict" value="confirm" { "Confirm proposed verdicts (" (confirmable.len()) ")" }
             }))
         }
-        (submit(&all, verdict_fields_with(pending.is_some(), html! {
+        (submit(&all, verdict_fields("these requests", html! {
+            label { input type="radio" name="verdict" value="completed" required; " " strong { "They happened." } }
+            (response_fields())
             p.hint {
                 "To free keys, " a href=(form.link("/console/settle", &["tenant"], &[])) { "settle them from a file" }
                 " or open each record. If just one of them did run, its retry would run it again."
             }
-        })))
+        }, pending.is_some())))
     }
 }
 

@@ -96,6 +96,11 @@ impl Form {
         self.0.get(name).and_then(Option::as_deref).unwrap_or_default()
     }
 
+    /// Whether the form has a field, which may be empty.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// A field that is there and not empty.
     pub(crate) fn given(&self, name: &str) -> Option<&str> {
         Some(self.text(name)).filter(|text| !text.is_empty())
@@ -144,6 +149,11 @@ impl Form {
 /// The address of a page about a record.
 pub(super) fn address(path: &str, record: &RecordId) -> String {
     Form::default().link(path, &[], &identity(record))
+}
+
+/// A record's name as the value of one field, for [`Form::nested`].
+pub(super) fn encoded(record: &RecordId) -> String {
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(identity(record)).finish()
 }
 
 /// The form fields that name a record.

@@ -1,9 +1,9 @@
 //! Which requests are those of the console's own pages: by the host they were sent to, and by where they come from.
 
 use http::{HeaderMap, HeaderValue, Uri, header};
-use semel_core::refusal::Refusal;
+use semel_core::refusal::{Code, Refusal};
 
-use crate::auth::{caller::forbidden, origin};
+use crate::auth::origin;
 
 /// The names under which the console is reached.
 pub(super) struct Guard {
@@ -23,7 +23,14 @@ impl Guard {
         let authority = origin::authority(uri, head)?;
         let host = origin::host_of(authority);
         let is_known = origin::is_loopback(host) || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
-        if is_known { Ok(()) } else { Err(forbidden()) }
+        if is_known {
+            return Ok(());
+        }
+        let detail = format!(
+            "this node doesn't know the host name {host}; if it is yours, add it to `hosts` under [console] in the \
+             node's configuration, and restart the node"
+        );
+        Err(Refusal::new(Code::Forbidden, detail))
     }
 
     /// Refuses a page of an open node to a request that says it comes from another one: whoever reaches such a node may do
@@ -48,7 +55,14 @@ impl Guard {
             (Some(b"same-origin") | None, (Some(origin), None)) => is_own(origin),
             _ => false,
         };
-        if is_here { Ok(()) } else { Err(forbidden()) }
+        if is_here {
+            return Ok(());
+        }
+        let detail = format!(
+            "this request did not come from a page of {own}; open the console there, and have any proxy in front of it \
+             pass the Host header on"
+        );
+        Err(Refusal::new(Code::Forbidden, detail))
     }
 }
 

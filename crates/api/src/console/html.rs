@@ -7,7 +7,7 @@ use semel_core::{
 };
 
 use super::{form::address, units};
-use crate::service::answer::Record;
+use crate::service::{answer::Record, search::AUTOMATIC_LABELS, triage::WaitsFor, users::looks_hashed};
 
 /// Replaces control and bidirectional formatting characters, which could make a page read differently than it is.
 pub(super) fn without_controls(page: &str) -> String {
@@ -63,7 +63,22 @@ pub(super) fn state(state: StateWord) -> Markup {
 
 /// The coloured state of a record.
 pub(super) fn state_of(record: &Record) -> Markup {
-    if super::resolve::is_abandoned(record) { badge("abandoned") } else { state(record.state) }
+    badge(status(record))
+}
+
+/// One word for how a request or a step is doing.
+pub(super) fn status(record: &Record) -> &'static str {
+    match record.recovery.triage.waits_for {
+        _ if super::resolve::is_abandoned(record) => "abandoned",
+        Some(WaitsFor::Person { .. }) => "needs_a_person",
+        Some(WaitsFor::Worker) => "finishing",
+        Some(WaitsFor::Retry) => "awaits_a_retry",
+        None if record.outcome.as_ref().is_some_and(|outcome| super::content::is_refusal(&outcome.headers)) => {
+            "refused"
+        }
+        None if record.state == StateWord::Expired && record.reason.is_some() => "cancelled",
+        None => record.state.as_str(),
+    }
 }
 
 /// A word that the style sheet colours.
@@ -76,19 +91,38 @@ pub(super) fn operation(operation: &Operation) -> Markup {
     html! { div.operation { @for part in operation.as_str().split_inclusive(['/', '.', '_', ':']) { (part) wbr; } } }
 }
 
-/// A key that links to its record, with its principal.
+/// A key that links to its record, with its principal unless that is a hash.
 pub(super) fn key_link(id: &RecordId) -> Markup {
+    html! { div.key { a href=(address("/console/record", id)) { (id.key.as_str()) } (principal(id)) } }
+}
+
+fn principal(id: &RecordId) -> Markup {
+    let name = id.principal.as_str();
+    html! { @if !name.is_empty() && !looks_hashed(name) { div.hint { "Principal: " (name) } } }
+}
+
+/// A link to a request, which goes by its labels if it has any.
+pub(super) fn request_link(request: &Record) -> Markup {
+    let names: Vec<_> = own_labels(request).map(|(name, value)| format!("{name} {value}")).collect();
+    let (id, key) = (&request.id, request.id.key.as_str());
     html! {
         div.key {
-            a href=(address("/console/record", id)) { (id.key.as_str()) }
-            @if !id.principal.as_str().is_empty() { div.hint { "Principal: " (id.principal.as_str()) } }
+            a href=(address("/console/record", id)) {
+                @if names.is_empty() { code { (key) } } @else { span.names { (names.join(", ")) } }
+            }
+            @if !names.is_empty() { div.hint { code { (key) } } }
+            (principal(id))
         }
     }
 }
 
-/// A record's labels.
-pub(super) fn labels(record: &Record) -> Markup {
-    html! { @for (name, value) in record.labels.as_map() { span.label { (name) ": " (value) } " " } }
+/// The labels that the application has chosen.
+pub(super) fn own_labels(record: &Record) -> impl Iterator<Item = (&String, &String)> {
+    record.labels.as_map().iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()))
+}
+
+pub(super) fn labels<'a>(all: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {
+    html! { @for (name, value) in all { span.label { (name) ": " (value) } " " } }
 }
 
 /// Why a record is unresolved: the owner's own text, or an explanation of the server's code.
@@ -98,6 +132,8 @@ pub(super) fn reason(record: &Record) -> Option<&str> {
         "in_flight" => "Suspended while the request was in flight",
         "lease_lapsed" | "abandoned" => "The lease expired before an outcome was recorded",
         "earlier_attempt" => "The last attempt had no effect, but an earlier one may have",
+        "unfinished" if record.recovery.has_steps => "It stopped between its steps",
+        "unfinished" => "It has had no effect so far",
         "restored" => "The cluster was restored from a backup",
         "other_name" => "The cluster was restored, and the request may have run under another downstream key",
         text => text,

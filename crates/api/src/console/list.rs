@@ -1,4 +1,4 @@
-//! The two lists of records: the queue of indeterminate ones, and the search over every state.
+//! The two lists of requests: the queue of unfinished ones, and the search over every state.
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
@@ -14,25 +14,28 @@ use super::{
     Console, bulk,
     form::Form,
     history,
-    html::{hidden, key_link, labels, operation, reason, relative, state, state_of, table},
+    html::{hidden, key_link, operation, reason, relative, request_link, state, state_of, table},
     page::Page,
     queue,
     recovery::next_step,
-    resolve::{is_abandoned, is_resolvable},
-    search::{Results, STATES, Search},
+    requests::{Queue, request_id},
+    resolve::is_abandoned,
+    search::{Results, STATES, Search, names_exactly},
     session::Session,
+    steps::{glance, is_open},
     units,
 };
 use crate::{
     auth::{Caller, Method, Scope},
     http::admin::Observed,
-    service::{Calls, answer::Record, request::HistoryRequest},
+    service::{Calls, answer::Record, triage::Action},
     settle::Held,
 };
 
 /// The query parameters that the link to the next page keeps.
 const FILTERS: [&str; 11] =
     ["tenant", "q", "state", "operation", "principal", "older_than_ms", "service", "reason", "label", "since", "until"];
+const ROWS: usize = limits::CONSOLE_PAGE_ROWS as usize;
 /// The choices of the age filter, in ms.
 const AGES: [u64; 5] = [60_000, 600_000, 3_600_000, 86_400_000, 604_800_000];
 
@@ -55,21 +58,21 @@ impl<C: Calls, O: Observed> Console<C, O> {
         caller.permit(Method::List)?;
         let tenant = Self::tenant(session, form)?;
         let (title, path, state) = match view {
-            View::Queue => ("Reconciliation queue", "/console/queue", "indeterminate"),
-            View::Records => ("Records", "/console/records", form.text("state")),
+            View::Queue => ("Queue", "/console/queue", "indeterminate"),
+            View::Records => ("Requests", "/console/records", form.text("state")),
         };
+        let skip = form.number::<usize>("skip")?.unwrap_or(0);
         let (results, counted) = if view == View::Queue && form.given("q").or(form.given("cursor")).is_none() {
-            let (results, count, is_whole) = self.queue_page_of(session, form).await?;
-            (results, Some((count, is_whole)))
+            let queue = self.open_requests(session, form).await?;
+            let ids = queue.requests.iter().skip(skip).take(ROWS).map(|(id, _)| id).collect();
+            (Results { records: self.read_all(caller, ids).await?, ..Results::default() }, Some(queue))
         } else {
-            let (search, selection) = (Search::parse(form, tenant.clone(), state)?, queue::selection(form)?);
-            let services = Self::held_request(session, form)?.services;
-            let mut results = search.run(&*self.calls, caller, self.node.time()).await?;
-            results.records.retain(|record| {
-                selection.includes(&Held::from(record)) && selects(&services, record.recovery.service.as_deref())
-            });
-            (results, None)
+            (self.search(session, form, state).await?, None)
         };
+        let exact: Vec<_> = results.records.iter().filter(|one| names_exactly(form.text("q"), one)).collect();
+        if let ([only], Some(_)) = (&exact[..], form.given("open").and(form.given("q"))) {
+            return self.request(session, form, &only.id, page).await;
+        }
         let details: Vec<_> = results.records.iter().map(|record| self.details(caller, record)).collect();
         let details = join_all(details).await;
 
@@ -79,8 +82,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
             page.push(introduction(caller, form, tenant.as_ref().map_or(0, |of| self.guessable_claims(caller, of))));
         }
         page.push(filters(view, form, (*caller.scope() == Scope::Open).then(|| self.node.tenants())));
-        if let Some((count, is_whole)) = counted.filter(|(count, is_whole)| *count > 0 || !is_whole) {
-            page.push(selected(caller, form, &queue::total(count, is_whole)));
+        if let Some(queue) = counted.as_ref().filter(|queue| !queue.requests.is_empty() || !queue.is_whole) {
+            page.push(selected(caller, form, queue));
         }
         if results.records.is_empty() && results.free.is_empty() {
             page.push(html! { p.card.empty { (no_results(view, form, &results)) } });
@@ -88,12 +91,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
             page.push(rows(session, form, &results, details, self.node.time()));
         }
         if let Some(cursor) = &results.cursor {
-            let is_full = results.records.len() >= limits::CONSOLE_PAGE_ROWS as usize;
+            let is_full = results.records.len() >= ROWS || form.given("q").is_none();
             let text = if is_full { "Next page" } else { "Search the remaining records" };
             page.push(html! { p { a rel="next" href=(form.link(path, &FILTERS, &[("cursor", cursor)])) { (text) } } });
         }
-        let shown = form.number::<usize>("skip")?.unwrap_or(0).saturating_add(results.records.len());
-        if counted.is_some_and(|(count, _)| shown < count) {
+        let shown = skip.saturating_add(ROWS);
+        if counted.is_some_and(|queue| shown < queue.requests.len()) {
             let next = form.link(path, &FILTERS, &[("skip", &shown.to_string())]);
             page.push(html! { p { a rel="next" href=(next) { "Next page" } } });
         }
@@ -104,25 +107,43 @@ impl<C: Calls, O: Observed> Console<C, O> {
         self.guessable_keys(caller, tenant).iter().map(|(_, count)| count).sum()
     }
 
-    /// The last column of a row.
-    async fn details(&self, caller: &Caller, record: &Record) -> Markup {
-        let mut answer = None;
+    /// The requests that match, themselves or through a step.
+    async fn search(&self, session: &Session, form: &Form, state: &str) -> Result<Results, Refusal> {
+        let (search, selection) = (Search::parse(form, Self::tenant(session, form)?, state)?, queue::selection(form)?);
+        let services = Self::held_request(session, form)?.services;
+        let mut results = search.run(&*self.calls, &session.caller, self.node.time()).await?;
+        results.records.retain(|record| {
+            selection.includes(&Held::from(record)) && selects(&services, record.recovery.service.as_deref())
+        });
+        let ids = results.records.iter().map(request_id).collect();
+        let mut records = self.read_all(&session.caller, ids).await?;
+        // A finished step doesn't make its request a finished one.
+        records.retain(|request| !matches!(state, "completed" | "expired") || request.state.as_str() == state);
+        Ok(Results { records, ..results })
+    }
+
+    /// The last column of a row. It is about the step that holds the request, if there is one.
+    async fn details(&self, caller: &Caller, request: &Record) -> Markup {
+        let mut steps = request.recovery.steps.iter().map(|step| &step.record);
+        let held = steps.find(|step| step.recovery.triage.needs_person());
+        let (record, mut answer) = (held.unwrap_or(request), None);
         // An `unknown` verdict sets `check_again_at`, except on an abandoned record.
         if record.check_again_at.is_some() || is_abandoned(record) {
-            let request =
-                HistoryRequest { record: record.id.clone().into(), page_size: limits::PAGE_SIZE_MAX, cursor: None };
-            answer = match self.calls.history(caller, request).await {
-                Ok(found) => history::last_answer(&found.events, self.node.time()),
+            answer = match self.events_of(caller, &record.id).await {
+                Ok(events) => history::last_answer(&events, self.node.time()),
                 Err(error) => Some(html! { "could not be loaded (" (error.code.as_str()) ")" }),
             };
         }
-        let blocked = if record.state == StateWord::Indeterminate { self.seen.blocked_of(&record.id) } else { 0 };
+        let next = next_step(request, self.node.time())
+            .filter(|_| held.is_none() || request.recovery.held.is_some_and(|why| why != "step"));
+        let blocked = if request.state == StateWord::Indeterminate { self.seen.blocked_of(&request.id) } else { 0 };
         html! {
             div.prose {
-                @if let Some(reason) = reason(record) { div { (reason) } }
-                @if let Some(step) = next_step(record, self.node.time()) { div { span.hint { "Next: " } (step) } }
+                (glance(&request.recovery.steps))
+                @if let Some(reason) = reason(record) { div { @if held.is_some() { (record.id.operation.as_str()) ": " } (reason) } }
+                @if let Some(step) = next { div { span.hint { "Next: " } (step) } }
                 @if let Some(service) = &record.recovery.service { div.hint { "Service: " (service) } }
-                @if record.attempt > 0 { div.hint { "Attempts: " (record.attempt) } }
+                @if record.attempt > u32::from(request.recovery.has_steps) { div.hint { "Attempts: " (record.attempt) } }
                 @if let Some(answer) = answer { div { span.hint { "Last answer: " } (answer) } }
                 @if let Some(point) = &record.checkpoint { div.hint { "Last checkpoint: " (point.name.as_str()) } }
                 @if blocked > 0 { div.hint { "Blocked retries: " (units::count(blocked)) } }
@@ -130,7 +151,6 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 @if let Some(waiting) = self.pending.of(&record.id, record.version) {
                     div { "A verdict by " (waiting.by) " needs confirmation" }
                 }
-                (labels(record))
             }
         }
     }
@@ -139,8 +159,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
     html! {
         p.hint {
-            "Requests with an unknown outcome, oldest first. Each waits for a safe retry or to be resolved. "
-            "See also "
+            "Requests that were interrupted, oldest first. See also "
             a href=(form.link("/console/records", &["tenant"], &[("state", "abandoned")])) { "abandoned records" } "."
         }
         @if guessable > 0 {
@@ -154,11 +173,11 @@ fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
     }
 }
 
-/// How many held records pass the filters, and what can be done with all of them.
-fn selected(caller: &Caller, form: &Form, total: &str) -> Markup {
+/// How many requests pass the filters, and what can be done with all of them.
+fn selected(caller: &Caller, form: &Form, queue: &Queue) -> Markup {
     html! {
         div.card.headline {
-            p { strong id="total" { (total) " held" } }
+            (super::overview::counts(form, &FILTERS, queue))
             a.button.quiet href=(form.link("/console/export", &FILTERS, &[])) { "Export as CSV" }
             @if caller.permit(Method::Resolve).is_ok() {
                 a.button href=(form.link("/console/settle", &queue::FILTERS, &[])) { "Settle from a file" }
@@ -186,7 +205,6 @@ fn filters(view: View, form: &Form, tenants: Option<Vec<String>>) -> Markup {
             }
             label { "Operation" input name="operation" value=(form.text("operation")) placeholder="any"; }
             label { "Principal" input name="principal" value=(form.text("principal")) placeholder="any"; }
-            @if view == View::Queue { (queue::filter_fields(form)) }
             @if view == View::Records || form.given("older_than_ms").is_some() {
                 label {
                     "Older than"
@@ -201,6 +219,12 @@ fn filters(view: View, form: &Form, tenants: Option<Vec<String>>) -> Markup {
                 datalist id="tenants" { @for name in tenants { option value=(name) {} } }
             }
             button { "Search" }
+            @if view == View::Queue {
+                details.more open[["service", "reason", "label", "since", "until"].iter().any(|name| form.given(name).is_some())] {
+                    summary { "More filters" }
+                    div.filter { (queue::filter_fields(form)) }
+                }
+            }
         }
     }
 }
@@ -209,26 +233,47 @@ fn no_results(view: View, form: &Form, results: &Results) -> &'static str {
     match view {
         _ if results.cursor.is_some() => "No match so far. Not all records have been searched yet.",
         _ if form.given("cursor").is_some() => "No more records match.",
-        View::Queue => "No indeterminate records found.",
+        View::Queue => "No request is waiting.",
         View::Records => "No records found. Check the filters. A record is deleted when its evidence window ends.",
     }
 }
 
 fn rows(session: &Session, form: &Form, results: &Results, details: Vec<Markup>, now: Time) -> Markup {
-    let can_resolve = |record: &Record| is_resolvable(record) && session.caller.permit(Method::Resolve).is_ok();
-    let free = results.free.iter().map(|id| {
+    // Each step needs a result of its own, so only requests without steps share a verdict.
+    let can_resolve = |record: &Record| {
+        record.recovery.triage.offers(Action::Completed)
+            && !record.recovery.has_steps
+            && session.caller.permit(Method::Resolve).is_ok()
+    };
+    let (mut held, mut finishing, mut finished) = (Vec::new(), Vec::new(), Vec::new());
+    for id in &results.free {
         let text = html! { "No effect. The key can be claimed again." };
-        [html! {}, key_link(id), operation(&id.operation), state(StateWord::Absent), html! {}, text]
-    });
-    let present = results.records.iter().zip(details).enumerate().map(|(row, (record, details))| {
-        let (id, checkbox) = (&record.id, html! { @if can_resolve(record) { (bulk::checkbox(row, record)) } });
-        [checkbox, key_link(id), operation(&id.operation), state_of(record), relative(record.since, now), details]
-    });
+        finished.push([html! {}, key_link(id), operation(&id.operation), state(StateWord::Absent), html! {}, text]);
+    }
+    for (row, (record, details)) in results.records.iter().zip(details).enumerate() {
+        let part = match &record.recovery.triage {
+            triage if triage.needs_person() => &mut held,
+            triage if triage.waits_for.is_some() || is_open(record) => &mut finishing,
+            _ => &mut finished,
+        };
+        let checkbox = html! { @if can_resolve(record) { (bulk::checkbox(row, record)) } };
+        let (name, since) = (operation(&record.id.operation), relative(record.since, now));
+        part.push([checkbox, request_link(record), name, state_of(record), since, details]);
+    }
+    let parts = [
+        ("held", "Needs a person", held),
+        ("finishing", "Finishing by itself", finishing),
+        ("finished", "Finished", finished),
+    ];
     html! {
         form.records method="post" action="/console/review" {
             (hidden("csrf", &session.csrf))
             (hidden("tenant", form.text("tenant")))
-            (table(["", "Key", "Operation", "State", "Since", "Details"], free.chain(present)))
+            @for (id, title, rows) in parts {
+                @if !rows.is_empty() {
+                    section id=(id) { h2 { (title) } (table(["", "Request", "Operation", "State", "Since", "Details"], rows)) }
+                }
+            }
             @if results.records.iter().any(can_resolve) {
                 div.actions {
                     label hidden { input type="checkbox" data-select-all; " Select all on this page" }

@@ -5,13 +5,16 @@
 //!
 //! - Requests: `guard` (host and origin checks), `session`, `form`.
 //! - Rendering: `page` (layout), `html` (shared markup), `units`.
-//! - Records: `search` and `list`; `record`, `recovery` and `history`; `resolve`, `bulk` and `pending` (two-person
-//!   approval).
+//! - Lists: `search`, `requests` (groups steps with their request) and `list`.
+//! - A request's page: `record`, with `steps`, `content`, `recovery`, `history` and `actions` (its forms).
+//! - Decisions: `resolve`, `bulk` and `pending` (two-person approval).
 //! - Many held records: `queue` (count and export), `upload` (dry run) and `plans`.
 //! - Other pages: `overview` with `traffic`, `events`, `live`, `nodes`, `tenants`.
 
+mod actions;
 mod bulk;
 mod cancel;
+mod content;
 mod events;
 mod form;
 mod guard;
@@ -27,6 +30,7 @@ mod plans;
 mod queue;
 mod record;
 mod recovery;
+mod requests;
 mod resolve;
 mod search;
 mod session;
@@ -137,6 +141,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             .route("/console/plan", get(Self::plan_page).post(Self::start_plan))
             .route("/console/record", get(Self::record_page))
             .route("/console/resolve", post(Self::resolve))
+            .route("/console/steer", post(Self::continue_or_stop))
             .route("/console/records", get(Self::records_page))
             .route("/console/review", post(Self::review_page))
             .route("/console/resolve-many", post(Self::resolve_many))
@@ -227,7 +232,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Err(refusal) => return refused(Some(&session), &refusal),
         };
         if !session.is_own(form.text("csrf")) {
-            return refused(Some(&session), &crate::auth::caller::forbidden());
+            let detail = "this form belongs to another session; reload its page, and send it again";
+            return refused(Some(&session), &Refusal::new(Code::Forbidden, detail));
         }
         act(&self, &session, &form).await.unwrap_or_else(|refusal| refused(Some(&session), &refusal))
     }
@@ -335,6 +341,10 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
     async fn resolve(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
         this.done(request, async |this, session, form| this.settle(session, form).await).await
+    }
+
+    async fn continue_or_stop(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
+        this.done(request, async |this, session, form| this.steer(session, form).await).await
     }
 
     async fn key_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {

@@ -1,16 +1,24 @@
-//! The first page: what is held, by reason, operation and age, and what this node has answered lately.
+//! The first page: the requests that need a person, by reason, operation and age, and what this node has answered lately.
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use semel_core::{id::Time, refusal::Refusal};
-
-use super::{Console, form::Form, html::relative, page::Page, queue, session::Session, units};
-use crate::{
-    auth::Method,
-    http::admin::Observed,
-    service::{Calls, answer::Record},
+use semel_core::{
+    id::{RecordId, Time},
+    refusal::Refusal,
 };
+
+use super::{
+    Console,
+    form::Form,
+    html::relative,
+    page::Page,
+    queue,
+    requests::{Open, Queue},
+    session::Session,
+    units,
+};
+use crate::{auth::Method, http::admin::Observed, service::Calls};
 
 /// The age groups: their names, and the age in ms at which each starts.
 const AGES: [(&str, u64); 5] = [
@@ -35,12 +43,13 @@ struct Tally {
 }
 
 impl Tally {
-    fn add(&mut self, record: &Record, now: Time) {
+    fn add(&mut self, (id, record): &(RecordId, Open), now: Time) {
         self.total += 1;
         self.oldest = Some(self.oldest.map_or(record.since, |oldest| oldest.min(record.since)));
         self.ages[AGES.iter().rposition(|(_, from)| now.since_ms(record.since) >= *from).unwrap_or(0)] += 1;
-        let reason = record.reason.as_ref().map_or("", |reason| &reason.0);
-        for (counts, name) in [(&mut self.reasons, reason), (&mut self.operations, record.id.operation.as_str())] {
+        for (counts, name) in
+            [(&mut self.reasons, record.reason.as_str()), (&mut self.operations, id.operation.as_str())]
+        {
             if counts.len() < NAMES_MAX || counts.contains_key(name) {
                 *counts.entry(name.to_owned()).or_default() += 1;
             }
@@ -56,14 +65,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
             let tenants =
                 if *session.caller.scope() == crate::auth::Scope::Open { self.node.tenants() } else { Vec::new() };
             page.push(tenant_choice(form, &tenants));
-            let (mut tally, now) = (Tally::default(), self.node.time());
-            let take = |record: Record| {
-                tally.add(&record, now);
-                true
-            };
             // The chart matters most when the cluster can't answer.
-            match self.scan(&session.caller, Self::held_request(session, form)?, queue::COUNT_TIME_MAX, take).await {
-                Ok(is_whole) => page.push(held(session, form, &tally, is_whole, now)),
+            match self.open_requests(session, form).await {
+                Ok(queue) => page.push(held(session, form, &queue, self.node.time())),
                 Err(refusal) => page.refusal(&refusal),
             }
         }
@@ -86,14 +90,31 @@ fn tenant_choice(form: &Form, tenants: &[String]) -> Markup {
     }
 }
 
-fn held(session: &Session, form: &Form, tally: &Tally, is_whole: bool, now: Time) -> Markup {
-    if tally.total == 0 && is_whole {
-        return html! {
-            div.card.headline {
-                p { strong { "No keys are held" } span.hint { "A key is held when nobody knows whether its request took effect." } }
+/// How many requests need a person, and a link to the others that keeps the named filters.
+pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Markup {
+    let others = open.requests.len() - open.held;
+    html! {
+        p {
+            strong id="total" {
+                @if open.held == 0 && open.is_whole { "No" } @else { (queue::total(open.held, open.is_whole)) }
+                @if open.held <= 1 { " request needs a person" } @else { " requests need a person" }
             }
-        };
+            @if others > 0 {
+                a href=(form.link("/console/queue", filters, &[("skip", &open.held.to_string())])) {
+                    (queue::total(others, open.is_whole))
+                    @if others == 1 { " is finishing by itself" } @else { " are finishing by themselves" }
+                }
+            }
+        }
     }
+}
+
+fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Markup {
+    if open.held == 0 {
+        return html! { div.card.headline { (counts(form, &["tenant"], open)) } };
+    }
+    let mut tally = Tally::default();
+    open.requests[..open.held].iter().for_each(|request| tally.add(request, now));
     let link = |path: &str, filters: &[(&str, &str)]| form.link(path, &["tenant"], filters);
     let largest = |field: &str, counts: &BTreeMap<String, usize>| {
         let mut counts: Vec<_> = counts.iter().collect();
@@ -113,13 +134,11 @@ fn held(session: &Session, form: &Form, tally: &Tally, is_whole: bool, now: Time
     });
     html! {
         div.card.headline {
-            p {
-                strong id="held" { (queue::total(tally.total, is_whole)) @if tally.total == 1 { " key is held" } @else { " keys are held" } }
-                @if let Some(oldest) = tally.oldest { span.hint { "The oldest became held " (relative(oldest, now)) "." } }
-            }
-            a.button.quiet href=(link("/console/queue", &[])) { "Open the queue" }
+            (counts(form, &["tenant"], open))
+            @if let Some(oldest) = tally.oldest { span.hint { "The oldest became held " (relative(oldest, now)) "." } }
+            a.button href=(link("/console/queue", &[])) { "Open the queue" }
             @if session.caller.permit(Method::Resolve).is_ok() {
-                a.button href=(link("/console/settle", &[])) { "Settle from a file" }
+                a.button.quiet href=(link("/console/settle", &[])) { "Settle from a file" }
             }
         }
         div.plots {

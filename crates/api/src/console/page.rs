@@ -18,7 +18,7 @@ const PAGES: [(&str, &str, Method); 9] = [
     ("/console/overview", "Overview", Method::List),
     ("/console/queue", "Queue", Method::List),
     ("/console/settle", "Settle", Method::Resolve),
-    ("/console/records", "Records", Method::List),
+    ("/console/records", "Requests", Method::List),
     ("/console/key", "Cancel", Method::History),
     ("/console/events", "Events", Method::Audit),
     ("/console/live", "Live", Method::ConsoleLive),
@@ -52,7 +52,8 @@ impl Page {
                 @if has_search && session.caller.permit(Method::List).is_ok() {
                     form action="/console/records" role="search" {
                         @if let Some(tenant) = form.given("tenant") { (hidden("tenant", tenant)) }
-                        input type="search" name="q" placeholder="Find a key or label" aria-label="Find a key or label";
+                        (hidden("open", "1"))
+                        input type="search" name="q" placeholder="Order number or key" aria-label="Find a label or key";
                         button.quiet { "Find" }
                     }
                 }
@@ -69,6 +70,10 @@ impl Page {
     /// A page without navigation, for users who are not signed in.
     pub(crate) fn outside() -> Self {
         Self { title: "Console", nav: html! {}, main: Vec::new(), refresh_s: None }
+    }
+
+    pub(crate) fn title(&mut self, text: &'static str) {
+        self.title = text;
     }
 
     /// Sets the title and adds it as the heading.
@@ -89,8 +94,10 @@ impl Page {
 
     /// Adds an error message.
     pub(crate) fn refusal(&mut self, refusal: &Refusal) {
+        // The title of this code blames the credential, but the host name or the origin may be the cause.
+        let title = if refusal.code == Code::Forbidden { "Not allowed" } else { refusal.code.title() };
         self.push(html! {
-            div.card.refused role="alert" { strong { (refusal.code.title()) } (error(refusal)) }
+            div.card.refused role="alert" { strong { (title) } (error(refusal)) }
         });
     }
 

@@ -13,7 +13,7 @@ use semel_core::{
 };
 use tokio::{sync::SemaphorePermit, time::Instant};
 
-use super::{Answer, Console, form::Form, search::Results, session::Session};
+use super::{Answer, Console, form::Form, session::Session};
 use crate::{
     auth::Caller,
     http::admin::Observed,
@@ -127,27 +127,6 @@ impl<C: Calls, O: Observed> Console<C, O> {
         };
         let is_whole = self.scan(caller, request, READ_TIME_MAX, take).await?;
         if is_whole { Ok(records) } else { Err(settle::Error::too_many_records().into()) }
-    }
-
-    /// One page of the queue, how many records are selected, and whether all were counted.
-    pub(super) async fn queue_page_of(
-        &self,
-        session: &Session,
-        form: &Form,
-    ) -> Result<(Results, usize, bool), Refusal> {
-        let (selection, skip) = (selection(form)?, form.number::<usize>("skip")?.unwrap_or(0));
-        let (mut results, mut count) = (Results::default(), 0);
-        let take = |record: Record| {
-            if selection.includes(&Held::from(&record)) {
-                if count >= skip && results.records.len() < limits::CONSOLE_PAGE_ROWS as usize {
-                    results.records.push(record);
-                }
-                count += 1;
-            }
-            true
-        };
-        let is_whole = self.scan(&session.caller, Self::held_request(session, form)?, COUNT_TIME_MAX, take).await?;
-        Ok((results, count, is_whole))
     }
 
     pub(super) fn large_job(&self) -> Result<SemaphorePermit<'_>, Refusal> {

@@ -1,9 +1,9 @@
-//! The page of one record: its state, its history, and the forms that resolve it.
+//! The page of one request: its steps, its contents, its timeline, and what a person can do about it.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use maud::{Markup, html};
 use semel_core::{
     id::{RecordId, Time},
+    json::Json,
     limits,
     records::data::StateWord,
     refusal::{Code, Refusal},
@@ -11,142 +11,263 @@ use semel_core::{
 
 use super::{
     Console,
-    form::{Form, identity},
+    actions::{Forms, Question},
+    content,
+    form::Form,
     history,
-    html::{fact, hidden, labels, prose, reason, state, state_of, timestamp},
+    html::{fact, labels, own_labels, reason, state, state_of, timestamp},
     page::Page,
-    pending::Waiting,
     recovery::next_step,
-    resolve::{is_abandoned, is_resolvable, proposal, verdict_fields},
+    requests::request_id,
+    resolve::is_abandoned,
     session::Session,
-    steps, units,
+    steps::{self, Names, is_open},
+    units,
 };
 use crate::{
-    auth::Method,
+    auth::{Caller, Method},
     http::admin::Observed,
     service::{
         Calls,
-        answer::Record,
-        functions::way_out,
-        request::{GetRequest, HistoryRequest},
+        answer::{HistoryEvent, Record},
+        request::{HistoryRequest, ListRequest},
+        triage::{Action, WaitsFor},
     },
 };
 
+/// The most steps whose results and histories a page reads, and the most verdicts that it asks for.
+const DETAILED_STEPS_MAX: usize = 32;
+/// How many steps of other requests are tried for the shape of a result.
+const EXAMPLES_MAX: u32 = 5;
+const SHAPE_BYTES_MAX: usize = 1000;
+/// How often the page reloads while a worker finishes the request after an action, s.
+const RELOAD_S: u32 = 2;
+
 impl<C: Calls, O: Observed> Console<C, O> {
     pub(super) async fn record(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
-        let caller = &session.caller;
-        caller.permit(Method::History)?;
+        session.caller.permit(Method::History)?;
         let name = form.record(Self::tenant(session, form)?)?;
-        let id = name.clone().within(caller.tenant(name.tenant.as_ref())?);
+        let id = name.clone().within(session.caller.tenant(name.tenant.as_ref())?);
+        let named = self.read(&session.caller, &id, false).await?;
+        self.request(session, form, named.as_ref().map_or(&id, request_id), page).await
+    }
+
+    pub(super) async fn request(
+        &self,
+        session: &Session,
+        form: &Form,
+        id: &RecordId,
+        page: &mut Page,
+    ) -> Result<(), Refusal> {
+        let (caller, now) = (&*session.caller, self.node.time());
         let may_read = caller.permit(Method::GetOutcome).is_ok();
-        let found = self.calls.get(caller, GetRequest { record: name.clone(), with_outcome: may_read }).await;
-        let cursor = form.given("cursor").map(str::to_owned);
-        let request = HistoryRequest { record: name, page_size: limits::PAGE_SIZE_MAX, cursor };
-        let history = self.calls.history(caller, request).await?;
-        let record = match found {
-            Ok(record) => Some(record),
-            // A key that was released or resolved as `no_effect` has a history but no record.
-            Err(refusal) if refusal.code == Code::NotFound && !history.events.is_empty() => None,
-            Err(refusal) => return Err(refusal),
-        };
-        let (record, now) = (record.as_ref(), self.node.time());
-        let resolvable = record.filter(|record| is_resolvable(record) && caller.permit(Method::Resolve).is_ok());
-        let last_answer = history::last_answer(&history.events, now);
-        page.heading("Record");
+        let (found, events) = (self.read(caller, id, may_read).await?, self.events_of(caller, id).await?);
+        let Some(mut request) = found else { return freed(id, events, page) };
+        let (step_names, last_answer) = (Names::of(&request), history::last_answer(&events, now));
+        let mut histories = vec![(None, events)];
+        let mut detailed: Vec<_> = request.recovery.steps.iter_mut().map(|step| &mut step.record).collect();
+        detailed.sort_by_key(|step| !is_open(step));
+        for step in detailed.into_iter().take(DETAILED_STEPS_MAX) {
+            histories.push((Some(step_names.get(step)), self.events_of(caller, &step.id).await?));
+            if may_read && step.state == StateWord::Completed {
+                step.outcome = self.read(caller, &step.id, true).await?.and_then(|step| step.outcome);
+            }
+        }
+        let mut forms = html! {};
+        if caller.permit(Method::Resolve).is_ok() {
+            let questions = self.questions(caller, &request).await;
+            forms = Forms { session, request: &request, names: &step_names, two_person: self.two_person, now }
+                .render(&questions);
+        }
+        let is_finishing = request.recovery.is_durable && !request.recovery.triage.needs_person();
+        if is_finishing && form.number("reload_until")?.is_some_and(|until| now < Time(until)) {
+            page.refresh(RELOAD_S);
+        }
+        page.title("Request");
         page.push(html! {
-            p { (record.map_or_else(|| state(StateWord::Absent), state_of)) " " (summary(record)) }
+            h1.prose { (id.operation.as_str()) " " (labels(own_labels(&request))) }
+            p id="summary" { (state_of(&request)) " " (summary(&request)) }
+            @if is_finishing && let Some(next) = next_step(&request, now) { p.hint { (next) "." } }
             div.columns {
                 section {
-                    dl.card {
-                        (names(&id))
-                        @if let Some(answer) = last_answer { (fact("Last answer", answer)) }
-                        @if let Some(record) = record { (facts(record, may_read, now)) }
+                    @if !request.recovery.steps.is_empty() { (steps::table(&request, &step_names, now)) }
+                    @if request.recovery.steps.len() > DETAILED_STEPS_MAX {
+                        p.hint { "The results and the timeline cover " (DETAILED_STEPS_MAX) " steps. For another, use " code { "semel get --step" } "." }
                     }
-                    @if let Some(record) = record.filter(|record| !record.recovery.steps.is_empty()) {
-                        (steps::table(&record.recovery.steps, now))
+                    (contents(&request))
+                    details.card open[!request.recovery.has_steps] {
+                        summary { "Details" }
+                        dl {
+                            (names(id))
+                            @if let Some(answer) = last_answer { (fact("Last answer", answer)) }
+                            (facts(&request, may_read, now))
+                        }
                     }
-                    h2 { "History" }
-                    (history::timeline(&history.events))
-                    @if let Some(cursor) = &history.cursor {
-                        @let kept = ["tenant", "principal", "operation", "key"];
-                        @let next = form.link("/console/record", &kept, &[("cursor", cursor)]);
-                        p { a rel="next" href=(next) { "Next page" } }
-                    }
+                    (history::timeline(&histories))
                 }
-                @if let Some(record) = resolvable {
-                    section { (actions(session, record, self.pending.of(&id, record.version), self.two_person)) }
-                }
+                @if !forms.0.is_empty() { section id="actions" { (forms) } }
             }
         });
         Ok(())
     }
-}
 
-/// What the state means for the request and its retries.
-fn summary(record: Option<&Record>) -> &'static str {
-    match record.map_or(StateWord::Absent, |record| record.state) {
-        StateWord::Absent => "The request had no effect. The next request with this key will run.",
-        StateWord::InProgress if record.is_some_and(is_abandoned) => {
-            "The owner stopped responding, and the request may have taken effect. The next retry takes it over."
+    /// A whole history, which is shorter than a page.
+    pub(super) async fn events_of(&self, caller: &Caller, id: &RecordId) -> Result<Vec<HistoryEvent>, Refusal> {
+        let request = HistoryRequest { record: id.clone().into(), page_size: limits::PAGE_SIZE_MAX, cursor: None };
+        Ok(self.calls.history(caller, request).await?.events)
+    }
+
+    async fn questions<'a>(&self, caller: &Caller, request: &'a Record) -> Vec<Question<'a>> {
+        let steps = request.recovery.steps.iter().map(|step| (&step.record, step.is_optional));
+        let mut asked: Vec<_> = steps.chain([(request, false)]).collect();
+        asked.retain(|(record, _)| record.recovery.triage.offers(Action::Completed));
+        asked.sort_by_key(|(record, _)| !record.recovery.triage.needs_person());
+        let mut questions: Vec<Question<'a>> = Vec::new();
+        for (record, is_optional) in asked.into_iter().take(DETAILED_STEPS_MAX) {
+            let known = questions.iter().find(|other| other.record.id.operation == record.id.operation);
+            let shape = match known {
+                _ if is_optional || record.id == request.id => None,
+                Some(known) => known.shape.clone(),
+                None => self.shape_of(caller, &request.id, &record.id).await,
+            };
+            questions.push(Question {
+                record,
+                is_optional,
+                waiting: self.pending.of(&record.id, record.version),
+                shape,
+            });
         }
-        StateWord::InProgress => "The key is claimed and no outcome has been recorded yet.",
-        StateWord::Indeterminate if record.is_some_and(|record| record.recovery.is_durable) => {
-            "The function has not finished. A worker goes on after the steps that are done, unless it is held."
+        questions
+    }
+
+    /// The shape of what this step has returned in a request of the same operation. The form works without it.
+    async fn shape_of(&self, caller: &Caller, request: &RecordId, step: &RecordId) -> Option<String> {
+        caller.permit(Method::GetOutcome).ok()?;
+        let completed = ListRequest {
+            tenant: Some(step.tenant.clone()),
+            principal: None,
+            state: Some(StateWord::Completed),
+            operation: Some(step.operation.clone()),
+            older_than_ms: None,
+            page_size: EXAMPLES_MAX,
+            cursor: None,
+            services: Vec::new(),
+        };
+        for other in self.calls.list(caller, completed).await.ok()?.records {
+            // A person's result may have had the wrong shape.
+            if request_id(&other).operation == request.operation
+                && self.events_of(caller, &other.id).await.ok()?.iter().all(|event| event.kind != "resolved")
+                && let Some(outcome) = self.read(caller, &other.id, true).await.ok()??.outcome
+                && !content::is_refusal(&outcome.headers)
+            {
+                let shape = content::shape(&Json::parse(&outcome.body?.0).ok()?);
+                return (shape.len() <= SHAPE_BYTES_MAX).then_some(shape);
+            }
         }
-        StateWord::Indeterminate if record.is_some_and(awaits_first_run) => {
-            "The step has had no effect so far. It stays here until it has run."
-        }
-        StateWord::Indeterminate if record.is_some_and(|record| record.recovery.has_steps) => {
-            "The request stopped between its steps. A retry goes on after those that are done, unless one is held."
-        }
-        StateWord::Indeterminate if record.and_then(|record| record.recovery.outlook?.runs_at).is_some() => {
-            "It is not known whether the request took effect. A retry can take it over."
-        }
-        StateWord::Indeterminate => {
-            "It is not known whether the request took effect. Retries are blocked until it is resolved."
-        }
-        StateWord::Completed if record.is_some_and(|record| record.recovery.is_durable) => {
-            "The function has its result, which retries get. An optional step is still open."
-        }
-        StateWord::Completed => "The request finished. Retries get the recorded outcome.",
-        StateWord::Expired if record.is_some_and(|record| record.reason.is_some()) => {
-            "The key was cancelled. Nothing has happened under it, and no request will run."
-        }
-        StateWord::Expired => "The request finished, but its outcome is no longer replayed.",
+        None
     }
 }
 
-fn awaits_first_run(record: &Record) -> bool {
-    record.recovery.step_of.is_some() && record.reason.as_ref().is_some_and(|reason| reason.0 == "unfinished")
+/// A key that was released or resolved as `no_effect` has a history but no record.
+fn freed(id: &RecordId, events: Vec<HistoryEvent>, page: &mut Page) -> Result<(), Refusal> {
+    if events.is_empty() {
+        return Err(Refusal::new(Code::NotFound, "nothing is recorded under this name; search for its key or label"));
+    }
+    page.heading("Request");
+    page.push(html! {
+        p id="summary" { (state(StateWord::Absent)) " The request had no effect. The next request with this key will run." }
+        dl.card { (names(id)) }
+        (history::timeline(&[(None, events)]))
+    });
+    Ok(())
 }
 
-fn actions(session: &Session, record: &Record, waiting: Option<Waiting>, two_person: bool) -> Markup {
-    let target = html! {
-        (hidden("csrf", &session.csrf))
-        @for (name, value) in identity(&record.id) { (hidden(name, value)) }
-        (hidden("version", &record.version.to_string()))
-    };
+/// What the state means for the request and its retries.
+fn summary(request: &Record) -> &'static str {
+    let recovery = &request.recovery;
+    let has_held_step = recovery.steps.iter().any(|step| step.record.recovery.triage.needs_person());
+    match (request.state, recovery.triage.waits_for) {
+        _ if let Some(text) = recovery.held.and_then(explanation) => text,
+        (StateWord::Completed | StateWord::Expired, Some(WaitsFor::Worker)) => {
+            "The request has its result. A worker will run its remaining optional steps."
+        }
+        (StateWord::Completed | StateWord::Expired, Some(_)) => {
+            "The request has its result, but an optional step is still open."
+        }
+        _ if recovery.held.is_some() && !has_held_step && recovery.steps.iter().all(|step| !is_open(&step.record)) => {
+            "One of its steps is held, and your token doesn't cover that step."
+        }
+        _ if (has_held_step || recovery.held.is_some()) && recovery.is_durable => {
+            "Nobody knows whether one of its steps took effect. Once that is settled, it finishes by itself."
+        }
+        _ if has_held_step || recovery.held.is_some() => {
+            "Nobody knows whether one of its steps took effect. Once that is settled, its next retry finishes it."
+        }
+        (_, Some(WaitsFor::Worker)) => "A worker goes on after the steps that are done.",
+        _ if is_abandoned(request) => {
+            "The owner stopped responding, and the request may have taken effect. The next retry takes it over."
+        }
+        (StateWord::InProgress, _) => "The request is running.",
+        (StateWord::Indeterminate, _) if recovery.outlook.is_none_or(|next| next.runs_at.is_none()) => {
+            "It is not known whether the request took effect. Retries are blocked until it is resolved."
+        }
+        (StateWord::Indeterminate, Some(WaitsFor::Person { .. })) => {
+            "No retry has come to finish it. Have its caller send it again with the same key, or settle it by hand."
+        }
+        (StateWord::Indeterminate, _) if recovery.has_steps => {
+            "The request stopped between its steps. A retry goes on after those that are done."
+        }
+        (StateWord::Indeterminate, _) => "It is not known whether the request took effect. A retry can take it over.",
+        (StateWord::Completed, _) => "The request finished. Retries get the recorded outcome.",
+        _ if request.reason.is_some() => {
+            "The key was cancelled. Nothing has happened under it, and no request will run."
+        }
+        _ => "The request finished, but its outcome is no longer replayed.",
+    }
+}
+
+/// Why a request is held, unless it is for a step.
+fn explanation(held: &str) -> Option<&'static str> {
+    Some(match held {
+        "stopped" => "Somebody has stopped it. The timeline says who and why.",
+        "overdue" => "Workers have tried it for a day. Have the cause fixed, and then continue it.",
+        "diverged" => "Its code has changed since it started. It goes on when code with the same steps is deployed.",
+        "restored" => {
+            "A restore may have lost one of its attempts. Check its effects, and then continue it or end it by hand."
+        }
+        "other_name" => "It may have run under another name before a restore. Find out, and end it by hand.",
+        _ => return None,
+    })
+}
+
+/// The arguments and the result, which the store has left out if the user may not read them.
+fn contents(request: &Record) -> Markup {
     html! {
-        @if let Some(waiting) = waiting {
-            form.card method="post" action="/console/resolve" {
-                (target)
-                (proposal(&waiting))
-                @if waiting.by == session.caller.actor(None) {
-                    p.hint { "A second person must confirm this verdict." }
+        @if request.recovery.has_kept_request {
+            h2 { "Arguments" }
+            div.content id="arguments" {
+                @if let Some(kept) = &request.recovery.kept_request {
+                    (content::arguments(&kept.0, request.recovery.is_durable))
                 } @else {
-                    button name="verdict" value="confirm" { "Confirm" }
+                    span.hint { (content::HIDDEN) }
                 }
             }
         }
-        // An abandoned record can't be reserved: a retry may take it over at any time.
-        @if !is_abandoned(record) {
-            form.inline method="post" action="/console/investigate" {
-                (target)
-                button.quiet { "Reserve for " (units::duration(limits::CONSOLE_INVESTIGATION_MS.into())) }
-                span.hint { "Keeps resolvers and other people from changing it while you check." }
+        @if request.outcome.is_some() || request.state == StateWord::Completed {
+            h2 { "Result" }
+            div.content id="result" {
+                @if let Some(outcome) = &request.outcome {
+                    (content::result(outcome))
+                    div.hint.prose {
+                        "Status " (outcome.status)
+                        @if let Some(content_type) = &outcome.content_type { ", " (content_type) }
+                        @if let Some(body) = &outcome.body { ", " (units::size(body.0.len() as u64)) }
+                    }
+                } @else {
+                    span.hint { (content::HIDDEN) }
+                }
             }
         }
-        form.card method="post" action="/console/resolve" { (target) (verdict_fields(two_person)) }
     }
 }
 
@@ -170,13 +291,11 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
         ("Kept until", record.evidence_until),
     ];
     html! {
-        @if let Some(request) = &record.recovery.step_of { (fact("Step of", steps::link(request))) }
         @if let Some(service) = &record.recovery.service { (fact("Service", service)) }
         @if let Some(reason) = reason(record) { (fact("Reason", reason)) }
         @if let Some(outlook) = record.recovery.outlook.filter(|_| !record.recovery.has_steps) { (fact("On failure", outlook.on_failure.as_str())) }
         @if let Some(step) = next_step(record, now) { (fact("Next", step)) }
-        @if let Some(advice) = record.recovery.held.and_then(way_out) { (fact("What to do", prose(advice))) }
-        @if !record.labels.is_empty() { (fact("Labels", labels(record))) }
+        @if !record.labels.is_empty() { (fact("Labels", labels(record.labels.as_map()))) }
         (fact("Downstream key", html! { code { (record.downstream_key) } }))
         dt { "Attempt" }
         dd { (record.attempt) ", fence " (record.fence.0) @if let Some(phase) = record.phase { ", " (phase.as_str()) } }
@@ -189,39 +308,10 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
             dt { "Reserved by" } dd { (investigation.actor) " until " (timestamp(investigation.deadline)) }
         }
         @if let Some(point) = &record.checkpoint {
-            dt { "Last checkpoint" } dd { (point.name.as_str()) ", " (content(&point.data.0, may_read)) }
-        }
-        @if let Some(request) = &record.recovery.kept_request {
-            (fact("Kept request", content(&request.0, may_read)))
-        } @else if record.recovery.has_kept_request {
-            (fact("Kept request", "Hidden: requires the read_outcomes permission"))
-        }
-        @if let Some(outcome) = &record.outcome {
-            dt { "Outcome" }
+            dt { "Last checkpoint" }
             dd {
-                "Status " (outcome.status) ", "
-                @if let Some(content_type) = &outcome.content_type { (content_type) ", " }
-                @if let Some(body) = &outcome.body { (content(&body.0, may_read)) } @else { "body not stored" }
-            }
-        } @else if record.state == StateWord::Completed {
-            (fact("Outcome", "Hidden: requires the read_outcomes permission"))
-        }
-    }
-}
-
-/// The size of a body or checkpoint, and its content if the user may read it.
-fn content(bytes: &[u8], may_read: bool) -> Markup {
-    let shown = &bytes[..bytes.len().min(limits::CONSOLE_CONTENT_BYTES_MAX)];
-    html! {
-        (units::size(bytes.len() as u64))
-        @if !may_read {
-            " (hidden: requires the read_outcomes permission)"
-        } @else if !bytes.is_empty() {
-            @if shown.len() < bytes.len() { ", showing the first " (units::size(shown.len() as u64)) }
-            @if std::str::from_utf8(bytes).is_ok() {
-                pre { (String::from_utf8_lossy(shown)) }
-            } @else {
-                ", as base64" pre { (STANDARD.encode(shown)) }
+                (point.name.as_str()) ", " (units::size(point.data.0.len() as u64))
+                @if may_read { (content::body(&point.data.0)) } @else { div.hint { (content::HIDDEN) } }
             }
         }
     }

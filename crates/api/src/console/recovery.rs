@@ -6,7 +6,10 @@ use semel_core::{
 };
 
 use super::{resolve::is_abandoned, units::relative};
-use crate::service::answer::Record;
+use crate::service::{answer::Record, triage::WaitsFor};
+
+/// Workers ask for due calls every second, so one that waits this long has none, ms.
+const WORKER_WAIT_MS: u64 = 300_000;
 
 pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
     let when = |at: Time| if at.since_ms(now) < 1000 { "now".to_owned() } else { relative(at, now) };
@@ -18,15 +21,31 @@ pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
         _ if let Some(held) = record.recovery.held.filter(|held| *held != "step") => {
             return Some(format!("Held: {held}"));
         }
+        _ if record.recovery.steps.iter().any(|step| step.record.recovery.triage.needs_person()) => {
+            return Some("Waits for one of its steps to be resolved".to_owned());
+        }
+        _ if record.recovery.triage.waits_for == Some(WaitsFor::Worker) => {
+            let due_at = record.recovery.outlook.filter(|_| record.recovery.is_durable).and_then(|next| next.runs_at);
+            return Some(match due_at {
+                // A verdict on a step doesn't move that time, so the call may have become due only now.
+                Some(at) if now.since_ms(at) > WORKER_WAIT_MS => {
+                    "A worker can go on now. If it stays here, check that one is running".to_owned()
+                }
+                Some(at) => format!("A worker goes on {}", when(at)),
+                None => "Waits for a worker".to_owned(),
+            });
+        }
         StateWord::Indeterminate => {}
         _ => return None,
     }
     let outlook = record.recovery.outlook.filter(|it| it.on_failure != OnFailure::Hold || it.runs_at.is_some());
     let step = match outlook.map(|outlook| (outlook.runs_at, outlook.resend_until)) {
+        Some((Some(_), _)) if record.recovery.triage.needs_person() => {
+            "Needs a resolver or a person: nothing has retried it".to_owned()
+        }
         Some((Some(at), Some(until))) => {
             format!("A retry can run {}; the resend window closes {}", when(at), when(until))
         }
-        Some((Some(at), None)) if record.recovery.is_durable => format!("A worker can go on {}", when(at)),
         Some((Some(at), None)) => format!("A retry can run {}", when(at)),
         Some((None, Some(until))) if until <= now => {
             "Needs a resolver or a person: the resend window has closed".to_owned()

@@ -1,9 +1,10 @@
-//! The verdict form, and applying it to one record.
+//! Reads and applies a person's decision on one record.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use maud::{Markup, html};
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
+    json::Json,
     limits,
     records::data::StateWord,
     refusal::Refusal,
@@ -11,8 +12,8 @@ use semel_core::{
 use semel_runtime::entropy;
 
 use super::{
-    Answer, Console,
-    form::{Form, address},
+    Answer, Console, content,
+    form::{Form, identity},
     html::hidden,
     pending::Waiting,
     session::Session,
@@ -24,19 +25,18 @@ use crate::{
     service::{
         Calls,
         answer::Record,
+        functions::SteerRequest,
         request::{GetRequest, Headers, InvestigateRequest, Outcome, Payload, ResolveRequest, Statement, Verdict},
     },
     settle::Entry,
 };
 
+/// For how long a request's page keeps reloading after a decision, ms. Workers try a call at least once a minute.
+const RELOAD_MS: u64 = 70_000;
+
 /// Whether the owner's lease expired on a record that stays in progress. No other record in progress has a reason.
 pub(super) fn is_abandoned(record: &Record) -> bool {
     record.state == StateWord::InProgress && record.reason.is_some()
-}
-
-/// Whether the record accepts a verdict.
-pub(super) fn is_resolvable(record: &Record) -> bool {
-    record.state == StateWord::Indeterminate || is_abandoned(record)
 }
 
 /// A submitted verdict form.
@@ -55,6 +55,11 @@ impl Decision {
     pub(super) fn parse(form: &Form, now: Time) -> Result<Self, Refusal> {
         let verdict = match form.text("verdict") {
             "confirm" => return Ok(Self::Confirm),
+            "completed" if form.has("result") => Verdict::Completed(json_outcome(200, form.text("result"))?),
+            "declined" => Verdict::Completed(Outcome {
+                headers: Headers::parse([(content::DECLINED.to_owned(), "true".to_owned())].into())?,
+                ..json_outcome(422, form.given("refusal").unwrap_or("null"))?
+            }),
             "completed" => Verdict::Completed(outcome(form)?),
             "no_effect" => Verdict::NoEffect,
             "unknown" => {
@@ -62,7 +67,7 @@ impl Decision {
                 let ms = minutes.saturating_mul(60_000).min(limits::CONSOLE_ASK_AGAIN_MS_MAX);
                 Verdict::Unknown { check_again_at: now.plus_ms(ms) }
             }
-            _ => return Err(Refusal::invalid("choose a verdict: completed, no_effect or unknown")),
+            _ => return Err(Refusal::invalid("choose a verdict: completed, no_effect, declined or unknown")),
         };
         let evidence = statement(form.text("evidence").trim().replace("\r\n", "\n"))?;
         Ok(Self::New { verdict, evidence, request_id: form.given("request_id").and_then(Uuid::parse_hyphenated) })
@@ -77,8 +82,37 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let name = form.record(Self::tenant(session, form)?)?;
         let tenant = caller.authorize(Method::Resolve, name.tenant.as_ref(), &name.operation)?;
         let id = name.within(tenant);
+        let next = self.page_after(form, &id)?;
         self.apply(caller, &id, form.version()?, Decision::parse(form, self.node.time())?).await?;
-        Ok(to(&address("/console/record", &id)))
+        Ok(to(&next))
+    }
+
+    /// The address of the request whose page has sent a form about this record.
+    fn page_after(&self, form: &Form, id: &RecordId) -> Result<String, Refusal> {
+        let request = form.nested("page").next().map(|page| page.record(None)).transpose()?;
+        let request = request.map(|name| name.within(id.tenant.clone()));
+        let until = self.node.time().plus_ms(RELOAD_MS).0.to_string();
+        let fields = [&identity(request.as_ref().unwrap_or(id))[..], &[("reload_until", &until)]].concat();
+        Ok(form.link("/console/record", &[], &fields))
+    }
+
+    /// Continues or stops a request.
+    pub(super) async fn steer(&self, session: &Session, form: &Form) -> Answer {
+        let (caller, record) = (&session.caller, form.record(Self::tenant(session, form)?)?);
+        let tenant = caller.authorize(Method::Resolve, record.tenant.as_ref(), &record.operation)?;
+        let next = self.page_after(form, &record.clone().within(tenant))?;
+        let request = SteerRequest {
+            record,
+            reason: Statement::parse("reason", form.text("reason").trim().to_owned())?,
+            request_id: form.given("request_id").and_then(Uuid::parse_hyphenated),
+            skip_steps: form.given("removed").is_some() && !self.two_person,
+        };
+        match form.text("decision") {
+            "stop" => self.calls.stop_request(caller, request).await?,
+            "continue" | "skip_steps" => self.calls.continue_request(caller, request).await?,
+            _ => return Err(Refusal::invalid("choose a decision: continue, skip_steps or stop")),
+        };
+        Ok(to(&next))
     }
 
     /// Returns the record's new state, or `None` if the verdict now waits for a second person.
@@ -123,8 +157,28 @@ impl<C: Calls, O: Observed> Console<C, O> {
             resolver: Default::default(),
         };
         let record = self.calls.investigate(&session.caller, request).await?;
-        Ok(to(&address("/console/record", &record.id)))
+        Ok(to(&self.page_after(form, &record.id)?))
     }
+}
+
+/// The result of a step or of a durable function.
+fn json_outcome(status: i32, text: &str) -> Result<Outcome, Refusal> {
+    check_size(text.as_bytes())?;
+    if Json::parse(text.as_bytes()).is_err() {
+        return Err(Refusal::invalid(
+            "nothing was recorded, because the result is missing or is not JSON; go back and enter it, with text in \
+             double quotes, as in \"sh_1\", or null if there is none",
+        ));
+    }
+    Ok(plain_outcome(status, Some("application/json".to_owned()), text.trim().replace("\r\n", "\n").into_bytes()))
+}
+
+fn check_size(body: &[u8]) -> Result<(), Refusal> {
+    if body.len() > limits::OUTCOME_BYTES_MAX as usize {
+        let limit = units::size(limits::OUTCOME_BYTES_MAX.into());
+        return Err(Refusal::invalid(format!("the body is too large; the limit is {limit}")));
+    }
+    Ok(())
 }
 
 fn outcome(form: &Form) -> Result<Outcome, Refusal> {
@@ -135,9 +189,11 @@ fn outcome(form: &Form) -> Result<Outcome, Refusal> {
         // A browser sends every line break as CR LF.
         None => form.text("body").replace("\r\n", "\n").into_bytes(),
     };
-    if body.len() > limits::OUTCOME_BYTES_MAX as usize {
-        let limit = units::size(limits::OUTCOME_BYTES_MAX.into());
-        return Err(Refusal::invalid(format!("the body is too large; the limit is {limit}")));
+    check_size(&body)?;
+    if form.text("body").trim().is_empty() != form.given("no_body").is_some() {
+        return Err(Refusal::invalid(
+            "nothing was recorded; go back, and either enter the body that retries should get or tick \"It has no body\"",
+        ));
     }
     Ok(plain_outcome(form.number("status")?.unwrap_or(200), form.given("content_type").map(str::to_owned), body))
 }
@@ -180,6 +236,7 @@ pub(super) fn statement(text: String) -> Result<Statement, Refusal> {
 /// A verdict that waits for confirmation.
 pub(super) fn proposal(waiting: &Waiting) -> Markup {
     let verdict = match &waiting.request.verdict {
+        Verdict::Completed(outcome) if content::is_refusal(&outcome.headers) => "it was refused".to_owned(),
         Verdict::Completed(outcome) => format!("it took effect, with status {}", outcome.status),
         Verdict::NoEffect => "it had no effect".to_owned(),
         Verdict::Unknown { .. } => "still unknown".to_owned(),
@@ -188,34 +245,35 @@ pub(super) fn proposal(waiting: &Waiting) -> Markup {
     html! { div.prose { strong { (waiting.by) } " proposes: " (verdict) ". Evidence: " (evidence) } }
 }
 
-/// The fields that [`Decision::parse`] reads, and the submit button.
-pub(super) fn verdict_fields(two_person: bool) -> Markup {
-    let no_effect = html! { label { input type="radio" name="verdict" value="no_effect"; " No, and it never will. A retry may run." } };
-    verdict_fields_with(two_person, no_effect)
+/// The fields of the response that retries of a completed request get.
+pub(super) fn response_fields() -> Markup {
+    html! {
+        div.of {
+            div.hint { "Retries get this response. It can't be changed later." }
+            label { "Status " input name="status" inputmode="numeric" value="200" size="4"; }
+            label { "Content type " input name="content_type" value="application/json" size="16"; }
+            label { "Body " textarea name="body" rows="3" data-checked {} }
+            label { input type="checkbox" name="no_body" value="1"; " It has no body" }
+            label { input type="checkbox" name="body_is_base64" value="1"; " The body is base64" }
+        }
+    }
 }
 
-/// The same, with something else in the place of the choice that frees the key.
-pub(super) fn verdict_fields_with(two_person: bool, no_effect: Markup) -> Markup {
+/// The fields that [`Decision::parse`] reads around the given choices, and the submit button.
+pub(super) fn verdict_fields(subject: &str, choices: Markup, two_person: bool) -> Markup {
     html! {
         // Submitting the same form twice returns the first result.
-        (hidden("request_id", &Uuid(entropy::bytes()).hyphenated()))
+        (hidden("request_id", &entropy::uuid().hyphenated()))
         fieldset {
-            legend { "Did the request take effect?" }
-            label { input type="radio" name="verdict" value="completed" required; " Yes. Retries get this outcome:" }
-            div.of {
-                label { "Status " input name="status" inputmode="numeric" value="200" size="4"; }
-                label { "Content type " input name="content_type" value="application/json" size="16"; }
-                label { "Body " textarea name="body" rows="3" {} }
-                label { input type="checkbox" name="body_is_base64" value="1"; " The body is base64" }
-            }
-            (no_effect)
-            label {
-                input type="radio" name="verdict" value="unknown"; " Still unknown. Check again in "
-                input name="minutes" inputmode="numeric" value="15" size="4" aria-label="Minutes"; " minutes."
-            }
+            legend.prose { "Did " (subject) " take effect?" }
+            (choices)
+            label { input type="radio" name="verdict" value="unknown"; " " strong { "I can't tell yet." } " Only add a note." }
+            div.of { label { "Check again in " input name="minutes" inputmode="numeric" value="15" size="4"; " minutes" } }
         }
-        label for="evidence" { "Evidence: what did you check? (required)" }
-        textarea id="evidence" name="evidence" rows="2" required maxlength=(limits::STATEMENT_BYTES_MAX) {}
+        label {
+            "Evidence: what did you check? (required)"
+            textarea name="evidence" rows="2" required maxlength=(limits::STATEMENT_BYTES_MAX) {}
+        }
         @if two_person { p.hint { "A second person must confirm the verdict." } }
         button { "Resolve" }
     }

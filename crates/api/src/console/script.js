@@ -1,4 +1,5 @@
-// Optional conveniences: / focuses the search, j and k move between rows, x selects a row, and "select all".
+// Optional conveniences: / focuses the search, j and k move between rows, x selects a row, "select all", and checks of a
+// verdict before it is sent.
 'use strict';
 document.addEventListener('keydown', event => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input:not([type=checkbox]), textarea, select')) return;
@@ -13,6 +14,27 @@ document.addEventListener('keydown', event => {
   } else if (event.key === 'x') {
     event.target.closest('tr')?.querySelector('[type=checkbox]')?.click();
   }
+});
+
+// The server checks the same, but its error page loses what was typed.
+function problemOf(field) {
+  const { verdict, no_body } = field.form.elements;
+  if (verdict.value !== (field.name === 'refusal' ? 'declined' : 'completed') || no_body?.checked) return '';
+  if (!field.value.trim()) return field.name === 'refusal' ? '' : 'Enter the result. It cannot be added later.';
+  try {
+    if (field.name !== 'body') JSON.parse(field.value);
+    return '';
+  } catch {
+    return 'This is not JSON. Put text in double quotes.';
+  }
+}
+for (const field of document.querySelectorAll('.of textarea[data-checked]')) {
+  field.form.addEventListener('input', () => field.setCustomValidity(problemOf(field)));
+}
+// A click on a verdict moves to the field that it needs. The arrow keys stay among the verdicts.
+document.addEventListener('click', ({ target, detail }) => {
+  const choice = detail && target.closest('label')?.querySelector('[type=radio][name=verdict]');
+  if (choice) setTimeout(() => [...choice.form.querySelectorAll('textarea')].find(field => field.offsetParent)?.focus());
 });
 
 const selectAll = document.querySelector('[data-select-all]');

@@ -10,7 +10,7 @@ use semel_core::{
 };
 use tokio::time::Instant;
 
-use super::{form::Form, resolve::is_abandoned};
+use super::{form::Form, html::own_labels, resolve::is_abandoned};
 use crate::{
     auth::Caller,
     service::{
@@ -18,6 +18,7 @@ use crate::{
         answer::Record,
         request::{GetRequest, ListRequest},
         search::{FIND_BYTES_MAX, FindRequest},
+        users::looks_hashed,
     },
 };
 
@@ -176,13 +177,23 @@ impl Search {
     /// Applies the filters that the list call does not have.
     fn matches(&self, record: &Record) -> bool {
         let occurs = |text: &str| normalized(text).contains(&self.phrase);
-        let has_text = occurs(record.id.key.as_str())
-            || occurs(record.id.principal.as_str())
+        // A step's key and a hashed principal are random text, so a part of one would match by chance.
+        let is_in = |text: &str, is_random: bool| if is_random { text == self.text } else { occurs(text) };
+        let (key, principal) = (record.id.key.as_str(), record.id.principal.as_str());
+        let has_text = self.text.is_empty()
+            || is_in(key, record.recovery.step_count.is_some())
+            || is_in(principal, looks_hashed(principal))
             || record.labels.as_map().iter().any(|(name, value)| occurs(&format!("{name} {value}")))
-            // A downstream key is random text, so a part of one would match by chance.
-            || self.key.as_ref().is_some_and(|key| key.as_str() == record.downstream_key);
+            || is_in(&record.downstream_key, true);
         has_text && (!self.only_abandoned || is_abandoned(record))
     }
+}
+
+/// Whether a search text is exactly a request's key, or the value of a label, which may follow the label's name.
+pub(super) fn names_exactly(text: &str, request: &Record) -> bool {
+    let wanted = normalized(text);
+    let mut texts = own_labels(request).flat_map(|(name, value)| [value.clone(), format!("{name} {value}")]);
+    request.id.key.as_str() == text.trim() || texts.any(|text| normalized(&text).trim() == wanted.trim())
 }
 
 /// Lower case, with one space for each run of separators, so that "order 7" finds `Order-7` and the label `order: 7`.

@@ -21,7 +21,9 @@ use crate::{
     service::{
         Calls, Changes, Seen,
         answer::{Outcome, *},
+        recovery::RecordRecovery,
         request::*,
+        triage::{Action, Triage, WaitsFor},
     },
 };
 
@@ -75,7 +77,14 @@ fn record(with_outcome: bool) -> Record {
         check_again_at: None,
         on_lapse: None,
         index: Position(12),
-        recovery: Default::default(),
+        recovery: RecordRecovery {
+            triage: Triage {
+                waits_for: Some(WaitsFor::Person { since: Time(1_000) }),
+                actions: vec![Action::Completed, Action::NoEffect],
+                no_effect_at: None,
+            },
+            ..Default::default()
+        },
     }
 }
 
@@ -334,7 +343,9 @@ async fn a_page_of_another_origin_can_do_nothing() {
     assert_eq!(browser.post("/console/resolve", &cookie, OWN, &form).await.0, StatusCode::SEE_OTHER);
     assert_eq!(browser.calls.settled.lock().len(), 1);
     let request = Request::get("/console/queue").header("host", "evil.example").header("cookie", &cookie);
-    assert_eq!(browser.send(request.body(Body::empty()).unwrap()).await.0, StatusCode::FORBIDDEN);
+    let (status, _, page) = browser.send(request.body(Body::empty()).unwrap()).await;
+    assert_eq!(status, StatusCode::FORBIDDEN);
+    assert!(page.contains("host name evil.example") && !page.contains("credential"), "{page}");
 }
 
 #[tokio::test]
@@ -380,7 +391,12 @@ async fn a_verdict_is_what_the_form_says_and_needs_evidence() {
         "verdict=no_effect",
         "verdict=no_effect&evidence=+",
         "evidence=x",
-        "verdict=completed&status=x&evidence=y",
+        "verdict=completed&status=x&body=1&evidence=y",
+        "verdict=completed&body=+&evidence=y",
+        "verdict=completed&body=1&no_body=1&evidence=y",
+        "verdict=completed&result=&evidence=y",
+        "verdict=completed&result=sh_1&evidence=y",
+        "verdict=declined&refusal=expired&evidence=y",
         "verdict=completed&body_is_base64=1&body=*&evidence=y",
     ] {
         assert_eq!(
@@ -450,7 +466,7 @@ async fn selection(browser: &Browser, cookie: &str, count: usize, rest: &str) ->
 async fn a_bad_bulk_request_changes_nothing() {
     let browser = Browser::new(false);
     let (cookie, reader) = (browser.sign_in(TOKEN).await, browser.sign_in(READER).await);
-    let verdict = "verdict=completed&evidence=checked";
+    let verdict = "verdict=completed&no_body=1&evidence=checked";
     let good = selection(&browser, &cookie, 2, verdict).await;
     for path in ["/console/review", "/console/resolve-many"] {
         for (cookie, origin, form, status) in [
@@ -479,7 +495,7 @@ async fn bulk_verdicts_need_a_second_person_too() {
     let send = async |path: &str, cookie: &str, count, rest: &str| {
         browser.post(path, cookie, OWN, &selection(&browser, cookie, count, rest).await).await.2
     };
-    let page = send("/console/resolve-many", &one, 2, "verdict=completed&evidence=checked").await;
+    let page = send("/console/resolve-many", &one, 2, "verdict=completed&no_body=1&evidence=checked").await;
     assert!(page.contains("Waiting for a second person: 2."), "{page}");
     assert!(send("/console/resolve-many", &one, 2, "verdict=confirm").await.contains("Errors: 2."));
     assert!(browser.calls.settled.lock().is_empty());

@@ -244,6 +244,8 @@ impl ToJson for wire::Record {
             ("wants_receipt_fence", self.wants_receipt_fence.into()),
             ("durable", self.durable.into()),
             ("held", text(self.held.as_ref())),
+            ("waits_for", text(self.waits_for.as_ref())),
+            ("actions", if self.actions.is_empty() { Json::Null } else { texts(&self.actions) }),
         ];
         Json::object(members.into_iter().chain(if_set(recovery)))
     }
@@ -258,6 +260,9 @@ impl ToJson for wire::Step {
             ("on_failure", word::<wire::OnFailure>(self.on_failure)),
             ("next", word::<wire::Next>(self.next)),
             ("reason", text(self.reason.as_ref())),
+            ("waits_for", text(self.waits_for.as_ref())),
+            ("actions", texts(&self.actions)),
+            ("downstream_key", text(self.downstream_key.as_ref())),
         ])
     }
 }

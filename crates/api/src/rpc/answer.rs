@@ -184,6 +184,7 @@ impl From<Record> for wire::Record {
             is_durable,
             held,
             freeing,
+            triage,
         } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
         wire::Record {
@@ -230,14 +231,18 @@ impl From<Record> for wire::Record {
             wants_receipt_fence: wants_receipt_fence.then_some(true),
             durable: is_durable.then_some(true),
             held: held.map(str::to_owned),
+            waits_for: triage.waits_for.map(|who| who.as_str().to_owned()),
+            actions: triage.actions.iter().map(|action| action.as_str().to_owned()).collect(),
         }
     }
 }
 
 impl From<Step> for wire::Step {
     fn from(step: Step) -> Self {
-        let wire::Record { record, state, on_failure, next, reason, .. } = step.record.into();
-        Self { record, state, optional: step.is_optional, on_failure, next, reason }
+        let wire::Record { record, state, on_failure, next, reason, waits_for, actions, downstream_key, .. } =
+            step.record.into();
+        let (optional, downstream_key) = (step.is_optional, Some(downstream_key));
+        Self { record, state, optional, on_failure, next, reason, waits_for, actions, downstream_key }
     }
 }
 

@@ -42,7 +42,7 @@ pub struct SteerRequest {
 /// What a person can do about a request with this `held`. None for a word that this release doesn't know.
 pub fn way_out(held: &str) -> Option<&'static str> {
     Some(match held {
-        "step" => "One of its steps may have taken effect. Find out, and settle that step with `semel resolve`.",
+        "step" => "One of its steps may have taken effect. Find out, and settle it with `semel resolve --step`.",
         "diverged" => {
             "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
              `semel continue --skip-steps`. A step that was only renamed then runs again under its new name."
@@ -62,8 +62,9 @@ pub fn way_out(held: &str) -> Option<&'static str> {
 
 /// How a person ends a call of a durable function whose step with this name and key is open.
 pub fn settling_order(step: &str, key: &str) -> String {
+    let step = super::steps::step_name(step, key);
     format!(
-        "its step `{step}` (key {key}) may have taken effect; first settle that step with `semel resolve`, then `semel \
+        "its step `{step}` may have taken effect; first settle that step with `semel resolve --step`, then `semel \
          cancel` the call if no step has taken effect, or else give it a result with `semel resolve`"
     )
 }

@@ -50,6 +50,7 @@ mod tenants;
 mod tests;
 #[doc(hidden)]
 pub mod token;
+pub mod triage;
 pub(crate) mod users;
 mod view;
 mod waiters;

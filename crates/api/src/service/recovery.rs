@@ -13,6 +13,7 @@ use super::{
     freeing::Freeing,
     request::{ClaimRequest, Labels, Payload},
     steps::{RequestOfStep, Step},
+    triage::Triage,
 };
 
 /// What a claim says about recovery and about other attempts at its request.
@@ -144,6 +145,7 @@ pub struct RecordRecovery {
     /// Why a request with steps needs a person.
     pub held: Option<&'static str>,
     pub(crate) freeing: Freeing,
+    pub(crate) triage: Triage,
 }
 
 /// Whether a record is a transaction step whose outcome should come with `receipt_fence`. Older nodes refuse that field.

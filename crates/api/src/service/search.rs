@@ -46,7 +46,7 @@ const SCAN_TIME: Duration = Duration::from_millis(600);
 /// Records between two looks at the clock.
 const SCAN_PAGE_RECORDS: u32 = 250;
 /// The labels that the proxy and the middleware give every request. Indexing them would make every record larger.
-const AUTOMATIC_LABELS: [&str; 4] = ["method", "path", "request_id", "alias_of"];
+pub const AUTOMATIC_LABELS: [&str; 4] = ["method", "path", "request_id", "alias_of"];
 /// The most labels of a request that is still running. Further names are dropped.
 const EARLY_LABELS_MAX: usize = 2 * limits::LABELS_MAX;
 /// How many ids of a URL's path count, and as many of its query.

@@ -17,6 +17,7 @@ use super::{
     recovery::AnswerRecovery,
     replica::{Replica, Target},
     request::{ClaimRequest, Labels, Outcome, OwnerRequest, RecordName},
+    users::looks_hashed,
     view,
 };
 use crate::auth::{Caller, Method};
@@ -45,6 +46,18 @@ pub struct Step {
     pub record: Record,
     /// Whether the request may finish without it.
     pub is_optional: bool,
+    /// Whether the request's last attempt, or the one that diverged, did not get to it.
+    pub(crate) is_unreached: bool,
+}
+
+/// What people call the step with this operation and key. One in a loop also has the start of its id's hash.
+pub fn step_name(operation: &str, key: &str) -> String {
+    const HASH_DIGITS: usize = 8;
+    match key.split_once('/') {
+        Some((_, id)) if looks_hashed(id) => format!("{operation}/{}", &id[..HASH_DIGITS]),
+        Some((_, id)) => format!("{operation}/{id}"),
+        None => operation.to_owned(),
+    }
 }
 
 /// Says which step a credential does not cover.
@@ -107,7 +120,9 @@ impl<L: Log> Replica<L> {
         for step in terms.all_steps() {
             let shown = self.related(caller, target, &within(step))?;
             let is_optional = terms.started().iter().any(|one| one.is_optional && one.name == step);
-            record.recovery.steps.extend(shown.map(|record| Step { record, is_optional }));
+            let unreached = if terms.path.diverged.is_empty() { &terms.path.unreached } else { &terms.path.diverged };
+            let is_unreached = unreached.contains(&step);
+            record.recovery.steps.extend(shown.map(|record| Step { record, is_optional, is_unreached }));
         }
         terms
             .step_of
@@ -124,10 +139,10 @@ impl<L: Log> Replica<L> {
     ) -> Result<(), Refusal> {
         let found = self.read_other(names, &request.within(&step.tenant))?;
         // A later request with the same key is not this step's.
-        let steps =
-            found.as_ref().and_then(|(_, loaded)| loaded.terms().steps.as_ref()).filter(|all| all.find(step).is_some());
-        let started = steps.iter().flat_map(|steps| &steps.started);
-        let count = started.filter(|other| other.name.within(&step.tenant).operation == step.operation).count();
+        let terms = found.iter().map(|(_, loaded)| loaded.terms());
+        let own = terms.filter(|terms| terms.all_steps().any(|one| one == Name::of(step)));
+        let steps = own.flat_map(|terms| terms.all_steps());
+        let count = steps.filter(|other| other.within(&step.tenant).operation == step.operation).count();
         record.recovery.step_count = Some(u32::try_from(count).unwrap_or(u32::MAX));
         if let Some((request, _)) = found.filter(|(request, _)| caller.allows(&request.id.operation)) {
             (record.recovery.step_of, record.recovery.request_labels) = (Some(request.id), request.labels);

@@ -77,6 +77,6 @@ pub(crate) fn is_form_of(stored: &str, id: &str) -> bool {
     stored == id || (looks_hashed(stored) && !looks_hashed(id) && stored == hash(id))
 }
 
-fn looks_hashed(id: &str) -> bool {
+pub(crate) fn looks_hashed(id: &str) -> bool {
     id.len() == 64 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -28,6 +28,7 @@ use super::{
     names::{self, Names, OutcomeMeta},
     recovery::RecordRecovery,
     request::{Checkpoint, CheckpointName, Payload},
+    triage::Triage,
 };
 
 /// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.
@@ -38,6 +39,7 @@ pub(super) struct Loaded {
     reason: Option<ReasonTag>,
     freeing: Freeing,
     held: Option<Held>,
+    triage: Triage,
 }
 
 impl Loaded {
@@ -51,6 +53,7 @@ impl Loaded {
             reason: shown_reason(state, &head, now),
             freeing: Freeing::of(state, record, &head, outlook, now),
             held: head.terms.steps.as_ref().and_then(|_| functions::held(state, record, &head, now)),
+            triage: Triage::of(state, record, &head, now),
             head,
         }
     }
@@ -109,7 +112,7 @@ pub(super) fn outcome(
 pub(super) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held }: &Loaded,
+    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held, triage }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
@@ -184,6 +187,7 @@ pub(super) fn record(
         index,
         recovery: RecordRecovery {
             freeing: *freeing,
+            triage: triage.clone(),
             held: held.and_then(Held::word),
             is_durable: terms.function.is_some(),
             ..recovery_of((names, of), terms, *outlook, with_outcome)?

@@ -1,0 +1,108 @@
+//! Groups records by request, so that a request and its steps count once and share a row.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use semel_core::{
+    id::{RecordId, Time},
+    refusal::{Code, Refusal},
+};
+
+use super::{Console, form::Form, queue, session::Session};
+use crate::{
+    auth::Caller,
+    http::admin::Observed,
+    service::{
+        Calls,
+        answer::Record,
+        request::{GetRequest, ListRequest},
+        users::is_form_of,
+    },
+    settle::Held,
+};
+
+/// The most requests that a page counts.
+const COUNTED_MAX: usize = 100_000;
+
+/// The request that a record is, or is a step of. A step stands alone if its request is gone or hidden from the user.
+pub(super) fn request_id(record: &Record) -> &RecordId {
+    record.recovery.step_of.as_ref().filter(|_| record.recovery.step_count > Some(0)).unwrap_or(&record.id)
+}
+
+/// A request that is indeterminate, or has a step that is.
+pub(super) struct Open {
+    pub needs_person: bool,
+    /// The time and the reason are a held step's, if there is one.
+    pub since: Time,
+    pub reason: String,
+    is_from_step: bool,
+    is_selected: bool,
+    /// Orders the requests of one millisecond as the store does.
+    place: usize,
+}
+
+/// The open requests that pass the filters: first those that need a person, and each part oldest first.
+pub(super) struct Queue {
+    pub requests: Vec<(RecordId, Open)>,
+    /// How many of them need a person.
+    pub held: usize,
+    /// Whether all were counted.
+    pub is_whole: bool,
+}
+
+impl<C: Calls, O: Observed> Console<C, O> {
+    pub(super) async fn open_requests(&self, session: &Session, form: &Form) -> Result<Queue, Refusal> {
+        let (selection, filters) = (queue::selection(form)?, Self::held_request(session, form)?);
+        // The store doesn't select a step by the operation or principal of its request.
+        let all = ListRequest { operation: None, principal: None, ..filters.clone() };
+        let mut found: BTreeMap<RecordId, Open> = BTreeMap::new();
+        let take = |record: Record| {
+            let id = request_id(&record);
+            let is_selected = selection.includes(&Held::from(&record))
+                && filters.operation.as_ref().is_none_or(|name| [&id.operation, &record.id.operation].contains(&name))
+                && filters.principal.as_ref().is_none_or(|user| is_form_of(id.principal.as_str(), user.as_str()));
+            let new = Open {
+                needs_person: record.recovery.triage.needs_person(),
+                since: record.since,
+                reason: record.reason.as_ref().map(|reason| reason.0.clone()).unwrap_or_default(),
+                is_from_step: *id != record.id,
+                is_selected,
+                place: found.len(),
+            };
+            if let Some(known) = found.get_mut(id) {
+                known.is_selected |= is_selected;
+                if (new.needs_person, new.is_from_step) > (known.needs_person, known.is_from_step) {
+                    *known = Open { is_selected: known.is_selected, ..new };
+                }
+            } else if is_selected || new.is_from_step || record.recovery.has_steps {
+                found.insert(id.clone(), new);
+            }
+            found.len() < COUNTED_MAX
+        };
+        let is_whole = self.scan(&session.caller, all, queue::COUNT_TIME_MAX, take).await?;
+        let mut requests: Vec<_> = found.into_iter().filter(|(_, open)| open.is_selected).collect();
+        requests.sort_by_key(|(_, open)| (!open.needs_person, open.since, open.place));
+        Ok(Queue { held: requests.partition_point(|(_, open)| open.needs_person), requests, is_whole })
+    }
+
+    /// A record with its steps. None if it is absent.
+    pub(super) async fn read(
+        &self,
+        caller: &Caller,
+        id: &RecordId,
+        with_outcome: bool,
+    ) -> Result<Option<Record>, Refusal> {
+        match self.calls.get(caller, GetRequest { record: id.clone().into(), with_outcome }).await {
+            Err(refusal) if refusal.code == Code::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Reads each of these requests once, in order.
+    pub(super) async fn read_all(&self, caller: &Caller, mut ids: Vec<&RecordId>) -> Result<Vec<Record>, Refusal> {
+        let mut seen = BTreeSet::new();
+        ids.retain(|id| seen.insert(*id));
+        let reads: Vec<_> = ids.into_iter().map(|id| self.read(caller, id, false)).collect();
+        join_all(reads).await.into_iter().filter_map(Result::transpose).collect()
+    }
+}

@@ -1,0 +1,231 @@
+//! Decides whether a record needs a person, and which actions will work. The console, the command line and the metrics
+//! all show this decision.
+//!
+//! A request needs a person if it or one of its steps does. One of those records is then indeterminate, so that list is
+//! enough to find it.
+
+use std::sync::Arc;
+
+use semel_core::{
+    id::Time,
+    records::{
+        data::{Feature, Head, Name, RecordRef, Standing},
+        rules::{
+            State, functions,
+            in_flight::owner_may_act_ms,
+            read,
+            repeat::{self, Held},
+            steps,
+        },
+    },
+};
+
+/// A record that only a caller's retry can finish needs a person if none has come for this long, ms.
+const RETRY_WAIT_MS: u64 = 15 * 60_000;
+
+/// The most indeterminate records that are read for one measurement of the held requests.
+pub const MEASURED_RECORDS_MAX: usize = 4096;
+
+/// Who must act before a record can finish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitsFor {
+    Worker,
+    Retry,
+    Person { since: Time },
+}
+
+impl WaitsFor {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Worker => "worker",
+            Self::Retry => "retry",
+            Self::Person { .. } => "person",
+        }
+    }
+
+    fn held_since(self) -> Option<Time> {
+        if let Self::Person { since } = self { Some(since) } else { None }
+    }
+}
+
+/// What a person can do. The words are described in `records.proto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Completed,
+    NoEffect,
+    Declined,
+    Continue,
+    SkipSteps,
+    Stop,
+}
+
+impl Action {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Completed => "completed",
+            Self::NoEffect => "no_effect",
+            Self::Declined => "declined",
+            Self::Continue => "continue",
+            Self::SkipSteps => "skip_steps",
+            Self::Stop => "stop",
+        }
+    }
+}
+
+/// The decision on one record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Triage {
+    /// None while it is running, and once it has finished.
+    pub waits_for: Option<WaitsFor>,
+    pub actions: Vec<Action>,
+    /// When `no_effect` joins the actions, if it only waits for a request that may be in flight.
+    pub no_effect_at: Option<Time>,
+}
+
+impl Triage {
+    pub(super) fn of(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Self {
+        let subject = Subject { state, record, head, now };
+        let mut triage = Self { waits_for: subject.waits_for(), ..Self::default() };
+        if triage.waits_for.is_some() && subject.takes_verdict() {
+            subject.add_verdicts(&mut triage);
+        }
+        subject.add_steering(&mut triage.actions);
+        triage
+    }
+
+    pub(crate) fn needs_person(&self) -> bool {
+        matches!(self.waits_for, Some(WaitsFor::Person { .. }))
+    }
+
+    pub(crate) fn offers(&self, action: Action) -> bool {
+        self.actions.contains(&action)
+    }
+}
+
+/// If a record needs a person: the request that it is or belongs to, and since when.
+pub fn held_request(state: &impl State, record: &RecordRef, now: Time) -> Option<(RecordRef, Time)> {
+    let head = read::head(state, record, now)?;
+    let subject = Subject { state, record, head: &head, now };
+    let since = subject.waits_for()?.held_since()?;
+    Some((subject.request().map_or_else(|| record.clone(), |(request, _)| request), since))
+}
+
+struct Subject<'a, S> {
+    state: &'a S,
+    record: &'a RecordRef,
+    head: &'a Head,
+    now: Time,
+}
+
+impl<S: State> Subject<'_, S> {
+    fn standing(&self) -> Standing<'_> {
+        Standing::of(Some(self.head), self.now, self.state.globals())
+    }
+
+    fn held(&self) -> Option<Held> {
+        functions::held(self.state, self.record, self.head, self.now)
+    }
+
+    fn load(&self, name: Name) -> Option<(RecordRef, Arc<Head>)> {
+        let record = name.within(&self.record.tenant);
+        read::head(self.state, &record, self.now).map(|head| (record, head))
+    }
+
+    fn other<'b>(&'b self, (record, head): &'b (RecordRef, Arc<Head>)) -> Subject<'b, S> {
+        Subject { state: self.state, record, head, now: self.now }
+    }
+
+    /// The request of a step. One that doesn't list the step is a later one with the same key.
+    fn request(&self) -> Option<(RecordRef, Arc<Head>)> {
+        let request = self.load(self.head.terms.step_of?)?;
+        let lists_it = request.1.terms.all_steps().any(|step| step == Name::of(self.record));
+        (lists_it && self.other(&request).standing().present().is_some()).then_some(request)
+    }
+
+    fn waits_for(&self) -> Option<WaitsFor> {
+        // A request that has its result has no required step open.
+        let is_open = self.standing().is_open();
+        let steps = self.head.terms.started().iter().filter(|step| is_open || step.is_optional);
+        let of_steps = steps.filter_map(|step| self.other(&self.load(step.name)?).own_wait());
+        let own = self.own_wait();
+        let since = of_steps.chain(own).filter_map(WaitsFor::held_since).min();
+        since.map(|since| WaitsFor::Person { since }).or(own)
+    }
+
+    /// Leaves out the steps that the record can go on without.
+    fn own_wait(&self) -> Option<WaitsFor> {
+        let (standing, terms) = (self.standing(), &self.head.terms);
+        let since = standing.since()?;
+        if matches!(standing, Standing::InProgress { .. }) {
+            return standing.is_abandoned(self.state.globals()).then_some(WaitsFor::Retry);
+        }
+        match (self.held(), &terms.function) {
+            // Workers keep trying these, and every attempt resets the record's own time.
+            (Some(Held::Diverged | Held::Restored), Some(call)) => return Some(WaitsFor::Person { since: call.since }),
+            (Some(_), _) => return Some(WaitsFor::Person { since }),
+            (None, Some(_)) => return Some(WaitsFor::Worker),
+            (None, None) if !standing.is_open() => return None,
+            (None, None) => {}
+        }
+        let runs_at = repeat::outlook(self.state, self.record, self.head, self.now).and_then(|next| next.runs_at);
+        let request = self.request();
+        Some(match request.as_ref().map(|request| self.other(request)) {
+            _ if runs_at.is_none() => WaitsFor::Person { since },
+            Some(call) if call.head.terms.function.is_some() => {
+                // A call that has its result is listed only through its open steps.
+                let is_held = !call.standing().is_open() && call.held().is_some();
+                if is_held { WaitsFor::Person { since } } else { WaitsFor::Worker }
+            }
+            Some(request) if matches!(request.standing(), Standing::InProgress { .. }) => WaitsFor::Retry,
+            _ if steps::is_passed_over(self.state, self.record, terms, self.now) => WaitsFor::Person { since },
+            None if self.now.since_ms(since) > RETRY_WAIT_MS => WaitsFor::Person { since },
+            _ => WaitsFor::Retry,
+        })
+    }
+
+    /// A verdict on what a worker is about to run would race with it, so such a call must be stopped first.
+    fn takes_verdict(&self) -> bool {
+        let is_open = |name| self.load(name).is_some_and(|step| self.other(&step).standing().is_open());
+        let is_left_alone = match self.own_wait() {
+            Some(WaitsFor::Worker) => self.request().is_some_and(|call| {
+                self.other(&call)
+                    .held()
+                    .is_some_and(|held| !matches!(held, Held::Step(step) if step != Name::of(self.record)))
+            }),
+            wait => wait.is_some(),
+        };
+        is_left_alone
+            && self.standing().is_open()
+            && !self.head.terms.started().iter().any(|step| !step.is_optional && is_open(step.name))
+    }
+
+    fn add_verdicts(&self, triage: &mut Triage) {
+        let terms = &self.head.terms;
+        triage.actions.push(Action::Completed);
+        if terms.started().is_empty() && !steps::is_passed_over(self.state, self.record, terms, self.now) {
+            match owner_may_act_ms(self.state, self.record, self.head, self.now) {
+                0 => triage.actions.push(Action::NoEffect),
+                wait_ms => triage.no_effect_at = Some(self.now.plus_ms(wait_ms)),
+            }
+        }
+        // Any other request may be run by an SDK of release 0.4.0, which doesn't know refusals.
+        if terms.function.is_some() || self.request().is_some_and(|(_, request)| request.terms.function.is_some()) {
+            triage.actions.push(Action::Declined);
+        }
+    }
+
+    fn add_steering(&self, actions: &mut Vec<Action>) {
+        let terms = &self.head.terms;
+        if terms.steps.is_none() || !Feature::Functions.is_on(self.state.globals()) {
+            return;
+        }
+        let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));
+        if is_stopped == Some(true) || matches!(held, Some(Held::Diverged | Held::Overdue | Held::Restored)) {
+            let skips = held == Some(Held::Diverged) || !terms.path.diverged.is_empty();
+            actions.push(if skips { Action::SkipSteps } else { Action::Continue });
+        }
+        if is_stopped == Some(false) {
+            actions.push(Action::Stop);
+        }
+    }
+}

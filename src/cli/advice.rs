@@ -1,0 +1,65 @@
+//! Spells the server's `actions` for a request as commands that a person can paste.
+
+use semel_api::service::functions::way_out;
+use semel_core::json::Json;
+
+use super::{
+    args::Connection,
+    records::note,
+    requests::{Part, step_name, steps_of},
+    show::{self, member},
+    subject::{arguments, quoted},
+};
+
+/// The most steps that get commands.
+const STEPS_MAX: usize = 3;
+
+fn offers(record: &Json, action: &str) -> bool {
+    matches!(record.member("actions"), Some(Json::Array(all)) if all.iter().any(|one| one.as_str() == Some(action)))
+}
+
+/// Says what to do about requests with this `held`.
+pub(super) fn note_way_out(connection: &Connection, held: &str) {
+    if let Some(advice) = way_out(held) {
+        note(connection, &format!("Held ({held}): {advice}"));
+    }
+}
+
+/// Prints the commands for a request that needs a person. `label` is one that no other request has.
+pub(super) fn print(connection: &Connection, request: &Json, tenant: Option<&str>, label: Option<&str>) {
+    if connection.json || Part::of(request) != Part::NeedsPerson {
+        return;
+    }
+    let label = label.filter(|text| !text.starts_with('-') && show::printable(text) == *text);
+    let tenant = tenant.map(|name| format!("--tenant={} ", quoted(name))).unwrap_or_default();
+    let name = tenant + &label.map_or_else(|| arguments(request), quoted);
+    let steps = steps_of(request).iter().filter(|step| offers(step, "completed")).take(STEPS_MAX);
+    let mut questions: Vec<_> = steps.map(|step| (step, Some(step_name(step)))).collect();
+    if request.member("has_steps").is_none() && offers(request, "completed") {
+        questions.push((request, None));
+    }
+    let line = |meaning: &str, command: String| eprintln!("  {meaning:16} {}", show::printable(&command));
+    for (record, step) in &questions {
+        let subject = step.as_ref().map_or("it".to_owned(), |step| format!("the step `{step}`"));
+        note(connection, &format!("Find out whether {subject} took effect."));
+        let step = step.as_ref().map(|step| format!("--step={} ", quoted(step))).unwrap_or_default();
+        let resolve = |verdict| format!("semel resolve {step}{verdict} --evidence=TEXT {name}");
+        line("It happened:", resolve("--completed=RESULT_FILE"));
+        if offers(record, "no_effect") {
+            line("It didn't:", resolve("--no-effect"));
+        }
+        if offers(record, "declined") {
+            line("It was refused:", resolve("--declined=null"));
+        }
+    }
+    let held = member(request, "held");
+    if held != "step" || questions.is_empty() {
+        note_way_out(connection, &held);
+    }
+    if held.is_empty() && member(request, "next") == "retry" && questions.is_empty() {
+        note(connection, "No retry has come. Have its caller send it again, or finish it by hand and resolve it.");
+    }
+    if offers(request, "continue") {
+        line("Let it go on:", format!("semel continue --reason=TEXT {name}"));
+    }
+}
