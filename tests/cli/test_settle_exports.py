@@ -7,7 +7,8 @@ import uuid
 import pytest
 from test_settle import MAIL, Queue, left, lines, totals
 
-# Each has the flags, and then the headings and rows. The order `paid` stands, `undone` was reversed, and `lost` never ran.
+# Each has the flags, and then the headings and rows.
+# The order `paid` stands, `undone` was reversed, and `lost` never ran.
 EXPORTS = {
     "balance": """--ran=type=charge
         id,Type,Source,Amount,Fee,ref
@@ -105,6 +106,7 @@ def test_a_row_without_a_reference_stops_the_rest_until_it_is_explained(queue):
 def test_a_fee_or_a_footer_proves_nothing_about_the_key_that_it_names(queue):
     assert left(queue.rest("type,ref\nsale,paid\nfee,undone\n", "key=ref"), "not as a success") == ["undone"]
     assert lines(queue.rest("ref,amount\npaid,1\nundone\n", "key=ref", rows=1, status=1)) == [3]
+    assert totals(queue.rest("id,ref,amount\n1,paid,1\nTotal,7,1\n", "key=ref", rows=1)) == (1, 2, 0)
     assert "has 2 rows" in queue.rest("id,ref,amount\n1,paid,1\n2,,1\n", "key=ref", rows=1, status=2)
 
 

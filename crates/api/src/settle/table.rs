@@ -34,6 +34,12 @@ impl Row {
         column.map_or("", |column| cell::value(self.raw(column)))
     }
 
+    /// The first value, if it is a word such as `Total`.
+    fn total_label(&self) -> Option<&str> {
+        let first = self.cells.iter().map(cell::value).find(|cell| !cell.is_empty());
+        first.filter(|label| cell::is_among(&cell::word(label), TOTALS))
+    }
+
     /// The number of cells, without empty ones at the end.
     fn width(&self) -> usize {
         self.cells.len() - self.cells.iter().rev().take_while(|cell| cell.trim().is_empty()).count()
@@ -74,16 +80,14 @@ impl Table {
     pub(super) fn separate_totals(&mut self, matched: usize, count: Option<usize>) {
         let (width, last_line) = (self.headings.width(), self.rows.last().map(|row| row.line));
         let is_total = |row: &mut Row| {
-            let label = row.cells.iter().map(cell::value).find(|cell| !cell.is_empty()).unwrap_or_default();
-            cell::is_among(&cell::word(label), TOTALS)
-                && (row.cells.len() < width || ["", label].contains(&row.value(Some(matched))))
-                && !row.has_open_quote
+            let names_nothing = |label| row.cells.len() < width || ["", label].contains(&row.value(Some(matched)));
+            row.total_label().is_some_and(names_nothing) && !row.has_open_quote
         };
         self.totals = self.rows.extract_if(.., is_total).collect();
         let is_note = |row: &Row| {
             let (name, filled) = (row.value(Some(matched)), row.cells.iter().filter(|cell| !cell.trim().is_empty()));
             let is_sparse = 2 * filled.count() <= width && (name.is_empty() || name.contains(' '));
-            (row.cells.len() < width || is_sparse) && !row.has_open_quote
+            (row.cells.len() < width || is_sparse || row.total_label().is_some()) && !row.has_open_quote
         };
         let is_footer = |rest: &[Row]| rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(is_note);
         if let Some(count) = count.filter(|count| self.rows.get(*count..).is_some_and(is_footer)) {
