@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { createServer } from 'node:http';
 import { it } from 'node:test';
-import { Controller, Get, Headers, Patch, Post, Query } from '@nestjs/common';
+import { Controller, Get, Headers, type INestApplication, Patch, Post, Query } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { ExpressAdapter } from '@nestjs/platform-express';
 import { ApiHeader, DocumentBuilder, SwaggerModule } from '@nestjs/swagger';
@@ -55,7 +55,7 @@ it("holds the key if NestJS calls a failing handler without the request's contex
   const imports = [SemelModule.forRoot({ client: kit.client, principal: 'anonymous', storeTimeoutMs: 30_000 })];
   const root = { module: class Root {}, imports, controllers: [Orders] };
   const app = await NestFactory.create(root, new ExpressAdapter() as never, { logger: false, abortOnError: false });
-  const post = caller(await listen((await app.init()).getHttpServer()));
+  const post = caller(await listen((await (app as INestApplication).init()).getHttpServer()));
   assert.deepEqual([await result(post()), await result(post())], [500, 'outcome_indeterminate']);
 });
 
