@@ -26,7 +26,7 @@ class Sdk(NamedTuple):
 
 
 DURABLE = {
-    # Only the guard against a write beside a transaction takes the goroutine's id here, through internal/introspect.
+    # The guards against nested steps and stray writes take the goroutine's id, through internal/introspect.
     "go": Sdk(
         [
             "clients/go/declined.go",

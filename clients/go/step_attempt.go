@@ -61,7 +61,7 @@ type stepAttempt struct {
 	unreached []stepName // the required steps of earlier attempts
 	taken     map[stepName]bool
 	failed    map[stepName]bool // whether its function started; if not, the store may not know
-	running   map[uint64]string // the step on each goroutine, except in a durable function
+	running   map[uint64]string // the step on each goroutine
 
 	unrecorded error // of a step that found a receipt, which the store must know of before any later step
 	// unreported has the failures that the store may not know. A fallback must wait, or a retry would run both steps.
@@ -141,10 +141,7 @@ func (a *stepAttempt) runChecked(ctx context.Context, name string, options []Ste
 	case settings.optional && method.OnFailure == "":
 		return misconfigured("the step %q is a transaction, which cannot be optional; remove Optional", name)
 	}
-	step, goroutine := stepName{name, a.downstreamKey + call.StepSuffix(settings.ids)}, uint64(0)
-	if a.durable == nil { // Release 0.4.0 also refuses a nested step that has the outer context.
-		goroutine = introspect.GoroutineID()
-	}
+	step, goroutine := stepName{name, a.downstreamKey + call.StepSuffix(settings.ids)}, introspect.GoroutineID()
 	if err := a.take(ctx, step, goroutine); err != nil {
 		return err
 	}
@@ -213,9 +210,7 @@ func (a *stepAttempt) take(ctx context.Context, step stepName, goroutine uint64)
 		}
 	}
 	delete(a.unreported, step)
-	if a.taken[step] = true; goroutine != 0 {
-		a.running[goroutine] = step.name
-	}
+	a.taken[step], a.running[goroutine] = true, step.name
 	a.unreached = slices.DeleteFunc(a.unreached, func(other stepName) bool { return other == step })
 	return nil
 }
