@@ -455,11 +455,8 @@ def a_form_that_was_recorded_with_its_token_is_found(t: Trial, a: Entry, b: Entr
     t.expect(b, request.but(body=b"_csrf=b&item=tea"), "key_reused")
 
 
-@scenario("window resend")
-def a_reloaded_form_is_a_duplicate_or_goes_on(t: Trial, a: Entry, b: Entry) -> None:
-    t.first(a, rendered("a").header("Idempotency-Key"))
-    t.expect(b, rendered("b").header("Idempotency-Key"), "replayed")
-    t.profile = "resend"
+@scenario("resend")
+def a_reloaded_form_goes_on(t: Trial, a: Entry, b: Entry) -> None:
     [first] = t.first(a, rendered("a").responds(500)).effects
     t.check("the downstream key", t.expect(b, rendered("b"), "ran").effects[0].downstream_key, first.downstream_key)
 

@@ -10,7 +10,9 @@ import (
 // claim, in order, until one is no conflict. Releases up to 0.4.0 hashed the tokens too.
 func WithoutTokens(headers Headers, body Body, identify func(Body) (Identity, *Problem)) ([]Identity, *Problem) {
 	sent, problem := identify(body)
-	if problem != nil || body.opaque || !hasToken(headers, body.content) {
+	// Under a duplicate window tokens count, or an instance of release 0.4.0 would run a double click again.
+	hasWindow := slices.ContainsFunc(sent.Formerly, func(f Former) bool { return f.WindowS != 0 })
+	if problem != nil || hasWindow || body.opaque || !hasToken(headers, body.content) {
 		return []Identity{sent}, problem
 	}
 	body.uncounted = FormTokens

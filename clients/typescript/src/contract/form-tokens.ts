@@ -13,6 +13,8 @@ export function withoutTokens(
   identify: (body: Body) => Identity,
 ): [Identity, Identity?] {
   const sent = identify(body);
+  // Under a duplicate window tokens count, or an instance of release 0.4.0 would run a double click again.
+  if (sent.formerly.some((one) => one.window_s)) return [sent];
   const names = body.decoded && fieldNames(headers, body.decoded);
   if (!names?.some((name) => rules.FORM_TOKENS.includes(name))) return [sent];
   const stable = identify({ ...body, uncounted: rules.FORM_TOKENS });

@@ -13,7 +13,8 @@ from .message import Headers
 def without_tokens(headers: Headers, body: Body, identify: Callable[[Body], Identity]) -> list[Identity]:
     """What to claim, in order, until one is no conflict. Releases up to 0.4.0 hashed the tokens too."""
     sent = identify(body)
-    if not _has_token(headers, body.decoded or b""):
+    # Under a duplicate window tokens count, or an instance of release 0.4.0 would run a double click again.
+    if any(one.window_s for one in sent.formerly) or not _has_token(headers, body.decoded or b""):
         return [sent]
     stable = identify(body._replace(uncounted=rules.FORM_TOKENS))
     return [_with_derived(stable, sent), _with_derived(sent, stable)]

@@ -181,7 +181,7 @@ final class ClaimDraft {
     /** {@code sentKey} is null after a redirect, which release 0.2.0 did not follow. */
     private MiddlewareSupport.Answer claim(RequestHead sent, String key, String sentKey)
             throws IOException, ServletException, Problem {
-        Body counted = body.parse(() -> FormTokens.without(head.headers(), body.read()));
+        Body counted = body.parse(() -> FormTokens.without(settings, head.headers(), body.read()));
         int room = MAX_FORMER_IDENTITIES - (counted == null ? 0 : FormTokens.ADDED_NAMES);
         FormTokens.Variant asSent = identify(sent, key, sentKey, body.read(), room);
         if (counted == null) {

@@ -8,14 +8,18 @@ import java.util.stream.Stream;
 
 /** Leaves CSRF tokens out of a form's identity, as crates/proxy/src/FORMAT.md defines it. */
 final class FormTokens {
-    /** The names of a guest and a user, and a duplicate window's for each operation. */
-    static final int ADDED_NAMES = 3 + Rules.LIMIT_FORMER_OPERATIONS;
+    /** The names of a guest and a user. */
+    static final int ADDED_NAMES = 2;
 
     private FormTokens() {
     }
 
     /** The body with its tokens uncounted, or null if it has none. */
-    static Body without(Headers headers, Body body) {
+    static Body without(Settings settings, Headers headers, Body body) {
+        // Under a duplicate window tokens count, or an instance of release 0.4.0 would run a double click again.
+        if (settings.duplicateWindow != null) {
+            return null;
+        }
         String content = Objects.toString(body.decoded(), "");
         Stream<String> names = switch (headers.mediaType()) {
             case Form.MEDIA_TYPE -> Form.canonical(content).orElse(List.of()).stream().map(Field::name);

@@ -255,7 +255,7 @@ class ContractTest {
             boolean isBound = withCaller && settings.takesPrincipalFromRequest();
             List<ObjectNode> formerly =
                     isBound ? Scheme3.formerly(settings, identity, identity.formerly()) : identity.formerly();
-            Body stable = withCaller ? FormTokens.without(request.headers(), body) : null;
+            Body stable = withCaller ? FormTokens.without(settings, request.headers(), body) : null;
             if (stable != null) {
                 var asSent = isBound ? Scheme3.digest(settings, request, scope, identity) : identity.fingerprint();
                 var sent = new FormTokens.Variant(identity, asSent, formerly);
