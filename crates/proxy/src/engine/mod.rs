@@ -395,7 +395,8 @@ impl Door {
     async fn identify(&self, intent: &Intent<'_>) -> Result<(Identity, Option<Identity>), Problem> {
         let key = intent.key();
         let (mut sent, as_sent) = self.names(intent, &key, &[]).await?;
-        if !as_sent.has_token {
+        // Under a duplicate window tokens count, or an instance of release 0.4.0 would run a double click again.
+        if !as_sent.has_token || intent.keyed.rules.duplicate_window.is_some() {
             return Ok(((sent, as_sent), None));
         }
         let (mut names, fingerprints) = Box::pin(self.names(intent, &key, rules::FORM_TOKENS)).await?;
