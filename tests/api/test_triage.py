@@ -178,6 +178,7 @@ def test_no_verdict_is_offered_too_early_or_against_a_reservation(api: Api) -> N
     assert set(person.choices(call.record)) == {("stop", "checkout")}
 
 
+@pytest.mark.slow
 def test_what_does_not_finish_by_itself_needs_a_person_in_the_end(api: Api, box: Sandbox) -> None:
     def restart(later: str) -> list[str]:
         library = need(next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None), "libfaketime")
@@ -201,6 +202,7 @@ def test_what_does_not_finish_by_itself_needs_a_person_in_the_end(api: Api, box:
         order.finish(person, random.Random(0))
 
 
+@pytest.mark.slow
 def test_the_attempts_at_a_diverged_call_do_not_reset_its_age(api: Api) -> None:
     call = interrupted(api)
     for _ in range(3):

@@ -41,7 +41,7 @@ if is_placing:
     for number in FAILING:
         cart = {"number": number, "items": [{"sku": "kettle", "cents": 4900}], "note": "<img src=x> Ring twice, Zoë"}
         with contextlib.suppress(semel.Pending):
-            checkout(cart, key=str(uuid.uuid4()), principal=f"user-{number}")
+            checkout(cart, key=str(uuid.uuid5(uuid.NAMESPACE_OID, str(number))), principal=f"user-{number}")
 else:
     client.start_worker()
     signal.pause()
