@@ -181,7 +181,7 @@ impl Forms<'_> {
             @if triage.offers(Action::Declined) {
                 label {
                     input type="radio" name="verdict" value="declined"; " " strong { "It was refused" } " for good, like a declined card. "
-                    @if question.is_optional { "The step is dropped." } @else if is_step { "The code handles the refusal." }
+                    @if question.is_optional { "The step is dropped." } @else if is_step { "The code handles it." }
                 }
                 div.of { label { "The refusal's data as JSON, if the code or the caller needs any" textarea name="refusal" rows="1" data-checked {} } }
             }

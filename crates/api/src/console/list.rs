@@ -71,6 +71,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         };
         let exact: Vec<_> = results.records.iter().filter(|one| names_exactly(form.text("q"), one)).collect();
         if let ([only], Some(_)) = (&exact[..], form.given("open").and(form.given("q"))) {
+            *page = Page::new(session, "/console/record", form);
             return self.request(session, form, &only.id, page).await;
         }
         let details: Vec<_> = results.records.iter().map(|record| self.details(caller, record)).collect();
