@@ -107,20 +107,16 @@ func TestDurableSessionInMySQLNeedsAutocommitOff(t *testing.T) {
 	test.Equal(t, test.Must(f.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 7)), 7)
 }
 
-// With the function's context, a nested step looks like one that runs beside the other.
-func TestDurableStepInsideAnotherActsOnce(t *testing.T) {
+func TestDurableStepInsideAnotherIsRefused(t *testing.T) {
 	s, charges := newShop(t), 0
 	f := test.Must(semel.NewDurable(s.Client, "checkout", func(outer context.Context, _ int) (int, error) {
 		return semelsql.Transaction(outer, s.Receipts, "order", func(ctx context.Context, tx semelsql.Tx) (int, error) {
-			place := placeOrder(nil)
-			if _, err := semel.Once(outer, "charge", func(context.Context) (int, error) { charges++; place = failedOrder; return 0, nil }); err != nil {
+			if _, err := semel.Once(outer, "charge", func(context.Context) (int, error) { charges++; return 0, nil }); err != nil {
 				return 0, err
 			}
-			return place(ctx, tx)
+			return placeOrder(nil)(ctx, tx)
 		})
 	}))
-	for _, code := range []semel.Code{semel.CodePending, ""} {
-		test.HasCode(t, errOf(f.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 0)), code)
-	}
-	test.Equal(t, []int{charges, s.count("orders")}, []int{1, 1})
+	test.Mentions(t, errOf(f.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 0)), "inside the step")
+	test.Equal(t, []int{charges, s.count("orders")}, []int{0, 0})
 }
