@@ -12,8 +12,8 @@ from .waiting import eventually
 
 scenarios = Scenarios("imports", needs=("connect", "imports"))
 
-RESEND = {"on_failure": "resend", "resend_for_s": 3600}
-RETRY = {"on_failure": "retry"}
+RESEND: Json = {"on_failure": "resend", "resend_for_s": 3600}
+RETRY: Json = {"on_failure": "retry"}
 ROWS = 8
 KEYS = [str(row) for row in range(ROWS)]
 #: Longer than the time for which an import begins rows ahead.
