@@ -171,7 +171,42 @@ class Django(WithShop, ClientTest):
         self.in_steps(handler)
         self.assertEqual((len(charges), self.orders()), (1, 1))
 
+    def rolled_back_once(self, step):
+        """Returns a handler whose first attempt was rolled back after `step` and a mail."""
+
+        def handler(steps):
+            with transaction.atomic(self.shop.alias):
+                step(steps)
+                steps.once("mail", (lambda: None) if crashes else must_not_run)
+                if crashes:
+                    raise crashes.pop()
+
+        crashes = [Crash]
+        pytest.raises(Crash, self.in_steps, handler)
+        return handler
+
+    def test_a_resend_whose_write_was_rolled_back_runs_again(self):
+        def charge(key):
+            keys.add(key)
+            self.shop.insert(None, self.operation)
+
+        keys = set()
+        handler = self.rolled_back_once(lambda steps: steps.resend("charge", charge, within=3600))
+        with transaction.atomic(self.shop.alias):
+            self.in_steps(handler)
+        self.in_steps(must_not_run)
+        self.assertEqual((len(keys), self.orders()), (1, 1))
+
+    def test_a_once_whose_write_was_rolled_back_is_held(self):
+        def charge():
+            charges.append(self.shop.insert(None, self.operation))
+
+        charges = []
+        handler = self.rolled_back_once(lambda steps: steps.once("charge", charge))
+        pytest.raises(semel.Indeterminate, self.client.run, self.operation, "k", handler, request=1, steps=True)
+        self.assertEqual((len(charges), self.orders()), (1, 0))
+
     def test_a_model_is_no_result(self):
         create = shops.django_order().objects.using(self.shop.alias).first
-        self.assertRaises(TypeError, self.in_steps, lambda steps: self.write(steps, create))
+        self.assertRaisesRegex(TypeError, "an id or a dict", self.in_steps, lambda steps: self.write(steps, create))
         self.assertEqual(self.orders(), 0)

@@ -30,6 +30,7 @@ from ..outcome import Outcome
 from .completions import Completions
 from .owner import Owner, proves_no_effect
 from .refusals import body_of, outcome_of_refusal, outcome_without_body, raise_if_declined
+from .writes import joining_writes
 
 T = TypeVar("T")
 S = TypeVar("S", bound="_Steps")
@@ -167,11 +168,14 @@ class _Steps:
 
         async def call(claim: Owner) -> Done:
             nonlocal has_started
-            # No rollback of the application's undoes this effect.
-            has_started, claim._waits_for_commit = True, False
+            has_started = True
             may_have_acted = method["on_failure"] != "retry"
+            may_wait, claim._waits_for_commit = claim._waits_for_commit and may_have_acted, False
             try:
-                value = start(claim.downstream_key) if method["on_failure"] == "resend" else start()
+                with joining_writes() as joined:
+                    value = start(claim.downstream_key) if method["on_failure"] == "resend" else start()
+                # A rollback undoes only what the step wrote in the application's transaction. A replay would lose that.
+                claim._waits_for_commit = may_wait and bool(joined)
                 return self._encode(name, await self._awaited(name, value))
             except Declined as refusal:
                 return Done(outcome_of_refusal(refusal), False)

@@ -191,7 +191,7 @@ def _object(value: Any) -> tuple[Any, Any]:
     if fields is None:
         if converter := converter_of(type(value)):
             return _instance("exported", value, converter.export(value))
-        raise TypeError(f"{type(value).__name__} is not JSON-serializable")
+        raise TypeError(f"{type(value).__name__} is not JSON-serializable; use a plain value, such as an id or a dict")
     try:
         return _instance("object", value, fields)
     except TypeError:
