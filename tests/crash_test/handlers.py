@@ -70,10 +70,6 @@ def charges_in_a_loop(steps, _):
     return 201, steps.once("mail", send_mail)
 
 
-def optional_charge(steps, _):
-    return 201, steps.resend("charge", pay, within=WINDOW, optional=True)
-
-
 def key_table_in_mysql(steps, _):
     import pymysql
 
@@ -94,6 +90,21 @@ def id_outside_steps(steps, _):
     steps.transaction("order", receipts(), lambda db: insert(db, order))
     steps.resend("charge", lambda key: pay(key, order), within=WINDOW)
     return 201, order
+
+
+def optional_charge(steps, _):
+    return 201, steps.resend("charge", pay, within=WINDOW, optional=True)
+
+
+def error_as_redirect(steps, _):
+    def charge(key):
+        with suppress(OSError):
+            return pay(key)
+
+    if not steps.resend("charge", charge, within=WINDOW):
+        return 303, "/cart?declined"
+    steps.once("mail", send_mail)
+    return 303, "/thanks"
 
 
 def time_in_the_call(steps, _):

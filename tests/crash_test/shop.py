@@ -52,6 +52,7 @@ def route(handler):
         status, value = handler(environ) if "body" in environ else (404, None)
         body = json.dumps(value).encode()
         headers = [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
+        headers += [("Location", value)] if status == 303 else []
         start_response(f"{status} {HTTPStatus(status).phrase}", headers)
         return [body]
 

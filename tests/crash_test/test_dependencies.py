@@ -23,6 +23,8 @@ MISTAKES = [
     ("two_effects_in_a_resend", "charges mails", "kill-after-smtp.1", "twice", "mails changes in the resend step"),
     ("check_outside_its_step", "orders", "kill-after-database.1", "stuck", "without reaching its step `order`"),
     ("result_in_a_variable", "charges mails", "kill-before-claim-3", "stuck", "once step `mail` fails"),
+    ("optional_charge", "charges", "error-before-provider.1", "stuck", "nothing runs it after the response"),
+    ("error_as_redirect", "charges mails", "drop-after-provider.1", "partial", "charges took effect"),
     ("short_window", "charges", "kill-after-provider.1", "stuck", "The window of the resend step"),
 ]
 SAMPLE = {"time_in_the_call", "retry_loop_in_once", "timeout_as_decline"}
@@ -90,6 +92,11 @@ def test_its_scenario_exposes_a_mistake(shop, mistake):
     check(run(shop, handler, effects, "--only", expected[0]), *expected)
 
 
+@pytest.mark.slow
+def test_a_form_may_refuse_with_a_redirect(shop):
+    assert run(shop, "error_as_redirect", "charges mails", "--only=refuse-provider")["status"] == 0
+
+
 def test_a_kill_falls_on_its_side_of_a_commit_and_each_effect_has_its_step(shop):
     only = "--only=kill-before-database.1,kill-after-database.1,refuse-smtp"
     report = run(shop, "checkout", "orders charges mails", only)
@@ -107,7 +114,7 @@ def test_a_kill_falls_on_its_side_of_a_commit_and_each_effect_has_its_step(shop)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("handler", "effects"),
-    [("checkout", "orders charges mails"), ("charges_in_a_loop", "charges mails"), ("optional_charge", "charges")],
+    [("checkout", "orders charges mails"), ("charges_in_a_loop", "charges mails")],
 )
 def test_a_whole_run_raises_no_alarm(shop, handler, effects):
     report = run(shop, handler, effects, *USERS)

@@ -30,6 +30,11 @@ pub(super) fn gaps(settings: &Settings, profile: &Profile) -> Vec<String> {
     } else if let Some(names) = steps(&|step| !profile.is_counted(&step.name)) {
         gaps.push(format!("The effects of {names}, where no count changes. Add an --effect for each."));
     }
+    let outside: Vec<_> = profile.relayed.iter().filter(|place| place.step().is_none()).cloned().collect();
+    if !outside.is_empty() {
+        let place = Place::join(&outside);
+        gaps.push(format!("Uncounted work {place}, which a retry may repeat or skip. Give it an --effect or a step."));
+    }
     if settings.check.is_none() {
         gaps.push("Whether the data fits together, such as each charge with its order. Give --check.".to_owned());
     }
@@ -37,7 +42,8 @@ pub(super) fn gaps(settings: &Settings, profile: &Profile) -> Vec<String> {
         gaps.push("A request that nobody retries. That is tested for durable functions.".to_owned());
     }
     gaps.push(
-        "Other paths, such as a declined card, and data or code that changes before a retry. Use the SDK's test kit."
+        "Other paths, such as a declined card; two failures at once; and other orders or a deploy before a retry. \
+         Use the SDK's test kit."
             .to_owned(),
     );
     gaps

@@ -148,14 +148,18 @@ impl HttpCall {
     }
 }
 
-/// The method and the path, with `*` for each segment that looks like an id.
 pub(super) fn http_label(head: &Parts) -> String {
+    format!("{} {}", head.method, without_ids(head.uri.path()))
+}
+
+/// A path with `*` for each segment that looks like an id.
+pub(super) fn without_ids(path: &str) -> String {
     let is_version = |segment: &str| segment.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
     let is_id = |segment: &str| {
         let has_digit = segment.contains(|c: char| c.is_ascii_digit());
         let is_prefixed = segment.contains('_') && segment.contains(|c: char| c.is_ascii_uppercase());
         (has_digit && !is_version(segment)) || is_prefixed
     };
-    let segments: Vec<_> = head.uri.path().split('/').map(|own| if is_id(own) { "*" } else { own }).collect();
-    format!("{} {}", head.method, segments.join("/"))
+    let segments: Vec<_> = path.split('/').map(|own| if is_id(own) { "*" } else { own }).collect();
+    segments.join("/")
 }

@@ -84,6 +84,7 @@ pub(super) async fn check(
     fs::write(&response, reply.body())?;
     let shell =
         shell.with("VERDICT", verdict.word()).with("STATUS", reply.status()).with("RESPONSE", response.display());
+    let shell = shell.with("LOCATION", reply.header("location").unwrap_or_default());
     let ended = shell.run(command).await.with_context(|| format!("can't run --check `{command}`"))?;
     match ended.status.code() {
         Some(0) => Ok(None),

@@ -12,6 +12,8 @@ pub(super) struct Profile {
     pub effects: Vec<PlacedEffect>,
     pub sites: Vec<Site>,
     pub usual: Usual,
+    /// Where each plain run was redirected to.
+    pub next_pages: Vec<Option<String>>,
     pub has_steps: bool,
     pub is_durable: bool,
     pub steps: Vec<NamedStep>,

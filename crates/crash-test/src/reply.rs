@@ -49,6 +49,12 @@ impl Reply {
         self.status() == 401 || (matches!(self.status(), 301..=303) && is_login_page)
     }
 
+    /// The page that it redirects to.
+    pub(super) fn next_page(&self) -> Option<String> {
+        let location = self.header("location").filter(|_| matches!(self.status(), 301..=303))?;
+        location.split(['?', '#']).next().map(crate::exchange::without_ids)
+    }
+
     pub(super) fn is_replay(&self) -> bool {
         self.header("idempotent-replayed") == Some("true")
     }

@@ -164,6 +164,12 @@ impl Evidence<'_> {
         !reply.is_replay() && (reply.asks_for_login() || matches!(reply.status(), 403 | 404))
     }
 
+    /// Whether a form with steps was refused by a redirect to another page than that of a success.
+    fn is_sent_elsewhere(&self) -> bool {
+        let (page, usual) = (self.ending.reply().next_page(), &self.profile.next_pages);
+        self.profile.has_steps && page.is_some() && usual.iter().all(|own| *own == usual[0] && *own != page)
+    }
+
     /// The subject of a sentence about the dependency that was failed.
     fn injected_failure(&self) -> String {
         match self.exchanges.iter().find(|own| !own.is_answered) {
@@ -202,6 +208,7 @@ pub(super) fn judge(evidence: &Evidence) -> Finding {
             .unwrap_or_else(|| by_counts(evidence)),
     };
     match finding.verdict {
+        Verdict::Lost if evidence.is_sent_elsewhere() => refusal::judge(evidence).unwrap_or(finding),
         Verdict::Lost => Finding { cause: cause::of_loss(evidence), ..finding },
         Verdict::Once => values::compare(evidence).unwrap_or(finding),
         _ => finding,

@@ -120,6 +120,7 @@ impl Runner<'_> {
             }
             if reply.is_success() {
                 self.check_success(&calls, is_first)?;
+                self.profile.next_pages.push(reply.next_page());
                 self.profile.usual.learn(&reply, &self.dependencies.exchanges());
                 let last_call = calls.last().map(|call| call.at).filter(|at| *at > answered_at);
                 let lag = settled.changed_at.max(last_call).map_or(Duration::ZERO, |at| at - answered_at);
@@ -143,6 +144,9 @@ impl Runner<'_> {
                 let is_unreached = calls.is_empty() && reply.header("semel-error") == Some("store_unavailable");
                 let advice = match reply.asks_for_login() {
                     _ if is_unreached => "Make the application take Semel's address from $SEMEL_ENDPOINT",
+                    true if self.settings.prepare.is_some() => {
+                        "Make --prepare sign the user in and print the credentials"
+                    }
                     true => "Put valid credentials into the request, or give --login",
                     false => "It must succeed each time that it is sent with a new key; --prepare can set that up",
                 };

@@ -73,7 +73,15 @@ pub(super) fn of_loss(evidence: &Evidence) -> Option<String> {
     let usual = format!("The count of {name} usually changes {}", Place::join(places));
     let mut steps = places.iter().filter_map(Place::step).peekable();
     let is_skipped = steps.peek().is_some() && !steps.any(|step| evidence.has_started(step));
-    Some(if evidence.scenario.fails_a_dependency() {
+    let is_in_transaction = places.iter().filter_map(Place::step).any(|step| step.kind == StepKind::Transaction);
+    let has_committed =
+        evidence.profile.effects.iter().zip(evidence.runs).any(|(other, runs)| *runs >= 1.0 && other.places == *places);
+    Some(if is_in_transaction && !is_skipped && (has_committed || !evidence.scenario.fails_a_dependency()) {
+        format!(
+            "{usual}, but does not commit with it. A retry skips a committed step, with its after-commit hooks and \
+             background tasks. Move the effect to a later step."
+        )
+    } else if evidence.scenario.fails_a_dependency() {
         format!(
             "{} does not stop the request. Wait for the call, check its status, and let its error end the step or \
              the handler.",

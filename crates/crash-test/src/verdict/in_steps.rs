@@ -41,13 +41,22 @@ fn wrongly_held(open: &Unsettled, evidence: &Evidence) -> Option<Finding> {
     if let Some(failure) = failure.filter(|_| is_undisturbed && (open.is_held || step.is_optional)) {
         return Some(failing(&step, failure));
     }
-    (open.is_held && step.kind != StepKind::Once && !step.is_optional).then(|| match failure {
+    let missing = evidence.profile.names(evidence.runs, |effect, runs| runs < 1.0 && effect.is_in(&step.name));
+    let is_left_behind = step.is_optional && !evidence.profile.is_durable && evidence.ending.is_success();
+    if is_left_behind && step.kind != StepKind::Once && !missing.is_empty() {
+        return Some(Finding::new(Verdict::Stuck, format!("{step} is held, and {missing} did not happen")).because(
+            "The step is optional, and nothing runs it after the response. Make it required, or use a durable function.",
+        ));
+    }
+    (open.is_held && step.kind != StepKind::Once && (!step.is_optional || evidence.profile.is_durable)).then(|| {
+        match failure {
         Some(failure) if evidence.attempts() >= ATTEMPTS_MIN => failing(&step, failure),
         _ if step.kind == StepKind::Resend => Finding::new(Verdict::Stuck, format!("{step} is held")).because(format!(
             "The window of {step} ended before the retry, which comes a few minutes later by Semel's clock. Set it to \
              nearly the time for which the provider remembers keys."
         )),
         _ => Finding::new(Verdict::Stuck, format!("{step} is held: {}", open.reason)),
+    }
     })
 }
 
