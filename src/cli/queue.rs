@@ -33,7 +33,13 @@ pub(super) struct Filters {
 
 impl Filters {
     pub(super) fn selection(&self) -> Selection {
-        Selection { reasons: self.reason.clone(), labels: self.label.clone(), since: self.since, until: self.until }
+        Selection {
+            reasons: self.reason.clone(),
+            labels: self.label.clone(),
+            since: self.since,
+            until: self.until,
+            step_of: None,
+        }
     }
 }
 

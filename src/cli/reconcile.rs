@@ -98,8 +98,8 @@ pub(super) struct Resolve {
     /// The idempotency key.
     #[arg(value_name = "KEY")]
     key: Option<String>,
-    /// Settle this step of the request.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "apply"])]
+    /// Settle this step of the request. With --file, --operation then names the function or route.
+    #[arg(long, value_name = "NAME", conflicts_with = "apply")]
     step: Option<String>,
     /// Tenant. Default: the token's tenant, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]

@@ -42,6 +42,11 @@ EXPORTS = {
         Express Checkout Payment,Completed,40.00,2AB,undone
         Payment Refund,Completed,-10.00,3AB,undone
         General Withdrawal,Completed,-60.00,4AB,N/A""",
+    "credit": """--ran=status=settled
+        id,Transaction Type,Status,ref
+        b1,sale,settled,paid
+        b2,sale,settled,undone
+        b3,credit,settled,undone""",
     "late failure": """--ran=action=confirmed
         event,action,id,ref
         EV1,failed,PM0,paid
@@ -84,7 +89,7 @@ def test_only_a_payment_that_stands_is_completed_and_the_rest_is_freed(queue, la
         random.Random(seed).shuffle(rows)
         plan = queue.rest("\n".join([headings, *rows, *footer, ""]), "key=ref", *flags.split(), rows=len(rows))
         assert (totals(plan), left(plan, "reversed")) == ((1, 1, 1), ["undone"]), (rows, footer)
-        assert re.match(r"The key undone of pay stays held: line \d+ has ", plan["notes"][0])
+        assert re.match(r"undone stays held: line \d+ has ", plan["notes"][0])
         assert sum(kinds(plan).values()) == len(rows) + len([line for line in footer if line])
     queue.apply()
     assert (queue.held(), queue.replay("paid")[0]) == (["undone"], 201)
@@ -107,6 +112,7 @@ def test_a_fee_or_a_footer_proves_nothing_about_the_key_that_it_names(queue):
     assert left(queue.rest("type,ref\nsale,paid\nfee,undone\n", "key=ref"), "not as a success") == ["undone"]
     assert lines(queue.rest("ref,amount\npaid,1\nundone\n", "key=ref", rows=1, status=1)) == [3]
     assert totals(queue.rest("id,ref,amount\n1,paid,1\nTotal,7,1\n", "key=ref", rows=1)) == (1, 2, 0)
+    assert "has 1 rows" in queue.rest("ref,amount\npaid,1\nTotal,2\n", "key=ref", rows=2, status=2)
     assert "has 2 rows" in queue.rest("id,ref,amount\n1,paid,1\n2,,1\n", "key=ref", rows=1, status=2)
 
 
@@ -130,3 +136,18 @@ def test_an_export_does_not_free_another_routes_step_of_the_same_name(queue, sen
     assert (totals(plan), left(plan, "lists no request")) == ((1 - sent, 1, 1), other)
     freed = {row["operation"]: row["no_effect"] for row in plan["operations"]}
     assert freed == {"mail, step of POST /donate": 0, "mail, step of POST /orders/*/pay": 1}
+
+
+def test_the_step_of_one_function_is_settled_by_order_number(queue):
+    for order, function in [("1", "pay"), ("2", "renew"), ("3", "pay")]:
+        queue.hold_mail(f"k{order}", function, labels={"order": order})
+    assert totals(queue.rest("order\n1\n", "label.order=order", "--step=mail")) == (1, 1, 0)
+    queue.apply()
+    assert [row["step_of_key"].lstrip("'") for row in queue.export(MAIL)] == ["k2"]
+
+
+def test_a_reference_with_a_prefix_or_a_suffix_frees_nothing(queue):
+    queue.hold("74012")
+    for reference in ("74012-1", "ORD-74012", "WC74012", "shop_2-74012a", "lost_2"):
+        assert lines(queue.rest(f"ref\npaid\n{reference}\n", "key=ref", status=1)) == [3], reference
+    assert totals(queue.rest("ref\npaid\n174012\nlostx\n", "key=ref")) == (1, 3, 0)

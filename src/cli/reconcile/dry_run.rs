@@ -7,7 +7,7 @@ use semel_api::settle::{
     self, Draft, LOST_SHOWN_MAX, Matching, Options, Outcome, Page, Plan, Selection, Source, parse_time,
 };
 use semel_core::{
-    id::{Operation, Time},
+    id::{Operation, RecordId, Time},
     json::Json,
 };
 use semel_runtime::clock::{Clock, SystemClock};
@@ -21,8 +21,8 @@ use crate::cli::{
     show::{self, printable},
 };
 
-/// Keys that are shown for each reason to stay held.
-const EXAMPLES_MAX: usize = 3;
+/// Requests that are named among the freed ones, and for each reason to stay held.
+const EXAMPLES_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Many records")]
@@ -81,6 +81,11 @@ pub(super) const NEED_FILE: [&str; 12] = [
     "until",
 ];
 
+/// A step's record has the step's name as its operation.
+fn listed_operation(command: &Resolve) -> Option<&str> {
+    command.step.as_deref().or(command.many.only_operation.as_deref())
+}
+
 pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
     let plan_path = command.many.plan.clone().unwrap_or_else(|| format!("{path}.plan"));
     // If this dry run fails, an earlier plan must not pass for its result.
@@ -100,7 +105,7 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
         query.texts("services", &command.service);
         query
     };
-    let held = || query("indeterminate", command.many.only_operation.as_deref());
+    let held = || query("indeterminate", listed_operation(command));
     let records = queue::all(&node, held, &Selection::default())?;
     let mut draft = Draft::new(source, records, queue::quarantine(&node, held())?).map_err(in_file)?;
     while let Some((wanted, cursor)) = draft.wanted_page() {
@@ -109,7 +114,7 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
             Page::All => {
                 let mut all = Members::default();
                 all.opt_text("tenant", command.tenant.as_deref());
-                all.opt_text("operation", command.many.only_operation.as_deref());
+                all.opt_text("operation", listed_operation(command));
                 all
             }
         };
@@ -153,7 +158,7 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         headers: details.header.iter().cloned().collect(),
         body,
     });
-    let operation = many.only_operation.as_deref().map(Operation::parse).transpose();
+    let operation = listed_operation(command).map(Operation::parse).transpose();
     Ok(Options {
         file_name: Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned(),
         written_at,
@@ -165,7 +170,10 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         rows: many.rows,
         as_of: many.as_of,
         outcome,
-        selection: many.filters.selection(),
+        selection: Selection {
+            step_of: command.step.as_ref().and(many.only_operation.clone()),
+            ..many.filters.selection()
+        },
         operation: operation.map_err(|error| Failure::Usage(format!("--operation: {error}")))?,
         principal: command.principal.clone(),
     })
@@ -190,17 +198,18 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
     if let Some((entry, outcome)) = plan.entries.iter().find_map(|entry| Some((entry, entry.outcome.as_ref()?))) {
         let body: String = String::from_utf8_lossy(&outcome.body).trim_end().chars().take(200).collect();
         let body = if body.is_empty() { "an empty body" } else { &body };
-        lines.push(format!(
-            "For example, {} will replay status {} with {body}",
-            plan.shown_key(&entry.id),
-            outcome.status
-        ));
+        lines.push(format!("For example, {} will replay status {} with {body}", plan.title(&entry.id), outcome.status));
     }
-    for (why, records) in &plan.left {
-        let keys: Vec<&str> = records.iter().take(EXAMPLES_MAX).map(|id| plan.shown_key(id)).collect();
-        let more = if records.len() > EXAMPLES_MAX { ", …" } else { "" };
-        lines.push(format!("Held ({}): {}: {}{more}", records.len(), why.text(), keys.join(", ")));
-    }
+    let named = |records: &[RecordId]| {
+        let titles: Vec<&str> = records.iter().take(EXAMPLES_MAX).map(|id| plan.title(id)).collect();
+        titles.join(", ") + if records.len() > EXAMPLES_MAX { ", …" } else { "" }
+    };
+    let freed: Vec<_> =
+        plan.entries.iter().filter(|entry| entry.outcome.is_none()).map(|entry| entry.id.clone()).collect();
+    lines.extend((!freed.is_empty()).then(|| format!("These will run again: {}", named(&freed))));
+    lines.extend(
+        plan.left.iter().map(|(why, records)| format!("Held ({}): {}: {}", records.len(), why.text(), named(records))),
+    );
     lines.extend(plan.notes());
     lines.extend(plan.lost.iter().take(LOST_SHOWN_MAX).map(|lost| match lost.principal.as_str() {
         "" => format!("  key {} of {}", lost.key, lost.operation),

@@ -93,7 +93,11 @@ pub(super) fn operation(operation: &Operation) -> Markup {
 
 /// A key that links to its record, with its principal unless that is a hash.
 pub(super) fn key_link(id: &RecordId) -> Markup {
-    html! { div.key { a href=(address("/console/record", id)) { (id.key.as_str()) } (principal(id)) } }
+    titled_link(id, id.key.as_str())
+}
+
+pub(super) fn titled_link(id: &RecordId, title: &str) -> Markup {
+    html! { div.key { a href=(address("/console/record", id)) { (title) } (principal(id)) } }
 }
 
 fn principal(id: &RecordId) -> Markup {

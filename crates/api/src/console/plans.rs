@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use parking_lot::Mutex;
 use semel_core::{
-    id::{Tenant, Uuid},
+    id::{RecordId, Tenant, Uuid},
     limits,
     refusal::{Code, Refusal},
 };
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{
     Answer, Console,
     form::Form,
-    html::{hidden, key_link, operation, prose, table},
+    html::{hidden, operation, prose, table, titled_link},
     page::{Page, error},
     resolve::{planned, statement},
     session::Session,
@@ -106,7 +106,7 @@ impl Kept {
     /// The key and operation of a verdict.
     fn cells(&self, at: usize) -> [Markup; 2] {
         match self.plan.entries.get(at) {
-            Some(entry) => [key_link(&entry.id), operation(&entry.id.operation)],
+            Some(entry) => [link(&self.plan, &entry.id), operation(&entry.id.operation)],
             None => lost_cells(&self.plan.lost[at - self.plan.entries.len()]),
         }
     }
@@ -320,6 +320,10 @@ fn report(progress: &Progress, total: usize) -> Markup {
     }
 }
 
+fn link(plan: &Plan, id: &RecordId) -> Markup {
+    titled_link(id, plan.title(id))
+}
+
 fn summary(plan: &Plan) -> Markup {
     let groups = plan.groups.iter().map(|(group, counts)| {
         let [completed, no_effect, held] = counts.map(|number| html! { (count(number)) });
@@ -356,7 +360,7 @@ fn details(plan: &Plan) -> Markup {
         let (status, body) = entry.outcome.as_ref().map_or((0, &[][..]), |outcome| (outcome.status, &outcome.body));
         let body: String = String::from_utf8_lossy(body).chars().take(300).collect();
         [
-            key_link(&entry.id),
+            link(plan, &entry.id),
             html! { (status) },
             html! { code.prose { @if body.is_empty() { "(empty)" } @else { (body) } } },
         ]
@@ -366,7 +370,7 @@ fn details(plan: &Plan) -> Markup {
         @for (why, records) in &plan.left {
             details.card {
                 summary { strong { (count(records.len())) } ": " (why.text()) }
-                @for id in records.iter().take(SHOWN_MAX) { (key_link(id)) }
+                @for id in records.iter().take(SHOWN_MAX) { (link(plan, id)) }
             }
         }
         @if let Some(entries) = shown.get(&false) {
@@ -379,7 +383,7 @@ fn details(plan: &Plan) -> Markup {
         }
         @if let Some(entries) = shown.get(&true) {
             h2 { "No effect" (of(no_effect, SHOWN_MAX)) }
-            (table(["Key", "Operation"], entries.iter().map(|entry| [key_link(&entry.id), operation(&entry.id.operation)])))
+            (table(["Key", "Operation"], entries.iter().map(|entry| [link(plan, &entry.id), operation(&entry.id.operation)])))
         }
     }
 }

@@ -53,6 +53,7 @@ pub(super) fn selection(form: &Form) -> Result<Selection, Refusal> {
     Ok(Selection {
         reasons: form.given("reason").map(str::to_owned).into_iter().collect(),
         labels: label.transpose()?.into_iter().collect(),
+        step_of: form.given("step_of").map(str::to_owned),
         since: time(form, "since")?,
         until: time(form, "until")?,
     })

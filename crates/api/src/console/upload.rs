@@ -147,7 +147,7 @@ fn fields(session: &Session, form: &Form) -> Markup {
             fieldset {
                 legend { "2. The held keys that it is about" }
                 div.filter {
-                    @for (name, text) in [("operation", "Operation"), ("principal", "Principal")] {
+                    @for (name, text) in [("operation", "Operation or step"), ("step_of", "Step of"), ("principal", "Principal")] {
                         label { (text) input name=(name) value=(form.text(name)) placeholder="any"; }
                     }
                     (queue::filter_fields(form))

@@ -11,7 +11,13 @@ use semel_core::{
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{Error, fail};
-use crate::service::{answer::Record, freeing::Freeing, key_status::NO_REQUEST, search::downstream_uuid};
+use crate::service::{
+    answer::Record,
+    freeing::Freeing,
+    key_status::NO_REQUEST,
+    search::{AUTOMATIC_LABELS, downstream_uuid},
+    triage::Action,
+};
 
 /// A listed record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub struct Held {
     /// Its own, and for a step those of its request.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) has_steps: bool,
+    /// Whether a durable function reads its result. Only such a record can be declined.
+    pub(crate) is_durable: bool,
     /// Whether a cancellation made it, so that its request is unknown and nothing is ever replayed.
     pub(crate) lacks_request: bool,
     /// A step's request, if that is known and the caller may see it.
@@ -48,6 +56,7 @@ impl From<&Record> for Held {
             downstream_key: record.downstream_key.clone(),
             labels: record.labels.as_map().clone(),
             has_steps: recovery.has_steps,
+            is_durable: recovery.triage.offers(Action::Declined),
             lacks_request: record.fingerprints == [Fingerprint::new(1, NO_REQUEST)],
             request: None,
             step_count: recovery.step_count,
@@ -97,6 +106,7 @@ impl Held {
             downstream_key: text("downstream_key")?.to_owned(),
             labels: labels("labels")?,
             has_steps: flag("has_steps"),
+            is_durable: matches!(record.member("actions"), Some(Json::Array(all)) if all.contains(&Action::Declined.as_str().into())),
             lacks_request: matches!(record.member("fingerprints"), Some(Json::Array(all))
                 if all.first().and_then(|first| first.member("digest")?.as_str()) == Some(&hex(&NO_REQUEST))),
             request: None,
@@ -153,6 +163,14 @@ impl Held {
         downstream_uuid(&self.downstream_key)
     }
 
+    /// What people know it by: the application's labels and its request's key.
+    pub(super) fn title(&self) -> String {
+        let own = self.labels.iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()));
+        let labels: Vec<_> = own.map(|(name, value)| format!("{name}={value}")).collect();
+        let key = &self.request.as_ref().unwrap_or(&self.id).key;
+        if labels.is_empty() { key.to_string() } else { format!("{} ({key})", labels.join(" ")) }
+    }
+
     /// The record in a message.
     pub(super) fn name(&self) -> String {
         let RecordId { principal, operation, key, .. } = self.request.as_ref().unwrap_or(&self.id);
@@ -196,6 +214,8 @@ pub struct Selection {
     pub reasons: Vec<String>,
     /// All of these labels.
     pub labels: Vec<(String, String)>,
+    /// Only the steps of this function or route.
+    pub step_of: Option<String>,
     /// In its state since this time or later.
     pub since: Option<Time>,
     /// In its state since before this time.
@@ -207,6 +227,7 @@ impl Selection {
     pub fn includes(&self, record: &Held) -> bool {
         selects(&self.reasons, Some(&record.reason))
             && self.has_labels(record)
+            && self.step_of.as_deref().is_none_or(|operation| kind_of(operation) == record.request_kind())
             && self.since.is_none_or(|since| record.since >= since)
             && self.until.is_none_or(|until| record.since < until)
     }

@@ -65,7 +65,7 @@ impl Left {
             }
             Self::OtherProvider => "the file lists no request of its operation, route, service and provider",
             Self::NoLabel => "it lacks the label, so the file can't list it",
-            Self::Steps => "it is a request with steps; settle its steps (--operation STEP), and let a retry finish it",
+            Self::Steps => "it is a request with steps; settle its steps (--step NAME), and it can then finish",
             Self::NoRequest => {
                 "it is a step whose request is gone or is not covered by your token, so the file may not be about it"
             }
@@ -74,8 +74,8 @@ impl Left {
                  them verdicts"
             }
             Self::SharedStep => {
-                "requests of several operations have a step of this name, and the file may be about only one; narrow \
-                 the selection, or export them and give them verdicts"
+                "requests of several operations have a step of this name, and the file may be about only one; name \
+                 its function or route (--operation OP --step NAME)"
             }
             Self::Cancelled => {
                 "it was cancelled in a quarantine, so its request is unknown; look it up, and give it a verdict"

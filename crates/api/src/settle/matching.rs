@@ -21,6 +21,9 @@ const PROBLEMS_MAX: usize = 100;
 const DISTINCTIVE_BYTES: usize = 8;
 /// The shortest limit that a provider is taken to put on a reference.
 const REFERENCE_BYTES_MIN: usize = 15;
+/// The shortest name that is recognized with a prefix or a suffix, and how many pieces each of those may have.
+const DECORATED_BYTES_MIN: usize = 3;
+const DECORATION_PIECES_MAX: usize = 4;
 /// The lengths of a downstream key and of its UUID.
 const DOWNSTREAM_BYTES: [usize; 2] = [44, 36];
 
@@ -356,8 +359,10 @@ impl<'a> Matcher<'a> {
                 }
             }
         }
-        if is_unmatched && source.principal.is_none() {
-            for word in words(&value) {
+        if is_unmatched {
+            // The bare name under another principal is another request.
+            let whole = words(&value).filter(|word| source.principal.is_none() || *word != value);
+            for word in whole.chain(words(&value).flat_map(parts)) {
                 let decorated = self.by_name.remove(word);
                 self.suspect(decorated, row, source.column);
             }
@@ -393,4 +398,14 @@ impl<'a> Matcher<'a> {
 /// The runs of characters that ids are usually made of. They are ASCII.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_').filter(|word| !word.is_empty())
+}
+
+/// What a word may have been before it got a prefix or a suffix, as `74012` in `ORD-74012`, `WC74012` and `74012-1`.
+fn parts(word: &str) -> Vec<&str> {
+    let class = |at: usize| word.as_bytes().get(at).map(|byte| (byte.is_ascii_digit(), byte.is_ascii_alphabetic()));
+    let edges = || (0..=word.len()).filter(|at| *at == 0 || class(at - 1) != class(*at));
+    let ends = || edges().rev().take(1 + DECORATION_PIECES_MAX);
+    let all =
+        edges().take(1 + DECORATION_PIECES_MAX).flat_map(|start| ends().filter_map(move |end| word.get(start..end)));
+    all.filter(|part| (DECORATED_BYTES_MIN..word.len()).contains(&part.len())).collect()
 }

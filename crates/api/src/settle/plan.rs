@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use semel_core::id::{Key, Operation, Position, RecordId, Time};
+use semel_core::{
+    id::{Operation, Position, RecordId, Time},
+    json::Json,
+};
 
 use super::{
     Counts, Error, Group, Held, Left, Lost, Outcome, Quarantine, Source, Status, Unknown, fail,
@@ -50,8 +53,7 @@ pub struct Plan {
     pub kinds: Counts,
     /// Why the first records are [`Left::Reversed`].
     reversals: Vec<String>,
-    /// The key of each step's request, by the step's key.
-    request_keys: HashMap<Key, Key>,
+    titles: HashMap<RecordId, String>,
     /// The rows that name no held record.
     pub unmatched: usize,
     /// From when on a file would be late enough for every record that is [`Left::TooEarly`].
@@ -88,13 +90,15 @@ impl Plan {
             )
         });
         let gap = self.quarantine.map(Quarantine::note);
-        let period = [start, end, gap].into_iter().flatten();
+        let none = (self.titles.is_empty() && self.lost.is_empty())
+            .then(|| "No held record is selected; check the filters.".to_owned());
+        let period = [none, start, end, gap].into_iter().flatten();
         self.reversals.iter().cloned().chain(period).chain(self.unknown.notes()).chain(lost).collect()
     }
 
-    /// The key by which people know a record. For a step, that is its request's.
-    pub fn shown_key<'a>(&'a self, id: &'a RecordId) -> &'a str {
-        self.request_keys.get(&id.key).unwrap_or(&id.key).as_str()
+    /// What people know a selected record by, such as its order number.
+    pub fn title(&self, id: &RecordId) -> &str {
+        self.titles.get(id).map_or("", String::as_str)
     }
 
     /// How many verdicts there are, with those on lost requests.
@@ -281,7 +285,7 @@ impl Draft {
             ..Plan::default()
         };
         for (record, decision) in decisions {
-            plan.request_keys.extend(record.request.iter().map(|request| (record.id.key.clone(), request.key.clone())));
+            plan.titles.insert(record.id.clone(), record.title());
             let counts = plan.groups.entry(record.file_group()).or_default();
             let why = match decision {
                 Decision::Verdict(entry) if entry.outcome.is_some() || plan.problem_count == 0 => {
@@ -402,7 +406,7 @@ impl<'a> Planner<'a> {
             && let Some(why) = self.draft.matches.reversals.doubt(source, &finding.rows)
         {
             if self.reversals.len() < REVERSALS_SHOWN_MAX {
-                self.reversals.push(format!("The {} stays held: {why}.", record.name()));
+                self.reversals.push(format!("{} stays held: {why}.", record.title()));
             }
             return Ok(Decision::Left(Left::Reversed));
         }
@@ -454,6 +458,11 @@ impl<'a> Planner<'a> {
         }
         self.lacks_outcome |= is_export && source.options.outcome.is_none();
         let (outcome, is_templated) = source.outcome(row)?;
+        if record.is_durable && Json::parse(&outcome.body).is_err() {
+            return fail(
+                r#"the result must be what the step returns, as JSON, such as "{{id}}" with its quotes, or null"#,
+            );
+        }
         self.templated.extend(is_templated.then_some(&record.id.operation));
         self.outcome_bytes += outcome.body.len();
         Ok(Decision::Verdict(Entry {

@@ -19,7 +19,7 @@ const REVERSALS: [&str; 6] = [
     "chargeback chargebacks dispute disputes disputed",
 ];
 /// What else the heading of a column such as `Amount Refunded` may say.
-const HEADING_WORDS: &str = "amount total is at on date utc id status";
+const HEADING_WORDS: &str = "amount total is at on date utc id status transaction payment";
 /// Statuses that a payment which stands may pass through.
 const STAGES: &str = "created initiated received submitted pending processing authorised authorized authorisation \
                       authorization capture captured sentforsettle settling settled confirmed paid paidout succeeded \
@@ -136,6 +136,14 @@ impl Reversals {
                 .all(|status| is_among(&status, STAGES) || is_separate && is_among(&status, FAILURES))
             {
                 return Some(says(row, kinds.name(table, row)));
+            }
+            // Such as a `credit` beside a `sale`, both with the status `settled`.
+            let is_stage =
+                |row: &Row, column| kinds.is_success(row, column) || is_among(&cell::word(row.raw(column)), STAGES);
+            let is_unlike =
+                |column: &&usize| differs(column) && !(is_stage(row, **column) && is_stage(success, **column));
+            if let Some(column) = kinds.columns.iter().find(is_unlike).filter(|_| kinds.has_run(row)) {
+                return Some(says(row, format!("{}, unlike line {}", table.pair(row, *column), success.line)));
             }
             // The stages of one payment may move its amount between accounts, so only rows of one status are compared.
             let status = kinds.status(row);

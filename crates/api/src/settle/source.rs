@@ -142,12 +142,10 @@ impl Source {
             kinds = Kinds::read(&table, column, &options)?;
         }
         let (found, ignored) = (table.rows.len(), table.rows.iter().filter(|row| kinds.is_ignored(row)).count());
-        // Providers differ in what they count.
-        if let Some(rows) =
-            options.rows.filter(|rows| ![found, found - ignored, found + table.totals.len()].contains(rows))
-        {
+        // A provider may count only the payments. A row of totals must not stand in for one that is missing.
+        if let Some(rows) = options.rows.filter(|rows| ![found, found - ignored].contains(rows)) {
             return fail(format!(
-                "the file has {found} rows below its headings, not {rows}. It may be cut off, or be one page of \
+                "the file has {found} rows besides headings and totals, not {rows}. It may be cut off, or be one page of \
                  several; export it again"
             ));
         }

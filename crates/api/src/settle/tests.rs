@@ -24,6 +24,7 @@ fn held(number: usize, key: &str) -> Held {
         downstream_key: format!("sml_{number:a>40}"),
         labels: BTreeMap::new(),
         has_steps: false,
+        is_durable: false,
         lacks_request: false,
         request: None,
         step_count: None,
