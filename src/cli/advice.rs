@@ -47,6 +47,8 @@ pub(super) fn print(connection: &Connection, request: &Json, tenant: Option<&str
         line("It happened:", resolve("--completed=RESULT_FILE"));
         if offers(record, "no_effect") {
             line("It didn't:", resolve("--no-effect"));
+        } else if offers(record, "declined") {
+            line("It didn't:", "too early to tell, because it may still be on its way; look again later".to_owned());
         }
         if offers(record, "declined") {
             line("It was refused:", resolve("--declined=null"));

@@ -196,6 +196,8 @@ fn result_field(shape: Option<&str>) -> Markup {
             div.hint.prose {
                 @if let Some(shape) = shape {
                     "In another request, it returned " code.shape { (shape) }
+                    (hidden("shape", shape))
+                    label { input type="checkbox" name="other_shape" value="1"; " This result has another form" }
                 } @else {
                     "Text needs double quotes, as in " code { "\"sh_1\"" } ". Write " code { "null" } " only if it returns nothing."
                 }

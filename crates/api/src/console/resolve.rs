@@ -55,7 +55,7 @@ impl Decision {
     pub(super) fn parse(form: &Form, now: Time) -> Result<Self, Refusal> {
         let verdict = match form.text("verdict") {
             "confirm" => return Ok(Self::Confirm),
-            "completed" if form.has("result") => Verdict::Completed(json_outcome(200, form.text("result"))?),
+            "completed" if form.has("result") => Verdict::Completed(step_result(form)?),
             "declined" => Verdict::Completed(Outcome {
                 headers: Headers::parse([(content::DECLINED.to_owned(), "true".to_owned())].into())?,
                 ..json_outcome(422, form.given("refusal").unwrap_or("null"))?
@@ -179,6 +179,21 @@ fn check_size(body: &[u8]) -> Result<(), Refusal> {
         return Err(Refusal::invalid(format!("the body is too large; the limit is {limit}")));
     }
     Ok(())
+}
+
+/// A result can't be corrected, and code that expects an object would fail on a text in every attempt.
+fn step_result(form: &Form) -> Result<Outcome, Refusal> {
+    let given = Json::parse(form.text("result").as_bytes()).ok().as_ref().map(content::shape);
+    let usual = form.given("shape").filter(|_| form.given("other_shape").is_none());
+    if let Some((given, usual)) = given.zip(usual)
+        && given.chars().next() != usual.chars().next()
+    {
+        return Err(Refusal::invalid(format!(
+            "nothing was recorded, because this step usually returns {usual}; go back, and either correct the result \
+             or tick \"This result has another form\""
+        )));
+    }
+    json_outcome(200, form.text("result"))
 }
 
 fn outcome(form: &Form) -> Result<Outcome, Refusal> {
