@@ -194,6 +194,9 @@ impl Maintain {
     fn report(&self, notice: &Notice, notifier: Option<&Notifier>, state: &mut State) -> Result<(), Failure> {
         let sent = notice.sent(SystemClock::default().wall(), self.notify.as_deref());
         if !sent.is_due_after(state.sent.as_ref()) {
+            if state.sent.as_mut().is_some_and(|last| last.follow(&sent)) {
+                self.save(state);
+            }
             return Ok(());
         }
         let is_json = self.doctor.connection().0.json;

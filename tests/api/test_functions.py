@@ -283,3 +283,28 @@ def test_the_arguments_of_a_completed_call_survive_a_key_rotation_on_a_follower(
     send_held_mail(call)
     node.stop()
     assert not any(b"secret-cart" in file.read_bytes() for file in node.data.rglob("*") if file.is_file())
+
+
+def test_a_workers_failed_attempt_is_not_counted_as_a_callers(api: Api) -> None:
+    def failures() -> list[str]:
+        lines = request(f"http://{api.node.admin}/metrics").text.splitlines()
+        return [line for line in lines if line.startswith("semel_claim_failures_total") and "handler_failed" in line]
+
+    call = interrupted(api)
+    [before] = failures()
+    call.resume()
+    call.reach("charge")
+    call.fail_step("ship", may_have_acted=True)
+    call.fail()
+    assert (before.split()[-1], failures()) == ("1", [before])
+
+
+def test_a_file_gives_a_durable_step_only_a_result_in_json(box: Sandbox, api: Api) -> None:
+    call = Call(api)
+    call.fail_step("ship", may_have_acted=True)
+    call.fail()
+    box.file("f.csv", f"key,id\n{call.key},DH1\n")
+    flags = ["--file=f.csv", "--step=ship", "--match=key", "--completed=body", "--evidence=e"]
+    for body, count in [("", 0), ("{{id}}", 0), ('"{{id}}"', 1)]:
+        box.file("body", body)
+        assert box.json("resolve", *flags, status=1 - count)["completed"] == count

@@ -277,8 +277,8 @@ impl Calls for NodeCalls {
             Err(refusal) => Err(refusal),
         };
         self.explain_stale(fence, &mut answer);
-        if answer.is_ok() {
-            self.results.report(method);
+        if let Ok(answer) = &answer {
+            self.results.report(method, answer);
         }
         self.count(method, began, &answer, |answer| answer.state.as_str());
         answer
@@ -314,9 +314,9 @@ impl Calls for NodeCalls {
                     }
                     match &*item {
                         Ok(ItemAnswer::Claim(claim)) => self.results.claim(Ok(claim)),
-                        Ok(_) => self.results.report(method),
+                        Ok(ItemAnswer::Owner(_, answer)) => self.results.report(method, answer),
                         Err(refusal) if method == Method::Claim => self.results.claim(Err(refusal)),
-                        Err(_) => {}
+                        Ok(ItemAnswer::Get(_)) | Err(_) => {}
                     }
                     self.count(method, began, item, |item| match item {
                         ItemAnswer::Claim(claim) => claim_word(claim),

@@ -5,7 +5,7 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use semel_api::{
     auth::Method,
     service::{
-        answer::{ClaimAnswer, Found},
+        answer::{ClaimAnswer, Found, OwnerAnswer},
         goes_alone,
     },
 };
@@ -50,8 +50,8 @@ impl ClaimResults {
     }
 
     /// Counts a successful call of an owner.
-    pub(super) fn report(&self, method: Method) {
-        if method == Method::Suspend {
+    pub(super) fn report(&self, method: Method, answer: &OwnerAnswer) {
+        if method == Method::Suspend && !answer.is_worker_failure {
             self.failures.failed_later(Cause::HandlerFailed);
         }
     }

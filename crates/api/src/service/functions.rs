@@ -6,7 +6,7 @@ use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec,
-        data::{Command, Feature, Resolve, Standing, Started, Steering, Verdict},
+        data::{Command, Feature, Resolve, Runner, Standing, Started, Steering, Verdict},
         rules::{
             State,
             path::{SKIPS_EFFECTS, skipped_effects},
@@ -75,6 +75,14 @@ pub(super) fn unsupported() -> Refusal {
 }
 
 impl<L: Log> Replica<L> {
+    /// Whether a record is a call that a worker has taken last, or a step of one.
+    pub(super) fn is_with_worker(&self, Target { record, .. }: &Target) -> bool {
+        let state = self.records.read();
+        let request = state.load(record).and_then(|head| head.terms.step_of).map(|name| name.within(&record.tenant));
+        let head = state.load(request.as_ref().unwrap_or(record));
+        head.is_some_and(|head| head.terms.function.as_ref().is_some_and(|call| call.runner == Runner::Worker))
+    }
+
     /// Names the open step for which a verdict on a durable function was refused, if there is one.
     pub(super) fn explain_open_step(&self, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
         let state = self.records.read();
