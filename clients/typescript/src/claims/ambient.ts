@@ -14,3 +14,28 @@ export function refuseInTransaction(what: string): void {
     throw new ConfigurationError(`A rollback would not undo ${what}. Call it outside the transaction.`);
   }
 }
+
+export interface RunningStep {
+  /** The step is about to write in a transaction that began outside it. This may throw. */
+  onOuterWrite(): void;
+}
+
+const ambientStep = new AsyncLocalStorage<{ step?: RunningStep }>();
+
+/** The `once`, `resend` or `retry` step that started the current code, until its function ends. */
+export function runningStep(): RunningStep | undefined {
+  return ambientStep.getStore()?.step;
+}
+
+export function runAsStep(step: RunningStep, work: () => unknown): unknown {
+  // Tracking slows every promise of the process, and only these database layers ask.
+  if (ambientSources.size === 0) return work();
+  const store: { step?: RunningStep } = { step };
+  return ambientStep.run(store, async () => {
+    try {
+      return await work();
+    } finally {
+      store.step = undefined;
+    }
+  });
+}

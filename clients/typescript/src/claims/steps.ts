@@ -17,7 +17,7 @@ import { RESEND_SECONDS_MAX, type RecoveryOptions } from '../values/recovery.js'
 import { type StepId, stepKey } from '../values/step-names.js';
 import { bodyOf, throwIfDeclined, unusable } from '../values/step-results.js';
 import type { ClaimCommand, Grant } from '../values/wire.js';
-import { refuseInTransaction } from './ambient.js';
+import { refuseInTransaction, runAsStep } from './ambient.js';
 import { type Claim, provesNoEffect } from './claim.js';
 import type { RunParams, RunResult, Semel } from './client.js';
 import { Completions } from './completions.js';
@@ -313,11 +313,19 @@ export class Steps {
     });
   }
 
+  #onOuterWrite(name: string): void {
+    const message = `The step "${name}" writes in a transaction around it, so a rollback would lose the write for good. Use steps.transaction.`;
+    if (this.attempt) throw new ConfigurationError(message);
+    // Release 0.4.0 allowed this, and it works as long as the transaction commits.
+    this.#semel.transport.logger.warn(`semel: ${message}`);
+  }
+
   /** Calls the function of a step outside the database, and returns what to record. */
   async #call(name: string, claim: Claim, effect: (claim: Claim) => unknown): Promise<unknown> {
     if (claim.onFailure !== 'retry') this.progress.effects.push(claim);
     try {
-      const checked = refuseHiddenFields(name, await effect(claim));
+      const step = { onOuterWrite: () => this.#onOuterWrite(name) };
+      const checked = refuseHiddenFields(name, await runAsStep(step, () => effect(claim)));
       const { attempt } = this;
       if (!attempt) return await checked;
       return await checked.then(

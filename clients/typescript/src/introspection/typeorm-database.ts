@@ -1,9 +1,10 @@
-import { ambientSources } from '../claims/ambient.js';
+import { ambientSources, type RunningStep, runningStep } from '../claims/ambient.js';
 import { type Database, numbered, postgresSettings, type Timeouts } from '../receipts/database.js';
 import { commitError, HookFailed } from '../receipts/errors.js';
 import { Scope } from '../receipts/scope.js';
 import { writes } from '../receipts/statements.js';
 import type { Dialect, Query } from '../receipts/table.js';
+import { binaryGuard } from '../receipts/typeorm-binary.js';
 import { ConfigurationError, messageOf } from '../values/errors.js';
 import { guardConnection, type MysqlConnection } from './mysql-guard.js';
 import { type PgClient, watchOtherConnections } from './pg-watch.js';
@@ -19,6 +20,7 @@ interface DataSource {
   driver: { master: object };
   /** Under typeorm-transactional, this is the manager of the caller's transaction. */
   manager: { queryRunner?: QueryRunner };
+  subscribers: object[];
   hasMetadata(target: unknown): boolean;
   createQueryRunner(mode?: string): QueryRunner;
 }
@@ -36,12 +38,23 @@ const hooks = new WeakMap<DataSource, Hook>();
 function install(dataSource: DataSource, dialect: Dialect): Hook {
   const create = dataSource.createQueryRunner.bind(dataSource);
   const transactions = new WeakMap<Scope, SharedTransaction>();
+  const guard = binaryGuard(() => Boolean(runningStep() || Scope.find(transactions)?.scope.options.strict));
   function createRunner(mode?: string): QueryRunner {
+    // `initialize` replaces the list.
+    if (!dataSource.subscribers.includes(guard)) dataSource.subscribers.push(guard);
     const runner = create(mode);
     const query = runner.query.bind(runner);
+    const start = runner.startTransaction.bind(runner);
+    let startedIn: RunningStep | undefined;
+    runner.startTransaction = (isolationLevel) => {
+      if (!runner.isTransactionActive) startedIn = runningStep();
+      return start(isolationLevel);
+    };
     runner.query = async (sql, ...rest) => {
       const current = Scope.find(transactions);
       if (current && writes(sql, dialect)) throw current.scope.refuseWrite();
+      const step = runningStep();
+      if (step && step !== startedIn && runner.isTransactionActive && writes(sql, dialect)) step.onOuterWrite();
       return query(sql, ...rest);
     };
     return runner;

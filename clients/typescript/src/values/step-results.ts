@@ -19,7 +19,7 @@ export function throwIfDeclined(outcome: Outcome): void {
 export function unusable(step: string, onUse: (error: Error) => void): object {
   function fail(): never {
     const error = new UnusableResultError(
-      `The result of the step "${step}" is too large or not JSON-serializable (such as NaN or a Response), so it was not stored. Return an id or plain data.`,
+      `The result of the step "${step}" is too large or not JSON-serializable (such as NaN, a Response or a class with @Exclude()), so it was not stored. Return an id or plain data.`,
     );
     onUse(error);
     throw error;

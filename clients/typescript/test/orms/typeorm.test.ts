@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { after, describe, it } from 'node:test';
 import pg from 'pg';
-import { ConfigurationError, DeclinedError, NoEffectError, type Steps } from 'semel';
+import { ConfigurationError, DeclinedError, NoEffectError, Semel, type Steps } from 'semel';
 import { Receipts as PgReceipts } from 'semel/pg';
 import { Receipts } from 'semel/typeorm';
 import { DataSource, type EntitySubscriberInterface } from 'typeorm';
@@ -55,6 +55,56 @@ for (const [dialect, skip] of DIALECTS) {
         );
         await assert.rejects(save(null, { key: 'k', principal: 1 }), /returns an entity/);
         assert.equal(await orders.countBy({ cart: row.cart }), 0);
+      });
+
+      it("does not overwrite bytes with the base64 of a step's result", async (t) => {
+        const bytes = Buffer.from([0, 255]);
+        await shop.db.schema.createTable('files', (table) => [table.increments(), table.binary('bytes')]);
+        const entity = new library.EntitySchema<{ id: number; bytes: unknown }>({
+          name: 'files',
+          columns: { id: { type: Number, primary: true }, bytes: { type: dialect === 'postgres' ? 'bytea' : 'blob' } },
+        });
+        const source = new library.DataSource({ ...dataSource.options, entities: [entity] });
+        const own = new Receipts(kit.client, source);
+        await source.initialize();
+        t.after(() => source.destroy());
+        const files = source.getRepository(entity);
+        const load = () => files.findOneByOrFail({ id: 1 });
+        const save = (file: object) => files.save(file).then(ignore);
+        const run = (work: (steps: Steps, copy: object) => Promise<unknown>) =>
+          kit.client.run({ ...order(), steps: true }, async ({ steps }) =>
+            work(steps, await steps.retry('load', load)),
+          );
+        await save({ id: 1, bytes });
+        await assert.rejects(
+          run((steps, copy) => steps.transaction('save', own, () => save(copy))),
+          /"bytes" with base64/,
+        );
+        await assert.rejects(
+          run((steps, copy) => steps.once('save', () => save(copy))),
+          /"bytes" with base64/,
+        );
+        assert.deepEqual((await load()).bytes, bytes);
+        await run((steps, copy) => steps.transaction('save', own, () => save({ ...copy, bytes: 'text' })));
+        assert.deepEqual((await load()).bytes, Buffer.from('text'));
+      });
+
+      it("refuses a durable step's write in a transaction around it, and logs that of another step", async (t) => {
+        const params = { ...order(), steps: true };
+        const cart = params.key;
+        const around = (steps: Steps) =>
+          dataSource.transaction((tx) => steps.once('save', () => tx.save('orders', { cart }).then(ignore)));
+        const inside = (steps: Steps) => steps.once('save', () => orders.save({ cart }).then(ignore));
+        const call = (body: typeof around) => kit.client.durable(order().key, body)(null, { key: 'k', principal: 1 });
+        await assert.rejects(call(around), (error: Error) => /transaction around it/.test(String(error.cause)));
+        assert.equal(await shop.rows(params), 0);
+        await call(inside);
+        const warn = t.mock.fn((_: string) => {});
+        const client = new Semel({ endpoint: kit.endpoint, logger: { ...console, warn } });
+        t.after(() => client.close());
+        await client.run(params, ({ steps }) => around(steps));
+        assert.match(String(warn.mock.calls[0]?.arguments), /transaction around it/);
+        assert.equal(await shop.rows(params), 2);
       });
 
       it('joins every way to write', async () => {
