@@ -73,6 +73,16 @@ final class Internals {
                 .toList();
     }
 
+    /**
+     * What a lambda or an anonymous class has captured. Hibernate has no event for a change to a detached entity.
+     * A function whose module is not open shows nothing, and is repeated after a rollback like one without entities.
+     */
+    static List<Object> capturedBy(Object function) {
+        return Stream.of(function.getClass().getDeclaredFields())
+                .filter(field -> !Modifier.isStatic(field.getModifiers()) && field.trySetAccessible())
+                .map(field -> StateFields.read(field, function)).toList();
+    }
+
     private static boolean open(Field field) {
         boolean isOpen = field.trySetAccessible();
         if (!isOpen && field.getDeclaringClass().getClassLoader() != null) {

@@ -12,6 +12,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 
 /** Runs the handler of a granted claim between the lock on its receipt and the commit. */
@@ -68,6 +69,7 @@ final class ReceiptOwner {
         // A rollback detaches the entities that were loaded earlier, so changes to them would be lost.
         List<JpaSession> sessions = JpaSession.all();
         boolean hasEntities = sessions.stream().anyMatch(JpaSession::hasEntities);
+        BooleanSupplier isUnchanged = OptionalLibraries.HIBERNATE ? CapturedEntities.watch(handler) : () -> true;
         Written<T> written = null;
         for (int attempt = 1; written == null; attempt++) {
             int level = isolation;
@@ -78,7 +80,7 @@ final class ReceiptOwner {
                 throw e;
             } catch (SQLException | RuntimeException e) {
                 boolean repeats = isolation > level ? !hasEntities : Conflicts.isConflict(e) && sessions.isEmpty();
-                if (attempt == MAX_ATTEMPTS || !repeats) {
+                if (attempt == MAX_ATTEMPTS || !repeats || !isUnchanged.getAsBoolean()) {
                     String evidence = Throwables.provesNoEffect(e)
                             ? Throwables.unwrap(e).getMessage() : e.getClass().getName();
                     // Otherwise the step would stay open, and its request could never record a refusal.

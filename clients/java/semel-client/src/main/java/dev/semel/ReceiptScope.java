@@ -69,7 +69,8 @@ final class ReceiptScope {
         if (neededIsolation > 0) {
             throw new ConfigurationException("This code needs a higher isolation level than its receipt's transaction "
                     + "has. Declare the level in @Transactional on the RECEIPT method, or on the pool. A step restarts "
-                    + "at that level, unless open-in-view has loaded entities before it.");
+                    + "at that level, unless open-in-view has loaded entities before it, or it has changed an entity "
+                    + "from outside. Load entities inside the step.");
         }
     }
 

@@ -124,16 +124,37 @@ final class ReceiptTable {
     }
 
     void writeProvisional(Connection db, Claim claim, String fingerprint) throws SQLException {
-        execute(db, "UPDATE " + name + " SET fence = ?, fingerprint = ?, outcome = ? WHERE id = ?",
-                claim.fence(), HexFormat.of().parseHex(fingerprint), PROVISIONAL, claim.downstreamKey());
+        String set = " SET fence = ?, fingerprint = ?, outcome = ?";
+        byte[] digest = HexFormat.of().parseHex(fingerprint);
+        String id = claim.downstreamKey();
+        if (dialect(db) == Dialect.POSTGRES) {
+            writeOnPostgres(db, set, id, claim.fence(), digest, PROVISIONAL);
+        } else {
+            execute(db, "UPDATE " + name + set + " WHERE id = ?", claim.fence(), digest, PROVISIONAL, id);
+        }
     }
 
     /** Throws if the provisional receipt is gone, as after a MySQL deadlock that the handler swallowed. */
     void writeFinal(Connection db, Claim claim, Outcome outcome) throws SQLException {
-        int written = execute(db, "UPDATE " + name + " SET outcome = ?, touched_at = " + now(db)
-                + " WHERE id = ? AND fence = ? AND outcome = ?",
-                Wire.bytes(outcome.toJson()), claim.downstreamKey(), claim.fence(), PROVISIONAL);
-        if (written != 1) {
+        String set = " SET outcome = ?, touched_at = " + now(db);
+        byte[] json = Wire.bytes(outcome.toJson());
+        String id = claim.downstreamKey();
+        if (dialect(db) == Dialect.POSTGRES) {
+            writeOnPostgres(db, set + " WHERE r.fence = ? AND r.outcome = ?", id, json, claim.fence(), PROVISIONAL);
+        } else if (execute(db, "UPDATE " + name + set + " WHERE id = ? AND fence = ? AND outcome = ?",
+                json, id, claim.fence(), PROVISIONAL) != 1) {
+            throw new Conflicts.EndedInHandler();
+        }
+    }
+
+    /**
+     * Under SERIALIZABLE, an UPDATE takes a predicate lock on its index page or table, so unrelated requests would
+     * fail each other. An upsert takes none. If the row is gone, it leaves an empty one, as {@link #lock} does.
+     */
+    private void writeOnPostgres(Connection db, String set, Object... idAndValues) throws SQLException {
+        String upsert = "INSERT INTO " + name + " AS r (id, fence, touched_at) VALUES (?, 0, now())"
+                + " ON CONFLICT (id) DO UPDATE" + set + " RETURNING (outcome IS NOT NULL)::text";
+        if (!strings(db, upsert, idAndValues).contains("true")) {
             throw new Conflicts.EndedInHandler();
         }
     }

@@ -119,8 +119,9 @@ public final class Steps {
      * open-in-view, whose entities a rollback detaches, a deadlock fails the step, and the request's retry runs it.
      *
      * <p>If the function asks for a higher isolation level, with {@code setTransactionIsolation} or through a
-     * {@code Transactional} method under the starter, it is rolled back and called again at that level. The exception
-     * of an after-commit hook reaches you, and the commit stands.
+     * {@code Transactional} method or a {@code TransactionTemplate} under the starter, it is rolled back and called
+     * again at that level. A function that has changed a Hibernate entity that it captured is not called again: the
+     * step fails. The exception of an after-commit hook reaches you, and the commit stands.
      */
     public <T> T transaction(String name, JdbcReceipts receipts, Class<T> type,
             JdbcReceipts.TransactionHandler<T> function) throws SQLException {

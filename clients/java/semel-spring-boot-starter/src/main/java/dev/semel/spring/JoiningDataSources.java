@@ -10,6 +10,7 @@ import java.lang.reflect.Modifier;
 import java.sql.Connection;
 import java.util.Optional;
 import java.util.Set;
+import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -22,16 +23,20 @@ import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
+import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
- * Proxies the data source beans, so that a transaction step gets its own connection from them.
+ * Proxies the data source beans, so that a transaction step gets its own connection from them, and gives the
+ * transaction managers their {@link TemplateIsolation}.
  * A proxy changes a bean's class, so only an application with steps has this post-processor.
  */
 final class JoiningDataSources implements BeanPostProcessor {
     static final String NAME = "semelJoiningDataSources";
     private static final Set<Class<?>> STEP_TYPES = Set.of(Steps.class, DurableFunctions.class, DurableFunction.class);
+    /** Skipping Spring's own beans shortens start-up. */
+    private static final Pattern SPRING = Pattern.compile("org[.]springframework[.](boot|context|security|web)[.]");
 
     /** Registers it if a bean has a method with {@code steps = true}, or a parameter or field of a step type. */
     static void registerIfNeeded(ConfigurableListableBeanFactory beans) {
@@ -43,7 +48,7 @@ final class JoiningDataSources implements BeanPostProcessor {
     private static boolean usesSteps(BeanFactory beans, String name) {
         try {
             Class<?> type = beans.getType(name, false);
-            if (type == null || STEP_TYPES.contains(type) || type.getName().startsWith("org.springframework.")) {
+            if (type == null || STEP_TYPES.contains(type) || SPRING.matcher(type.getName()).lookingAt()) {
                 return false;
             }
             Class<?> own = ClassUtils.getUserClass(type);
@@ -63,6 +68,9 @@ final class JoiningDataSources implements BeanPostProcessor {
 
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
+        if (bean instanceof PlatformTransactionManager manager) {
+            return TemplateIsolation.applyTo(manager);
+        }
         // Spring's own proxy joins already, and transaction managers look behind it.
         if (!(bean instanceof DataSource) || bean instanceof TransactionAwareDataSourceProxy) {
             return bean;

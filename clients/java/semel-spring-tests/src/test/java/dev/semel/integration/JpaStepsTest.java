@@ -20,6 +20,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
@@ -30,6 +31,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.annotation.Import;
+import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.TransactionTimedOutException;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -227,6 +229,55 @@ class JpaStepsTest extends ShopFixture {
                 reach.accept("completion");
             }
         });
+    }
+
+    @Test
+    void receiptsDoNotMakeUnrelatedSerializableStepsConflict() {
+        overlap(3);
+        assertThat(calls).hasValue(3);
+    }
+
+    /** Each step stays open until the next one has committed. */
+    private String overlap(int count) {
+        return count == 0 ? "" : call((steps, none) -> steps.transaction("a", receipts, String.class, db -> {
+            bank.level();
+            calls.incrementAndGet();
+            return CompletableFuture.supplyAsync(() -> overlap(count - 1), task -> new Thread(task).start()).join();
+        }));
+    }
+
+    @Test
+    void aTemplatesIsolationLevelApplies() {
+        TransactionTemplate own = new TransactionTemplate(context.getBean(JpaTransactionManager.class));
+        own.setIsolationLevel(TransactionTemplate.ISOLATION_SERIALIZABLE);
+        assertThat(call((steps, none) -> steps.transaction("a", receipts, String.class,
+                db -> own.execute(status -> sql.queryForObject("SHOW transaction_isolation", String.class)))))
+                .isEqualTo("serializable");
+    }
+
+    @ParameterizedTest
+    @CsvSource({"conflict, 10, 40001, 100", "level, 10, inside the step, 100", "conflict, 0, , 99", "level, 0, , 99"})
+    void aRestartDoesNotRepeatAChangeToADetachedEntity(String cause, int debit, String refusal, String balance) {
+        Throwable error = catchThrowable(() -> call((steps, none) -> {
+            Wrapped outside = new Wrapped(Map.of("all", List.of(load())));
+            write(steps, "debit", () -> {
+                Account account = outside.accounts().get("all").get(0);
+                account.balance -= debit;
+                entities.merge(account).balance -= 1;
+                if (cause.equals("level")) {
+                    bank.level();
+                } else if (calls.getAndIncrement() == 0) {
+                    sql.execute("DO $$ BEGIN RAISE EXCEPTION USING errcode = '40001'; END $$");
+                }
+            });
+            return "";
+        }));
+        assertThat(column("balance")).isEqualTo(balance);
+        if (refusal == null) {
+            assertThat(error).isNull();
+        } else {
+            assertThat(error).hasMessageContaining(refusal);
+        }
     }
 
     @Test

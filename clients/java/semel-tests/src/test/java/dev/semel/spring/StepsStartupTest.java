@@ -9,6 +9,7 @@ import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.beans.factory.support.RootBeanDefinition;
+import org.springframework.samples.Clinic;
 import org.springframework.web.bind.annotation.PostMapping;
 
 /** What the starter concludes from a bean's methods before the application runs. */
@@ -25,6 +26,7 @@ class StepsStartupTest {
         assertThat(proxiesDataSources(WithoutSteps.class)).isFalse();
         assertThat(proxiesDataSources(WithMethod.class)).isTrue();
         assertThat(proxiesDataSources(WithoutPromise.class)).isTrue();
+        assertThat(proxiesDataSources(Clinic.class)).isTrue();
     }
 
     @Test
