@@ -343,6 +343,17 @@ impl<'a> Runner<'a> {
         if reply.is_success() { Ok(Ending::Final(reply)) } else { self.retry(request).await }
     }
 
+    /// Repeats a refused request that has an outcome, because outer middleware may have replaced its success.
+    async fn confirm_refusal(&mut self, request: &Request, refusal: Reply) -> Result<Ending> {
+        let calls = self.store.relay.calls();
+        let own = calls.iter().find(|call| call.grant().is_some()).map(|claim| &claim.record);
+        if !calls.iter().any(|call| call.name == "complete" && call.got("ok") && Some(&call.record) == own) {
+            return Ok(Ending::Final(refusal));
+        }
+        let reply = self.client.send("the retry", request, &self.first.entrance()).await?;
+        Ok(Ending::Final(if reply.is_success() { reply } else { refusal }))
+    }
+
     /// A replay by Semel must have come from the test's node.
     fn check_store(&self, reply: &Reply) -> Result<()> {
         let is_ours = || self.store.relay.calls().iter().any(|call| call.got("completed") || call.name != "claim");

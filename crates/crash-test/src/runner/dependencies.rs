@@ -88,7 +88,15 @@ impl Runner<'_> {
                     let _ = intercepted.send(Decision::Error);
                 }
                 Fault::Timeout => {
-                    if timeout(deadline - Instant::now(), intercepted.closed()).await.is_err() {
+                    // Some libraries leave the socket open after a time-out, so the response counts too.
+                    let has_responded = sending.as_mut().output_mut().is_some();
+                    let gives_up = async {
+                        tokio::select! {
+                            () = intercepted.closed() => {}
+                            () = sending.as_mut(), if !has_responded => {}
+                        }
+                    };
+                    if timeout(deadline - Instant::now(), gives_up).await.is_err() {
                         let _ = intercepted.send(Decision::Deliver);
                         break;
                     }

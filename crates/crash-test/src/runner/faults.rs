@@ -196,7 +196,7 @@ impl Runner<'_> {
         }
         let ending = match scenario {
             Scenario::Abandon(_) => return self.abandon(request).await,
-            _ if scenario.fails_a_dependency() && reply.is_refusal() => Ending::Final(reply),
+            _ if scenario.fails_a_dependency() && reply.is_refusal() => self.confirm_refusal(request, reply).await?,
             Scenario::LostResponse => self.retry(request).await?,
             Scenario::EarlyRetry if is_killed && !reply.is_success() => {
                 let reply = self.retry_before_the_lease_ends(request).await?;
