@@ -271,14 +271,14 @@ impl Calls for NodeCalls {
         let (began, method) = (Instant::now(), request.action.kind().method());
         // Counted but never rejected, because the owner's lease would lapse.
         let _ = self.service.check_request_rate(caller, self.rates);
-        let fence = request.fence;
+        let (fence, is_failure) = (request.fence, self.service.fails_a_caller(caller, &request));
         let mut answer = match self.consensus.check_followable().await {
             Ok(()) => self.service.owner(caller, request).await,
             Err(refusal) => Err(refusal),
         };
         self.explain_stale(fence, &mut answer);
-        if let Ok(answer) = &answer {
-            self.results.report(method, answer);
+        if answer.is_ok() {
+            self.results.report(is_failure);
         }
         self.count(method, began, &answer, |answer| answer.state.as_str());
         answer
@@ -286,7 +286,10 @@ impl Calls for NodeCalls {
 
     async fn batch(&self, caller: &Caller, mut request: BatchRequest) -> Result<BatchAnswer, Refusal> {
         let began = Instant::now();
-        let methods: Vec<_> = request.items.iter().map(|item| (item_method(item), item_fence(item))).collect();
+        let is_failure =
+            |item: &_| matches!(item, Ok(Item::Owner(owner)) if self.service.fails_a_caller(caller, owner));
+        let methods: Vec<_> =
+            request.items.iter().map(|item| (item_method(item), item_fence(item), is_failure(item))).collect();
         // Each as it would be by itself.
         for item in &mut request.items {
             match item {
@@ -299,7 +302,7 @@ impl Calls for NodeCalls {
                 Err(_) => {}
             }
         }
-        let claims = methods.iter().filter(|(method, _)| *method == Method::Claim).count();
+        let claims = methods.iter().filter(|(method, ..)| *method == Method::Claim).count();
         let pending = self.results.pending(claims, 0);
         let mut answer = match self.consensus.check_followable().await {
             Ok(()) => Box::pin(self.service.batch(caller, request)).await,
@@ -308,15 +311,15 @@ impl Calls for NodeCalls {
         pending.answered();
         match &mut answer {
             Ok(answer) => {
-                for ((method, fence), item) in methods.into_iter().zip(&mut answer.items) {
+                for ((method, fence, is_failure), item) in methods.into_iter().zip(&mut answer.items) {
                     if let Some(fence) = fence {
                         self.explain_stale(fence, item);
                     }
                     match &*item {
                         Ok(ItemAnswer::Claim(claim)) => self.results.claim(Ok(claim)),
-                        Ok(ItemAnswer::Owner(_, answer)) => self.results.report(method, answer),
+                        Ok(_) => self.results.report(is_failure),
                         Err(refusal) if method == Method::Claim => self.results.claim(Err(refusal)),
-                        Ok(ItemAnswer::Get(_)) | Err(_) => {}
+                        Err(_) => {}
                     }
                     self.count(method, began, item, |item| match item {
                         ItemAnswer::Claim(claim) => claim_word(claim),

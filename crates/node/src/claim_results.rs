@@ -2,12 +2,9 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
-use semel_api::{
-    auth::Method,
-    service::{
-        answer::{ClaimAnswer, Found, OwnerAnswer},
-        goes_alone,
-    },
+use semel_api::service::{
+    answer::{ClaimAnswer, Found},
+    goes_alone,
 };
 use semel_core::{
     records::{data::ReasonTag, rules::State},
@@ -50,8 +47,8 @@ impl ClaimResults {
     }
 
     /// Counts a successful call of an owner.
-    pub(super) fn report(&self, method: Method, answer: &OwnerAnswer) {
-        if method == Method::Suspend && !answer.is_worker_failure {
+    pub(super) fn report(&self, is_failure: bool) {
+        if is_failure {
             self.failures.failed_later(Cause::HandlerFailed);
         }
     }

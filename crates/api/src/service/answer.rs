@@ -155,8 +155,6 @@ pub struct OwnerAnswer {
     pub version: Option<Position>,
     /// The position that the answer reflects.
     pub index: Position,
-    /// Whether a worker's attempt has failed, which no caller sees. It is only for metrics.
-    pub is_worker_failure: bool,
 }
 
 /// A record as it is read.

@@ -16,7 +16,7 @@ use super::{
     Log,
     answer::{BatchAnswer, ItemAnswer},
     claim::{Address, Claims, Decided, Look},
-    owner::{no_record, owner_command, reported, require_support},
+    owner::{changed, no_record, owner_command, require_support},
     read,
     replica::{Passed, Target, at},
     request::{BatchRequest, ClaimRequest, Command, OwnerKind},
@@ -202,12 +202,10 @@ impl<'a, L: Log> Batch<'a, L> {
             Item::Claim(request, target, attempt_id) => {
                 self.claim_answer(&request, &target, attempt_id, applied.and_then(Decided::of)).await
             }
-            Item::Owner(kind, target) => {
-                match applied.and_then(|applied| reported(&self.claims.replica, &target, applied)) {
-                    Ok(answer) => Ok(ItemAnswer::Owner(kind, answer)),
-                    Err(refusal) => Err(self.claims.replica.explain_obstacle(self.caller, &target, refusal)),
-                }
-            }
+            Item::Owner(kind, target) => match applied.and_then(changed) {
+                Ok(answer) => Ok(ItemAnswer::Owner(kind, answer)),
+                Err(refusal) => Err(self.claims.replica.explain_obstacle(self.caller, &target, refusal)),
+            },
         }
     }
 }

@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     admission::{rate::RateLimiter, shedding::Shedder},
-    auth::RequestRates,
+    auth::{Method, RequestRates},
 };
 
 /// The calls of one node.
@@ -116,6 +116,15 @@ impl<L: Log> Service<L> {
     #[doc(hidden)]
     pub fn check_request_rate(&self, caller: &Caller, rates: RequestRates) -> Result<(), Refusal> {
         self.throttle.limiter.check_request(caller, rates)
+    }
+
+    /// Whether a command reports a failure that a caller sees. A worker's attempt has no caller.
+    #[doc(hidden)]
+    pub fn fails_a_caller(&self, caller: &Caller, request: &OwnerRequest) -> bool {
+        let method = request.action.kind().method();
+        let target =
+            || self.replica.target(self.replica.authorize(caller, method, request.record.clone()).ok()?).ok()?;
+        method == Method::Suspend && !target().is_some_and(|target| self.replica.is_with_worker(&target))
     }
 
     /// How many requests the throttle has delayed since the last call.

@@ -28,15 +28,9 @@ use crate::auth::Caller;
 /// The answer of a command that changes a record.
 pub(super) fn changed(applied: Applied) -> Result<OwnerAnswer, Refusal> {
     match applied.answer? {
-        Answer::Changed(Changed { state, phase, lease_ms, lease_deadline, version }) => Ok(OwnerAnswer {
-            state,
-            phase,
-            lease_ms,
-            lease_deadline,
-            version,
-            index: applied.index,
-            is_worker_failure: false,
-        }),
+        Answer::Changed(Changed { state, phase, lease_ms, lease_deadline, version }) => {
+            Ok(OwnerAnswer { state, phase, lease_ms, lease_deadline, version, index: applied.index })
+        }
         other => Err(mismatch(&other)),
     }
 }
@@ -74,14 +68,7 @@ pub(super) async fn owner(
         let command = owner_command(replica, caller, &target, *request).await?;
         replica.propose_by(caller, command).await?
     };
-    reported(replica, &target, applied).map_err(|refusal| replica.explain_obstacle(caller, &target, refusal))
-}
-
-/// The answer to an owner's command.
-pub(super) fn reported(replica: &Replica<impl Log>, target: &Target, applied: Applied) -> Result<OwnerAnswer, Refusal> {
-    let answer = changed(applied)?;
-    let is_worker_failure = answer.state == data::StateWord::Indeterminate && replica.is_with_worker(target);
-    Ok(OwnerAnswer { is_worker_failure, ..answer })
+    changed(applied).map_err(|refusal| replica.explain_obstacle(caller, &target, refusal))
 }
 
 /// Rejects an in-flight suspend until every voter supports it. The code is the one that a 0.1.0 node gives, so

@@ -136,7 +136,6 @@ fn found(key: &str) -> Found {
 fn owner_answer(state: StateWord) -> OwnerAnswer {
     let in_progress = state == StateWord::InProgress;
     OwnerAnswer {
-        is_worker_failure: false,
         state,
         phase: in_progress.then_some(Phase::Begun),
         lease_ms: in_progress.then_some(30_000),
