@@ -87,7 +87,8 @@ describe('importRows and leases', { concurrency: true }, () => {
     const send = (items: { row: { cents: number } }[]) => sent.push(...items.map(({ row }) => row.cents));
     const fetch = intercept((_, send) => (sent.length >= 10 ? Promise.reject(new Error('crashed')) : send()));
     const crashing = kit.connect({ fetch, timeoutMs: 3000, reportTimeoutMs: 1000 });
-    await assert.rejects(importRows(crashing, params, send));
+    // On a busy machine a short lease can lapse, which ends the import before the crash.
+    for (let run = 0; run < 10 && sent.length < 10; run++) await assert.rejects(importRows(crashing, params, send));
     await crashing.close();
     const { failures } = await importRows(semel, params, send);
     assert.ok(failures.length >= 1 && failures.length <= params.concurrency);

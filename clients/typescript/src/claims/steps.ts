@@ -315,9 +315,7 @@ export class Steps {
 
   #onOuterWrite(name: string): void {
     const message = `The step "${name}" writes in a transaction around it, so a rollback would lose the write for good. Use steps.transaction.`;
-    if (this.attempt) throw new ConfigurationError(message);
-    // Release 0.4.0 allowed this, and it works as long as the transaction commits.
-    this.#semel.transport.logger.warn(`semel: ${message}`);
+    throw new ConfigurationError(message);
   }
 
   /** Calls the function of a step outside the database, and returns what to record. */

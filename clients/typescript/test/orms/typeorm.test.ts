@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { after, describe, it } from 'node:test';
 import pg from 'pg';
-import { ConfigurationError, DeclinedError, NoEffectError, Semel, type Steps } from 'semel';
+import { ConfigurationError, DeclinedError, NoEffectError, type Steps } from 'semel';
 import { Receipts as PgReceipts } from 'semel/pg';
 import { Receipts } from 'semel/typeorm';
 import { DataSource, type EntitySubscriberInterface } from 'typeorm';
@@ -89,7 +89,7 @@ for (const [dialect, skip] of DIALECTS) {
         assert.deepEqual((await load()).bytes, Buffer.from('text'));
       });
 
-      it("refuses a durable step's write in a transaction around it, and logs that of another step", async (t) => {
+      it("refuses a step's write in a transaction around it", async () => {
         const params = { ...order(), steps: true };
         const cart = params.key;
         const around = (steps: Steps) =>
@@ -99,12 +99,9 @@ for (const [dialect, skip] of DIALECTS) {
         await assert.rejects(call(around), (error: Error) => /transaction around it/.test(String(error.cause)));
         assert.equal(await shop.rows(params), 0);
         await call(inside);
-        const warn = t.mock.fn((_: string) => {});
-        const client = new Semel({ endpoint: kit.endpoint, logger: { ...console, warn } });
-        t.after(() => client.close());
-        await client.run(params, ({ steps }) => around(steps));
-        assert.match(String(warn.mock.calls[0]?.arguments), /transaction around it/);
-        assert.equal(await shop.rows(params), 2);
+        const route = kit.client.run(params, ({ steps }) => around(steps));
+        await assert.rejects(route, /transaction around it/);
+        assert.equal(await shop.rows(params), 1);
       });
 
       it('joins every way to write', async () => {
