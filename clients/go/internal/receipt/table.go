@@ -16,6 +16,10 @@ const (
 	writeSQL = `UPDATE semel_receipts SET fence = ?, fingerprint = ?, outcome = ? WHERE id = ?`
 	fenceSQL = `UPDATE semel_receipts SET fence = ? WHERE id = ?`
 	readSQL  = `SELECT fence, fingerprint, outcome FROM semel_receipts WHERE id = ?`
+
+	// Under SERIALIZABLE, an UPDATE takes a predicate lock, so unrelated requests would fail each other.
+	upsertSQL = `INSERT INTO semel_receipts (id, fence, touched_at) VALUES (?, 0, now())
+ON CONFLICT (id) DO UPDATE SET fence = ?, fingerprint = ?, outcome = ?`
 )
 
 // A receipt is a row of the table. Without an outcome it is a fence row, which stops attempts with a lower fence.
@@ -109,6 +113,9 @@ func (t table) write(ctx context.Context, claim *semel.Claim, digest []byte, out
 	stored, err := json.Marshal(outcome)
 	if err != nil {
 		return err
+	}
+	if t.dialect == Postgres {
+		return t.exec(ctx, upsertSQL, claim.DownstreamKey, int64(claim.Fence), digest, stored)
 	}
 	return t.exec(ctx, writeSQL, int64(claim.Fence), digest, stored, claim.DownstreamKey)
 }

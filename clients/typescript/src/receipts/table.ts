@@ -88,15 +88,24 @@ export class Table {
 
   /** The row must be locked. */
   async write(query: Query, id: string, fence: string, digest: string, outcome: Buffer): Promise<void> {
-    const values = [fence, Buffer.from(digest, 'hex'), outcome, id];
-    await query(
-      `UPDATE ${this.name} SET fence = ${this.#sql.fence}, fingerprint = ?, outcome = ? WHERE id = ?`,
-      values,
-    );
+    const values = [fence, Buffer.from(digest, 'hex'), outcome];
+    const set = `SET fence = ${this.#sql.fence}, fingerprint = ?, outcome = ?`;
+    if (this.dialect === 'postgres') await query(this.#upsert(set), [id, ...values]);
+    else await query(`UPDATE ${this.name} ${set} WHERE id = ?`, [...values, id]);
+  }
+
+  /** Under SERIALIZABLE, an UPDATE takes a predicate lock, so unrelated requests would fail each other. */
+  #upsert(set: string): string {
+    return `INSERT INTO ${this.name} AS r (id, fence, touched_at) VALUES (?, 0, now()) ON CONFLICT (id) DO UPDATE ${set}`;
   }
 
   /** False if this fence's receipt is gone, because its transaction was rolled back. */
   async replaceOutcome(query: Query, id: string, fence: string, outcome: Buffer): Promise<boolean> {
+    if (this.dialect === 'postgres') {
+      const set = `SET outcome = ? WHERE r.fence = ${this.#sql.fence} AND r.outcome IS NOT NULL`;
+      const { rows } = await query(`${this.#upsert(set)} RETURNING fence::text AS fence`, [id, outcome, fence]);
+      return rows[0]?.fence === fence;
+    }
     const update = `UPDATE ${this.name} SET outcome = ? WHERE id = ? AND fence = ${this.#sql.fence} AND outcome IS NOT NULL`;
     return (await query(update, [outcome, id, fence])).count === 1;
   }

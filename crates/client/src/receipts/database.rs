@@ -119,11 +119,8 @@ impl Receipts {
         if outcome.is_declined() {
             D::query(transaction, UNDO_HANDLER, &[]).await?;
         }
-        let sql = format!(
-            "UPDATE {} SET outcome = decode($3, 'base64') \
-             WHERE id = $1 AND fence = $2::text::bigint AND outcome IS NOT NULL RETURNING id::text AS value",
-            self.table_name()
-        );
+        let sql =
+            self.table.upsert("outcome = decode($3, 'base64')", "r.fence = $2::text::bigint AND r.outcome IS NOT NULL");
         let (fence, json) = (claim.fence().to_string(), STANDARD.encode(outcome_json::encode(&outcome)));
         let rows = D::query(transaction, &sql, &[claim.downstream_key(), &fence, &json]).await?;
         if rows.is_empty() { Err("the provisional receipt was rolled back".into()) } else { Ok(outcome) }
@@ -149,10 +146,10 @@ impl Receipts {
         id: &str,
         receipt: &Receipt,
     ) -> Result<(), StepFailure> {
-        let sql = format!(
-            "UPDATE {} SET fence = $2::text::bigint, fingerprint = decode(nullif($3, ''), 'base64'), \
-             outcome = decode(nullif($4, ''), 'base64') WHERE id = $1",
-            self.table_name()
+        let sql = self.table.upsert(
+            "fence = $2::text::bigint, fingerprint = decode(nullif($3, ''), 'base64'), \
+             outcome = decode(nullif($4, ''), 'base64')",
+            "true",
         );
         let [fingerprint, outcome] =
             [&receipt.fingerprint, &receipt.outcome].map(|bytes| STANDARD.encode(bytes.as_deref().unwrap_or_default()));

@@ -86,10 +86,20 @@ impl Table {
         )
     }
 
+    /// Changes a locked row, and returns its id if that has met the condition on `r`.
+    /// Under SERIALIZABLE, an UPDATE takes a predicate lock, so unrelated requests would fail each other.
+    pub(super) fn upsert(&self, set: &str, condition: &str) -> String {
+        format!(
+            "WITH changed AS (INSERT INTO {} AS r (id, fence, touched_at) VALUES ($1, 0, now()) \
+             ON CONFLICT (id) DO UPDATE SET {set} WHERE {condition} RETURNING id, fence, outcome) \
+             SELECT id::text AS value FROM changed r WHERE {condition}",
+            self.0
+        )
+    }
+
     /// Overwrites a locked row.
     pub(super) async fn write(&self, transaction: &Transaction<'_>, id: &str, receipt: &Receipt) -> Result<(), Error> {
-        let sql =
-            format!("UPDATE {} SET fence = $2, fingerprint = $3, outcome = $4 WHERE id = $1 RETURNING id", self.0);
+        let sql = self.upsert("fence = $2, fingerprint = $3, outcome = $4", "true");
         let Receipt { fence, fingerprint, outcome } = receipt;
         transaction
             .query_typed_one(
@@ -129,10 +139,7 @@ impl Table {
         fence: i64,
         outcome: &[u8],
     ) -> Result<(), Error> {
-        let sql = format!(
-            "UPDATE {} SET outcome = $3 WHERE id = $1 AND fence = $2 AND outcome IS NOT NULL RETURNING id",
-            self.0
-        );
+        let sql = self.upsert("outcome = $3", "r.fence = $2 AND r.outcome IS NOT NULL");
         transaction
             .query_typed_one(&sql, &[(&id, Type::VARCHAR), (&fence, Type::INT8), (&outcome, Type::BYTEA)])
             .await

@@ -131,12 +131,7 @@ class Table(Generic[Tx]):
             with only_writer(tx, connection, is_refused, strict=strict and is_guarded):
                 outcome = await work(tx, allowed)
             # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
-            written = await self._change(
-                tx,
-                (f"UPDATE {self.name} SET outcome = ?", _serialize(outcome)),
-                (f"outcome = ? AND id IN ({_repeat('?', allowed)})", _PROVISIONAL, *(one.id for one in allowed)),
-            )
-            if written != len(allowed):
+            if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(allowed):
                 raise _rolled_back()
             for one in allowed:
                 del rows[one.id]
@@ -180,6 +175,17 @@ class Table(Generic[Tx]):
                 deleted += await self._transact(delete)
             after = page[-1]
         return deleted
+
+    async def _replace_provisional(self, tx: Tx, ids: list[str], outcome: bytes) -> int:
+        if not self._postgres:
+            condition = (f"outcome = ? AND id IN ({_repeat('?', ids)})", _PROVISIONAL, *ids)
+            return await self._change(tx, (f"UPDATE {self.name} SET outcome = ?", outcome), condition)
+        # Under SERIALIZABLE, an UPDATE takes a predicate lock, so unrelated requests would fail each other.
+        sql = (
+            f"INSERT INTO {self.name} AS r (id, fence, touched_at) VALUES {_repeat('(?, 0, now())', ids)} "
+            "ON CONFLICT (id) DO UPDATE SET outcome = ? WHERE r.outcome = ? RETURNING outcome IS NOT NULL"
+        )
+        return sum(row[0] for row in await self._execute(tx, sql, [*ids, outcome, _PROVISIONAL]))
 
     async def _change(self, tx: Tx, statement: tuple[Any, ...], condition: tuple[Any, ...]) -> int:
         """Updates or deletes, and counts the rows that matched. Each tuple is SQL followed by its parameters."""
