@@ -8,7 +8,7 @@ import java.util.stream.Stream;
 
 /**
  * Every read of stack frames, and of the private fields of values. Each method says why no public hook will do, and
- * what happens if its assumption fails. The starter's ListenerInternals has the private fields of Spring's listeners.
+ * what happens if its assumption fails. The starter's SpringInternals has the private fields of Spring.
  * Tested with Java 17, Spring 6.2 and 7.1, Spring Security 6.5 and 7.2, and Hibernate 6.6 and 7.4.
  */
 final class Internals {

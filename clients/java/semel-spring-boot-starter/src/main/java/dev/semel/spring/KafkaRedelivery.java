@@ -80,7 +80,7 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
     @SuppressWarnings("unchecked")
     private <C extends AbstractMessageListenerContainer<K, V>, K, V> void protectLaterContainers(
             AbstractKafkaListenerContainerFactory<C, K, V> factory) {
-        Object own = ListenerInternals.get(factory, "containerCustomizer");
+        Object own = SpringInternals.get(factory, "containerCustomizer");
         if (seen.add(factory)) {
             factory.setContainerCustomizer(container -> {
                 if (own != null) {
@@ -105,12 +105,12 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
             listener = delegating.getDelegate();
         }
         if (listener instanceof MessagingMessageListenerAdapter) {
-            ListenerInternals.bypassErrorHandler(listener, "errorHandler");
+            SpringInternals.bypassErrorHandler(listener, "errorHandler");
         }
         if (listener instanceof BatchMessagingMessageListenerAdapter
-                && ListenerInternals.get(listener, "batchToRecordAdapter") instanceof BatchToRecordAdapter<?, ?> each
-                && (each instanceof DefaultBatchToRecordAdapter || ListenerInternals.has(each, "recoverer"))) {
-            ListenerInternals.bypassErrorHandler(each, "recoverer");
+                && SpringInternals.get(listener, "batchToRecordAdapter") instanceof BatchToRecordAdapter<?, ?> each
+                && (each instanceof DefaultBatchToRecordAdapter || SpringInternals.has(each, "recoverer"))) {
+            SpringInternals.bypassErrorHandler(each, "recoverer");
         }
     }
 
@@ -124,7 +124,7 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
                 .anyMatch(name -> properties.isReadableProperty(name) && properties.getPropertyValue(name) != null);
         if (isTransactional) {
             // Spring offers no getter, and no way to tell its default from the application's own.
-            Object usual = ListenerInternals.get(container, "afterRollbackProcessor");
+            Object usual = SpringInternals.get(container, "afterRollbackProcessor");
             container.setAfterRollbackProcessor(route(AfterRollbackProcessor.class, usual,
                     new DefaultAfterRollbackProcessor<>(endless), Redelivery::isUnfinished));
         }

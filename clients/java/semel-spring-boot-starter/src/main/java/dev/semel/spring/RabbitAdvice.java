@@ -46,7 +46,7 @@ final class RabbitAdvice implements MethodInterceptor {
     }
 
     private boolean changesMessages() {
-        return !CollectionUtils.isEmpty((Collection<?>) ListenerInternals.get(container, "afterReceivePostProcessors"));
+        return !CollectionUtils.isEmpty((Collection<?>) SpringInternals.get(container, "afterReceivePostProcessors"));
     }
 
     Advice[] around(Advice[] own) {
@@ -82,7 +82,7 @@ final class RabbitAdvice implements MethodInterceptor {
                 () -> container.isActive()
                         && (!requeues || channel.isOpen() && System.nanoTime() - start < MAX_WAIT.toNanos()));
         if (container.getAcknowledgeMode().isManual() && !isTransacted()) {
-            ErrorHandler handler = (ErrorHandler) ListenerInternals.get(container, "errorHandler");
+            ErrorHandler handler = (ErrorHandler) SpringInternals.get(container, "errorHandler");
             return new RabbitManualAcks(channel, messages, (failure, isAlone) -> {
                 pause(failure);
                 return copies && replace(messages[0], channel, failure, isAlone);

@@ -44,7 +44,7 @@ final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigu
 
     /** The customizer's method has another signature in Spring AMQP 4, so a lambda would not link there. */
     private void customize(AbstractRabbitListenerContainerFactory<?> factory) {
-        Object own = ListenerInternals.get(factory, "containerCustomizer");
+        Object own = SpringInternals.get(factory, "containerCustomizer");
         ProxyFactory customizer = new ProxyFactory(ContainerCustomizer.class, (MethodInterceptor) call -> {
             if (call.getMethod().getDeclaringClass() == Object.class) {
                 return call.getMethod().invoke(this, call.getArguments());
@@ -55,22 +55,22 @@ final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigu
             protect((AbstractMessageListenerContainer) call.getArguments()[0]);
             return null;
         });
-        ListenerInternals.set(factory, "containerCustomizer", customizer.getProxy());
+        SpringInternals.set(factory, "containerCustomizer", customizer.getProxy());
     }
 
     private void protect(AbstractMessageListenerContainer container) {
-        Advice[] own = (Advice[]) ListenerInternals.get(container, "adviceChain");
+        Advice[] own = (Advice[]) SpringInternals.get(container, "adviceChain");
         if (Stream.of(own).noneMatch(RabbitAdvice.class::isInstance)) {
             container.setAdviceChain(new RabbitAdvice(container, beans).around(own));
         }
-        if (ListenerInternals.get(container, "errorHandler") instanceof ErrorHandler handler) {
+        if (SpringInternals.get(container, "errorHandler") instanceof ErrorHandler handler) {
             container.setErrorHandler(Redelivery.divert(handler, Redelivery::isTransient, (call, error) -> {
                 Redelivery.log(error);
                 return null;
             }));
         }
         if (container.getMessageListener() instanceof MessagingMessageListenerAdapter adapter) {
-            ListenerInternals.bypassErrorHandler(adapter, "errorHandler");
+            SpringInternals.bypassErrorHandler(adapter, "errorHandler");
         }
     }
 }

@@ -33,10 +33,10 @@ final class ShareGroups {
         }
         Object listener = container.getContainerProperties().getMessageListener();
         BeanWrapper properties = new BeanWrapperImpl(container.getContainerProperties());
-        boolean isSupported = ListenerInternals.has(container, RECOVERER) && properties.isWritableProperty(RENEWS_LOCKS)
+        boolean isSupported = SpringInternals.has(container, RECOVERER) && properties.isWritableProperty(RENEWS_LOCKS)
                 && "EXPLICIT".equals(String.valueOf(properties.getPropertyValue("shareAckMode")));
         List<Method> methods = listener instanceof MessagingMessageListenerAdapter
-                ? ListenerInternals.idempotentMethods(listener) : List.of();
+                ? SpringInternals.idempotentMethods(listener) : List.of();
         Assert.state(isSupported || methods.isEmpty(), () -> "Invalid @Idempotent on " + methods.get(0) + ": its "
                 + "container could drop a record that waits for Semel; use a consumer group, or a share group with "
                 + "Spring Kafka 4.2 or later and ShareAckMode.EXPLICIT");
@@ -46,12 +46,12 @@ final class ShareGroups {
         if (!methods.isEmpty()) {
             properties.setPropertyValue(RENEWS_LOCKS, true);
         }
-        Object recoverer = ListenerInternals.get(container, RECOVERER);
+        Object recoverer = SpringInternals.get(container, RECOVERER);
         Class<?> type = ReflectionUtils.findField(container.getClass(), RECOVERER).getType();
         Field rejecting = ReflectionUtils.findField(type, "REJECTING");
         boolean isDefault = recoverer == ReflectionUtils.getField(rejecting, null);
         Predicate<Throwable> releases = isDefault ? Redelivery::isUnfinished : Redelivery::isTransient;
-        ListenerInternals.set(container, RECOVERER, Redelivery.divert(recoverer, releases, (call, error) -> {
+        SpringInternals.set(container, RECOVERER, Redelivery.divert(recoverer, releases, (call, error) -> {
             Redelivery.log(error);
             return DefaultConversionService.getSharedInstance().convert("RELEASE", call.getMethod().getReturnType());
         }));

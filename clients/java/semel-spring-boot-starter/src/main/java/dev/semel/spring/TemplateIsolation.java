@@ -2,7 +2,6 @@ package dev.semel.spring;
 
 import dev.semel.MiddlewareSupport;
 import java.lang.reflect.Method;
-import java.lang.reflect.Modifier;
 import java.util.Objects;
 import java.util.Set;
 import org.apache.commons.logging.LogFactory;
@@ -44,10 +43,7 @@ final class TemplateIsolation implements MethodInterceptor {
         subclass.setCallbacks(new Callback[] {NoOp.INSTANCE, new TemplateIsolation()});
         subclass.setCallbackFilter(method -> method.equals(hook) ? 1 : 0);
         Object copy = subclass.create();
-        ReflectionUtils.doWithFields(type, field -> {
-            field.setAccessible(true);
-            field.set(copy, field.get(manager));
-        }, field -> !Modifier.isStatic(field.getModifiers()));
+        SpringInternals.copyFields(manager, copy);
         return copy;
     }
 

@@ -20,8 +20,8 @@ import org.springframework.security.access.AccessDeniedException;
 class AssumptionsTest {
     @Test
     void aListenerAdapterWithOtherFieldsIsAnError() {
-        assertThatThrownBy(() -> ListenerInternals.idempotentMethods(this)).hasMessageContaining("no field");
-        assertThatThrownBy(() -> ListenerInternals.bypassErrorHandler(this, "errorHandler"))
+        assertThatThrownBy(() -> SpringInternals.idempotentMethods(this)).hasMessageContaining("no field");
+        assertThatThrownBy(() -> SpringInternals.bypassErrorHandler(this, "errorHandler"))
                 .hasMessageContaining("no field");
     }
 

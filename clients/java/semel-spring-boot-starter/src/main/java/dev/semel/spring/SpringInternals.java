@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.util.List;
 import java.util.stream.Stream;
 import org.springframework.aop.support.AopUtils;
@@ -8,14 +9,23 @@ import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.messaging.handler.HandlerMethod;
 import org.springframework.util.Assert;
+import org.springframework.util.ReflectionUtils;
 
 /**
- * Every access to the private fields of Spring Kafka and Spring AMQP. They have no getters for the application's error
+ * Every access to Spring's private fields. Spring Kafka and Spring AMQP have no getters for the application's error
  * handlers, advice and customizers, which must be wrapped so that a waiting message is not dropped. A missing field
  * stops start-up. Tested with Spring Kafka 3.3 and 4.2, and Spring AMQP 3.2 and 4.2.
  */
-final class ListenerInternals {
-    private ListenerInternals() {
+final class SpringInternals {
+    private SpringInternals() {
+    }
+
+    /** {@link TemplateIsolation} has the reason and the tested versions. An inaccessible field stops start-up. */
+    static void copyFields(Object original, Object copy) {
+        ReflectionUtils.doWithFields(original.getClass(), field -> {
+            field.setAccessible(true);
+            field.set(copy, field.get(original));
+        }, field -> !Modifier.isStatic(field.getModifiers()));
     }
 
     static boolean has(Object owner, String field) {
