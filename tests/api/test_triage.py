@@ -39,7 +39,7 @@ class Person:
         found = {}
         for form in re.findall(r"<form.*?</form>", self.page(record), re.DOTALL):
             fields = {name: unescape(value) for name, value in re.findall(r'"hidden" name="(\w+)" value="(.*?)"', form)}
-            typed = ["result", "body", "evidence", "reason", "removed"]
+            typed = ["result", "body", "evidence", "reason", "removed", "other_shape"]
             fields = {name: "1" for name in typed if f'name="{name}"' in form} | fields
             for name, action in re.findall(r'name="(verdict|decision)" value="(?!unknown)(\w+)"', form):
                 found[action, fields["operation"]] = fields | {name: action}
