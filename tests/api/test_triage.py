@@ -49,7 +49,7 @@ class Person:
         url = f"{self.url}/console/{'resolve' if 'verdict' in fields else 'steer'}"
         headers = self.headers | {"content-type": "application/x-www-form-urlencoded"}
         answer = request(url, urlencode(fields).encode(), headers=headers)
-        assert answer.status == 303, (fields, answer.text.partition("<main")[2])
+        assert answer.status == 303, f"{fields} {answer.text.partition('<main')[2]}"
         assert fields["page"] in answer.headers["location"]
 
 
@@ -165,6 +165,19 @@ def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: 
         assert box.run("list", "--count").stdout.split()[-2] == str(held + finishing)
         list(pool.map(play, range(len(orders))))
     assert api.node.metric("semel_indeterminate") == api.node.metric("semel_held_requests") == 0
+
+
+def test_a_result_of_an_unusual_type_must_be_confirmed(api: Api) -> None:
+    person, done, call = Person(api.node), Call(api), Call(api)
+    done.run("ship")
+    done.finish()
+    call.fail_step("ship", may_have_acted=True)
+    call.fail()
+    confirmed = person.choices(call.record)["completed", "ship"]
+    with pytest.raises(AssertionError, match="usually returns"):
+        person.send(confirmed | {"other_shape": ""})
+    assert call.read("ship")["state"] == "indeterminate"
+    person.send(confirmed)
 
 
 def test_no_verdict_is_offered_too_early_or_against_a_reservation(api: Api) -> None:

@@ -66,14 +66,6 @@ def check_verdicts(shop, shots, faint):
     assert browser.text(".shape") == '{"tracking": "TEXT"}'
     assert "Enter the result" in browser.script("return document.querySelector('[name=result]').validationMessage")
     look(shop, shots, "order", faint)
-    refusal = browser.script("""const form = document.querySelector('[name=result]').form;
-        const fields = {...Object.fromEntries(new FormData(form)), result: '"by hand"', evidence: 'a guess'};
-        const call = new XMLHttpRequest();
-        call.open('POST', form.getAttribute('action'), false);
-        call.setRequestHeader('Content-Type', 'application/x-www-form-urlencoded');
-        call.send(new URLSearchParams(fields).toString());
-        return call.responseText""")
-    assert "usually returns" in refusal
     browser.type("[name=result]", '{"tracking": "by hand"}')
     resolve(shop, "completed")
     assert json.loads(browser.text("#result pre"))["shipment"] == {"tracking": "by hand"}
