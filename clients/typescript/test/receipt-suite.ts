@@ -114,7 +114,7 @@ async function createDatabase(database: DatabaseName) {
   };
 }
 
-/** One run of a case, under a key of its own. */
+/** One run of a case, under a new key. */
 class Run<Tx> {
   readonly events: string[] = [];
   readonly #params = { operation: 'suite', key: randomUUID(), request: 1, waitMs: 30_000, leaseMs: 60_000 };

@@ -82,7 +82,7 @@ async function prismaLayer(target: Target): Promise<Layer<Prisma.TransactionClie
     savepoint: (tx, work) => tx.$transaction(work),
     insert: (tx, name) => tx.item.create({ data: { name } }),
     sql: (tx, sql) => tx.$queryRawUnsafe(sql),
-    // A query without a transaction of its own would join the handler's.
+    // A query without a separate transaction would join the handler's.
     beside: (sql) => prisma.$transaction((other) => other.$executeRawUnsafe(sql)),
     close: () => prisma.$disconnect(),
   };

@@ -41,7 +41,7 @@ final class Internals {
     }
 
     /**
-     * Whether an error may come from PostAuthorize, which has no exception type of its own. If the JVM records no
+     * Whether an error may come from PostAuthorize, which has no distinct exception type. If the JVM records no
      * frames, or Spring Security lacks the expected method, every denial may, and so none frees its key.
      */
     static boolean deniesResult(Throwable error) {

@@ -394,7 +394,7 @@ public final class JdbcReceipts implements Resolver {
             return this;
         }
 
-        /** How long a paused handler may keep a PostgreSQL transaction of its own idle. Default: 30 s where unset. */
+        /** How long a paused handler may keep its PostgreSQL transaction idle. Default: 30 s where unset. */
         public Builder idleTimeout(Duration timeout) {
             this.idleTimeout = RunRequest.duration("idleTimeout", timeout, 1);
             return this;

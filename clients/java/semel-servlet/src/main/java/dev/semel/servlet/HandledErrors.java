@@ -51,7 +51,7 @@ final class HandledErrors {
                 .anyMatch(type -> type.getName().startsWith(packagePrefix));
     }
 
-    /** Whether it comes from a PostAuthorize rule, which has no exception type of its own. */
+    /** Whether it comes from a PostAuthorize rule, which has no distinct exception type. */
     static boolean isDenialOfResult(Throwable error) {
         return causes(error).anyMatch(MiddlewareSupport::deniesResult);
     }
