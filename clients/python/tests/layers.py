@@ -3,12 +3,15 @@
 import asyncio
 import contextlib
 import functools
+import sqlite3
+from unittest import mock
 
 import asyncpg
 import psycopg
 import semel
 import sqlalchemy
 from django.db import connections, transaction
+from django.db.backends.utils import CursorWrapper
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 from semel import receipts
 from semel._transport.bridge import resolved, run_blocking
@@ -74,6 +77,14 @@ class Layer:
     def savepoint(self, tx):
         return tx.transaction()
 
+    @contextlib.contextmanager
+    def recording(self):
+        """Yields a list of the statements that reach the driver, which is complete after the block."""
+        statements, (kind, method, position) = [], self.entry_point()
+        with mock.patch.object(kind, method, autospec=True, side_effect=getattr(kind, method)) as spy:
+            yield statements
+        statements += [call.args[position] for call in spy.call_args_list]
+
 
 class Psycopg(Layer):
     async def open(self, url, isolation):
@@ -82,6 +93,9 @@ class Psycopg(Layer):
         self.pool = kind(url, min_size=2, open=False, configure=lambda one: one.set_isolation_level(level))
         await resolved(self.pool.open())
         return (receipts.AsyncPsycopg if self.is_async else receipts.Psycopg)(self.pool.connection)
+
+    def entry_point(self):
+        return psycopg.AsyncCursor if self.is_async else psycopg.Cursor, "execute", 1
 
     @contextlib.asynccontextmanager
     async def transaction(self):
@@ -101,6 +115,9 @@ class Asyncpg(Layer):
         self.pool = await asyncpg.create_pool(url, min_size=0, server_settings=settings)
         return receipts.Asyncpg(self.pool)
 
+    def entry_point(self):
+        return asyncpg.Connection, "fetch", 1
+
     @contextlib.asynccontextmanager
     async def transaction(self):
         async with self.pool.acquire() as tx, tx.transaction():
@@ -114,6 +131,17 @@ class Sqlite3(Layer):
     async def open(self, url, _):
         self.pool = connect(url)
         return receipts.SQLite(url)
+
+    @contextlib.contextmanager
+    def recording(self):
+        def traced(path):
+            connection = sqlite3.Connection(path)
+            connection.set_trace_callback(statements.append)
+            return connection
+
+        statements = []
+        with mock.patch.object(sqlite3, "connect", traced):
+            yield statements
 
     def transaction(self):
         self.pool.execute("BEGIN")
@@ -139,6 +167,9 @@ class SQLAlchemy(Layer):
         self.session = functools.partial(AsyncSession if self.is_async else orm.Session, self.engine)
         self.disconnect = self.engine.dispose
         return (receipts.AsyncSQLAlchemy if self.is_async else receipts.SQLAlchemy)(self.engine)
+
+    def entry_point(self):
+        return type(self.engine.dialect), "do_execute", 2
 
     @contextlib.asynccontextmanager
     async def transaction(self):
@@ -208,6 +239,9 @@ class Django(Layer):
             )
             connections.settings[self.alias]["OPTIONS"]["isolation_level"] = level
         return receipts.Django(self.alias)
+
+    def entry_point(self):
+        return CursorWrapper, "execute", 1
 
     @contextlib.asynccontextmanager
     async def transaction(self):

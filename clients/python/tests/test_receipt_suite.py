@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import functools
 import json
+import re
 import uuid
 
 import psycopg
@@ -15,6 +16,7 @@ import semel
 from semel._claims.writes import is_write
 from semel._transport.bridge import resolved
 from semel._values.arguments import fingerprints_of
+from semel.receipts import Psycopg, Receipts
 from semel.receipts._conflicts import is_conflict
 from semel.resolver import Question
 
@@ -22,10 +24,11 @@ from . import layers
 from .commit_relay import commit_relay
 from .databases import connect, database_on
 from .node import until
-from .support import PACKAGE, ClientTest
+from .support import PACKAGE, ClientTest, must_not_run
 
 SERVERS = {"postgresql": "SEMEL_TEST_POSTGRES", "mysql": "SEMEL_TEST_MYSQL"}
 DATABASES = {"postgresql": "PostgreSQL", "mysql": "MySQL", "sqlite": "SQLite"}
+TRANSACTION_CONTROL = "BEGIN|COMMIT|SAVEPOINT|RELEASE|PRAGMA synchronous"
 
 
 def load(name):
@@ -163,6 +166,17 @@ class Suite:
             assert self.call(mode, [["insert", "retry"]], "retry") == ("first" if expected["rows"] else "retry")
             assert (self.rows(), self.events) == (expected["rows"] or ["retry"], expected["events"])
 
+    def test_a_new_receipt_takes_two_statements(self):
+        self.layer = self.connect(self.url)
+        # After the application's own transaction, another one reads whether the receipt was committed.
+        read_back = 0 if not self.layer.joins else 1 if self.database == "sqlite" else 2
+        for mode in ("receipt", "step", "durable"):
+            self.reset()
+            with self.layer.recording() as statements:
+                self.call(mode, [["insert", "first"]], "first")
+            added = [sql for sql in statements if not re.match(TRANSACTION_CONTROL, sql) and "items" not in sql]
+            assert (len(added), self.rows()) == (2 + read_back, ["first"]), (mode, added)
+
     def test_protocol(self):
         direct = self.connect(self.url)
         for case in self.cases("protocol"):
@@ -222,6 +236,16 @@ for kinds, databases in [
             marks = [] if name in QUICK else [pytest.mark.slow]
             members = {"kind": getattr(layers, kind), "database": database, "pytestmark": marks}
             globals()[name] = type(name, (Suite, ClientTest), members)
+
+
+def test_the_first_statement_obeys_the_lock_timeout_that_it_sets():
+    url = database_on("SEMEL_TEST_POSTGRES") + "?options=-cstatement_timeout%3D30s"
+    receipts = Receipts(None, Psycopg(url), lock_timeout_s=0.05)
+    receipts.create_table()
+    key = f"sml_{uuid.uuid4().hex:0>40}"
+    headers = {"Semel-Fence": "1", "Semel-Downstream-Key": key, "Semel-Fingerprint": "00" * 32}
+    with pytest.raises(psycopg.errors.LockNotAvailable):
+        receipts.commit(headers, lambda _: receipts.commit(headers, must_not_run))
 
 
 def test_which_statements_write():

@@ -16,7 +16,7 @@ from .._introspection import bytecode
 from .._results import UNSTORABLE, Done, not_stored, result_of
 from .._telemetry import code_of, continuing
 from .._transport.bridge import resolved, run_blocking
-from .._transport.proof import proof_of, send_proving
+from .._transport.proof import CARRIED, proof_of, send_proving
 from .._transport.reports import Report, is_final, log_fields, name_of
 from .._values.former import located
 from .._values.labels import BEHIND_PROXY, Labels
@@ -129,6 +129,7 @@ class Owner:
         self._sent_claim: Mapping[str, Any] = getattr(grant, "claim", {})
         self._labels = Labels()
         self._sends_labels_early = grant.get("follows_path") is True
+        self._takes_reads = grant.get("takes_reads") is True
         #: Set for a step of a durable function. If it returns True, it has taken over the completion.
         self._hold_back: Callable[[Owner, Outcome], bool] | None = None
         self._is_cancelled = False
@@ -505,8 +506,7 @@ class Owner:
         def send(more: Mapping[str, Any]) -> Any:
             if verb == "complete" and self._receipt_fence:
                 more = {**more, "receipt_fence": self._receipt_fence}
-            if "after" in fields:
-                more = {**more, "after": fields["after"]}
+            more = {**more, **{name: fields[name] for name in CARRIED if name in fields}}
             if not more:
                 return getattr(records, verb)(self.record, self.fence, **fields)
             members = {"outcome": fields["outcome"].to_wire(), **more}

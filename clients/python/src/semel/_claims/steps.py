@@ -77,7 +77,12 @@ class _Steps:
 
     @contextmanager
     def _step(
-        self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool = False
+        self,
+        name: str,
+        item: StepId,
+        function: Callable[..., Any],
+        is_optional: bool = False,
+        sends_labels: bool = True,
     ) -> Iterator[tuple[str, dict[str, Any], Callable[..., Any]]]:
         """Checks a step before it has any effect. Yields its key, its claim's options, and the function to call."""
         claim = self._claim
@@ -89,7 +94,7 @@ class _Steps:
         if not (self._is_durable or register_result_of(function)):
             raise ConfigurationError(f"the step {name!r} returns a type that cannot be stored; return an id or a dict")
         key, sent = step_key(claim.downstream_key, item), claim._sent_claim
-        labels, has_started = claim._early_labels(), False
+        labels, has_started = claim._early_labels() if sends_labels else {}, False
         options = {
             "fingerprint": [Fingerprint(one["scheme"], bytes.fromhex(one["digest"])) for one in sent["fingerprints"]],
             "tenant": claim.record.get("tenant"),
@@ -186,23 +191,10 @@ class _Steps:
                 if may_have_acted:
                     self._note_effect()
 
-        async def claim_and_call() -> Done:
-            try:
-                once = await resolved(self._client.claim(name, key, **options, **method))
-            except NotStored as error:
-                if is_optional:
-                    raise
-                return Done(outcome_without_body(error), True)
-            if once.claim is None:
-                return Done(once.outcome, True)
-            done = await _own(once.claim, call)
-            # The store may have taken it without its body.
-            return Done(once.claim.outcome, False) if self._is_durable and once.claim.outcome else done
-
         with self._step(name, item, function, is_optional) as (key, options, start):
             await self._before_claim(options, is_optional)
             try:
-                done = await claim_and_call()
+                done = await self._claim_and_call(name, key, {**options, **method}, call)
             except Exception as error:
                 if isinstance(error, OwnershipLost) and not has_started:
                     await self._claim._explain_loss(self._client.records, error)
@@ -220,6 +212,21 @@ class _Steps:
                 log.warning("the request goes on without its optional step %r: %r", name, error)
                 return None
         return None if is_optional and DECLINED in done.outcome.headers else self._decode(name, done, function)
+
+    async def _claim_and_call(
+        self, name: str, key: str, options: Mapping[str, Any], call: Callable[[Owner], Awaitable[Done]]
+    ) -> Done:
+        try:
+            once = await resolved(self._client.claim(name, key, **options))
+        except NotStored as error:
+            if options["_step_of"]["optional"]:
+                raise
+            return Done(outcome_without_body(error), True)
+        if once.claim is None:
+            return Done(once.outcome, True)
+        done = await _own(once.claim, call)
+        # The store may have taken it without its body.
+        return Done(once.claim.outcome, False) if self._is_durable and once.claim.outcome else done
 
     async def _resend(
         self, name: str, item: StepId, function: Callable[[str], Any], is_optional: bool, within: float | timedelta

@@ -21,6 +21,7 @@ from ..outcome import Outcome
 from ..records import Answer, record_id
 from .held import BODY_BYTES_MAX, HeldCompletion
 from .host import Host
+from .reads import Reads
 from .results import outcome_of
 
 #: How often the end of an attempt looks for steps that are still under way.
@@ -39,6 +40,7 @@ class Attempt:
         #: The first error of a step, and that step's name.
         self._failure: tuple[Exception, str] | None = None
         self._held: HeldCompletion | None = None
+        self.reads = Reads(request)
 
     async def run(self, function: Callable[[], Any]) -> Outcome:
         """Returns the recorded outcome. Raises `Pending`, or the error itself if the key is free again."""
@@ -92,10 +94,12 @@ class Attempt:
         record = record_id(name, key, options.pop("principal"), options.pop("tenant"))
         fingerprints, give_up = options.pop("fingerprint"), self.blocking.give_up()
         while True:
+            reads = self.reads.member()
             named, answer, sent_at = await self._write(
-                lambda more: self.blocking._claim(self.records, record, fingerprints, _more=more, **options)
+                lambda more: self.blocking._claim(self.records, record, fingerprints, _more=more, **options), reads
             )
             if answer["answer"] == "new":
+                self.reads.note_recorded(reads)
                 step: Any = self.host.own(named, answer, sent_at)
                 step._hold_back = self._hold_back
                 return Once(step)
@@ -114,8 +118,10 @@ class Attempt:
             self._held = HeldCompletion(self.blocking, step, outcome)
             return True
 
-    async def _write(self, write: Callable[[Answer], Any]) -> Any:
-        return await (self._held.send_with(self.records, write) if self._held else write({}))
+    async def _write(self, write: Callable[[Answer], Any], reads: Answer) -> Any:
+        if self._held:
+            return await self._held.send_with(self.records, lambda after: write({**after, **reads}))
+        return await write(reads)
 
     async def _call(self, function: Callable[[], Any]) -> Outcome:
         try:
@@ -141,7 +147,9 @@ class Attempt:
 
     async def _complete(self, outcome: Outcome) -> Outcome:
         try:
-            await self._write(lambda more: self.request._report("complete", outcome=outcome, **more))
+            await self._write(
+                lambda more: self.request._report("complete", outcome=outcome, **more), self.reads.member()
+            )
         except SemelError as error:
             if error.code not in UNSTORABLE or not outcome.body:
                 raise

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Any
 
 from .._claims.ambient import open_connections
+from .._claims.owner import Owner
+from .._claims.refusals import outcome_of_refusal
 from .._claims.steps import AsyncSteps, Steps, _Steps
 from .._results import Done
 from .._values.declared import EntityError
 from .._values.step_names import StepId
 from .._values.unusable import Unusable
-from ..errors import ConfigurationError
+from ..errors import ConfigurationError, Declined
 from .attempt import Attempt
 from .results import outcome_of, value_of
 
@@ -33,12 +36,36 @@ class _Durable(_Steps):
         self, name: str, item: StepId, function: Callable[..., Any], is_optional: bool, **method: Any
     ) -> Any:
         with self._attempt.step(name):
+            if method["on_failure"] == "retry" and not is_optional and self._attempt.reads.has_room:
+                return await self._read(name, item, function)
             if method["on_failure"] != "retry" and open_connections():
                 raise ConfigurationError(
                     f"a rollback would not undo the step {name!r}; call it outside any transaction"
                 )
             value = await super()._run(name, item, function, is_optional, **method)
         return None if is_optional else value
+
+    async def _read(self, name: str, item: StepId, function: Callable[[], Any]) -> Any:
+        """Runs a `retry` step without a claim. Its result travels with the next write."""
+        telemetry, since = self._attempt.blocking._telemetry, time.monotonic()
+
+        async def known_result(claim: Owner) -> Done:
+            claim._waits_for_commit = False
+            return done
+
+        with self._step(name, item, function, sends_labels=False) as (key, options, start):
+            try:
+                done = self._encode(name, await self._awaited(name, start()))
+            except Declined as refusal:
+                done = Done(outcome_of_refusal(refusal), False)
+            except BaseException:
+                telemetry.emit("run", "run", name, "no_effect", since)
+                raise
+            if self._attempt.reads.add(name, key, done.outcome):
+                telemetry.emit("run", "run", name, "ran", since)
+            else:
+                done = await self._claim_and_call(name, key, {**options, "on_failure": "retry"}, known_result)
+        return self._decode(name, done, function)
 
     async def _transaction(
         self, name: str, item: StepId, receipts: Any, function: Callable[[Any], Any], session: Any

@@ -8,13 +8,16 @@ from typing import Any
 from ..errors import SemelError
 from .bridge import resolved
 
+#: The members in which a write carries the results of earlier steps.
+CARRIED = ("after", "reads")
+
 
 class Granted(dict[str, Any]):
     """The answer `new`, which remembers its claim."""
 
     def __init__(self, answer: Mapping[str, Any], claim: Mapping[str, Any]) -> None:
         super().__init__(answer)
-        self.claim = {name: value for name, value in claim.items() if name not in ("kept_request", "after")}
+        self.claim = {name: value for name, value in claim.items() if name not in ("kept_request", *CARRIED)}
 
 
 def proof_of(grant: Mapping[str, Any]) -> dict[str, Any]:

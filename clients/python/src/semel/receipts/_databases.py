@@ -84,6 +84,10 @@ class Database(abc.ABC, Generic[Tx]):
     async def execute(self, tx: Tx, sql: str, parameters: Sequence[Any] = ()) -> Rows:
         """Runs SQL whose placeholders are `?`, and returns its rows, if any, as sequences."""
 
+    async def _affected_rows(self, tx: Tx, sql: str, parameters: Sequence[Any]) -> int | None:
+        """Runs SQL on MySQL, which has no RETURNING. An adapter that cannot count runs nothing, and returns None."""
+        return None
+
     def _after_fork(self) -> None:
         """Leaves to the parent the connections that its worker has opened."""
 

@@ -48,6 +48,11 @@ class Django(Database[Any]):
             cursor.execute(sql.replace("?", "%s"), parameters)
             return list(cursor.fetchall()) if cursor.description else []
 
+    async def _affected_rows(self, tx: Any, sql: str, parameters: Sequence[Any]) -> int:
+        with tx.cursor() as cursor:
+            cursor.execute(sql.replace("?", "%s"), parameters)
+            return int(cursor.rowcount)
+
     def _join(self, session: Any) -> Joined[Any] | None:
         super()._join(session)
         if not atomic.is_in_transaction(self._connection):

@@ -53,12 +53,18 @@ class _Sessions(Database[Tx]):
         return self._blocking_engine.pool
 
     async def execute(self, tx: Any, sql: str, parameters: Sequence[Any] = ()) -> Rows:
+        result = await self._result(tx, sql, parameters)
+        return list(result.all()) if result.returns_rows else []
+
+    async def _affected_rows(self, tx: Any, sql: str, parameters: Sequence[Any]) -> int:
+        return int((await self._result(tx, sql, parameters)).rowcount)
+
+    async def _result(self, tx: Any, sql: str, parameters: Sequence[Any]) -> Any:
         from sqlalchemy import text
 
         named = {f"p{number}": value for number, value in enumerate(parameters, 1)}
         connection = await resolved(tx.connection())
-        result = await resolved(connection.execute(text(numbered(sql, ":p")), named))
-        return list(result.all()) if result.returns_rows else []
+        return await resolved(connection.execute(text(numbered(sql, ":p")), named))
 
     def _after_fork(self) -> None:
         self._blocking_engine.dispose(close=False)

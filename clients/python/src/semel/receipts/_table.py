@@ -24,7 +24,7 @@ TRANSACTION_ATTEMPTS_MAX = 5
 CLEAN_UP_ROWS_MAX = 500
 
 #: A time-out of the application's stays, unless `Receipts` was given another than its default.
-_SETTINGS = """SELECT set_config(name, value, true) FROM (VALUES ('lock_timeout', CAST(? AS text), '5000'),
+_SETTINGS = """SELECT count(set_config(name, value, true)) FROM (VALUES ('lock_timeout', CAST(? AS text), '5000'),
     ('idle_in_transaction_session_timeout', CAST(? AS text), '30000'), ('synchronous_commit', 'on', 'on')
 ) AS settings (name, value, usual) WHERE current_setting(name) IN ('0', 'off') OR value <> usual"""
 
@@ -66,6 +66,10 @@ def _serialize(outcome: Outcome) -> bytes:
 _PROVISIONAL = _serialize(not_stored())
 
 
+def _provisional(attempt: Attempt) -> list[Any]:
+    return [attempt.id, attempt.fence, attempt.fingerprints[0].digest, _PROVISIONAL]
+
+
 def _repeat(sql: str, items: Sequence[object]) -> str:
     return ", ".join([sql] * len(items))
 
@@ -81,6 +85,7 @@ class Table(Generic[Tx]):
         if database.dialect not in DIALECTS:
             raise ConfigurationError(f"receipts support PostgreSQL, MySQL and SQLite, not {database.dialect}")
         self.name = name
+        self._insert = f"INSERT INTO {name} (id, fence, fingerprint, outcome, touched_at)"
         self._database = database
         self._execute = database.execute
         self._postgres = database.dialect == "postgresql"
@@ -112,19 +117,13 @@ class Table(Generic[Tx]):
         Returns the rows that stopped the other attempts. With `joined`, the commit is left to the application.
         `strict` also refuses writes through other engines and threads, and rows that are added to another session.
         """
+        is_single = len(attempts) == 1
 
         async def commit(tx: Tx) -> dict[str, Receipt]:
-            rows = await self._lock(tx, [attempt._replace(fence=0) for attempt in attempts])
-            allowed = [one for one in attempts if rows[one.id].outcome is None and rows[one.id].fence <= one.fence]
-            if not allowed:
-                return rows
-            columns = (f"{name} = {self._sql.inserted.format(name)}" for name in ("fence", "fingerprint", "outcome"))
-            await self._execute(
-                tx,
-                f"INSERT INTO {self.name} (id, fence, fingerprint, outcome, touched_at) "
-                f"VALUES {_repeat(f'(?, ?, ?, ?, {self._sql.now})', allowed)} {self._sql.upsert} {', '.join(columns)}",
-                [value for one in allowed for value in (one.id, one.fence, one.fingerprints[0].digest, _PROVISIONAL)],
-            )
+            is_new = is_single and await self._insert_new(tx, attempts[0], with_settings=joined is None)
+            stopped = {} if is_new else await self._take_over(tx, attempts)
+            if not (allowed := [one for one in attempts if one.id not in stopped]):
+                return stopped
             writes.hook()
             connection, is_guarded = await self._database._connection_of(tx), not self._allow_other_writes
             is_refused = self._database._is_source_of if is_guarded else lambda _: False
@@ -133,12 +132,10 @@ class Table(Generic[Tx]):
             # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
             if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(allowed):
                 raise _rolled_back()
-            for one in allowed:
-                del rows[one.id]
-            return rows
+            return stopped
 
         if joined is None:
-            return await self._transact(commit)
+            return await self._transact(commit, with_settings=not is_single)
         async with joined.savepoint() as tx:
             return await commit(tx)
 
@@ -176,10 +173,38 @@ class Table(Generic[Tx]):
             after = page[-1]
         return deleted
 
+    async def _insert_new(self, tx: Tx, attempt: Attempt, *, with_settings: bool) -> bool:
+        """Writes the provisional receipt in one statement, unless the key has a row. Returns whether it did."""
+        row, values = f"?, ?, ?, ?, {self._sql.now}", _provisional(attempt)
+        if self._mysql:
+            await self._check_engine(tx)
+            # With CLIENT_FOUND_ROWS, a row that stays as it is would count as 1, like a new one. A changed one is 2.
+            sql = f"{self._insert} VALUES ({row}) {self._sql.upsert} touched_at = touched_at + INTERVAL 1 SECOND"
+            return await self._database._affected_rows(tx, sql, values) == 1
+        source = f"VALUES ({row})"
+        if self._postgres and with_settings:  # The aggregate sets the time-outs before the insert waits for the row.
+            source, values = f"SELECT {row} FROM ({_SETTINGS}) AS applied", [*values, *self._timeouts_ms]
+        sql = f"{self._insert} {source} ON CONFLICT (id) DO NOTHING RETURNING id"
+        return bool(await self._execute(tx, sql, values))
+
+    async def _take_over(self, tx: Tx, attempts: Sequence[Attempt]) -> dict[str, Receipt]:
+        """Writes provisional receipts, except over an outcome or a higher fence. Returns the rows that have one."""
+        rows = await self._lock(tx, [attempt._replace(fence=0) for attempt in attempts])
+        if allowed := [one for one in attempts if rows[one.id].outcome is None and rows[one.id].fence <= one.fence]:
+            columns = (f"{name} = {self._sql.inserted.format(name)}" for name in ("fence", "fingerprint", "outcome"))
+            values = _repeat(f"(?, ?, ?, ?, {self._sql.now})", allowed)
+            sql = f"{self._insert} VALUES {values} {self._sql.upsert} {', '.join(columns)}"
+            await self._execute(tx, sql, [value for one in allowed for value in _provisional(one)])
+        for one in allowed:
+            del rows[one.id]
+        return rows
+
     async def _replace_provisional(self, tx: Tx, ids: list[str], outcome: bytes) -> int:
         if not self._postgres:
             condition = (f"outcome = ? AND id IN ({_repeat('?', ids)})", _PROVISIONAL, *ids)
-            return await self._change(tx, (f"UPDATE {self.name} SET outcome = ?", outcome), condition)
+            # Without CLIENT_FOUND_ROWS only a changed row counts, and the outcome may equal the provisional one.
+            touch = ", touched_at = touched_at + INTERVAL 1 MICROSECOND" if self._mysql else ""
+            return await self._change(tx, (f"UPDATE {self.name} SET outcome = ?{touch}", outcome), condition)
         # Under SERIALIZABLE, an UPDATE takes a predicate lock, so unrelated requests would fail each other.
         sql = (
             f"INSERT INTO {self.name} AS r (id, fence, touched_at) VALUES {_repeat('(?, 0, now())', ids)} "
@@ -192,6 +217,8 @@ class Table(Generic[Tx]):
         sql, parameters = f"{statement[0]} WHERE {condition[0]}", [*statement[1:], *condition[1:]]
         if not self._mysql:
             return len(await self._execute(tx, f"{sql} RETURNING id", parameters))
+        if (count := await self._database._affected_rows(tx, sql, parameters)) is not None:
+            return count
         rows = await self._execute(tx, f"SELECT id FROM {self.name} WHERE {condition[0]} FOR UPDATE", condition[1:])
         await self._execute(tx, sql, parameters)
         return len(rows)
@@ -233,12 +260,12 @@ class Table(Generic[Tx]):
             for key, fence, digest, text in rows
         }
 
-    async def _transact(self, body: Callable[[Tx], Awaitable[T]]) -> T:
+    async def _transact(self, body: Callable[[Tx], Awaitable[T]], *, with_settings: bool = True) -> T:
         attempts = itertools.count(1)
         while True:
             try:
                 async with self._database.transaction() as tx:
-                    if self._postgres:
+                    if self._postgres and with_settings:
                         await self._execute(tx, _SETTINGS, self._timeouts_ms)
                     with only_writer(None, None, lambda _: False):  # Within another handler, this has its own receipt.
                         return await body(tx)

@@ -97,6 +97,8 @@ class _Handler(BaseHTTPRequestHandler):
         commands = [pair for item in body["items"] for pair in item.items()] if call == "batch" else [(call, body)]
         for verb, command in commands:
             scene.enter(command if verb in _WITH_TENANT else command.get("record"))
+            for read in command.get("reads", ()):
+                scene.enter(read["record"])
             if after := command.get("after"):
                 scene.enter(after["record"])
                 if scene.faults or after["fence"] in scene.crashed:  # The client then sends that completion alone.
