@@ -1,4 +1,4 @@
-"""A TCP relay that loses a share of the store's answers, over HTTP or gRPC."""
+"""A TCP relay that counts requests and loses a share of the store's answers, over HTTP or gRPC."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ import asyncio
 from contextlib import closing, suppress
 from random import Random
 
+from runner import wire
+
 
 class Relay:
     def __init__(self) -> None:
         self.node_port = 0
         self.loss = 0.0
-        self.passed = self.lost = 0
+        self.requests = self.passed = self.lost = 0
         self._random = Random(0)
         self._connections: set[asyncio.Task[None]] = set()
 
@@ -31,14 +33,21 @@ class Relay:
     async def _serve(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         with closing(client), suppress(OSError):
             answers, node = await asyncio.open_connection("127.0.0.1", self.node_port)
-            await asyncio.gather(self._copy(requests, node, False), self._copy(answers, client, True))
+            await asyncio.gather(self._requests(requests, node), self._answers(answers, client))
 
-    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_answer: bool) -> None:
+    async def _requests(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
+            async for data, requests in wire.requests(reader):
+                self.requests += len(requests)
+                writer.write(data)
+                await writer.drain()
+
+    async def _answers(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
             while data := await reader.read(1 << 16):
-                if is_answer and self._random.random() < self.loss:
+                if self._random.random() < self.loss:
                     self.lost += 1
                     return
-                self.passed += is_answer
+                self.passed += 1
                 writer.write(data)
                 await writer.drain()

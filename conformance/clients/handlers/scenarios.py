@@ -18,6 +18,8 @@ from .process import Lane
 BACKLOG = 10
 #: Longer than an idle worker's pause.
 PAUSE_S = 1.3
+#: Sooner than the first renewal of a lease. One call of many must meet it, so a busy machine does no harm.
+PROMPT_S = 1.0
 
 
 async def enter(f: Fixture, key: str, **members: Any) -> tuple[asyncio.Future[Json], Lane]:
@@ -30,13 +32,13 @@ async def enter(f: Fixture, key: str, **members: Any) -> tuple[asyncio.Future[Js
     return call, entered.result()
 
 
-async def start(lane: Lane, kind: str) -> None:
-    event = await lane.order("step", kind=kind, name=kind, item="", optional=False)
+async def start(lane: Lane, kind: str, item: str = "") -> None:
+    event = await lane.order("step", kind=kind, name=kind, item=item, optional=False)
     expect(f"in {event}", event["event"], "act")
 
 
-async def step(lane: Lane, kind: str, do: str = "return") -> None:
-    await start(lane, kind)
+async def step(lane: Lane, kind: str, do: str = "return", item: str = "") -> None:
+    await start(lane, kind, item)
     await lane.order(do, value=lane.id)
 
 
@@ -64,18 +66,72 @@ async def an_error_before_any_effect_frees_the_key(f: Fixture) -> None:
     expect("the state", (await f.record(key))["state"], "absent")
 
 
-async def three_steps_take_five_writes(f: Fixture) -> None:
+async def expect_five_writes(f: Fixture, *kinds: str) -> None:
     async def count() -> None:
-        before = await f.log_index()
+        entries, requests = await f.log_index(), f.relay.requests
         call, lane = await enter(f, f.new_key())
-        for kind in ("transaction", "resend", "once"):
-            await step(lane, kind)
+        for number, kind in enumerate(kinds):
+            await step(lane, kind, item=str(number))
         lane.end("return", "done")
         await ends(call, "ok")
-        expect("the log entries", await f.log_index() - before, 5)
+        expect("the round trips and log entries", (f.relay.requests - requests, await f.log_index() - entries), (5, 5))
 
-    # On a busy machine, a completion may leave alone before the next step is called.
+    # On a busy machine, a completion may leave alone before the next step is called, or a lease may be renewed.
     await eventually(count)
+
+
+async def a_checkout_takes_five_round_trips_and_writes(f: Fixture) -> None:
+    await expect_five_writes(f, "transaction", "resend", "once")
+
+
+async def retry_steps_add_no_round_trip_or_write(f: Fixture) -> None:
+    await expect_five_writes(f, "retry", "transaction", "retry", "resend", "once", "retry")
+
+
+async def a_finished_step_is_recorded_while_the_function_waits(f: Fixture) -> None:
+    async def wait(in_a_read: bool) -> None:
+        async def is_recorded() -> None:
+            records = (await f.api("list", operation=key, state="completed"))["records"]
+            expect("the recorded steps", len(records), 1)
+
+        call, lane = await enter(f, key := f.new_key())
+        await lane.order("step", kind="once", name=key, item="", optional=False)
+        await ends(lane.order("return", value="sent"), "ok")
+        if in_a_read:
+            await start(lane, "retry")
+        try:
+            await asyncio.wait_for(eventually(is_recorded), PROMPT_S)
+        except TimeoutError:
+            raise Failure(f"in no call was the step recorded within {PROMPT_S} s") from None
+        finally:
+            if in_a_read:
+                await lane.order("return", value="read")
+            lane.end("return", "done")
+            await ends(call, "ok")
+
+    await eventually(lambda: wait(False))
+    await eventually(lambda: wait(True))
+
+
+async def reads_before_an_effect_are_replayed(f: Fixture) -> None:
+    """One is too large to wait for the next write, and the rest are too many."""
+    reads = [("return", "x" * 17_000), ("decline", "sold out"), *(("return", str(number)) for number in range(17))]
+    call, lane = await enter(f, key := f.new_key())
+    for number, (do, value) in enumerate(reads):
+        await start(lane, "retry", str(number))
+        await lane.order(do, value=value)
+    await step(lane, "resend", "throw")
+    lane.end("rethrow")
+    await ends(call, "pending")
+
+    call, lane = await eventually(lambda: enter(f, key))
+    for number, (do, value) in enumerate(reads):
+        event = await lane.order("step", kind="retry", name="retry", item=str(number), optional=False)
+        result = "ok" if do == "return" else "declined"
+        expect(f"the replay of read {number}", (event.get("result"), event.get("value")), (result, value))
+    await step(lane, "resend")
+    lane.end("return", "done")
+    await ends(call, "ok")
 
 
 async def a_caller_that_hangs_up_does_not_stop_the_function(f: Fixture) -> None:
@@ -92,6 +148,7 @@ async def a_caller_that_hangs_up_does_not_stop_the_function(f: Fixture) -> None:
 async def a_held_request_has_its_labels(f: Fixture) -> None:
     call, lane = await enter(f, key := f.new_key())
     await lane.order("label", name="order", value="A-1042")
+    await step(lane, "retry")
     await start(lane, "once")
     expect("the labels during the step", (await f.record(key)).get("labels"), {"order": "A-1042"})
     await lane.order("throw", value="timed out")
@@ -151,7 +208,10 @@ async def an_idle_worker_writes_nothing(f: Fixture) -> None:
 SCENARIOS = (
     mistakes_are_refused_before_the_function_runs,
     an_error_before_any_effect_frees_the_key,
-    three_steps_take_five_writes,
+    a_checkout_takes_five_round_trips_and_writes,
+    retry_steps_add_no_round_trip_or_write,
+    a_finished_step_is_recorded_while_the_function_waits,
+    reads_before_an_effect_are_replayed,
     a_caller_that_hangs_up_does_not_stop_the_function,
     a_held_request_has_its_labels,
     one_pass_tries_each_request_once,

@@ -21,22 +21,36 @@ class Call(NamedTuple):
     key: str
 
 
-Pieces = AsyncIterator[tuple[bytes, list[Call]]]
+class Request(NamedTuple):
+    """An HTTP/1.1 request, or a gRPC message, which has no verb."""
+
+    verb: str | None
+    body: bytes
 
 
-async def pieces(reader: StreamReader) -> Pieces:
+async def pieces(reader: StreamReader) -> AsyncIterator[tuple[bytes, list[Call]]]:
+    """Like `requests`, but with the calls that they carry."""
+    async for data, found in requests(reader):
+        yield data, [call for request in found for call in _calls(*request)]
+
+
+async def requests(reader: StreamReader) -> AsyncIterator[tuple[bytes, list[Request]]]:
     """Yields all bytes of a connection, until reading raises `IncompleteReadError`."""
     while (head := await reader.readuntil(b"\r\n\r\n")) != HTTP2_PREFACE_HEAD:
         raw, body = await http1_body(reader, head)
-        verb = head.split()[1].decode().rpartition("/")[2]
-        if verb == "calls":
-            lines = [line.split(b" ", 2) for line in body.splitlines()]
-            yield head + raw, [_json_call(method.decode(), text) for method, _, text in lines]
-        else:
-            yield head + raw, [_json_call(verb, body)]
+        yield head + raw, [Request(head.split()[1].decode().rpartition("/")[2], body)]
     yield head + await reader.readexactly(len(HTTP2_PREFACE_TAIL)), []
     async for piece in _http2_frames(reader):
         yield piece
+
+
+def _calls(verb: str | None, body: bytes) -> list[Call]:
+    if verb is None:
+        return _grpc_calls(body)
+    if verb != "calls":
+        return [_json_call(verb, body)]
+    lines = [line.split(b" ", 2) for line in body.splitlines()]
+    return [_json_call(method.decode(), text) for method, _, text in lines]
 
 
 def _json_call(verb: str, body: bytes) -> Call:
@@ -58,19 +72,19 @@ async def http1_body(reader: StreamReader, head: bytes) -> tuple[bytes, bytes]:
             return raw, body
 
 
-async def _http2_frames(reader: StreamReader) -> Pieces:
+async def _http2_frames(reader: StreamReader) -> AsyncIterator[tuple[bytes, list[Request]]]:
     streams: dict[bytes, bytearray] = {}
     while True:
         header = await reader.readexactly(9)
         payload = await reader.readexactly(int.from_bytes(header[:3], "big"))
-        calls = []
+        messages = []
         if header[3] == HTTP2_DATA:
             pending = streams.setdefault(header[5:], bytearray())
             pending += payload
             while len(pending) >= (end := 5 + int.from_bytes(pending[1:5], "big")):
-                calls += _grpc_calls(bytes(pending[5:end]))
+                messages.append(Request(None, bytes(pending[5:end])))
                 del pending[:end]
-        yield header + payload, calls
+        yield header + payload, messages
 
 
 def _grpc_calls(message: bytes) -> list[Call]:
