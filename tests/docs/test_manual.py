@@ -51,7 +51,8 @@ class Manual(unittest.TestCase):
             base = next(row["Cycles/s"] for row in systems if row["System"].startswith(peer))
             for row in systems:
                 self.assert_ratio(row[f"÷ {peer}"], row["Cycles/s"], base)
-            self.assertIn(f"{http[f'÷ {peer}']} times {peer}", (ROOT / "README.md").read_text("utf-8"))
+            for quoted in re.findall(rf"([\d.]+) times {peer}", (ROOT / "README.md").read_text("utf-8")):
+                self.assertEqual(quoted, http[f"÷ {peer}"])
         (nginx,) = re.findall(r"which serves ([\d,]+) requests", text)
         (with_tls,) = re.findall(r"or ([\d,]+) with TLS", text)
         for row in table(text, "Store"):

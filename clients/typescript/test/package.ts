@@ -12,7 +12,7 @@ const tarball = process.argv[2] ?? assert.fail('name the tarball');
 const project = dirname(tarball);
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8');
 const manifest = JSON.parse(read('clients/typescript/package.json'));
-const pages = read('clients/typescript/README.md') + read('docs/guides/queues.md');
+const pages = read('clients/typescript/README.md') + read('docs/reference/queues.md');
 const examples = [...pages.matchAll(/```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/gs)].map(
   ([, code = '', output = '']) => ({ code, output }),
 );
