@@ -32,7 +32,7 @@ use super::{
     report::{Proof, Report, release_unstarted},
     retry::Kind,
     status,
-    steps::{Progress, STEP_OPEN, Steps},
+    steps::{Progress, Reads, STEP_OPEN, Steps},
     telemetry::{Measurement, with_traceparent},
 };
 
@@ -135,6 +135,11 @@ struct Owner {
 }
 
 impl Owner {
+    fn allows_start(&self) -> bool {
+        let ended = *self.ended.borrow();
+        self.nested || (!ended && self.lease().allows_start(Instant::now()))
+    }
+
     fn lease(&self) -> Lease {
         *self.lease.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -199,7 +204,6 @@ impl Claim {
         grant: Grant,
         sent_at: Instant,
     ) -> Self {
-        let progress = Progress::of(&link, record.as_ref(), request, &grant);
         let owner = Arc::new(Owner {
             link,
             record,
@@ -208,6 +212,11 @@ impl Claim {
             lease: Mutex::new(Lease::new(sent_at, grant.lease_ms)),
             begun: AtomicBool::new(grant.begun),
             ended: watch::Sender::new(false),
+        });
+        let progress = Progress::of(&owner.link, owner.record.as_ref(), request, &grant, || {
+            // The test kit's faults apply to claims and reports.
+            let owner = (grant.takes_reads && !owner.link.options.is_test_kit()).then(|| Arc::clone(&owner));
+            Reads::new(move || owner.as_deref().is_some_and(Owner::allows_start))
         });
         Self {
             renewal: tokio::spawn(with_traceparent(owner.link.options.telemetry.traceparent(), owner.clone().keep())),
@@ -369,12 +378,7 @@ impl Claim {
     /// # Errors
     /// [`Error::LeaseSpent`] if the claim is lost, or 95% of the lease has passed by the local clock.
     pub fn check(&self) -> Result<(), Error> {
-        let ended = *self.owner.ended.borrow();
-        if self.owner.nested || (!ended && self.owner.lease().allows_start(Instant::now())) {
-            Ok(())
-        } else {
-            Err(Error::LeaseSpent)
-        }
+        if self.owner.allows_start() { Ok(()) } else { Err(Error::LeaseSpent) }
     }
 
     /// How much longer an effect may be started, if no renewal comes in between.
@@ -575,6 +579,7 @@ impl Claim {
             labels: self.labels.all(),
             receipt_fence: self.receipt_fence,
             after,
+            reads: self.progress.as_ref().map(|progress| progress.reads.waiting()).unwrap_or_default(),
             ..Default::default()
         })
     }

@@ -192,6 +192,7 @@ pub(super) struct Grant {
     pub(super) wants_receipt_fence: bool,
     pub(super) durable: bool,
     pub(super) follows_path: bool,
+    pub(super) takes_reads: bool,
     /// Set if the request may have steps.
     pub(super) earlier_steps: Option<Vec<wire::RecordId>>,
 }
@@ -247,6 +248,7 @@ fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         nested: m.nested(),
         durable: m.durable(),
         follows_path: m.follows_path(),
+        takes_reads: m.takes_reads(),
         #[cfg(feature = "postgres")]
         wants_receipt_fence: m.wants_receipt_fence(),
         attempt_id: m.attempt_id,

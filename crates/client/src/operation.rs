@@ -356,11 +356,13 @@ impl Operation {
             let (labels, deferred) = (parent.unsent_labels(), parent.deferred());
             self.request.step_of.get_or_insert_default().labels = labels.clone();
             self.request.after = deferred.as_ref().map(|deferred| deferred.carry());
+            self.request.reads = parent.reads.waiting();
             let answer = match (self.claim_once().await, deferred) {
                 (answer, Some(deferred)) => deferred.answered(answer).await?,
                 (answer, None) => Some(answer?),
             };
             let Some((other, mut found)) = answer else { continue };
+            parent.reads.note_recorded(&self.request.reads);
             match &mut found {
                 Found::New(claim) => {
                     parent.note_sent(labels);

@@ -36,7 +36,10 @@ pub(super) struct Proof {
 
 impl Proof {
     pub(super) fn new(claim: &wire::ClaimRequest, proof: String) -> Box<Self> {
-        Box::new(Self { claim: wire::ClaimRequest { kept_request: None, after: None, ..claim.clone() }, proof })
+        Box::new(Self {
+            claim: wire::ClaimRequest { kept_request: None, after: None, reads: Vec::new(), ..claim.clone() },
+            proof,
+        })
     }
 }
 

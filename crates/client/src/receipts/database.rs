@@ -10,8 +10,8 @@ use semel_proto::v1;
 use tracing::Instrument;
 
 use super::{
-    Receipt, ReceiptError, Receipts, Transacted, admit, conclude, fence_row, release_rolled_back,
-    table::{BEFORE_HANDLER, PAGE_ROWS, SAFEGUARDS, UNDO_HANDLER},
+    Receipt, ReceiptError, Receipts, Transacted, admit, conclude, fence_row, provisional, release_rolled_back,
+    table::{BEFORE_HANDLER, PAGE_ROWS, UNDO_HANDLER},
 };
 use crate::{Claim, Client, Done, Operation, Outcome, StepFailure, outcome_json};
 
@@ -32,6 +32,20 @@ pub trait Database: Clone + Send + Sync + 'static {
 
     /// Commits the transaction.
     fn commit(transaction: Self::Transaction) -> impl Future<Output = Result<(), StepFailure>> + Send;
+}
+
+/// A fence, a fingerprint and an outcome, from the parameters that [`query_with`] passes.
+const ROW: &str = "$2::text::bigint, decode(nullif($3, ''), 'base64'), decode(nullif($4, ''), 'base64')";
+
+async fn query_with<D: Database>(
+    transaction: &mut D::Transaction,
+    sql: &str,
+    id: &str,
+    row: &Receipt,
+) -> Result<Vec<String>, StepFailure> {
+    let [fingerprint, outcome] =
+        [&row.fingerprint, &row.outcome].map(|bytes| STANDARD.encode(bytes.as_deref().unwrap_or_default()));
+    D::query(transaction, sql, &[id, &row.fence.to_string(), &fingerprint, &outcome]).await
 }
 
 impl Receipts {
@@ -69,12 +83,14 @@ impl Receipts {
         handler: impl AsyncFnOnce(&mut D::Transaction) -> Result<Outcome, StepFailure>,
     ) -> Result<Transacted, ReceiptError<StepFailure>> {
         let (fingerprints, id) = (super::digests(fingerprints, claim).await?, claim.downstream_key().to_owned());
-        let (mut transaction, receipt) = self.lock_row(db, &id).await.map_err(ReceiptError::Handler)?;
-        let provisional = match admit::<StepFailure>(&receipt, &fingerprints, claim, claimed_at).await? {
-            Ok(provisional) => provisional,
-            Err(found) => return Ok(found),
-        };
-        self.write_row::<D>(&mut transaction, &id, &provisional).await.map_err(ReceiptError::Handler)?;
+        let provisional = provisional(&fingerprints, claim);
+        let (mut transaction, earlier) = self.begin_in(db, &id, &provisional).await.map_err(ReceiptError::Handler)?;
+        if let Some(found) = admit::<StepFailure>(earlier.as_ref(), &fingerprints, claim, claimed_at).await? {
+            return Ok(found);
+        }
+        if earlier.is_some() {
+            self.write_row::<D>(&mut transaction, &id, &provisional).await.map_err(ReceiptError::Handler)?;
+        }
         D::query(&mut transaction, BEFORE_HANDLER, &[]).await.map_err(ReceiptError::Handler)?;
         let stored = match handler(&mut transaction).instrument(claim.run.span()).await {
             Ok(outcome) => self.store_in::<D>(&mut transaction, claim, outcome).await,
@@ -126,18 +142,29 @@ impl Receipts {
         if rows.is_empty() { Err("the provisional receipt was rolled back".into()) } else { Ok(outcome) }
     }
 
-    async fn lock_row<D: Database>(&self, db: &D, id: &str) -> Result<(D::Transaction, Receipt), StepFailure> {
+    /// Starts a transaction that inserts this row, or else locks and returns the one that exists.
+    async fn begin_in<D: Database>(
+        &self,
+        db: &D,
+        id: &str,
+        row: &Receipt,
+    ) -> Result<(D::Transaction, Option<Receipt>), StepFailure> {
         let mut transaction = db.begin().await?;
-        D::query(&mut transaction, SAFEGUARDS, &[]).await?;
+        let is_new = !query_with::<D>(&mut transaction, &self.table.first_insert(ROW), id, row).await?.is_empty();
+        let earlier = if is_new { None } else { Some(self.lock_row::<D>(&mut transaction, id).await?) };
+        Ok((transaction, earlier))
+    }
+
+    async fn lock_row<D: Database>(&self, transaction: &mut D::Transaction, id: &str) -> Result<Receipt, StepFailure> {
         let columns =
             "concat(fence, ',', encode(fingerprint, 'base64'), ',', coalesce(encode(outcome, 'base64'), '-'))";
         let sql = format!("{} RETURNING {columns} AS value", self.table.locking_insert());
-        let row = D::query(&mut transaction, &sql, &[id]).await?.concat().replace('\n', "");
+        let row = D::query(transaction, &sql, &[id]).await?.concat().replace('\n', "");
         let [fence, fingerprint, outcome] = row.split(',').collect::<Vec<_>>()[..] else {
             return Err("Database::query must return the rows of its statement".into());
         };
         let outcome = (outcome != "-").then(|| STANDARD.decode(outcome)).transpose()?;
-        Ok((transaction, Receipt::new(fence.parse()?, Some(STANDARD.decode(fingerprint)?), outcome)))
+        Ok(Receipt::new(fence.parse()?, Some(STANDARD.decode(fingerprint)?), outcome))
     }
 
     async fn write_row<D: Database>(
@@ -146,24 +173,20 @@ impl Receipts {
         id: &str,
         receipt: &Receipt,
     ) -> Result<(), StepFailure> {
-        let sql = self.table.upsert(
-            "fence = $2::text::bigint, fingerprint = decode(nullif($3, ''), 'base64'), \
-             outcome = decode(nullif($4, ''), 'base64')",
-            "true",
-        );
-        let [fingerprint, outcome] =
-            [&receipt.fingerprint, &receipt.outcome].map(|bytes| STANDARD.encode(bytes.as_deref().unwrap_or_default()));
-        D::query(transaction, &sql, &[id, &receipt.fence.to_string(), &fingerprint, &outcome]).await.map(drop)
+        let sql = self.table.upsert(&format!("(fence, fingerprint, outcome) = ({ROW})"), "true");
+        query_with::<D>(transaction, &sql, id, receipt).await.map(drop)
     }
 
     /// Commits this row. Returns false if there is a receipt already.
     async fn fill<D: Database>(&self, db: &D, id: &str, mut row: Receipt) -> Result<bool, StepFailure> {
-        let (mut transaction, stored) = self.lock_row(db, id).await?;
-        if stored.outcome.is_some() {
-            return Ok(false);
+        let (mut transaction, earlier) = self.begin_in(db, id, &row).await?;
+        if let Some(stored) = earlier {
+            if stored.outcome.is_some() {
+                return Ok(false);
+            }
+            row.fence = row.fence.max(stored.fence);
+            self.write_row::<D>(&mut transaction, id, &row).await?;
         }
-        row.fence = row.fence.max(stored.fence);
-        self.write_row::<D>(&mut transaction, id, &row).await?;
         D::commit(transaction).await.map(|()| true)
     }
 

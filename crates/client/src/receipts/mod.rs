@@ -204,19 +204,21 @@ impl Receipts {
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Transacted, ReceiptError<E>> {
         let fingerprints = digests(fingerprints, claim).await?;
-        let (mut transaction, receipt) = match self.table.lock(db, claim.downstream_key()).await {
+        let provisional = provisional(&fingerprints, claim);
+        let (mut transaction, earlier) = match self.table.begin(db, claim.downstream_key(), &provisional).await {
             Err(error) if claim.recovering() => {
                 let cause = error.as_db_error().map_or_else(|| error.to_string(), |error| error.message().to_owned());
                 return Ok(Transacted::Unknown(format!("an earlier attempt's receipt could not be read: {cause}")));
             }
             locked => locked?,
         };
-        let provisional = match admit::<E>(&receipt, &fingerprints, claim, claimed_at).await? {
-            Ok(provisional) => provisional,
-            Err(found) => return Ok(found),
-        };
+        if let Some(found) = admit::<E>(earlier.as_ref(), &fingerprints, claim, claimed_at).await? {
+            return Ok(found);
+        }
         let id = claim.downstream_key();
-        self.table.prepare(&transaction, id, &provisional).await?;
+        if earlier.is_some() {
+            self.table.prepare(&transaction, id, &provisional).await?;
+        }
         let result = handler(&mut transaction).instrument(claim.run.span()).await;
         let outcome = match self.store(&transaction, claim, result).await {
             Ok(outcome) => outcome,
@@ -399,19 +401,25 @@ async fn digests(own: &[v1::Fingerprint], claim: &Claim) -> Result<Vec<v1::Finge
     Ok([&earlier[..], own].concat())
 }
 
-/// Decides by the locked row whether the handler may run. If so, it returns a provisional receipt to write first, so
-/// that a handler that commits by itself commits a receipt too.
+/// The receipt that is written first, so that a handler that commits by itself commits a receipt too.
+fn provisional(fingerprints: &[v1::Fingerprint], claim: &Claim) -> Receipt {
+    let fingerprint = fingerprints.first().map(|first| first.digest.to_vec());
+    Receipt::new(bigint(claim.fence()), fingerprint, Some(outcome_json::encode(&unfinished()).into_bytes()))
+}
+
+/// Decides by the locked row, if there was one before. `None` means that the handler may run.
 async fn admit<E>(
-    receipt: &Receipt,
+    earlier: Option<&Receipt>,
     fingerprints: &[v1::Fingerprint],
     claim: &mut Claim,
     claimed_at: SystemTime,
-) -> Result<Result<Receipt, Transacted>, ReceiptError<E>> {
-    let fence = bigint(claim.fence());
+) -> Result<Option<Transacted>, ReceiptError<E>> {
+    let (fence, none) = (bigint(claim.fence()), Receipt::default());
+    let receipt = earlier.unwrap_or(&none);
     claim.note_receipt_fence(if receipt.outcome.is_some() { receipt.fence } else { fence });
     match evidence(receipt, |digest| fingerprints.iter().any(|own| own.digest == digest))? {
-        Evidence::Matches(outcome) => return Ok(Err(Transacted::Found(outcome))),
-        Evidence::OtherRequest => return Ok(Err(Transacted::Conflict)),
+        Evidence::Matches(outcome) => return Ok(Some(Transacted::Found(outcome))),
+        Evidence::OtherRequest => return Ok(Some(Transacted::Conflict)),
         Evidence::Absent if receipt.fence > fence => return Err(ReceiptError::Fenced),
         Evidence::Absent => {}
     }
@@ -420,8 +428,7 @@ async fn admit<E>(
         Err(error) if error.ends_ownership() => return Err(ReceiptError::Fenced),
         confirmed => confirmed?,
     }
-    let fingerprint = fingerprints.first().map(|first| first.digest.to_vec());
-    Ok(Ok(Receipt::new(fence, fingerprint, Some(outcome_json::encode(&unfinished()).into_bytes()))))
+    Ok(None)
 }
 
 /// Reports how the transaction has ended.

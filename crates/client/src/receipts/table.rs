@@ -3,7 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join;
-use tokio_postgres::{Client, Error, Row, Transaction, error::SqlState, types::Type};
+use tokio_postgres::{
+    Client, Error, Row, Transaction,
+    error::SqlState,
+    types::{ToSql, Type},
+};
 
 /// Longest PostgreSQL identifier.
 const IDENTIFIER_BYTES_MAX: usize = 63;
@@ -12,7 +16,7 @@ pub(super) const PAGE_ROWS: u64 = 1000;
 
 /// Safeguards for one transaction, where the session has none: a paused owner must not hold its row for ever, and a
 /// commit that Semel is told about must be durable.
-pub(super) const SAFEGUARDS: &str = "SELECT set_config(name, safe, true) AS value FROM (VALUES \
+const SAFEGUARDS: &str = "SELECT set_config(name, safe, true) AS value FROM (VALUES \
     ('lock_timeout', '0', '5s'), ('idle_in_transaction_session_timeout', '0', '30s'), ('synchronous_commit', 'off', 'on')\
     ) AS settings (name, unset, safe) WHERE current_setting(name) = unset";
 
@@ -45,6 +49,10 @@ impl Receipt {
         self.outcome.is_none().then(|| self.fence.max(super::bigint(record.version)))
     }
 
+    fn values<'a>(&'a self, id: &'a &str) -> [(&'a (dyn ToSql + Sync), Type); 4] {
+        [(id, Type::VARCHAR), (&self.fence, Type::INT8), (&self.fingerprint, Type::BYTEA), (&self.outcome, Type::BYTEA)]
+    }
+
     fn of_row(row: &Row) -> Result<Self, Error> {
         Ok(Self { fence: row.try_get(0)?, fingerprint: row.try_get(1)?, outcome: row.try_get(2)? })
     }
@@ -73,9 +81,39 @@ impl Table {
     pub(super) async fn lock<'a>(&self, db: &'a mut Client, id: &str) -> Result<(Transaction<'a>, Receipt), Error> {
         let transaction = db.transaction().await?;
         transaction.batch_execute(SAFEGUARDS).await?;
-        let sql = format!("{} RETURNING fence, fingerprint, outcome", self.locking_insert());
-        let receipt = Receipt::of_row(&transaction.query_typed_one(&sql, &[(&id, Type::VARCHAR)]).await?)?;
+        let receipt = self.lock_in(&transaction, id).await?;
         Ok((transaction, receipt))
+    }
+
+    async fn lock_in(&self, transaction: &Transaction<'_>, id: &str) -> Result<Receipt, Error> {
+        let sql = format!("{} RETURNING fence, fingerprint, outcome", self.locking_insert());
+        Receipt::of_row(&transaction.query_typed_one(&sql, &[(&id, Type::VARCHAR)]).await?)
+    }
+
+    /// Starts an owner's transaction. A new key is [prepared](Self::prepare) at once. Any other row is locked and returned.
+    pub(super) async fn begin<'a>(
+        &self,
+        db: &'a mut Client,
+        id: &str,
+        provisional: &Receipt,
+    ) -> Result<(Transaction<'a>, Option<Receipt>), Error> {
+        let (transaction, sql) = (db.transaction().await?, self.first_insert("$2, $3, $4"));
+        let values = provisional.values(&id);
+        // Pipelined, in this order.
+        let (rows, ()) =
+            try_join(transaction.query_typed(&sql, &values), transaction.batch_execute(BEFORE_HANDLER)).await?;
+        let earlier = if rows.is_empty() { Some(self.lock_in(&transaction, id).await?) } else { None };
+        Ok((transaction, earlier))
+    }
+
+    /// Sets the safeguards, and then inserts a fence, a fingerprint and an outcome. It returns no row if one exists.
+    pub(super) fn first_insert(&self, values: &str) -> String {
+        format!(
+            "INSERT INTO {} (id, fence, fingerprint, outcome, touched_at) SELECT $1::text, {values}, now() \
+             WHERE (SELECT count(value) FROM ({SAFEGUARDS}) AS applied) >= 0 \
+             ON CONFLICT (id) DO NOTHING RETURNING id::text AS value",
+            self.0
+        )
     }
 
     pub(super) fn locking_insert(&self) -> String {
@@ -100,14 +138,7 @@ impl Table {
     /// Overwrites a locked row.
     pub(super) async fn write(&self, transaction: &Transaction<'_>, id: &str, receipt: &Receipt) -> Result<(), Error> {
         let sql = self.upsert("fence = $2, fingerprint = $3, outcome = $4", "true");
-        let Receipt { fence, fingerprint, outcome } = receipt;
-        transaction
-            .query_typed_one(
-                &sql,
-                &[(&id, Type::VARCHAR), (fence, Type::INT8), (fingerprint, Type::BYTEA), (outcome, Type::BYTEA)],
-            )
-            .await
-            .map(drop)
+        transaction.query_typed_one(&sql, &receipt.values(&id)).await.map(drop)
     }
 
     /// Commits this row. Returns false if there is a receipt already.

@@ -9,6 +9,7 @@ mod error;
 #[cfg(feature = "serde")]
 mod finishing;
 mod progress;
+mod reads;
 #[cfg(feature = "serde")]
 mod request;
 #[cfg(feature = "serde")]
@@ -25,13 +26,16 @@ use sha2::{Digest, Sha256};
 
 #[cfg(feature = "serde")]
 pub(crate) use self::progress::is_in_transaction;
-pub(crate) use self::progress::{POLL, Progress, STEP_OPEN};
 #[cfg(feature = "serde")]
 pub use self::{
     declined::Declined,
     error::{StepError, StepFailure},
     finishing::Abandoned,
     running::OptionalSteps,
+};
+pub(crate) use self::{
+    progress::{POLL, Progress, STEP_OPEN},
+    reads::Reads,
 };
 
 /// Runs the effects of one request. **Put each effect in a step. Code outside steps may run again.**

@@ -12,7 +12,10 @@ use std::{
 
 use semel_proto::wire;
 
-use super::deferred::{BODY_BYTES_MAX, Deferred};
+use super::{
+    Reads,
+    deferred::{BODY_BYTES_MAX, Deferred},
+};
 #[cfg(feature = "serde")]
 use super::{StepError, StepFailure};
 use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link, report::Report, status};
@@ -42,6 +45,7 @@ pub(crate) struct Progress {
     pub(super) link: Arc<Link>,
     pub(super) downstream_key: String,
     pub(crate) labels: OutcomeLabels,
+    pub(crate) reads: Reads,
     /// The name of a required step that is held because a restore may have lost an attempt at it.
     pub(crate) held: OnceLock<String>,
     pub(crate) is_durable: bool,
@@ -89,12 +93,14 @@ impl Progress {
         record: Option<&wire::RecordId>,
         request: &wire::ClaimRequest,
         grant: &Grant,
+        reads: impl FnOnce() -> Reads,
     ) -> Option<Arc<Self>> {
         let earlier = grant.earlier_steps.as_ref()?.iter().map(|step| (step.operation.clone(), step.key.clone()));
         let mut record = record.cloned();
         link.options.name(&mut record);
         Some(Arc::new(Self {
             labels: OutcomeLabels::default(),
+            reads: reads(),
             held: OnceLock::new(),
             is_durable: grant.durable,
             follows_path: grant.follows_path && !grant.nested,
@@ -326,6 +332,13 @@ impl Entered<'_> {
         let mut operation = Operation::of_request(Arc::clone(&request.link), claim).begun();
         operation.parent = Some(Arc::clone(request));
         operation
+    }
+
+    /// Keeps the result of a `retry` step for the next write. Returns false if the step must be claimed.
+    pub(super) fn keep_read(&self, outcome: wire::Outcome) -> bool {
+        let (record, fingerprints) =
+            (Some(self.progress.record_of(self.id.clone())), self.progress.fingerprints.clone());
+        self.progress.reads.add(wire::StepRead { record, fingerprints, outcome: Some(outcome) })
     }
 
     /// Runs the step's work, in which no other step of this request may start.

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
+use tracing::Instrument;
 
-use super::{StepError, StepFailure, Steps, results};
-use crate::{Claim, Done, Error, OnFailure, Outcome, Verdict, outcome::NOT_STORED, value::lossless_json};
+use super::{StepError, StepFailure, Steps, progress::Entered, results};
+use crate::{
+    Claim, Done, Error, OnFailure, Outcome, Verdict, outcome::NOT_STORED, telemetry::EventKind, value::lossless_json,
+};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
@@ -80,7 +83,38 @@ impl Steps {
         T: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<T, StepFailure>>,
     {
-        self.run(name, Kind::Retry, false, |_| function()).await?
+        if !self.progress.reads.has_room() {
+            return self.run(name, Kind::Retry, false, |_| function()).await?;
+        }
+        let step = self.progress.enter(name, self.key())?;
+        let mut run = self.progress.link.options.telemetry.start(EventKind::Run, "run", name);
+        let work = step.enclose(false, async { function().await }).instrument(run.span());
+        let outcome = match work.await.map_err(StepFailure::refusal) {
+            Ok(value) => results::outcome_of(lossless_json(&value)),
+            Err(Ok(refusal)) => refusal.outcome(),
+            Err(Err(failure)) => {
+                run.end("no_effect");
+                return step.leave(Err(failure.named(name)));
+            }
+        };
+        run.end("ran");
+        let done = Box::pin(Self::record_read(&step, outcome)).await.map_err(|error| StepError::semel(name, error));
+        step.leave(done.and_then(|done| Ended::Found(done).value(name)))
+    }
+
+    /// Leaves a result to the next write, or records it now if that can't carry it.
+    async fn record_read(step: &Entered<'_>, mut outcome: Outcome) -> Result<Box<Done>, Error> {
+        if !step.keep_read(outcome.clone().into_message()) {
+            let claim = match step.operation(false).on_failure(OnFailure::Retry).claim().await?.started(false).await? {
+                Ok(claim) => claim,
+                Err(done) => return Ok(done),
+            };
+            let fallback = results::fallback(&outcome);
+            if !claim.complete_or(outcome.clone(), fallback).await? {
+                outcome = Outcome::of_message(fallback());
+            }
+        }
+        Ok(Box::new(Done::Ran(outcome)))
     }
 
     /// Calls the function with a key, which it must send to a provider as its idempotency key. After a failure it is
