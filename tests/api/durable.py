@@ -74,6 +74,9 @@ class Call:
         claim = {"record": self.name_of(step), "fingerprints": PRINTS, "on_failure": method, "lease_ms": LEASE_MS}
         return {**claim, "step_of": self.owner | step_of, "after": after}
 
+    def reads(self, *steps: str, value: Any = 1) -> list[dict[str, Any]]:
+        return [{"record": self.name_of(step), "fingerprints": PRINTS, "outcome": outcome(value)} for step in steps]
+
     def reach(self, step: str, after: Any = None, **options: Any) -> Any:
         return self.api("claim", **self.step_claim(step, after, **options))
 

@@ -28,10 +28,12 @@ def test_three_steps_take_five_log_entries_and_an_idle_worker_none(api: Api) -> 
         before, call, after = api.entries(), Call(api), None
         assert call.grant["durable"] and call.grant["follows_path"]
         for step, method in [("price", "retry"), ("order", "receipt"), ("mail", "hold")]:
-            grant = send("claim", **call.step_claim(step, after, method, labels={step: "1"}))
+            claim = call.step_claim(step, after, method, labels={step: "1"})
+            grant = send("claim", **claim, reads=call.reads(f"before-{step}"))
             after = {"record": call.name_of(step), "fence": grant["fence"], "outcome": outcome(step)}
-        assert [step["state"] for step in call.read()["steps"]] == ["completed", "completed", "in_progress"]
-        assert send("complete", **call.owner, outcome=outcome(1), after=after)["state"] == "completed"
+        assert [step["state"] for step in call.read()["steps"]] == ["completed"] * 5 + ["in_progress"]
+        result = send("complete", **call.owner, outcome=outcome(1), after=after, reads=call.reads("last"))
+        assert [result["state"], call.read("last")["state"]] == ["completed"] * 2
         assert list(call.read()["labels"]) == ["mail", "order", "price"]
         assert [api.due() for _ in range(5)] == [[]] * 5
         return api.entries() - before
@@ -55,6 +57,27 @@ def test_nothing_follows_a_result_that_is_refused(api: Api) -> None:
     api("complete", **charge | {"outcome": outcome("another")})
     assert [call.reach("mail", charge)["code"], call.finish(charge)["code"]] == ["outcome_immutable"] * 2
     assert (call.read("mail")["code"], call.read()["state"]) == ("not_found", "in_progress")
+
+
+def test_no_step_follows_a_read_that_is_refused_and_a_retry_replays_the_others(api: Api) -> None:
+    api("policy/set", policy={"outcome_bytes_max": 20})
+    call, other = Call(api), Call(api)
+    assert call.grant["takes_reads"]
+    wrong = [
+        ("outcome_too_large", call.reads("large", value="x" * 50) + call.reads("tax")),
+        ("invalid_argument", other.reads("price")),
+        ("invalid_argument", call.reads(*"abcdefghijklmnopq")),
+        ("wrong_state", call.reads("price", value=10) + call.reads("price", value=20)),
+    ]
+    for code, reads in wrong:
+        assert api("claim", **call.step_claim("charge"), reads=reads)["code"] == code
+        assert [call.read("charge")["code"], call.read("tax")["code"]] == ["not_found"] * 2
+    call.run("charge")
+    call.fail()
+    call.attempt()
+    assert "takes_reads" not in call.grant
+    assert api("claim", **call.step_claim("charge"), reads=call.reads("price", value=20))["code"] == "wrong_state"
+    assert base64.b64decode(call.reach("price", method="retry")["outcome"]["body"]) == b"10"
 
 
 def test_a_result_is_recorded_although_the_claim_starts_nothing(api: Api) -> None:

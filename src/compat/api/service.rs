@@ -38,7 +38,7 @@ pub mod request {
     frozen! {
         #[derive(Eq)] OwnerRequest {
             record: RecordName, fence: Fence, action: OwnerAction,
-        } added { ended, claim, labels, receipt_fence, after }
+        } added { ended, claim, labels, receipt_fence, after, reads }
         #[derive(Eq)] BatchRequest {
             items: Vec<Result<Command, Refusal>> => each_ok,
         } added {}

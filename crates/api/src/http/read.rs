@@ -109,8 +109,8 @@ fn boxed<M: Message>(fields: &mut Fields, name: &'static str) -> Read<Option<Box
     fields.opt_object(name)?.map(|own| M::read(own).map(Box::new)).transpose()
 }
 
-fn formerly(fields: &mut Fields) -> Read<Vec<wire::FormerIdentity>> {
-    fields.opt_objects("formerly")?.unwrap_or_default().into_iter().map(Message::read).collect()
+fn repeated<M: Message>(fields: &mut Fields, name: &'static str) -> Read<Vec<M>> {
+    fields.opt_objects(name)?.unwrap_or_default().into_iter().map(M::read).collect()
 }
 
 fn outcome(fields: &mut Fields) -> Read<Option<wire::Outcome>> {
@@ -170,7 +170,7 @@ impl Message for wire::ClaimRequest {
             resend_for_s: fields.opt_u32("resend_for_s")?,
             service: fields.opt_string_or_empty("service")?,
             kept_request: fields.opt_string_or_empty("kept_request")?,
-            formerly: formerly(&mut fields)?,
+            formerly: repeated(&mut fields, "formerly")?,
             within: fields.opt_string_or_empty("within")?,
             never_retake: fields.opt_bool("never_retake")?,
             created_at: time(&mut fields, "created_at")?,
@@ -179,6 +179,7 @@ impl Message for wire::ClaimRequest {
             durable: fields.opt_bool("durable")?,
             resumes: fields.opt_bool("resumes")?,
             after: boxed(&mut fields, "after")?,
+            reads: repeated(&mut fields, "reads")?,
         };
         fields.finish()?;
         Ok(message)
@@ -207,6 +208,7 @@ messages! {
         outcome: outcome,
         receipt_fence: |f| f.opt_u64_text("receipt_fence"),
     }
+    StepRead { record: record, fingerprints: fingerprints, outcome: outcome }
     BeginRequest { record: record, fence: |f| f.opt_u64_text("fence"), lease_ms: |f| f.opt_u32("lease_ms") }
     RenewRequest { record: record, fence: |f| f.opt_u64_text("fence"), lease_ms: |f| f.opt_u32("lease_ms") }
     CheckpointRequest {
@@ -224,6 +226,7 @@ messages! {
         receipt_fence: |f| f.opt_u64_text("receipt_fence"),
         labels: labels,
         after: |f| boxed(f, "after"),
+        reads: |f| repeated(f, "reads"),
     }
     ReleaseRequest {
         record: record,

@@ -155,6 +155,7 @@ impl ToJson for wire::ClaimAnswer {
             ("wants_receipt_fence", self.wants_receipt_fence.into()),
             ("durable", self.durable.into()),
             ("follows_path", self.follows_path.into()),
+            ("takes_reads", self.takes_reads.into()),
         ]));
         members.extend([("attempt_id", self.attempt_id.as_str().into()), ("index", number(self.index))]);
         Json::object(members)

@@ -102,6 +102,7 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             wants_receipt_fence: claim.recovery.wants_receipt_fence.then_some(true),
             durable: claim.recovery.is_durable.then_some(true),
             follows_path: claim.recovery.follows_path.then_some(true),
+            takes_reads: claim.recovery.takes_reads.then_some(true),
             ..wire::ClaimAnswer::default()
         };
         match claim.found {

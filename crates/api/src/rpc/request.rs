@@ -198,6 +198,9 @@ fn steps(m: &mut wire::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>
     if m.after.is_some() && m.step_of.is_none() {
         return Err(Refusal::invalid("after needs step_of; send this completion as a call of its own"));
     }
+    if !m.reads.is_empty() && m.step_of.is_none() {
+        return Err(Refusal::invalid("reads needs step_of; send them with the next step's claim or with the result"));
+    }
     let Some(of) = m.step_of.take().map(|of| *of) else { return Ok((m.steps(), None)) };
     if !has_method || m.staged() || !m.formerly.is_empty() {
         return Err(Refusal::invalid("step_of needs on_failure, and cannot be combined with staged or formerly"));
@@ -206,7 +209,8 @@ fn steps(m: &mut wire::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>
     let (record, fence, labels) =
         checked.map_err(|refusal| Refusal::invalid(format!("step_of: {}", refusal.detail)))?;
     let (is_optional, after) = (of.optional.unwrap_or(false), functions::after(m.after.take())?);
-    Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional, labels, after }))))
+    let reads = functions::reads(std::mem::take(&mut m.reads))?;
+    Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional, labels, after, reads }))))
 }
 
 impl TryFrom<wire::ClaimRequest> for ClaimRequest {
@@ -295,8 +299,8 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
             _ => return Err(Refusal::invalid("claim and proof go together; give both or neither")),
         };
         let (labels, receipt_fence) = (Labels::parse(m.labels)?, m.receipt_fence.map(Fence));
-        let after = functions::after(m.after)?;
-        Ok(OwnerRequest { claim, labels, receipt_fence, after, ..OwnerRequest::new(record, fence, action) })
+        let (after, reads) = (functions::after(m.after)?, functions::reads(m.reads)?);
+        Ok(OwnerRequest { claim, labels, receipt_fence, after, reads, ..OwnerRequest::new(record, fence, action) })
     }
 }
 

@@ -16,6 +16,7 @@ use super::{
     claim::Claims,
     replica::Replica,
     request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, RecordName},
+    steps::StepRead,
 };
 use crate::{
     admission::{
@@ -35,13 +36,19 @@ fn owner_calls(request: &OwnerRequest) -> usize {
         OwnerAction::Checkpoint(point) => point.data.0.len(),
         _ => 0,
     };
-    1 + bytes / limits::FLOOD_CALL_BYTES + request.after.as_deref().map_or(0, owner_calls)
+    1 + bytes / limits::FLOOD_CALL_BYTES + carried_calls(request.after.as_deref(), &request.reads)
+}
+
+/// How many requests the results that travel with another call count as.
+fn carried_calls(after: Option<&OwnerRequest>, reads: &[StepRead]) -> usize {
+    let reads = reads.iter().map(|read| 1 + read.outcome.body.0.len() / limits::FLOOD_CALL_BYTES);
+    after.map_or(0, owner_calls) + reads.sum::<usize>()
 }
 
 fn item_calls(items: &[Result<Command, Refusal>]) -> usize {
     let calls = |item: &Result<Command, Refusal>| match item {
         Ok(Command::Owner(owner)) => owner_calls(owner),
-        Ok(Command::Claim(claim)) => 1 + claim.after().map_or(0, owner_calls),
+        Ok(Command::Claim(claim)) => 1 + carried_calls(claim.after(), claim.reads()),
         _ => 1,
     };
     items.iter().map(calls).sum()
@@ -94,7 +101,16 @@ impl<L: Log> Throttle<L> {
     }
 
     pub(super) async fn owner(&self, caller: &Caller, request: &OwnerRequest) {
-        if let Some(wait) = self.wait_of(caller, &request.record, owner_calls(request)) {
+        self.delay_owner(caller, &request.record, owner_calls(request)).await;
+    }
+
+    /// Delays a claim for the results that it carries.
+    pub(super) async fn carried(&self, caller: &Caller, claim: &ClaimRequest) {
+        self.delay_owner(caller, &claim.record, carried_calls(claim.after(), claim.reads())).await;
+    }
+
+    async fn delay_owner(&self, caller: &Caller, record: &RecordName, calls: usize) {
+        if let Some(wait) = self.wait_of(caller, record, calls) {
             sleep(wait.min(OWNER_WAIT_MAX)).await;
         }
     }

@@ -14,7 +14,7 @@ use semel_core::{
             self, Effective, ExpiredReason, Feature, Grant, Head, LowEntropyKeys, Phase, ReasonTag, RecordRef,
             Standing, StateWord, Stored,
         },
-        rules::{State, claim::Decision, names::is_moved, quarantine::shown_reason, repeat::Held},
+        rules::{State, claim::Decision, names::is_moved, quarantine::shown_reason, reads, repeat::Held},
     },
     refusal::{Code, Refusal},
 };
@@ -493,6 +493,7 @@ impl<L: Log> Claims<L> {
                     if recovery.has_steps {
                         recovery.is_durable = request.recovery.runner.is_some();
                         recovery.follows_path = Feature::Functions.is_on(self.replica.records.read().globals());
+                        recovery.takes_reads = recovery.is_durable && !recovery.nested && reads::are_taken(head);
                         self.replica.add_earlier_steps(caller, target, head, &mut recovery);
                     }
                     if request.recovery.step_of.is_some() {

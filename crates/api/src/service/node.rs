@@ -169,8 +169,8 @@ impl<L: Log> Calls for Service<L> {
     async fn claim(&self, caller: &Caller, mut request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         let waited = self.throttle.request(caller, &request.record).await?;
         request.has_waited(waited);
-        if let Some(completion) = request.after() {
-            Box::pin(self.throttle.owner(caller, completion)).await;
+        if request.after().is_some() || !request.reads().is_empty() {
+            Box::pin(self.throttle.carried(caller, &request)).await;
         }
         self.claims.do_claim(caller, &request).await
     }

@@ -1,4 +1,4 @@
-//! Writes that travel with another call of their request: the completion of a step (`after`), and new labels.
+//! Writes that travel with another call of their request: the completion of a step (`after`), `reads` and new labels.
 //!
 //! They are queued together with the call's own command and ahead of it, so they share a log entry unless that is full.
 //! Only their order matters, because the state machine checks what each command depends on.
@@ -12,7 +12,7 @@ use semel_core::{
             self,
             packed::{Applied, Command},
         },
-        data::{self, Name, OwnerCommand, OwnerOption, Stored},
+        data::{self, Name, OwnerCommand, OwnerOption, StepOf, Stored},
         rules::State,
     },
     refusal::{Code, Refusal},
@@ -26,7 +26,7 @@ use super::{
     owner::{changed, owner_command},
     replica::{Replica, Target},
     request::{ClaimRequest, Labels, OwnerKind, OwnerRequest},
-    steps::is_step_name,
+    steps::{StepRead, forbidden_step, is_step_name},
 };
 use crate::auth::{Caller, Method, caller::unauthenticated};
 
@@ -36,8 +36,15 @@ impl ClaimRequest {
         self.recovery.step_of.as_ref()?.after.as_deref()
     }
 
+    pub(super) fn reads(&self) -> &[StepRead] {
+        self.recovery.step_of.as_ref().map_or(&[], |of| &of.reads)
+    }
+
     pub(super) fn has_piggyback(&self) -> bool {
-        self.recovery.step_of.as_ref().is_some_and(|of| of.after.is_some() || !of.labels.is_empty())
+        self.recovery
+            .step_of
+            .as_ref()
+            .is_some_and(|of| of.after.is_some() || !of.reads.is_empty() || !of.labels.is_empty())
     }
 }
 
@@ -48,15 +55,19 @@ impl OwnerRequest {
     }
 
     pub(super) fn has_piggyback(&self) -> bool {
-        self.after.is_some() || self.early_labels().is_some()
+        self.after.is_some() || !self.reads.is_empty() || self.early_labels().is_some()
     }
 }
 
 /// The commands that go ahead of a call's own.
 #[derive(Default)]
 pub(super) struct Piggyback {
-    /// With the step's name and fence.
-    completion: Option<((Name, Fence), Command)>,
+    /// The completion and the reads, in their order.
+    results: Vec<Command>,
+    /// How many of them fail the call if they are refused. No effect follows the reads of a result.
+    required: usize,
+    /// The name and fence of the last one, which the next command depends on.
+    last: Option<(Name, Fence)>,
     labels: Option<Command>,
 }
 
@@ -67,7 +78,11 @@ impl Piggyback {
         request: &Target,
         call: &OwnerRequest,
     ) -> Result<Self, Refusal> {
-        Self::prepare(replica, caller, (request, call.fence), call.after.as_deref(), call.early_labels()).await
+        let request = (request, call.fence);
+        let mut piggyback = Self::prepare(replica, caller, request, call.after.as_deref(), call.early_labels()).await?;
+        piggyback.required = piggyback.results.len();
+        call.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read))?;
+        Ok(piggyback)
     }
 
     async fn prepare(
@@ -98,7 +113,8 @@ impl Piggyback {
         let step = Target::under(request.names.clone(), id);
         let command = owner_command(replica, caller, &step, after.clone()).await?;
         if is_running(replica, &step, after.fence) {
-            piggyback.completion = Some(((Name::of(&step.record), after.fence), command));
+            piggyback.results.push(command);
+            piggyback.last = Some((Name::of(&step.record), after.fence));
         } else {
             // A verdict may have given the step another result. The call's own command must not be applied then.
             changed(replica.propose_by(caller, command).await?)?;
@@ -106,16 +122,40 @@ impl Piggyback {
         Ok(piggyback)
     }
 
-    /// Proposes them and then `command`. A refused completion fails the call, and refused labels don't.
+    fn add_read(
+        &mut self,
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        (request, fence): (&Target, Fence),
+        read: &StepRead,
+    ) -> Result<(), Refusal> {
+        caller.permit(Method::Complete)?;
+        let id = replica.authorize(caller, Method::Claim, read.claim.record.clone());
+        let id = id.map_err(|refusal| forbidden_step(&read.claim, refusal))?;
+        if !is_step_name(&request.names, &request.id, &id) {
+            return Err(Refusal::invalid("reads must name steps of the same request; claim other records separately"));
+        }
+        let step = Target::under(request.names.clone(), id);
+        let mut draft = Draft::of(&step, Vec::new(), &read.claim, None, None);
+        draft.step_of(Some(StepOf { request: Name::of(&request.record), fence, is_optional: false }));
+        draft.after(self.last.replace((Name::of(&step.record), fence)));
+        let mut claim = draft.sealed(caller, &step, replica.may_bundle(&step));
+        claim.options.result = Some(step.names.outcome(&step.record, fence, &read.outcome).into());
+        claim.options.service =
+            replica.records.read().load(&request.record).and_then(|head| head.terms.service.clone());
+        self.results.push(codec::pack(data::Command::Claim(claim)));
+        Ok(())
+    }
+
+    /// Proposes them and then `command`. Refused labels don't fail the call.
     pub(super) async fn propose(
         self,
         replica: &Replica<impl Log>,
         caller: &Caller,
         command: Command,
     ) -> Result<Applied, Refusal> {
-        let has_completion = self.completion.is_some();
-        let commands = [self.completion.map(|(_, command)| command), self.labels, Some(command)];
-        let commands = commands.into_iter().flatten().map(|command| Arc::new(caller.commands(command))).collect();
+        let commands = self.results.into_iter().chain(self.labels).chain([command]);
+        let commands = commands.map(|command| Arc::new(caller.commands(command))).collect();
         let mut results = replica.log.propose(commands).await.into_iter().map(|result| match result {
             Ok(Applied { answer: Err(refusal), .. }) if refusal.code == Code::Unauthenticated => Err(unauthenticated()),
             result => result,
@@ -124,8 +164,8 @@ impl Piggyback {
         let own = results
             .next_back()
             .unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the replicated log returned no result")))?;
-        if has_completion && let Some(completion) = results.next() {
-            changed(completion?)?;
+        for result in results.take(self.required) {
+            result?.answer?;
         }
         Ok(own)
     }
@@ -151,11 +191,14 @@ impl<L: Log> Claims<L> {
         let piggyback = match &call.recovery.step_of {
             Some(of) => {
                 let request = (&of.target(step), of.fence);
-                Piggyback::prepare(&self.replica, caller, request, call.after(), Some(&of.labels)).await?
+                let mut piggyback =
+                    Piggyback::prepare(&self.replica, caller, request, call.after(), Some(&of.labels)).await?;
+                of.reads.iter().try_for_each(|read| piggyback.add_read(&self.replica, caller, request, read))?;
+                Piggyback { required: piggyback.results.len(), ..piggyback }
             }
             None => Piggyback::default(),
         };
-        claim.after(piggyback.completion.as_ref().map(|(completed, _)| *completed));
+        claim.after(piggyback.last);
         Decided::of(piggyback.propose(&self.replica, caller, self.command(caller, step, claim)).await?)
     }
 }

@@ -113,6 +113,8 @@ pub struct AnswerRecovery {
     pub is_durable: bool,
     /// Every node accepts a step's result and labels with the request's next write.
     pub follows_path: bool,
+    /// The attempt may run `retry` steps without a claim.
+    pub takes_reads: bool,
 }
 
 /// What a record shows about recovery.

@@ -382,13 +382,25 @@ pub struct OwnerRequest {
     pub receipt_fence: Option<Fence>,
     /// With the completion of a request: that of its last step.
     pub after: Option<Box<OwnerRequest>>,
+    /// With the completion of a durable function: its last `retry` steps.
+    pub reads: Vec<super::steps::StepRead>,
 }
 
 impl OwnerRequest {
     /// A command without options.
     pub fn new(record: RecordName, fence: Fence, action: OwnerAction) -> Self {
         let labels = Labels::default();
-        Self { record, fence, action, ended: false, claim: None, labels, receipt_fence: None, after: None }
+        Self {
+            record,
+            fence,
+            action,
+            ended: false,
+            claim: None,
+            labels,
+            receipt_fence: None,
+            after: None,
+            reads: Vec::new(),
+        }
     }
 }
 

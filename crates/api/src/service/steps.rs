@@ -30,6 +30,7 @@ pub struct RequestOfStep {
     pub(crate) is_optional: bool,
     pub(crate) labels: Labels,
     pub(crate) after: Option<Box<OwnerRequest>>,
+    pub(crate) reads: Vec<StepRead>,
 }
 
 impl RequestOfStep {
@@ -37,6 +38,16 @@ impl RequestOfStep {
     pub(super) fn target(&self, step: &Target) -> Target {
         Target::under(step.names.clone(), self.record.clone().within(step.id.tenant.clone()))
     }
+}
+
+/// The most reads that travel with one call.
+pub(crate) const READS_MAX: usize = 16;
+
+/// A `retry` step that has run without a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StepRead {
+    pub(crate) claim: ClaimRequest,
+    pub(crate) outcome: Outcome,
 }
 
 /// A step as its request shows it.
@@ -62,7 +73,12 @@ pub fn step_name(operation: &str, key: &str) -> String {
 
 /// Says which step a credential does not cover.
 pub(super) fn naming_step(claim: &ClaimRequest, refusal: Refusal) -> Refusal {
-    if claim.recovery.step_of.is_none() || refusal.code != Code::Forbidden {
+    if claim.recovery.step_of.is_some() { forbidden_step(claim, refusal) } else { refusal }
+}
+
+/// The same for a claim that is known to be a step's.
+pub(super) fn forbidden_step(claim: &ClaimRequest, refusal: Refusal) -> Refusal {
+    if refusal.code != Code::Forbidden {
         return refusal;
     }
     let name = claim.record.operation.as_str();

@@ -121,6 +121,7 @@ pub(crate) fn message(name: &str) -> Value {
     match name {
         "RecordId" => json!({"required": ["operation", "key"], "examples": [record]}),
         "StepOf" => json!({"required": ["record", "fence"]}),
+        "StepRead" => json!({"required": ["record", "fingerprints", "outcome"]}),
         "StepResult" => json!({"required": ["record", "fence", "outcome"]}),
         "DueRequest" => json!({"required": ["operations"]}),
         "SteerRequest" => json!({"required": ["record", "reason"]}),

@@ -107,7 +107,8 @@
 //! - R44 after a required step's error, the attempt starts no new step and records no result. The key is freed only if no
 //!   step may have acted and the attempt has a caller
 //! - R45 no new step starts, and no result is recorded, while a step of an earlier attempt is unreached, even one that failed
-//! - R46 a `retry` step may run at any time until it has a result, counts as no effect, and ends with its request
+//! - R46 a `retry` step may run at any time until it has a result, counts as no effect, and ends with its request. A first
+//!   attempt need not claim it, but starts no later step unless its result is recorded
 //! - R47 in other requests with steps, a failed step runs again only once all that started after its failure are reached,
 //!   and R45 applies to new steps once an attempt has been seen to diverge
 //! - R48 a call keeps its arguments and results while an optional step is open. After its result, only such steps run

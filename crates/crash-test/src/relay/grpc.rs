@@ -58,9 +58,12 @@ pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Resul
         shared.after(pending, word("refused")).await?;
         return Ok(Response::from_parts(head, Body::empty()));
     }
-    let frames: Vec<_> = messages(body).try_collect().await?;
+    let mut frames: Vec<_> = messages(body).try_collect().await?;
     let message = frames.first().and_then(Frame::data_ref).and_then(|message| payload(message));
     let claim = message.filter(|_| name == "claim").and_then(|message| wire::ClaimAnswer::decode(message).ok());
+    if let Some(claim) = claim.as_ref().filter(|claim| claim.takes_reads()) {
+        frames[0] = Frame::data(framed(&wire::ClaimAnswer { takes_reads: Some(false), ..claim.clone() }));
+    }
     shared.after(pending, claim.map_or_else(|| word("ok"), claim_answer)).await?;
     Ok(Response::from_parts(head, Body::new(StreamBody::new(stream::iter(frames).map(anyhow::Ok)))))
 }
@@ -91,7 +94,10 @@ async fn session(shared: Arc<Shared>, head: Parts, body: Body) -> Result<Respons
         return Ok(Response::from_parts(head, Body::empty()));
     }
     let split_answers = |message: &[u8]| {
-        let items = Answers::decode(message).ok()?.items.into_iter();
+        let items = Answers::decode(message).ok()?.items.into_iter().map(|mut item| {
+            item.answer = without_reads(&item.answer).unwrap_or(item.answer);
+            item
+        });
         Some(items.map(|item| (framed(&Answers { items: vec![item.clone()] }), item)).collect())
     };
     let answers = items(body, split_answers).and_then(move |(frame, answer)| {
@@ -183,6 +189,13 @@ fn command_in(mut item: &[u8]) -> (&'static str, Option<Record>, Details) {
     let request = if encoding::decode_varint(&mut item).is_ok() { item } else { &[] };
     let name = ITEMS.get(tag.wrapping_sub(1)).unwrap_or(&"call");
     (name, record_in(request), details_in(name, request))
+}
+
+/// Makes the SDK claim its `retry` steps, so that the test can tell what happens in them.
+fn without_reads(item: &[u8]) -> Option<Bytes> {
+    let mut item = wire::ItemAnswer::decode(item).ok()?;
+    let Some(wire::item_answer::Answer::Claim(claim)) = &mut item.answer else { return None };
+    claim.takes_reads.take().map(|_| item.encode_to_vec().into())
 }
 
 fn answer_in(item: &[u8]) -> Answer {

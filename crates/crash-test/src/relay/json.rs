@@ -48,7 +48,14 @@ async fn relay_each_line(shared: &Shared, head: &Parts, body: &Bytes) -> Result<
 
 async fn exchange(shared: &Shared, head: &Parts, body: Bytes) -> Result<Response<Bytes>> {
     let (head, body) = shared.forward(head, body.into()).await?.into_parts();
-    Ok(Response::from_parts(head, to_bytes(body, MESSAGE_BYTES_MAX).await?))
+    Ok(Response::from_parts(head, without_reads(to_bytes(body, MESSAGE_BYTES_MAX).await?)))
+}
+
+/// Makes the SDK claim its `retry` steps, so that the test can tell what happens in them. The length stays the same.
+fn without_reads(answer: Bytes) -> Bytes {
+    let edited =
+        str::from_utf8(&answer).ok().map(|text| text.replace(r#""takes_reads":true"#, r#""takes_reads":null"#));
+    edited.map_or(answer, Bytes::from)
 }
 
 fn request_in(request: &[u8]) -> (Option<Record>, Details) {

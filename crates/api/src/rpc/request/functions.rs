@@ -3,11 +3,12 @@
 use semel_core::{id::Operation, records::data::Runner, refusal::Refusal};
 use semel_proto::wire;
 
-use super::{Checked, positive, record, recovery, tenant, time, uuid};
+use super::{Checked, missing, outcome, positive, record, recovery, tenant, time, uuid};
 use crate::service::{
     due::{DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
     functions::SteerRequest,
     request::{ClaimRequest, OwnerRequest, Statement},
+    steps::{READS_MAX, StepRead},
 };
 
 /// Who runs the attempt, if the claim is for a durable function.
@@ -39,10 +40,31 @@ pub(super) fn after(result: Option<Box<wire::StepResult>>) -> Checked<Option<Box
     }
 }
 
+/// The `retry` steps that travel with another call.
+pub(super) fn reads(given: Vec<wire::StepRead>) -> Checked<Vec<StepRead>> {
+    if given.len() > READS_MAX {
+        let count = given.len();
+        return Err(Refusal::invalid(format!(
+            "reads has {count} entries; send at most {READS_MAX}, and claim the others"
+        )));
+    }
+    let read = |m: wire::StepRead| {
+        if m.fingerprints.is_empty() {
+            return Err(missing("fingerprints"));
+        }
+        let on_failure = Some(wire::OnFailure::Retry.into());
+        let claim =
+            wire::ClaimRequest { record: m.record, fingerprints: m.fingerprints, on_failure, ..Default::default() };
+        Ok(StepRead { claim: claim.try_into()?, outcome: outcome(m.outcome.ok_or_else(|| missing("outcome"))?)? })
+    };
+    let all: Checked<_> = given.into_iter().map(read).collect();
+    all.map_err(|refusal| Refusal::invalid(format!("reads: {}", refusal.detail)))
+}
+
 /// The claim in a `complete`. It starts no attempt, so what only an attempt needs is dropped.
 pub(super) fn reported_claim(mut claim: wire::ClaimRequest) -> Checked<ClaimRequest> {
     claim.step_of.iter_mut().for_each(|of| of.labels.clear());
-    wire::ClaimRequest { durable: None, resumes: None, after: None, ..claim }.try_into()
+    wire::ClaimRequest { durable: None, resumes: None, after: None, reads: Vec::new(), ..claim }.try_into()
 }
 
 impl TryFrom<wire::DueRequest> for DueRequest {

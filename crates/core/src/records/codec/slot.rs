@@ -48,6 +48,7 @@ const RECEIPTS_TRUSTED: u8 = 20;
 const CLAIM_OF_FUNCTION: u8 = 21;
 const TERMS_WITH_PATH: u8 = 22;
 const STEERING: u8 = 23;
+const CLAIM_WITH_RESULT: u8 = 24;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +108,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
     is_extended(field).then(|| match field.bytes.0.get(1).copied().unwrap_or_default() {
         ..=GAP_START => 5,
         CLAIM..=LABELS => 6,
-        DETAILS..=STEERING => 7,
+        DETAILS..=CLAIM_WITH_RESULT => 7,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -149,7 +150,9 @@ impl Encode for Extension<'_> {
 impl<C> Decode<C> for Extension<'static> {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
         Ok(match u8::decode(from)? {
-            tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS | CLAIM_OF_FUNCTION) => decode_claim(tag, from)?,
+            tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS | CLAIM_OF_FUNCTION | CLAIM_WITH_RESULT) => {
+                decode_claim(tag, from)?
+            }
             tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE | TERMS_WITH_PATH) => {
                 Self::Terms(decode_terms(tag, from)?.into())
             }
@@ -200,8 +203,9 @@ fn encode_claim<E: Encoder>(
         search,
         runner,
         after,
+        result,
     } = options;
-    let is_of_function = runner.is_some() || after.is_some();
+    let is_of_function = runner.is_some() || after.is_some() || result.is_some();
     let settings = (on_failure, resend_for_s, service, request, never_retake);
     let needs_level_6 = report.is_some()
         || by.is_some()
@@ -214,7 +218,10 @@ fn encode_claim<E: Encoder>(
         let fields = (settings, identities, created_at, reported, has_steps, step_of, search, by);
         if is_of_function {
             let details = report.map_or((false, &None), |report| (report.is_refusal, &report.request));
-            return (CLAIM_OF_FUNCTION, fields, details, runner, after).encode(to);
+            return match result {
+                Some(result) => (CLAIM_WITH_RESULT, fields, details, runner, after, result).encode(to),
+                None => (CLAIM_OF_FUNCTION, fields, details, runner, after).encode(to),
+            };
         }
         return match report.filter(|report| report.is_refusal || report.request.is_some()) {
             Some(report) => (REPORT_WITH_DETAILS, fields, report.is_refusal, &report.request).encode(to),
@@ -248,7 +255,8 @@ fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>,
     let (report, has_steps, step_of, search, by): (Option<_>, _, _, _, _) =
         if tag != CLAIM_OF_LEVEL_5 { Decode::decode(from)? } else { Default::default() };
     let (is_refusal, lost) = if tag >= REPORT_WITH_DETAILS { Decode::decode(from)? } else { (false, None) };
-    let (runner, after) = if tag == CLAIM_OF_FUNCTION { Decode::decode(from)? } else { (None, None) };
+    let (runner, after) = if tag >= CLAIM_OF_FUNCTION { Decode::decode(from)? } else { (None, None) };
+    let result = (tag == CLAIM_WITH_RESULT).then(|| Decode::decode(from)).transpose()?;
     let report = report.map(|(fence, outcome)| Box::new(LostReport { fence, outcome, is_refusal, request: lost }));
     let options = ClaimOptions {
         on_failure,
@@ -263,6 +271,7 @@ fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>,
         search,
         runner,
         after,
+        result,
     };
     Ok(Extension::Claim(Box::new(options), report, by))
 }

@@ -72,6 +72,8 @@ pub struct ClaimOptions {
     pub runner: Option<Runner>,
     /// For a step: another step, which must have the result of its attempt with this fence.
     pub after: Option<(Name, Fence)>,
+    /// R46: the result of a `retry` step that has already run, encrypted with its request's fence.
+    pub result: Option<Box<ProposedOutcome>>,
 }
 
 /// A request, with all its names and settings.

@@ -9,8 +9,8 @@ use crate::{
         },
         data::{Answer, Command, Moment},
         rules::{
-            State, cancel, claim, clocks, closing, cluster, forget, functions, late_report, owner, policy, reconcile,
-            rekey, reseal, restore, sealing, steer, sweep, tenant, token,
+            State, cancel, claim, clocks, closing, cluster, forget, functions, late_report, owner, policy, reads,
+            reconcile, rekey, reseal, restore, sealing, steer, sweep, tenant, token,
         },
     },
     refusal::{Code, Refusal},
@@ -56,6 +56,9 @@ fn run(
         token::judge(state, id, now)?;
     }
     match command {
+        Command::Claim(read) if let Some(result) = &read.options.result => {
+            reads::apply(state, read, result, moment).map(Answer::Claim)
+        }
         Command::Claim(request) => claim::apply(state, request, moment).map(Answer::Claim),
         Command::Cancel(request, by) => cancel::apply(state, request, by, moment),
         Command::LateReport(request, report) => late_report::apply(state, request, report, moment),

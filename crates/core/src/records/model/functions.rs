@@ -1,8 +1,11 @@
 //! Calls of durable functions (R46 and R48 to R51).
 
-use super::{Done, Grant, Model, Said, State, Word, path::WRONG_STATE, steps::is_open};
+use super::{Done, Grant, Model, Record, Said, State, Word, path::WRONG_STATE, steps::is_open};
 use crate::{
-    records::data::{ClaimOptions, Command, OnFailure, RecordRef, Resolve, Runner, Steering, WHILE_OPEN},
+    records::data::{
+        ClaimOptions, Command, OnFailure, Oversize, ProposedOutcome, RecordRef, Request, Resolve, Runner, Steering,
+        WHILE_OPEN,
+    },
     refusal::Code,
 };
 
@@ -54,6 +57,41 @@ impl Model {
         let of = options.step_of.filter(|of| !of.is_optional && options.on_failure == Some(OnFailure::Retry));
         let steps = of.and_then(|of| self.records.get(&of.request.within(&step.tenant))?.grant.steps.as_ref());
         steps.is_some_and(|steps| steps.call.is_some() && steps.started.iter().all(|(one, _)| one != step))
+    }
+
+    /// A read comes with its result.
+    pub(super) fn bring_read(&mut self, read: &Request<'_>, result: &ProposedOutcome, actual: &Said) -> Said {
+        let (step, Some(of)) = (&read.claim.record, read.options.step_of) else { return WRONG_STATE };
+        let request = of.request.within(&step.tenant);
+        let is_its = |(word, record): (Word, &Record)| {
+            is_open(&word) && record.grant.fence == of.fence.0 && record.grant.call().is_some()
+        };
+        if self.read(&request).is_some_and(is_its) {
+            let steps = self.steps_mut(&request);
+            steps.call.iter_mut().for_each(|call| call.is_unsure |= steps.follows_loss && !call.is_accepted);
+        }
+        let is_first = match self.running_request(step, &of) {
+            Ok(grant) => !grant.begun_before && grant.call().is_some_and(|call| call.windows_ms.is_none()),
+            Err(code) => return Said::Refused(code),
+        };
+        let policy = self.policy(step);
+        if !is_first || !self.is_read(step, &read.options) {
+            return WRONG_STATE;
+        } else if policy.oversize == Oversize::Reject && result.body_bytes > policy.outcome_bytes_max {
+            return Said::Refused(Code::OutcomeTooLarge);
+        }
+        match self.claim(&read.claim, &read.options, None, actual) {
+            Said::New { .. } => drop(self.complete(step, self.records[step].clone(), of.fence.0, result)),
+            Said::Completed { .. } => {}
+            refused @ (Said::Refused(_) | Said::Moved) => return refused,
+            _ => return WRONG_STATE,
+        }
+        match &self.records[step].state {
+            State::Done(done) if done.fence == of.fence.0 && done.outcome.digest == result.digest => {
+                self.found(step, read.claim.attempt_id)
+            }
+            _ => WRONG_STATE,
+        }
     }
 
     pub(super) fn is_of_call(&self, step: &RecordRef, grant: &Grant) -> bool {

@@ -159,6 +159,9 @@ impl Model {
     fn run(&mut self, command: &data::Command<'_>, actual: &Said) -> Said {
         use data::Command;
         match command {
+            Command::Claim(read) if let Some(result) = &read.options.result => {
+                return self.bring_read(read, result, actual);
+            }
             Command::Claim(request) => return self.claim(&request.claim, &request.options, None, actual),
             Command::LateReport(request, report) => {
                 return self.claim(&request.claim, &request.options, Some(report), actual);

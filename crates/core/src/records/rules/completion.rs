@@ -11,8 +11,8 @@ use super::{
 use crate::{
     id::{Fence, Time},
     records::data::{
-        BodyPlace, Completed, Function, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, Reread,
-        Started, WHILE_OPEN,
+        BodyPlace, Completed, Effective, Function, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef,
+        Reread, Started, WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
@@ -65,6 +65,16 @@ impl Completion<'_> {
         head.terms.edit(|terms| (terms.function, terms.request) = (Some(function), before.request.clone()));
     }
 
+    /// Refuses an outcome that is too large, unless the policy records it without its body.
+    pub(super) fn check_size(policy: &Effective, outcome: &ProposedOutcome) -> Result<(), Refusal> {
+        let (bytes, max) = (outcome.body_bytes, policy.policy.outcome_bytes_max);
+        if bytes > max && policy.policy.oversize == Oversize::Reject {
+            let detail = format!("the outcome's body is {bytes} bytes; the policy allows {max} (outcome_bytes_max)");
+            return Err(Refusal::new(Code::OutcomeTooLarge, detail));
+        }
+        Ok(())
+    }
+
     /// What the record keeps of the outcome, with the body inline. Both windows are fixed anew, never shorter.
     pub(super) fn prepare(self, state: &impl State) -> Result<Completed, Refusal> {
         let Self { grant, outcome, moment, .. } = self;
@@ -72,14 +82,8 @@ impl Completion<'_> {
             steps::check_finished(state, &self.record.tenant, steps, moment.at)?;
         }
         let policy = effective(state, self.record);
+        Self::check_size(&policy, outcome)?;
         let too_large = outcome.body_bytes > policy.policy.outcome_bytes_max;
-        if too_large && policy.policy.oversize == Oversize::Reject {
-            let detail = format!(
-                "the outcome's body is {} bytes; the policy allows {} (outcome_bytes_max)",
-                outcome.body_bytes, policy.policy.outcome_bytes_max
-            );
-            return Err(Refusal::new(Code::OutcomeTooLarge, detail));
-        }
         let body = if too_large { BodyPlace::NotStored(()) } else { BodyPlace::Inline(outcome.body.clone()) };
         let (replay_s, evidence_s) = policy.windows_s(grant.replay_s_wanted, grant.evidence_s_wanted);
         let kept = if planted!(WindowShortened) { (0, 0) } else { (grant.replay_s, grant.evidence_s) };

@@ -38,6 +38,7 @@ pub mod quarantine;
 pub mod queue;
 mod quota;
 pub mod read;
+pub mod reads;
 mod receipts;
 pub(crate) mod reconcile;
 pub(crate) mod rekey;

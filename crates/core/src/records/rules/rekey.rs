@@ -172,7 +172,9 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
     }
     let check = |tenant, fields: &[Option<&Sealed>]| admit(state, Some(tenant), fields.iter().flatten().copied());
     match command {
-        Command::Claim(request) => admit_request(state, request, [None, None]),
+        Command::Claim(request) => {
+            admit_request(state, request, request.options.result.as_deref().map_or([None, None], of_outcome))
+        }
         Command::Cancel(request, by) => admit_request(state, request, [Some(&by.actor), Some(&by.evidence)]),
         Command::LateReport(request, report) => {
             let lost = report.request.iter().flat_map(|claim| [&claim.id, &claim.fingerprints.sealed, &claim.actor]);

@@ -317,6 +317,10 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
                     ],
                 );
                 let text = match verb % 16 {
+                    0..=3 if kind == "retry" || rare % 16 == 0 => {
+                        let more = pick(ending, &["", "", " body=other", " after=s", " after_read=t"]);
+                        format!("claim {step} of=a on_failure={kind} result{more}")
+                    }
                     0..=7 => {
                         let end = [
                             "complete",

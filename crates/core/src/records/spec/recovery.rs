@@ -95,6 +95,7 @@ fn story_of_level_7() -> World {
         "release pay fence=own evidence=no",
     ]);
     run(&["claim call steps runner=worker at=1h+5s", "complete call fence=own", "suspend call fence=own", "stop call"]);
+    run(&["claim quick steps runner=caller", "claim price of=quick on_failure=retry result"]);
     world
 }
 
@@ -107,7 +108,7 @@ fn level_7_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 31).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [&[1][..], &[7; 8]].concat(), "the raise, and the commands that need it");
+    assert_eq!(levels, [&[1][..], &[7; 10]].concat(), "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 4, "a version that 0.4.0 rejects");
 }
 

@@ -380,6 +380,7 @@ impl World {
     fn claim(&mut self, line: &Line, number: usize) -> data::Command<'static> {
         let id = line.value("id").map_or_else(|| format!("drawn-{number}"), str::to_owned);
         self.names.attempts.insert(uuid(&id), id.clone());
+        let after = line.value("after").map(|step| (step, step)).or(line.value("after_read").zip(line.value("of")));
         let options = ClaimOptions {
             on_failure: line.value("on_failure").map(on_failure).or(line.flag("steps").then_some(OnFailure::Retry)),
             has_steps: line.flag("steps"),
@@ -392,10 +393,11 @@ impl World {
             created_at: line.ms("created").map(|ms| self.time(ms)),
             search: terms(line),
             runner: line.value("runner").map(|word| data::Runner::parse(word).expect("caller or worker")),
-            after: line.value("after").map(|step| {
-                let step = reference(line, step);
-                (Name::of(&step), Fence(self.own.get(&step).and_then(|grants| grants.last()).map_or(0, |at| at.0)))
+            after: after.map(|(step, owner)| {
+                let fence = self.own.get(&reference(line, owner)).and_then(|grants| grants.last());
+                (Name::of(&reference(line, step)), Fence(fence.map_or(0, |at| at.0)))
             }),
+            result: line.flag("result").then(|| outcome(line).into()),
         };
         let claim = Claim {
             record: self.record(line),

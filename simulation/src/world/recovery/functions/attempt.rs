@@ -35,6 +35,8 @@ pub struct Attempt {
     forks: Cell<u32>,
     /// A step's completion, which travels with the next write.
     held_back: Cell<Option<Value>>,
+    /// The `retry` steps that have run without a claim, and do so too.
+    pub reads: RefCell<Vec<Value>>,
 }
 
 impl Attempt {
@@ -51,9 +53,21 @@ impl Attempt {
         let variant = functions.variant_for(&case);
         case.call.borrow_mut().variants.insert(variant);
         let handler = case.call.borrow().handler[variant.version].clone();
-        let (is_broken, is_dead, has_stalled, reached, forks, held_back) = Default::default();
-        let attempt =
-            Self { functions, case, claim, grant, variant, is_broken, is_dead, has_stalled, reached, forks, held_back };
+        let (is_broken, is_dead, has_stalled, reached, forks, held_back, reads) = Default::default();
+        let attempt = Self {
+            functions,
+            case,
+            claim,
+            grant,
+            variant,
+            is_broken,
+            is_dead,
+            has_stalled,
+            reached,
+            forks,
+            held_back,
+            reads,
+        };
         // A call whose first step fails reaches a worker only if its caller dies first.
         if attempt.case.outage_from == 1 && attempt.grant["attempt"] == 1 {
             attempt.risk_process(2).await;
@@ -152,6 +166,7 @@ impl Attempt {
         if let Some(outcome) = encode(outcome).filter(|_| !self.is_broken.get() && !has_skipped) {
             (report["outcome"], report["claim"], report["proof"]) =
                 (outcome, self.claim.clone(), self.grant["proof"].clone());
+            report["reads"] = self.reads.borrow().clone().into();
             let Some(answer) = self.write("complete", &report).await else {
                 if !self.is_broken.get() {
                     self.report_later(report);
@@ -170,8 +185,18 @@ impl Attempt {
         false
     }
 
-    /// Sends a call together with the completion that was held back. Returns its answer or its error.
+    /// Sends a call together with the results that were held back. Returns its answer or its error.
     pub async fn write(&self, method: &str, body: &Value) -> Option<Value> {
+        let (mut body, reads) = (body.clone(), self.reads.borrow().clone());
+        body["reads"] = reads.clone().into();
+        let answer = self.write_after_completion(method, &body).await?;
+        if answer["code"].is_null() {
+            self.reads.borrow_mut().retain(|read| !reads.contains(read));
+        }
+        Some(answer)
+    }
+
+    async fn write_after_completion(&self, method: &str, body: &Value) -> Option<Value> {
         let shop = &self.functions.shop;
         if let Some(report) = self.held_back.take() {
             let mut joint = body.clone();

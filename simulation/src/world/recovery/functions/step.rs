@@ -27,6 +27,10 @@ pub async fn run(attempt: &Attempt, step: Step, input: u64, is_caught: bool) -> 
 async fn try_to_run(attempt: &Attempt, step: Step, input: u64, is_caught: bool) -> Option<Outcome> {
     let (shop, claim) = (&attempt.functions.shop, claim_of(attempt, step));
     attempt.risk_process(24).await;
+    let is_going = !attempt.is_dead.get() && !attempt.is_broken.get();
+    if is_going && step.is_read() && attempt.grant["takes_reads"] == true && !shop.one_in(3) {
+        return Granted { attempt, step, is_caught, claim, grant: attempt.grant.clone(), sent_at: 0 }.read(input);
+    }
     for _ in (0..CLAIMS_MAX).take_while(|_| !attempt.is_dead.get() && !attempt.is_broken.get()) {
         let sent_at = shop.now();
         let answer = attempt.write("claim", &claim).await?;
@@ -113,6 +117,15 @@ impl Granted<'_> {
         // A verdict, a late report or a second copy of the claim would hide the failure from the store.
         let stays_failed = case.call.borrow().first_run(step).is_none() && (was_sent_once || !attempt.is_durable());
         (step.is_optional || (answer.is_some() && stays_failed)).then_some(Outcome::Failed)
+    }
+
+    /// Runs a `retry` step under its request's grant.
+    fn read(&self, input: u64) -> Option<Outcome> {
+        let (outcome, claim) = (self.draw_failure().is_none().then(|| self.act(input))?, &self.claim);
+        let read =
+            json!({"record": claim["record"], "fingerprints": claim["fingerprints"], "outcome": encode(outcome)});
+        self.attempt.reads.borrow_mut().push(read);
+        Some(outcome)
     }
 
     fn owner(&self) -> Value {
