@@ -67,12 +67,13 @@ def test_no_step_follows_a_read_that_is_refused_and_a_retry_replays_the_others(a
         ("outcome_too_large", call.reads("large", value="x" * 50) + call.reads("tax")),
         ("invalid_argument", other.reads("price")),
         ("invalid_argument", call.reads(*"abcdefghijklmnopq")),
-        ("wrong_state", call.reads("price", value=10) + call.reads("price", value=20)),
+        ("invalid_argument", call.reads("price", value=10) + call.reads("price", value=20)),
     ]
     for code, reads in wrong:
         assert api("claim", **call.step_claim("charge"), reads=reads)["code"] == code
         assert [call.read("charge")["code"], call.read("tax")["code"]] == ["not_found"] * 2
-    call.run("charge")
+    grant = api("claim", **call.step_claim("charge"), reads=call.reads("price", value=10))
+    api("complete", record=call.name_of("charge"), fence=grant["fence"], outcome=outcome(1))
     call.fail()
     call.attempt()
     assert "takes_reads" not in call.grant

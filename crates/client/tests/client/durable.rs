@@ -224,6 +224,26 @@ async fn a_transaction_step_commits_once_through_any_library() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/with-postgres"]
+async fn a_transaction_step_writes_its_receipt_in_two_statements_with_the_time_outs_set() {
+    let shop = Shop::open().await;
+    let observer = connect(&shop.url).await;
+    let trigger = "CREATE TABLE seen (timeout text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN INSERT INTO seen VALUES (current_setting('lock_timeout')); RETURN NEW; END $$;
+        CREATE TRIGGER note BEFORE INSERT ON semel_receipts FOR EACH ROW EXECUTE FUNCTION note()";
+    observer.batch_execute(trigger).await.unwrap();
+    let db = Url(shop.url.clone());
+    let function = shop.client.durable("f", async move |steps, (): ()| {
+        steps.transaction("direct", &Receipts::default(), &mut connect(&db.0).await, async |_| Ok(())).await?;
+        Ok(steps.transaction_in("pooled", &Receipts::default(), &db, async |_| Ok(())).await?)
+    });
+    function.unwrap().call("k", "ann", ()).await.unwrap();
+    let seen = observer.query("SELECT timeout FROM seen", &[]).await.unwrap();
+    assert_eq!(seen.iter().map(|row| row.get(0)).collect::<Vec<&str>>(), ["5s"; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn a_transaction_step_has_its_receipt_deleted_once_that_is_old() {
     let shop = Shop::open().await;
     let (db, receipts) = (Url(shop.url.clone()), Receipts::default());

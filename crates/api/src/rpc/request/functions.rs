@@ -48,6 +48,9 @@ pub(super) fn reads(given: Vec<wire::StepRead>) -> Checked<Vec<StepRead>> {
             "reads has {count} entries; send at most {READS_MAX}, and claim the others"
         )));
     }
+    if (1..given.len()).any(|at| given[..at].iter().any(|earlier| earlier.record == given[at].record)) {
+        return Err(Refusal::invalid("reads names a step twice; in a loop, give each item an id"));
+    }
     let read = |m: wire::StepRead| {
         if m.fingerprints.is_empty() {
             return Err(missing("fingerprints"));
