@@ -340,7 +340,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} upstream responses can't be recorded"
-          runbook: "docs/operations/runbook.md#semeldooranswerslate: bring the cluster back within ten minutes, and don't restart the proxy."
+          runbook: "docs/operations/runbook.md#semeldooranswerslate: bring the cluster back, and don't restart the proxy."
 
       - alert: SemelSlowLog
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(semel_wal_fsync_seconds_bucket[5m]))) > 0.1

@@ -131,7 +131,7 @@ tests:
           - exp_labels: { job: semel-door, instance: d, severity: critical }
             exp_annotations:
               summary: "d: 2 upstream responses can't be recorded"
-              runbook: "docs/operations/runbook.md#semeldooranswerslate: bring the cluster back within ten minutes, and don't restart the proxy."
+              runbook: "docs/operations/runbook.md#semeldooranswerslate: bring the cluster back, and don't restart the proxy."
 
   - name: nobody answers at all
     interval: 15s

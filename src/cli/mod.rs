@@ -90,7 +90,7 @@ enum Command {
     Reconcile(reconcile::Reconcile),
     /// Test how any HTTP endpoint handles the Idempotency-Key header.
     Conformance(conformance::Conformance),
-    /// Kill your application at every point of a request, and check that each effect happens once.
+    /// Kill your application throughout a request, and check that each effect happens once.
     CrashTest(crash_test::CrashTest),
     /// Create a cluster, change its members or show its status.
     #[command(subcommand)]
