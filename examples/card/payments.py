@@ -4,8 +4,9 @@ As a program, it is the resolver for `semel reconcile --exec`.
 """
 
 import os
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, TypedDict
+from typing import Any
 
 import psycopg
 import semel
@@ -23,13 +24,14 @@ intents = stripe.StripeClient(
 ).v1.payment_intents
 
 
-class Payment(TypedDict):
+@dataclass
+class Payment:
     order: int
     cents: int
     card: str
 
 
-class Pending(Exception):
+class StillProcessing(Exception):
     """The payment has neither succeeded nor failed yet."""
 
 
@@ -40,27 +42,28 @@ def pay_order(number: int, card: str) -> str:
         ).fetchall()
     if paid_by:
         return "paid"
-    payment = Payment(order=number, cents=cents, card=card)
-    key = f"{number}:{declines}"
-    done = client.run(
-        "pay", key, lambda steps: pay(payment, steps), request=payment, steps=True, keep_request=True, wait_s=10
-    )
-    return str(done.value)
+    return pay(Payment(number, cents, card), key=f"{number}:{declines}", principal="shop")
 
 
-def pay(payment: Payment, steps: semel.Steps) -> str:
-    intent = steps.resend("charge", lambda key: charge(payment, key), within=timedelta(hours=23), id=payment["card"])
-    steps.transaction("update order", receipts, lambda db: update_order(db, payment["order"], intent))
-    return "paid" if intent else "declined"
+@client.durable("pay")
+def pay(steps: semel.Steps, payment: Payment) -> str:
+    steps.label("order", payment.order)
+    try:
+        intent = steps.resend("charge", lambda key: charge(payment, key), within=timedelta(hours=23), id=payment.card)
+    except semel.Declined:
+        steps.transaction("count decline", receipts, lambda db: count_decline(db, payment.order))
+        return "declined"
+    steps.transaction("mark paid", receipts, lambda db: mark_paid(db, payment.order, intent))
+    return "paid"
 
 
-def charge(payment: Payment, key: str) -> str | None:
+def charge(payment: Payment, key: str) -> str:
     try:
         intent = intents.create(
             {
-                "amount": payment["cents"],
+                "amount": payment.cents,
                 "currency": "usd",
-                "payment_method": payment["card"],
+                "payment_method": payment.card,
                 "confirm": True,
                 "error_on_requires_action": True,
                 "automatic_payment_methods": {"enabled": True, "allow_redirects": "never"},
@@ -68,24 +71,21 @@ def charge(payment: Payment, key: str) -> str | None:
             },
             {"idempotency_key": key},
         )
-    except stripe.CardError:
-        return None  # A decline is a result.
+    except stripe.CardError as error:
+        raise semel.Declined(error.code) from error
     except stripe.InvalidRequestError as error:
         raise semel.NoEffect(f"Stripe rejected the request: {error.code}") from error
     if intent.status != "succeeded":
-        raise Pending(f"{intent.id} is {intent.status}")
+        raise StillProcessing(f"{intent.id} is {intent.status}")
     return intent.id
 
 
-def update_order(db: psycopg.Connection[Any], number: int, intent: str | None) -> None:
-    if intent:
-        db.execute("UPDATE orders SET payment_intent = %s WHERE number = %s", [intent, number])
-    else:
-        db.execute("UPDATE orders SET declines = declines + 1 WHERE number = %s", [number])
+def mark_paid(db: psycopg.Connection[Any], number: int, intent: str) -> None:
+    db.execute("UPDATE orders SET payment_intent = %s WHERE number = %s", [intent, number])
 
 
-def finish_abandoned(older_than_s: float = 60) -> int:
-    return client.finish("pay", lambda left, steps: pay(left.request, steps), older_than_s=older_than_s)
+def count_decline(db: psycopg.Connection[Any], number: int) -> None:
+    db.execute("UPDATE orders SET declines = declines + 1 WHERE number = %s", [number])
 
 
 def resolve(question: Question) -> Verdict:

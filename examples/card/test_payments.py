@@ -8,6 +8,8 @@ import sys
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 from wsgiref.simple_server import make_server
@@ -57,9 +59,10 @@ class Shop:
 
     def fail(self, fault, error=stripe.StripeError, card="pm_visa"):
         self.stripe.fault = fault
-        with pytest.raises(error) as raised:
+        with pytest.raises(semel.Pending) as raised:
             self.pay(card)
-        return raised.value
+        assert isinstance(raised.value.__cause__, error)
+        return raised.value.__cause__
 
     def reconcile(self, expected, resolver=None):
         flags = ["--service=shop", "--operation=charge", "--once", "--resolver-timeout=2m"]
@@ -97,8 +100,12 @@ def test_the_guide_shows_this_code():
 
 
 def test_duplicates_charge_once_even_after_stripe_forgot_the_key(shop):
+    def pay():
+        with suppress(semel.Pending):  # A duplicate waits only 5 s for the first call.
+            return shop.pay()
+
     with ThreadPoolExecutor() as pool:
-        assert list(pool.map(lambda _: shop.pay(), range(3))) == ["paid"] * 3
+        assert list(pool.map(lambda _: until(pay, "a result"), range(3))) == ["paid"] * 3
     shop.stripe.now += KEY_LIFE_S
     shop.assert_paid_once()
 
@@ -115,7 +122,7 @@ def test_two_tabs_with_two_cards_charge_once(shop):
 @pytest.mark.parametrize("fault", ["lost request", "lost response", "429"])
 def test_only_the_same_card_finishes_an_open_payment(shop, fault):
     shop.fail(fault)
-    shop.fail(None, semel.Conflict, "pm_other")
+    pytest.raises(semel.Conflict, shop.pay, "pm_other")
     shop.pay()
     shop.assert_paid_once()
 
@@ -123,7 +130,7 @@ def test_only_the_same_card_finishes_an_open_payment(shop, fault):
 def test_a_database_error_after_the_charge(shop):
     shop.sql("ALTER TABLE orders ADD CONSTRAINT broken CHECK (payment_intent IS NULL)")
     shop.fail(None, psycopg.Error)
-    shop.fail(None, semel.Conflict, "pm_other")
+    pytest.raises(semel.Conflict, shop.pay, "pm_other")
     shop.sql("ALTER TABLE orders DROP CONSTRAINT broken")
     shop.pay()
     shop.assert_paid_once()
@@ -131,14 +138,14 @@ def test_a_database_error_after_the_charge(shop):
 
 def test_another_card_pays_once_the_first_is_known_to_be_declined(shop):
     shop.fail("lost response", card="pm_declined")
-    shop.fail(None, semel.Conflict)
+    pytest.raises(semel.Conflict, shop.pay)
     assert [shop.pay("pm_declined"), shop.pay()] == ["declined", "paid"]
     shop.assert_paid_once(declines=1)
 
 
 def test_an_invalid_request_frees_the_key(shop):
     shop.sql("UPDATE orders SET cents = 0")
-    shop.fail(None, semel.NoEffect)
+    pytest.raises(semel.NoEffect, shop.pay)
     shop.sql("UPDATE orders SET cents = 4200")
     shop.pay()
     shop.assert_paid_once()
@@ -148,7 +155,7 @@ def test_an_invalid_request_says_nothing_about_an_earlier_attempt(shop):
     shop.sql("UPDATE orders SET cents = 0")
     shop.fail("lost request")
     shop.fail(None, semel.NoEffect)
-    shop.fail(None, semel.Conflict, "pm_other")
+    pytest.raises(semel.Conflict, shop.pay, "pm_other")
 
 
 def test_key_in_use_is_no_outcome(shop):
@@ -162,7 +169,7 @@ def test_key_in_use_is_no_outcome(shop):
 
 def test_a_payment_is_finished_for_a_customer_who_never_retries(shop):
     shop.fail("lost request")
-    until(lambda: shop.code.finish_abandoned(0), "a finished payment")
+    until(shop.code.client.finish_due, "a finished payment")
     shop.assert_paid_once()
 
 
@@ -178,24 +185,23 @@ def test_a_stored_500_is_settled_once_the_search_shows_the_charge(shop):
 
 @pytest.mark.parametrize("fault", ["500 before", "processing"])
 def test_without_a_successful_charge_the_order_stays_open(shop, fault):
-    shop.fail(fault, (stripe.APIError, shop.code.Pending))
+    shop.fail(fault, (stripe.APIError, shop.code.StillProcessing))
     shop.stripe.now += SEARCH_LAG_S
     shop.reconcile("unknown")
     assert shop.order() == (0, None)
 
 
 def test_an_order_can_be_paid_after_a_stored_500_without_a_charge(shop):
-    records = shop.code.client.records
-    records.set_policy({"effect_ms_max": 0})
+    shop.code.client.records.set_policy({"effect_ms_max": 0})
 
-    def resolve(**verdict):
-        (step,) = records.list(operation="charge", state="indeterminate")
-        records.resolve(step["record"], version=step["version"], evidence="Stripe shows no charge", **verdict)
+    def resolve(verdict):
+        (step,) = shop.code.client.records.list(operation="charge", state="indeterminate")
+        shop.box.run("resolve", "charge", step["record"]["key"], verdict, "--evidence=no charge", **shop.env)
 
     shop.fail("500 before")
-    resolve(verdict="no_effect")
+    resolve("--no-effect")
     assert shop.fail(None).http_status == 500
-    resolve(verdict="completed", outcome=semel.Outcome.json(200, None))
+    resolve("--declined")
     assert [shop.pay(), shop.pay()] == ["declined", "paid"]
     shop.assert_paid_once(declines=1)
 
@@ -203,7 +209,7 @@ def test_an_order_can_be_paid_after_a_stored_500_without_a_charge(shop):
 def test_a_parameter_mismatch_is_no_outcome(shop):
     shop.fail("lost response")
     charge = shop.code.charge
-    with patch.object(shop.code, "charge", lambda payment, key: charge(payment | {"cents": 1}, key)):
+    with patch.object(shop.code, "charge", lambda payment, key: charge(replace(payment, cents=1), key)):
         shop.fail(None, stripe.IdempotencyError)
         shop.stripe.now += SEARCH_LAG_S
         shop.reconcile("completed")
