@@ -22,7 +22,7 @@ from kit import SEMEL, Sandbox, start_dev  # noqa: E402
 from semel.receipts import Receipts, SQLite  # noqa: E402
 
 ORDER = 1042
-WINDOW = "1100,900"
+WINDOW = "1280,652"
 
 
 def insert_order(db: sqlite3.Connection) -> int:
