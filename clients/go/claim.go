@@ -277,7 +277,11 @@ func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error)
 		const message = "the handler failed without effect, but an earlier attempt or step may have had one (retry with the same key)"
 		return &Error{Code: CodeNoEffect, Message: message, StillOpen: true, Err: err, record: c.grant.Record}
 	}
-	return &Error{Code: CodeNoEffect, Message: "the handler failed without effect", Err: err}
+	return failedWithoutEffect(err)
+}
+
+func failedWithoutEffect(cause error) error {
+	return &Error{Code: CodeNoEffect, Message: "the handler failed without effect", Err: cause}
 }
 
 // complete is tried even if the lease seems lost, because the server accepts an owner's late outcome.
@@ -288,15 +292,18 @@ func (c *Claim) complete(outcome Outcome, isDurable bool) error {
 	return c.unrecorded(c.client.reports.deliver(c.completeReport(outcome), c.client.recordTimeout))
 }
 
-func (c *Claim) completeReport(outcome Outcome) *report {
+func (c *Claim) completeReport(outcome Outcome, reads ...*stepRead) *report {
 	// The caller gets the outcome too, and may change it while the report is queued. One byte too many marks an excess.
 	bodyBytes := len(outcome.Body)
 	outcome.Body, outcome.Headers = slices.Clone(outcome.Body[:min(bodyBytes, maxOutcomeBytes+1)]), maps.Clone(outcome.Headers)
-	labels := c.outcomeLabels()
-	return &report{claim: c, verb: "complete", status: outcome.Status, bytes: outcome.size(), send: func(call caller) error {
+	labels, bytes := c.outcomeLabels(), outcome.size()
+	for _, read := range reads {
+		bytes += read.Outcome.size()
+	}
+	return &report{claim: c, verb: "complete", status: outcome.Status, bytes: bytes, send: func(call caller) error {
 		dropped, err := storeOutcome(outcome, func(outcome *Outcome) error {
 			request := c.grant
-			request.Outcome, request.Labels = outcome, labels
+			request.Outcome, request.Labels, request.Reads = outcome, labels, reads
 			if c.receiptFence != nil {
 				request.ReceiptFence = *c.receiptFence
 			}

@@ -114,6 +114,18 @@ func (c *Client) do(
 			return c.doKeyless(ctx, request, step.(*call.KeylessStep), handler)
 		}
 	}
+	if c.durable != nil && ctx.Err() == nil && c.durable.mayRead(request) {
+		unclaimed := newClaim(ctx, c, request, &claimAnswer{})
+		outcome, err := runUnclaimed(ctx, unclaimed, handler)
+		if err != nil {
+			return result, err
+		}
+		if c.durable.reads.add(request, outcome) {
+			result.Value, err = asStored(unclaimed, outcome)
+			return result, err
+		}
+		handler = func(context.Context, *Claim) (Outcome, error) { return outcome, nil }
+	}
 	claimedAt, wasStaged := time.Now(), request.Staged
 	send := c.claim
 	if c.durable != nil {

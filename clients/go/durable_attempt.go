@@ -43,9 +43,11 @@ func pending(id RecordID, reason string, cause error) error {
 }
 
 type durableAttempt struct {
-	claim     *Claim // If it is nested, the call has its result, and only optional steps are left.
-	held      atomic.Pointer[heldCompletion]
-	succeeded atomic.Bool // the function has returned a value
+	claim      *Claim // If it is nested, the call has its result, and only optional steps are left.
+	held       atomic.Pointer[heldCompletion]
+	reads      waitingReads
+	takesReads bool
+	succeeded  atomic.Bool // the function has returned a value
 
 	mu         sync.Mutex
 	underWay   int
@@ -66,7 +68,7 @@ func (f *function) attempt(
 		claim.abandon()
 		return outcome, misconfigured(noDurableFunctions)
 	}
-	a, steps := &durableAttempt{claim: claim}, newStepAttempt(claim, nil, nil)
+	a, steps := &durableAttempt{claim: claim, takesReads: grant.TakesReads}, newStepAttempt(claim, nil, nil)
 	steps.durable = a
 	if !claim.nested {
 		if err := claim.begin(ctx, request, claimedAt); err != nil {
@@ -142,16 +144,41 @@ func (a *durableAttempt) awaitSteps() error {
 	}
 }
 
+// mayRead reports whether a step can run without this claim.
+func (a *durableAttempt) mayRead(step claimRequest) bool {
+	return a.takesReads && step.OnFailure == OnFailureRetry && !step.StepOf.Optional &&
+		len(a.reads.list()) < maxWaitingReads && a.claim.Check() == nil
+}
+
+// runUnclaimed calls the function of a retry step. The store does not know of the step, so an error is not reported.
+func runUnclaimed(ctx context.Context, step *Claim, read func(context.Context, *Claim) (Outcome, error)) (Outcome, error) {
+	step.client.stepOf.Labels = nil // They wait for a later write, and must not count as sent.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	switch outcome, err := read(ctx, step); {
+	case err == nil:
+		return outcome, nil
+	case IsDeclined(err):
+		return refusalOutcome(details(err).data), nil
+	default:
+		return outcome, failedWithoutEffect(err)
+	}
+}
+
 // claimStep repeats a claim while the store makes it wait for the steps beside it.
 func (a *durableAttempt) claimStep(ctx context.Context, request *claimRequest, _ time.Duration) (answer *claimAnswer, err error) {
 	client := a.claim.client
 	for deadline := time.Now().Add(client.timeout); err == nil; {
+		reads := a.reads.list()
 		err = a.held.Load().sendWith(func(after *ownerRequest) (err error) {
-			request.After, request.Staged = after, false
+			request.After, request.Reads, request.Staged = after, reads, false
 			answer, err = client.claim(ctx, request, 0)
-			request.After = nil
+			request.After, request.Reads = nil, nil
 			return err
 		})
+		if err == nil && answer.Answer == "new" {
+			a.reads.remove(reads)
+		}
 		if err != nil || Code(answer.Answer) != CodeInProgress || time.Now().After(deadline) {
 			break
 		}
@@ -198,13 +225,13 @@ func asStored(claim *Claim, outcome Outcome) (Outcome, error) {
 
 func (a *durableAttempt) complete(outcome Outcome) (Outcome, error) {
 	outcome = withinLimit(outcome)
-	claim, client := a.claim, a.claim.client
+	claim, client, reads := a.claim, a.claim.client, a.reads.list()
 	err := a.held.Load().sendWith(func(after *ownerRequest) error {
 		if after == nil {
-			return client.reports.deliver(claim.completeReport(outcome), client.timeout)
+			return client.reports.deliver(claim.completeReport(outcome, reads...), client.timeout)
 		}
 		request := claim.grant
-		request.Outcome, request.Labels, request.After = &outcome, claim.outcomeLabels(), after
+		request.Outcome, request.Labels, request.After, request.Reads = &outcome, claim.outcomeLabels(), after, reads
 		return client.call(claim.ctx, "complete", request, nil)
 	})
 	if isTemporary(err) {

@@ -1,15 +1,19 @@
 package semel
 
-// Lets a step's completion travel with the next write. See "One write between two steps" in conformance/durable.md.
+// Lets the results of steps travel with the next write. See "One write between two steps" and "No write for a `retry`
+// step" in conformance/durable.md.
 
 import (
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	maxHeldBytes = 16 << 10
-	maxHeldTime  = 20 * time.Millisecond
+	maxHeldBytes    = 16 << 10
+	maxHeldTime     = 20 * time.Millisecond
+	maxWaitingReads = 16
 )
 
 // A heldCompletion is harmless to send twice, so its timer and several steps may all send it. A nil one has nothing to send.
@@ -67,4 +71,33 @@ func (h *heldCompletion) note(err error) (wasRefused bool) {
 		h.report.claim.client.reports.add(h.report)
 	}
 	return false
+}
+
+// waitingReads are those that the store may not have yet. Steps that run side by side may all send them.
+type waitingReads struct {
+	mu      sync.Mutex
+	waiting []*stepRead
+}
+
+// add reports false if the step must be claimed after all. Steps beside it may have taken the last place.
+func (r *waitingReads) add(step claimRequest, outcome Outcome) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	fits := len(outcome.Body) <= maxHeldBytes && len(r.waiting) < maxWaitingReads
+	if fits {
+		r.waiting = append(r.waiting, &stepRead{step.Record, step.Fingerprints, &outcome})
+	}
+	return fits
+}
+
+func (r *waitingReads) list() []*stepRead {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.waiting)
+}
+
+func (r *waitingReads) remove(recorded []*stepRead) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.waiting = slices.DeleteFunc(r.waiting, func(read *stepRead) bool { return slices.Contains(recorded, read) })
 }

@@ -52,7 +52,7 @@ func Resend[T any](
 func KeyUUID(key string) string { return downstreamUUID(key, "") }
 
 // Retry is a step for a read, an id, a time, or a call that is harmless to repeat. It may call the function in any number
-// of attempts, and the first result that is stored counts.
+// of attempts, and the first result that is stored counts. A durable function's first attempt stores it with its next write.
 func Retry[T any](ctx context.Context, name string, read func(context.Context) (T, error), options ...StepOption) (T, error) {
 	return runStep(ctx, name, options, Recovery{OnFailure: OnFailureRetry}, func(ctx context.Context, _ string) (T, error) {
 		value, err := read(ctx)

@@ -53,6 +53,7 @@ type claimRequest struct {
 	Durable      bool                      `json:"durable,omitempty"`
 	Resumes      bool                      `json:"resumes,omitempty"`
 	After        *ownerRequest             `json:"after,omitempty"`
+	Reads        []*stepRead               `json:"reads,omitempty"`
 
 	known []fingerprint.Fingerprint // all of the request's, of which the store may compare only some
 }
@@ -80,6 +81,13 @@ type stepOf struct {
 	Labels   map[string]string `json:"labels,omitempty"`
 }
 
+// A stepRead is the result of a retry step that has run without a claim.
+type stepRead struct {
+	Record       RecordID                  `json:"record"`
+	Fingerprints []fingerprint.Fingerprint `json:"fingerprints"`
+	Outcome      *Outcome                  `json:"outcome"`
+}
+
 type claimAnswer struct {
 	Answer        string      `json:"answer"`
 	Fence         uint64      `json:"fence,string"`
@@ -105,6 +113,7 @@ type claimAnswer struct {
 	Step          RecordID    `json:"step"`
 	Durable       bool        `json:"durable"`
 	FollowsPath   bool        `json:"follows_path"`
+	TakesReads    bool        `json:"takes_reads"`
 
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
 }
@@ -179,6 +188,7 @@ type ownerRequest struct {
 	Fenced   bool              `json:"fenced,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
 	After    *ownerRequest     `json:"after,omitempty"`
+	Reads    []*stepRead       `json:"reads,omitempty"`
 	*Checkpoint
 	*grantProof
 

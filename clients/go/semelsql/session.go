@@ -75,7 +75,7 @@ func (s *sessions) Begin(ctx context.Context, _ receipt.Purpose) (receipt.Tx, er
 	if err != nil {
 		return nil, err
 	}
-	tx, autocommits := session{open}, false
+	tx, autocommits := &ownSession{session: session{open}}, false
 	dialect, err := s.Dialect(ctx, tx)
 	if err == nil && dialect.IsMySQL() {
 		err = tx.QueryRow(ctx, "SELECT @@autocommit").Scan(&autocommits)
@@ -135,7 +135,10 @@ func (s session) each(ctx context.Context, query string, args []any, read func(R
 	return cmp.Or(rows.Err(), err)
 }
 
-// Exec counts no rows. Only [Receipts.CleanUp] reports such a count.
+var _ receipt.Uncounted = session{}
+
+func (session) CountsNoRows() {}
+
 func (s session) Exec(ctx context.Context, query string, args ...any) (int64, error) {
 	return 0, s.each(ctx, query, args, func(Rows) error { return nil })
 }
@@ -148,11 +151,23 @@ func (s session) QueryRow(ctx context.Context, query string, args ...any) receip
 	})
 }
 
-func (s session) Native() any                  { return s.Session }
-func (s session) Rollback(ctx context.Context) { _ = s.Session.Rollback(ctx) }
+// An ownSession is the transaction of a receipt.
+type ownSession struct {
+	session
+	rolledBack atomic.Bool
+}
+
+func (s *ownSession) Native() any { return s.Session }
+
+// Rollback reaches the library only once, because its connection may then be another transaction's.
+func (s *ownSession) Rollback(ctx context.Context) {
+	if !s.rolledBack.Swap(true) {
+		_ = s.Session.Rollback(ctx)
+	}
+}
 
 // Watch is only for a transaction that the caller began.
-func (session) Watch(context.Context) (func(context.Context) (bool, error), error) {
+func (*ownSession) Watch(context.Context) (func(context.Context) (bool, error), error) {
 	return nil, errors.ErrUnsupported
 }
 

@@ -165,6 +165,11 @@ func (r *relay) setTenant(c storeCall) {
 	if request, ok := c.body["step_of"].(object); ok {
 		r.setTenant(storeCall{body: request})
 	}
+	reads, _ := c.body["reads"].([]any)
+	for _, read := range reads {
+		body, _ := read.(object)
+		r.setTenant(storeCall{body: body})
+	}
 	holder, ok := c.body["record"].(object)
 	if c.verb == "list" || c.verb == "due" || strings.HasPrefix(c.verb, "policy/") {
 		holder = c.body

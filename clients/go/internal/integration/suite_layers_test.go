@@ -30,6 +30,7 @@ type emptyDatabase struct {
 	pool, observer *sql.DB
 	config         *pgxpool.Config
 	commitFault    atomic.Value
+	sent           statementLog
 }
 
 func (d *emptyDatabase) dial(ctx context.Context, network, address string) (net.Conn, error) {
@@ -45,12 +46,16 @@ var databases = map[string]func(*testing.T, *emptyDatabase){
 		d.config = test.Must(pgxpool.ParseConfig(os.Getenv("SEMEL_TEST_POSTGRES")))
 		config := d.config.ConnConfig
 		config.Database, config.TLSConfig, config.DialFunc = name, nil, d.dial
+		config.Tracer = &d.sent
 		d.pool, d.observer = stdlib.OpenDB(*config), stdlib.OpenDB(*config)
 	},
 	"mysql": func(t *testing.T, d *emptyDatabase) {
 		var name string
 		test.NoError(t, test.MySQL(t).QueryRow("SELECT database()").Scan(&name))
-		mysql.RegisterDialContext(name, func(ctx context.Context, address string) (net.Conn, error) { return d.dial(ctx, "tcp", address) })
+		mysql.RegisterDialContext(name, func(ctx context.Context, address string) (net.Conn, error) {
+			conn, err := d.dial(ctx, "tcp", address)
+			return loggedMySQL{conn, &d.sent}, err
+		})
 		server := test.Must(url.Parse(os.Getenv("SEMEL_TEST_MYSQL")))
 		address := server.User.String() + "@" + name + "(" + server.Host + ")/" + name
 		d.schema, d.pool, d.observer = semelsql.SchemaMySQL, test.Must(sql.Open("mysql", address)), test.Must(sql.Open("mysql", address))

@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"path/filepath"
 	"testing"
 	"time"
@@ -23,12 +24,46 @@ import (
 func init() {
 	databases["sqlite"] = func(t *testing.T, d *emptyDatabase) {
 		path := filepath.Join(t.TempDir(), "test.db?_busy_timeout=60000")
-		d.pool, d.observer = test.Must(sql.Open("sqlite3", path)), test.Must(sql.Open("sqlite3", path))
+		d.observer = test.Must(sql.Open("sqlite3", path))
+		d.pool = sql.OpenDB(sqliteConnector{d, path})
 	}
 	layers["session postgresql"], layers["session mysql"] = sessionLayer, sessionLayer
 	for name := range databases {
 		layers["sql "+name], layers["gorm "+name] = sqlLayer, gormLayer
 	}
+}
+
+type sqliteConn interface {
+	driver.Conn
+	driver.ConnBeginTx
+	driver.ExecerContext
+	driver.QueryerContext
+}
+
+type sqliteConnector struct {
+	*emptyDatabase
+	path string
+}
+
+func (c sqliteConnector) Driver() driver.Driver { return c.observer.Driver() }
+
+func (c sqliteConnector) Connect(context.Context) (driver.Conn, error) {
+	return loggedSQLite{test.Must(c.Driver().Open(c.path)).(sqliteConn), &c.sent}, nil
+}
+
+type loggedSQLite struct {
+	sqliteConn
+	log *statementLog
+}
+
+func (c loggedSQLite) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+	c.log.add(query)
+	return c.sqliteConn.ExecContext(ctx, query, args)
+}
+
+func (c loggedSQLite) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+	c.log.add(query)
+	return c.sqliteConn.QueryContext(ctx, query, args)
 }
 
 func sessionLayer(t *testing.T, d *emptyDatabase, isolation string) layer {

@@ -3,7 +3,6 @@ package receipt
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -30,6 +29,7 @@ type attempt[T any] struct {
 
 	value         T
 	refusal       json.RawMessage // the data of a step's semel.Declined, or nil
+	declined      bool            // the handler's writes are rolled back, and only its outcome is left to commit
 	replayed      bool            // the table already had this request's receipt
 	conflict      bool            // it had another request's
 	receiptUnread bool            // an earlier attempt may have committed, and this one has not found out
@@ -105,7 +105,7 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 	return semel.Result[T]{Value: a.value}, nil
 }
 
-// transact runs one transaction.
+// transact runs one transaction, and a second one for a refusal that has no savepoint to roll back to.
 func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
 	tx, t, err := a.receipts.begin(ctx, ForHandler)
 	if err != nil {
@@ -113,6 +113,11 @@ func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Ou
 	}
 	defer rollBack(ctx, tx)
 	outcome, err := a.mutate(ctx, tx, t, claim)
+	if err == errUndoWrites {
+		rollBack(ctx, tx)
+		a.declined = true
+		return a.transact(ctx, claim)
+	}
 	if err != nil {
 		return outcome, rolledBack(err)
 	}
@@ -158,7 +163,11 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 			return none, err
 		}
 	}
-	row, err := t.lock(ctx, claim.DownstreamKey)
+	var row receipt
+	isNew, txID, err := t.create(ctx, claim, a.digest, a.joined == nil)
+	if err == nil && !isNew {
+		row, err = t.lock(ctx, claim.DownstreamKey)
+	}
 	if err != nil {
 		return none, err
 	}
@@ -177,77 +186,32 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *semel.Cl
 	if err := claim.Check(); err != nil {
 		return none, err
 	}
-	// If the handler commits early, as DDL does in MySQL, this provisional receipt keeps it from running again.
-	if err := t.write(ctx, claim, a.digest, semel.NotStored()); err != nil {
-		return none, err
-	}
-	if err := a.callHandler(ctx, tx, t, claim); err != nil {
-		return none, err
-	}
-	outcome, err := a.encode(ctx, claim)
-	if err != nil {
-		return none, err
-	}
-	a.receiptFence = claim.Fence
-	return outcome, t.write(ctx, claim, a.digest, outcome)
-}
-
-// callHandler runs the handler in a savepoint, whose survival proves that the transaction is still the same.
-func (a *attempt[T]) callHandler(ctx context.Context, tx Tx, t table, claim *semel.Claim) error {
-	savepoint, err := t.savepoint(ctx)
-	if err != nil {
-		return err
+	if !isNew {
+		if err := t.takeOver(ctx, claim, a.digest); err != nil {
+			return none, err
+		}
 	}
 	guard := &Guard{tx: tx, table: t, pool: a.receipts.Database.Pool(), strict: ctx.Value(strictKey{}) != nil || call.FunctionFrom(ctx) != nil}
 	guard.autocommits = t.dialect == SQLite || t.dialect.IsMySQL() && a.joined != nil && (a.outer == nil || a.outer.autocommits)
-	func() {
-		ctx, leave := enter(ctx, guard)
-		defer leave()
-		a.value, err = a.handler(ctx, guard)
-	}()
-	end := "RELEASE "
-	if err = cmp.Or(guard.Refuse(nil), err); err != nil {
-		end = "ROLLBACK TO "
+	switch {
+	case a.declined:
+	case txID != 0:
+		return a.runWithoutSavepoint(ctx, guard, claim, txID)
+	default:
+		if err := a.runInSavepoint(ctx, guard, claim); err != nil {
+			return none, err
+		}
 	}
-	endErr := t.exec(ctx, end+savepoint)
-	if isSavepointGone(endErr) && !rolledBackByMySQL(err) {
-		return explainLoss(ctx, guard, claim, err)
-	}
-	if a.isStep {
-		a.refusal, _ = semel.DeclinedData[json.RawMessage](err)
-	}
-	if err == nil || errors.Is(err, ErrDeclined) || a.refusal != nil {
-		err = endErr
-	}
-	if sqlState(err) == failedTransaction {
-		return guard.withCause(err)
-	}
-	return err
+	return a.finish(ctx, t, claim, txID)
 }
 
-// explainLoss finds out how a transaction ended inside its handler. Only a commit has kept the provisional receipt.
-func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerErr error) error {
-	t := guard.table
-	if t.dialect == Postgres {
-		return errors.Join(errTransactionLost, handlerErr)
+func (a *attempt[T]) finish(ctx context.Context, t table, claim *semel.Claim, txID int64) (semel.Outcome, error) {
+	outcome, err := a.encode(ctx, claim)
+	if err != nil {
+		return outcome, err
 	}
-	if errors.Is(handlerErr, errServerRollback) {
-		handlerErr = nil // The guard cannot tell a rollback from a commit.
-	}
-	row, err := t.read(ctx, t.dialect.lock, claim.DownstreamKey)
-	switch committed := row.outcome != nil && row.fence == claim.Fence; {
-	case err != nil && !errors.Is(err, sql.ErrNoRows):
-		return errors.Join(errTransactionLost, handlerErr, err)
-	case !committed && guard.missedNothing() && t.dialect == SQLite: // Repeating would not help, as after ON CONFLICT ROLLBACK.
-		return errors.Join(guard.withCause(errors.New("SQLite rolled back the transaction")), handlerErr)
-	case !committed && guard.missedNothing():
-		return errors.Join(guard.withCause(errServerRollback), handlerErr)
-	case committed && handlerErr == nil && guard.Refuse(nil) == nil:
-		// The key will never run again, so keep what the handler wrote after its DDL.
-		return errors.Join(errTransactionLost, t.exec(ctx, "COMMIT"))
-	default:
-		return errors.Join(errTransactionLost, handlerErr)
-	}
+	a.receiptFence = claim.Fence
+	return outcome, t.finish(ctx, claim, txID, outcome)
 }
 
 func (a *attempt[T]) encode(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {

@@ -20,6 +20,9 @@ type Conn interface {
 	QueryRow(ctx context.Context, query string, args ...any) Row
 }
 
+// Uncounted marks a [Conn] whose Exec cannot count rows.
+type Uncounted interface{ CountsNoRows() }
+
 // A Tx is a transaction. Rollback does nothing after the transaction has ended.
 type Tx interface {
 	Conn

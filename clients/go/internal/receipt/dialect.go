@@ -11,8 +11,10 @@ import (
 
 // A Dialect has the SQL that differs between databases.
 type Dialect struct {
-	// limits, if any, begins a transaction that this package owns.
-	limits string
+	// create writes a provisional receipt, unless the key has a row.
+	create string
+	// finish replaces a provisional outcome. PostgreSQL uses finishOnPostgres.
+	finish string
 	// insert, if any, and then lock create a missing receipt, lock it and read it.
 	insert, lock string
 	// isOld compares a receipt's age with a number of seconds.
@@ -20,20 +22,35 @@ type Dialect struct {
 	numbered bool
 }
 
+const (
+	insertSQL = `INSERT INTO semel_receipts (id, fence, fingerprint, outcome, touched_at) `
+
+	// limitsOnPostgres begins a transaction that this package owns. A paused process must not hold a receipt's lock for
+	// ever, and an acknowledged commit must survive a crash. Only settings that are switched off are changed.
+	limitsOnPostgres = `SELECT count(set_config(name, value, true)) FROM (VALUES
+  ('lock_timeout', '10s'), ('idle_in_transaction_session_timeout', '60s'), ('synchronous_commit', 'on')
+) AS settings (name, value) WHERE current_setting(name) IN ('0', 'off')`
+	// The aggregate sets the limits before the insert waits for the row.
+	createWithLimits = insertSQL + `SELECT ?, ?, ?, ?, now() FROM (` + limitsOnPostgres + `) AS limits
+ON CONFLICT (id) DO NOTHING RETURNING txid_current()`
+	// finishOnPostgres is an upsert for the same reason as upsertSQL. It writes only in the given transaction, unless that is 0.
+	finishOnPostgres = `INSERT INTO semel_receipts AS r (id, fence, touched_at) SELECT ?, 0, now() WHERE ?::bigint IN (0, txid_current())
+ON CONFLICT (id) DO UPDATE SET outcome = ? WHERE r.fence = ? AND r.outcome = ? RETURNING outcome IS NOT NULL`
+)
+
 var (
 	// Postgres is the dialect of PostgreSQL.
 	Postgres = &Dialect{
-		// A paused process must not hold a receipt's lock for ever, and an acknowledged commit must survive a crash.
-		// Only settings that are switched off are changed, and only for this transaction.
-		limits: `SELECT set_config(name, value, true) FROM (VALUES
-  ('lock_timeout', '10s'), ('idle_in_transaction_session_timeout', '60s'), ('synchronous_commit', 'on')
-) AS settings (name, value) WHERE current_setting(name) IN ('0', 'off')`,
+		create: insertSQL + `VALUES (?, ?, ?, ?, now()) ON CONFLICT (id) DO NOTHING RETURNING 0`,
 		lock: `INSERT INTO semel_receipts (id, fence, touched_at) VALUES (?, 0, now())
 ON CONFLICT (id) DO UPDATE SET touched_at = now() RETURNING fence, fingerprint, outcome`,
 		isOld:    `touched_at < now() - ?::bigint * interval '1 second'`,
 		numbered: true,
 	}
 	mysql = &Dialect{
+		// Both always change touched_at, because a connection's flags decide whether an unchanged row counts as affected.
+		create: insertSQL + `VALUES (?, ?, ?, ?, UTC_TIMESTAMP(6)) ON DUPLICATE KEY UPDATE touched_at = touched_at + INTERVAL 1 SECOND`,
+		finish: `UPDATE semel_receipts SET outcome = ?, touched_at = touched_at + INTERVAL 1 SECOND WHERE id = ? AND fence = ? AND outcome = ?`,
 		insert: `INSERT INTO semel_receipts (id, fence, touched_at) VALUES (?, 0, UTC_TIMESTAMP(6))
 ON DUPLICATE KEY UPDATE touched_at = UTC_TIMESTAMP(6)`,
 		// A plain SELECT can read an old snapshot under REPEATABLE READ.
@@ -42,8 +59,10 @@ ON DUPLICATE KEY UPDATE touched_at = UTC_TIMESTAMP(6)`,
 	}
 	// SQLite is the dialect of SQLite 3.35 and later.
 	SQLite = &Dialect{
-		lock:  strings.ReplaceAll(Postgres.lock, "now()", "CURRENT_TIMESTAMP"),
-		isOld: `touched_at < datetime('now', '-' || ? || ' seconds')`,
+		create: insertSQL + `VALUES (?, ?, ?, ?, CURRENT_TIMESTAMP) ON CONFLICT (id) DO NOTHING RETURNING 0`,
+		finish: `UPDATE semel_receipts SET outcome = ? WHERE id = ? AND fence = ? AND outcome = ?`,
+		lock:   strings.ReplaceAll(Postgres.lock, "now()", "CURRENT_TIMESTAMP"),
+		isOld:  `touched_at < datetime('now', '-' || ? || ' seconds')`,
 	}
 )
 

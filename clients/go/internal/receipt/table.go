@@ -2,7 +2,9 @@ package receipt
 
 import (
 	"context"
+	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -21,6 +23,10 @@ const (
 	upsertSQL = `INSERT INTO semel_receipts (id, fence, touched_at) VALUES (?, 0, now())
 ON CONFLICT (id) DO UPDATE SET fence = ?, fingerprint = ?, outcome = ?`
 )
+
+// provisional is the outcome while the handler runs. If the handler commits early, as DDL does in MySQL, this keeps it
+// from running again.
+var provisional, _ = json.Marshal(semel.NotStored()) // It is a constant, so this cannot fail.
 
 // A receipt is a row of the table. Without an outcome it is a fence row, which stops attempts with a lower fence.
 type receipt struct {
@@ -67,8 +73,8 @@ func (r *Receipts) begin(ctx context.Context, purpose Purpose) (Tx, table, error
 		return nil, table{}, err
 	}
 	t, err := r.table(ctx, tx)
-	if err == nil && t.dialect.limits != "" {
-		err = t.exec(ctx, t.dialect.limits)
+	if err == nil && t.dialect == Postgres && purpose == ForSettling { // A handler's limits come with its receipt.
+		err = t.exec(ctx, limitsOnPostgres)
 	}
 	if err != nil {
 		rollBack(ctx, tx)
@@ -94,10 +100,7 @@ func (t table) lock(ctx context.Context, id string) (row receipt, err error) {
 func (t table) read(ctx context.Context, query, id string) (row receipt, err error) {
 	var outcome []byte
 	if err := t.db.QueryRow(ctx, t.dialect.bind(query), id).Scan(&row.fence, &row.digest, &outcome); err != nil {
-		if sqlState(err) == undefinedTable || sqliteSays(err, "no such table") {
-			return row, fmt.Errorf("create the receipts table with semelsql.Schema: %w", err)
-		}
-		return row, fmt.Errorf("reading the receipt: %w", err)
+		return row, tableError("reading", err)
 	}
 	if outcome != nil {
 		row.outcome = &semel.Outcome{}
@@ -108,16 +111,67 @@ func (t table) read(ctx context.Context, query, id string) (row receipt, err err
 	return row, nil
 }
 
-// write stores an outcome in a locked receipt.
-func (t table) write(ctx context.Context, claim *semel.Claim, digest []byte, outcome semel.Outcome) error {
+func tableError(action string, err error) error {
+	if sqlState(err) == undefinedTable || sqliteSays(err, "no such table") {
+		return fmt.Errorf("create the receipts table with semelsql.Schema: %w", err)
+	}
+	return fmt.Errorf("%s the receipt: %w", action, err)
+}
+
+func (t table) countsRows() bool {
+	_, isUncounted := t.db.(Uncounted)
+	return !isUncounted
+}
+
+// create writes a new key's provisional receipt in one statement. If it reports false, the key may have a row. The
+// transaction's id is 0 unless the receipt is new, and in a PostgreSQL transaction that this package owns.
+func (t table) create(ctx context.Context, claim *semel.Claim, digest []byte, ownsTx bool) (isNew bool, txID int64, err error) {
+	query, args := t.dialect.create, []any{claim.DownstreamKey, int64(claim.Fence), digest, provisional}
+	if t.dialect == Postgres && ownsTx {
+		query = createWithLimits
+	}
+	if !t.dialect.IsMySQL() {
+		err = t.db.QueryRow(ctx, t.dialect.bind(query), args...).Scan(&txID)
+		isNew = err == nil
+	} else if t.countsRows() {
+		var rows int64
+		if rows, err = t.db.Exec(ctx, query, args...); err == nil && rows < 1 {
+			err = errors.New("the MySQL driver does not count affected rows; use semelsql.TransactionIn")
+		}
+		isNew = rows == 1
+	}
+	if err != nil && !errors.Is(err, sql.ErrNoRows) {
+		return false, 0, tableError("locking", err)
+	}
+	return isNew, txID, nil
+}
+
+// takeOver turns a locked fence row into a provisional receipt.
+func (t table) takeOver(ctx context.Context, claim *semel.Claim, digest []byte) error {
+	if t.dialect == Postgres {
+		return t.exec(ctx, upsertSQL, claim.DownstreamKey, int64(claim.Fence), digest, provisional)
+	}
+	return t.exec(ctx, writeSQL, int64(claim.Fence), digest, provisional, claim.DownstreamKey)
+}
+
+// finish replaces the provisional outcome. It fails if that is gone, or if the transaction is no longer the one from create.
+func (t table) finish(ctx context.Context, claim *semel.Claim, txID int64, outcome semel.Outcome) error {
 	stored, err := json.Marshal(outcome)
 	if err != nil {
 		return err
 	}
+	id, fence, replaced := claim.DownstreamKey, int64(claim.Fence), false
 	if t.dialect == Postgres {
-		return t.exec(ctx, upsertSQL, claim.DownstreamKey, int64(claim.Fence), digest, stored)
+		err = t.db.QueryRow(ctx, t.dialect.bind(finishOnPostgres), id, txID, stored, fence, provisional).Scan(&replaced)
+	} else {
+		var rows int64
+		rows, err = t.db.Exec(ctx, t.dialect.finish, stored, id, fence, provisional)
+		replaced = rows == 1 || !t.countsRows() // The handler's savepoint has shown that nothing was rolled back.
 	}
-	return t.exec(ctx, writeSQL, int64(claim.Fence), digest, stored, claim.DownstreamKey)
+	if errors.Is(err, sql.ErrNoRows) || err == nil && !replaced {
+		return errTransactionLost
+	}
+	return err
 }
 
 var savepoints atomic.Uint64

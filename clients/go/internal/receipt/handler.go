@@ -1,0 +1,104 @@
+package receipt
+
+// Calls the handler, and finds out whether its transaction has ended meanwhile.
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+
+	semel "github.com/semel-db/semel/clients/go"
+)
+
+var errUndoWrites = errors.New("the handler has declined, so its transaction must roll back")
+
+// callHandler returns the handler's error, and whether that is a refusal to record.
+func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard) (declines bool, err error) {
+	ctx, leave := enter(ctx, guard)
+	defer leave()
+	a.value, err = a.handler(ctx, guard)
+	if err = cmp.Or(guard.Refuse(nil), err); a.isStep {
+		a.refusal, _ = semel.DeclinedData[json.RawMessage](err)
+	}
+	return errors.Is(err, ErrDeclined) || a.refusal != nil, err
+}
+
+// runWithoutSavepoint saves two round trips in PostgreSQL, where an id proves that the transaction is still the same.
+func (a *attempt[T]) runWithoutSavepoint(ctx context.Context, guard *Guard, claim *semel.Claim, txID int64) (outcome semel.Outcome, err error) {
+	declines, err := a.callHandler(ctx, guard)
+	if err == nil {
+		if outcome, err = a.finish(ctx, guard.table, claim, txID); err == nil || err == errTransactionLost {
+			return outcome, err
+		}
+	}
+	switch hasEnded, checkErr := a.receipts.endedEarly(ctx, guard.tx, txID); {
+	case hasEnded:
+		err = errors.Join(errTransactionLost, err)
+	case declines:
+		err = cmp.Or(checkErr, errUndoWrites)
+	case sqlState(err) == failedTransaction:
+		err = guard.withCause(err)
+	}
+	return outcome, err
+}
+
+// endedEarly reports whether a handler that failed had ended its PostgreSQL transaction. It may roll back.
+func (r *Receipts) endedEarly(ctx context.Context, tx Tx, txID int64) (hasEnded bool, err error) {
+	err = tx.QueryRow(ctx, "SELECT txid_current() <> $1", txID).Scan(&hasEnded)
+	if sqlState(err) == failedTransaction { // The one that has failed may be a later one, as after COMMIT AND CHAIN.
+		rollBack(ctx, tx)
+		err = r.Database.QueryRow(ctx, "SELECT txid_status($1) = 'committed'", txID).Scan(&hasEnded)
+	}
+	return hasEnded, err
+}
+
+// runInSavepoint runs the handler in a savepoint, whose survival proves that the transaction is still the same.
+func (a *attempt[T]) runInSavepoint(ctx context.Context, guard *Guard, claim *semel.Claim) error {
+	savepoint, err := guard.table.savepoint(ctx)
+	if err != nil {
+		return err
+	}
+	declines, err := a.callHandler(ctx, guard)
+	end := "RELEASE "
+	if err != nil {
+		end = "ROLLBACK TO "
+	}
+	endErr := guard.table.exec(ctx, end+savepoint)
+	if isSavepointGone(endErr) && !rolledBackByMySQL(err) {
+		return explainLoss(ctx, guard, claim, err)
+	}
+	if err == nil || declines {
+		err = endErr
+	}
+	if sqlState(err) == failedTransaction {
+		return guard.withCause(err)
+	}
+	return err
+}
+
+// explainLoss finds out how a transaction ended inside its handler. Only a commit has kept the provisional receipt.
+func explainLoss(ctx context.Context, guard *Guard, claim *semel.Claim, handlerErr error) error {
+	t := guard.table
+	if t.dialect == Postgres {
+		return errors.Join(errTransactionLost, handlerErr)
+	}
+	if errors.Is(handlerErr, errServerRollback) {
+		handlerErr = nil // The guard cannot tell a rollback from a commit.
+	}
+	row, err := t.read(ctx, t.dialect.lock, claim.DownstreamKey)
+	switch committed := row.outcome != nil && row.fence == claim.Fence; {
+	case err != nil && !errors.Is(err, sql.ErrNoRows):
+		return errors.Join(errTransactionLost, handlerErr, err)
+	case !committed && guard.missedNothing() && t.dialect == SQLite: // Repeating would not help, as after ON CONFLICT ROLLBACK.
+		return errors.Join(guard.withCause(errors.New("SQLite rolled back the transaction")), handlerErr)
+	case !committed && guard.missedNothing():
+		return errors.Join(guard.withCause(errServerRollback), handlerErr)
+	case committed && handlerErr == nil && guard.Refuse(nil) == nil:
+		// The key will never run again, so keep what the handler wrote after its DDL.
+		return errors.Join(errTransactionLost, t.exec(ctx, "COMMIT"))
+	default:
+		return errors.Join(errTransactionLost, handlerErr)
+	}
+}
